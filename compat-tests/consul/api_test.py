@@ -210,7 +210,10 @@ def tokens_and_roles():
             assert shop.get(path).json(), path
             for stranger in (anonymous, pay):
                 response = stranger.get(path)
-                assert response.status == 404 or not response.json(), (path, response)
+                if path.endswith(("/cart", "/secret")):
+                    assert response.status == 403 and "Permission denied" in response.text, (path, response)
+                else:
+                    assert not response.json(), (path, response)
         writes = [("service/register", {"Name": "cart", "ID": "secret", "Check": PASSING}), ("service/register", {"Name": "new"})]
         writes += [("check/register", {"Name": "extra", "ServiceID": "secret", "TTL": "1m"}), ("check/update/service:secret", {"Status": "passing"})]
         writes += [(f"check/{action}/service:secret", None) for action in ("pass", "warn", "fail", "deregister")]
@@ -229,7 +232,7 @@ def tokens_and_roles():
 
         assert anonymous.ids(f"cart?passing&token={tokens['shop']}") == ["secret"]
         assert anonymous.with_header("Authorization", f"Bearer {tokens['shop']}").ids("cart") == ["secret"]
-        granted, revoked = block(pay, "health/service/cart?"), block(shop, "health/service/cart?")
+        granted, revoked = block(pay, "catalog/services?"), block(shop, "health/service/cart?")
         assert are_waiting(granted, revoked)
         admin("role", "grant", "shop", "token:pay")
         assert len(granted.result(TIMEOUT).json()) == 1

@@ -11,6 +11,7 @@ use quorate_proto::v1;
 use serde::Serialize;
 
 use super::service::parse_service;
+use super::service::warnings::{WarningJson, report};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::style::Style;
@@ -116,6 +117,10 @@ fn build(response: &v1::GetRingResponse) -> Ring {
         .iter()
         .map(|member| Member::new(member.instance_id.as_str(), member.endpoint.as_str(), member.weight))
         .collect();
+    if response.points_per_weight > 0 {
+        let sizing = Sizing::Stable { max: response.points_max };
+        return Ring::with_points_per_weight(members, sizing, Some(response.points_per_weight));
+    }
     let size = RingSize { min: response.min_ring_size, max: response.max_ring_size };
     // The response does not say whether the ring is sized automatically. Assume that it is if automatic
     // sizing gives the reported size, so that a simulation resizes the ring as the cluster would.
@@ -135,6 +140,8 @@ struct RingJson {
     panicking: bool,
     draining: Vec<String>,
     members: Vec<MemberJson>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<WarningJson>,
 }
 
 #[derive(Debug, Serialize)]
@@ -169,6 +176,7 @@ async fn show(context: &mut Context, service: ServiceName, version: u64, svg: Op
         max_ring_size: response.max_ring_size,
         panicking: response.panicking,
         draining: response.draining,
+        warnings: report(&context.output, response.warnings),
         members: response.members.into_iter().map(member).collect(),
     };
     context.output.show(&document, |style| {
@@ -322,8 +330,13 @@ async fn simulate(context: &mut Context, arguments: SimulateArguments) -> Outcom
     let mut plan = Vec::new();
     let mut algorithms = Vec::new();
     for algorithm in Algorithm::ALL {
-        let old = algorithm.build(ring.members().iter().cloned(), ring.sizing());
-        let new = algorithm.build(after.clone(), ring.sizing());
+        let place = |members: &[Member]| -> Box<dyn Placement> {
+            match algorithm {
+                Algorithm::Ring => Box::new(ring.update(members.to_vec())),
+                _ => algorithm.build(members.to_vec(), ring.sizing()),
+            }
+        };
+        let (old, new) = (place(ring.members()), place(&after));
         let moved = movement(&*old, &*new, &hashes);
         algorithms.push(ComparisonJson {
             algorithm: algorithm.name(),

@@ -249,7 +249,15 @@ impl Shared {
             Ok(Some(candidate)) => Ok(candidate),
             Ok(None) | Err(_) => {
                 self.changed.notify_one();
-                Err(Status::unavailable("no instance of the service is available"))
+                Err(match self.denial.load().as_deref() {
+                    Some(denial) => {
+                        Status::permission_denied(format!("cannot discover the service: {denial}"))
+                    }
+                    None if hash.is_some() && self.current.load().enforces_ownership => {
+                        Status::unavailable("the instance that owns the key is not available")
+                    }
+                    None => Status::unavailable("no instance of the service is available"),
+                })
             }
         }
     }

@@ -24,6 +24,8 @@
 //!   ([`Client::ensure_session`]) and watches the service again.
 //! - A request that was never sent is retried on another instance, within the policy's retry budget. With
 //!   [`Builder::assume_idempotent`], a request that was sent but got no response is retried too.
+//! - With `ring-hash` or `maglev`, a request with a [`Key`] goes only to the key's owner, and no instance is
+//!   ejected, unless the policy [allows failover](crate::registry::KeyOptions::failover).
 
 mod body;
 mod call;
@@ -37,7 +39,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
+use quorate_core::error::ErrorKind;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
@@ -152,7 +155,9 @@ impl Builder {
     /// # Cancel safety
     /// This method is cancel safe: dropping the future releases everything that it acquired.
     pub async fn connect(self) -> Result<Balanced> {
-        let subscription = Subscription { client: self.client, service: self.service };
+        let denial = Arc::new(ArcSwapOption::empty());
+        let subscription =
+            Subscription { client: self.client, service: self.service, denial: denial.clone() };
         let follower = subscription.follow().await?;
         let changed = Arc::new(Notify::new());
         let freed = Arc::new(Notify::new());
@@ -176,6 +181,7 @@ impl Builder {
             ready,
             changed,
             freed,
+            denial,
             header: self.header,
             is_idempotent: self.is_idempotent,
             wait: self.wait,
@@ -203,6 +209,7 @@ struct Shared {
     changed: Arc<Notify>,
     /// Notified when a request completes.
     freed: Arc<Notify>,
+    denial: Arc<ArcSwapOption<Error>>,
     header: Option<http::HeaderName>,
     is_idempotent: bool,
     wait: Duration,
@@ -214,6 +221,13 @@ impl Balanced {
     /// Returns the instances that are currently eligible.
     pub fn selection(&self) -> Arc<Selection> {
         self.shared.current.load_full()
+    }
+
+    /// Returns the error with which the cluster denies this client access to the service, if it currently does.
+    /// The channel then keeps calling the instances that it knew, and fails with `PERMISSION_DENIED` once none of
+    /// them is available.
+    pub fn denial(&self) -> Option<Error> {
+        self.shared.denial.load().as_deref().cloned()
     }
 }
 
@@ -232,9 +246,16 @@ impl Drop for OwnedTask {
 struct Subscription {
     client: Client,
     service: String,
+    denial: Arc<ArcSwapOption<Error>>,
 }
 
 impl Subscription {
+    /// Follows the service in a new session. After a restore, first lets its instances register again.
+    async fn follow_again(&self) -> Result<ServiceFollower> {
+        tokio::time::sleep(self.client.registry().restore_grace().await?).await;
+        self.follow().await.inspect(|_| self.denial.store(None))
+    }
+
     async fn follow(&self) -> Result<ServiceFollower> {
         self.client.registry().follow(&self.service).await
     }
@@ -247,7 +268,7 @@ impl Subscription {
             let error = match self.client.ensure_session().await {
                 Ok(client) => {
                     self.client = client;
-                    match self.follow().await {
+                    match self.follow_again().await {
                         Ok(follower) => return Some((self, follower)),
                         Err(error) => error,
                     }
@@ -255,6 +276,10 @@ impl Subscription {
                 Err(Error::Closed) => return None,
                 Err(error) => error,
             };
+            let is_denied = matches!(error.kind(), ErrorKind::NoAuth | ErrorKind::AuthFailed);
+            if is_denied && self.denial.swap(Some(Arc::new(error.clone()))).is_none() {
+                tracing::warn!(service = self.service, %error, "access to the service is denied; keeping its last known instances");
+            }
             tracing::debug!(service = self.service, %error, "failed to watch the service; retrying");
             backoff.wait().await;
         }

@@ -200,6 +200,8 @@ impl Picker for LeastLoad {
 /// Picks by consistent hashing (ring or Maglev table) with bounded loads. The instance that owns the key gets
 /// the request, unless it has 25 % more requests in flight than the average instance. In that case the next
 /// instance gets it. Only this client's requests are counted. A request without a key uses a random hash.
+///
+/// A channel uses this picker for keys only if the policy allows failover, or if it was set explicitly.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ByKey {
     slack: Slack,

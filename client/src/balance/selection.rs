@@ -65,6 +65,8 @@ pub struct Selection {
     /// if no instance is available.
     pools: Vec<(u32, Pool)>,
     picker: Arc<dyn Picker>,
+    /// Whether a key goes only to its owner. The pools then include instances that are not connected.
+    pub(super) enforces_ownership: bool,
     /// The service's routing rules, which match requests by path and headers. Each rule is paired with the
     /// instances that serve its requests. A rule is omitted if none of its instances is available.
     routes: Vec<(Route, Selection)>,
@@ -99,8 +101,11 @@ impl Selection {
     ) -> Selection {
         let targets: BTreeMap<&str, (&Arc<Target>, f64)> =
             known.iter().map(|(entry, target, part)| (entry.instance.id.as_str(), (target, *part))).collect();
+        let enforces_ownership = service.enforces_ownership() && picker.is_none();
         let is_reachable = |entry: &Entry| {
-            targets.get(entry.instance.id.as_str()).is_some_and(|(target, _)| target.is_available())
+            targets
+                .get(entry.instance.id.as_str())
+                .is_some_and(|(target, _)| enforces_ownership || target.is_available())
         };
         let candidate = |entry: &Arc<Entry>| {
             let (target, part) = *targets.get(entry.instance.id.as_str())?;
@@ -113,7 +118,7 @@ impl Selection {
                 (pool.weight, Pool::new(candidates, service, &policy))
             });
             let picker = picker.cloned().unwrap_or_else(|| picker::of(policy.balancing));
-            Selection { policy: policy.clone(), pools: pools.collect(), picker, routes }
+            Selection { policy: policy.clone(), pools: pools.collect(), picker, enforces_ownership, routes }
         };
         let selected = service.select(&policy, locale, service.entries(), is_reachable);
         let routes = service.routes().iter().filter_map(|route| {
@@ -150,6 +155,10 @@ impl Selection {
         let pool = self.pool()?;
         let limit = self.policy.circuit_breaker.map_or(u64::MAX, |breaker| breaker.requests.into());
         let choice = Choice { pool, hash, limit };
+        if let Some(owner) = hash.filter(|_| self.enforces_ownership).and_then(|hash| pool.walk(hash).next())
+        {
+            return choice.is_eligible(owner).then(|| &pool.candidates[owner]);
+        }
         let picked = self.picker.pick(&choice).filter(|picked| choice.is_eligible(*picked));
         // The picked instance may have failed since the selection was built, or reached the circuit breaker's
         // limit. In that case fall back to any eligible candidate.

@@ -57,6 +57,8 @@ pub(super) struct Target {
     broken: Notify,
     is_connected: AtomicBool,
     is_ejected: AtomicBool,
+    /// Whether requests for this instance's keys wait for it, instead of going to another instance.
+    is_sole_owner: AtomicBool,
     pub(super) in_flight: AtomicU64,
     failures: AtomicU32,
     /// The number of consecutive requests that timed out.
@@ -91,10 +93,14 @@ impl Target {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Records the end of a request, whatever its outcome, and wakes one waiting request.
+    /// Records the end of a request, whatever its outcome, and wakes a request that waits for the instance.
     pub(super) fn end(&self) {
         self.in_flight.fetch_sub(1, Ordering::Relaxed);
-        self.freed.notify_one();
+        match self.is_sole_owner.load(Ordering::Relaxed) {
+            // The first request in the queue may be waiting for another owner.
+            true => self.freed.notify_waiters(),
+            false => self.freed.notify_one(),
+        }
     }
 
     /// Returns whether the instance is connected and not ejected.
@@ -204,7 +210,8 @@ impl Target {
     /// slow start currently scales the instance's weight.
     fn refresh(&self, now: Instant, slow_start: Duration) -> f64 {
         let mut times = self.times();
-        if times.ejected_until.is_some_and(|until| now >= until) {
+        if times.ejected_until.is_some_and(|until| now >= until || self.is_sole_owner.load(Ordering::Relaxed))
+        {
             (times.ejected_until, times.slow_start_since) = (None, Some(now));
             self.is_ejected.store(false, Ordering::Release);
         }
@@ -292,15 +299,18 @@ impl Targets {
             find(id).is_some_and(|found| candidates[found].instance.endpoint(&policy.port) == held.endpoint)
         });
         let now = Instant::now();
+        let enforces_ownership = service.enforces_ownership() && picker.is_none();
         let mut known = Vec::with_capacity(candidates.len());
         for entry in candidates {
             let Some(target) = self.target_for(&entry, &policy.port) else { continue };
             *target.outlier.lock().unwrap_or_else(PoisonError::into_inner) = policy.outlier;
+            target.is_sole_owner.store(enforces_ownership, Ordering::Relaxed);
             let part = target.refresh(now, self.slow_start);
             known.push((entry, target, part));
         }
         let ejected = known.iter().filter(|(_, target, _)| target.is_ejected.load(Ordering::Acquire)).count();
-        let limit = known.len() as u64 * u64::from(policy.outlier.ejected_permille_max) / 1000;
+        let permille = if enforces_ownership { 0 } else { policy.outlier.ejected_permille_max };
+        let limit = known.len() as u64 * u64::from(permille) / 1000;
         self.ejection_budget.store((limit as u32).saturating_sub(ejected as u32), Ordering::Release);
         Selection::new(&service, policy, known, locale, picker)
     }
@@ -346,6 +356,7 @@ impl Targets {
             channel: Mutex::default(),
             broken: Notify::new(),
             is_connected: AtomicBool::new(false),
+            is_sole_owner: AtomicBool::new(false),
             is_ejected: AtomicBool::new(false),
             in_flight: AtomicU64::new(0),
             failures: AtomicU32::new(0),
@@ -376,6 +387,7 @@ impl Target {
             channel: Mutex::default(),
             broken: Notify::new(),
             is_connected: AtomicBool::new(true),
+            is_sole_owner: AtomicBool::new(false),
             is_ejected: AtomicBool::new(false),
             in_flight: AtomicU64::new(0),
             failures: AtomicU32::new(0),

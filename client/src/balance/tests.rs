@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use quorate_core::id::{SessionId, Zxid};
 use quorate_core::registry::policy::{CircuitBreaker, Split};
-use quorate_core::registry::{Balancing, Catalog, Policy, ServiceName};
+use quorate_core::registry::{Balancing, Catalog, KeyOptions, Policy, ServiceName};
 use quorate_core::ring::hash_key;
 use quorate_core::tree::znode::Stat;
 
@@ -23,6 +23,10 @@ struct Fixture {
 
 impl Fixture {
     fn new(policy: Policy, instances: Vec<Instance>) -> Fixture {
+        Fixture::with_keys(policy, KeyOptions::default(), instances)
+    }
+
+    fn with_keys(policy: Policy, keys: KeyOptions, instances: Vec<Instance>) -> Fixture {
         let name: ServiceName = "orders".parse().expect("the service name is valid");
         let mut catalog = Catalog::new(Zxid(0));
         let stat = |zxid| Stat {
@@ -38,6 +42,7 @@ impl Fixture {
             targets.insert(instance.id.clone(), Target::stub(policy.outlier, Arc::default()));
         }
         catalog.put(&name.policy_path(), Some(&policy.encode()), &stat(1));
+        catalog.put(&name.keys_path(), keys.encode().as_deref(), &stat(1));
         catalog.settle();
         Fixture { service: catalog.service(&name).expect("the catalog has the service").clone(), targets }
     }
@@ -124,9 +129,28 @@ fn the_better_of_two_is_picked() {
 }
 
 #[test]
-fn a_key_stays_with_its_owner_until_that_is_full() {
+fn a_key_goes_to_no_other_instance_than_its_owner() {
+    let fixture = Fixture::new(with(Balancing::RingHash), instances(&[1; 5]));
+    let owner = fixture.service.ring().locate(b"customer-42", 1)[0].instance.id.clone();
+    let pick = |hash| fixture.select(&Locale::default()).pick(hash).map(|one| one.entry.instance.id.clone());
+    fixture.targets[&owner].in_flight.store(100, Ordering::Relaxed);
+    assert_eq!(pick(Some(hash_key("customer-42"))).as_ref(), Some(&owner));
+    fixture.targets[&owner].disconnect();
+    assert_eq!(pick(Some(hash_key("customer-42"))), None);
+    assert!(
+        (0..50).all(|_| pick(None).is_some_and(|id| id != owner)),
+        "a request without a key goes elsewhere"
+    );
+}
+
+#[test]
+fn with_failover_a_key_stays_with_its_owner_until_that_is_full() {
     for balancing in [Balancing::RingHash, Balancing::Maglev] {
-        let fixture = Fixture::new(with(balancing), instances(&[1; 5]));
+        let fixture = Fixture::with_keys(
+            with(balancing),
+            KeyOptions::default().with_failover(true),
+            instances(&[1; 5]),
+        );
         let selection = fixture.select(&Locale::default());
         let pick = |key: &str| {
             selection.pick(Some(hash_key(key))).expect("an instance is available").entry.instance.id.clone()

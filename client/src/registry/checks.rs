@@ -36,12 +36,30 @@ impl Registry {
     /// health checks per instance, and withholding traffic from an instance that has not yet passed its
     /// checks.
     pub(super) async fn is_extended(&self) -> Result<bool> {
+        Ok(self.features().await?.extended)
+    }
+
+    /// Returns how much longer ephemeral instances may be missing because the cluster was restored from a backup.
+    /// A client that knew a service before should wait this long before it replaces its copy.
+    ///
+    /// # Errors
+    /// Fails if no member responds.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn restore_grace(&self) -> Result<std::time::Duration> {
+        Ok(std::time::Duration::from_millis(self.features().await?.restore_grace_ms.into()))
+    }
+
+    async fn features(&self) -> Result<v1::GetFeaturesResponse> {
         let send = |member: Connection| async move {
             RegistryClient::new(member.channel()).get_features(v1::GetFeaturesRequest {}).await
         };
         match self.client.handle.failover().call(Retry::Read, self.timeouts(), send).await {
-            Ok(response) => Ok(response.into_inner().extended),
-            Err(CallError::Failed(error)) if error.kind == ErrorKind::Unimplemented => Ok(false),
+            Ok(response) => Ok(response.into_inner()),
+            Err(CallError::Failed(error)) if error.kind == ErrorKind::Unimplemented => {
+                Ok(v1::GetFeaturesResponse::default())
+            }
             Err(error) => Err(self.rejected(rejection(error))),
         }
     }

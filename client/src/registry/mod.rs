@@ -36,8 +36,8 @@ use quorate_core::operations::request::{Consistency, ReadRequest};
 pub use quorate_core::registry::routes::{HeaderMatch, Route};
 pub use quorate_core::registry::{
     Alias, Balancing, Check, CheckKind, CheckState, Delta, Entry, Filter, Health, HealthCheck, HttpProbe,
-    Instance, Locality, Mode, Policy, PolicyEntry, Probe, ProbeTls, Service, ServiceName, ServiceRing,
-    Status,
+    Instance, KeyOptions, Locality, Mode, PointsPerWeight, Policy, PolicyEntry, Probe, ProbeTls, Service,
+    ServiceName, ServiceRing, Status,
 };
 use quorate_core::registry::{Catalog, registration};
 use quorate_core::tree::znode::CreateMode;
@@ -181,7 +181,8 @@ impl Registry {
         }
     }
 
-    /// Replaces the service's whole policy atomically, except for its [routes](Registry::set_routes).
+    /// Replaces the service's whole policy atomically, except for its [routes](Registry::set_routes) and
+    /// [key options](Registry::set_key_options).
     ///
     /// # Errors
     /// Fails with `BadArguments` or `TooLarge` if a field is invalid, and with `NoAuth` if the client may not
@@ -263,6 +264,9 @@ impl Registry {
         mut instance: Instance,
     ) -> Result<Zxid> {
         let rejected = |error| self.rejected(error);
+        if instance.address != entry.instance.address {
+            instance.normalize_address().map_err(rejected)?;
+        }
         if instance.has_extensions() && !entry.instance.has_extensions() {
             registration::check_supported(&instance, self.is_extended().await?).map_err(rejected)?;
         }
@@ -291,6 +295,11 @@ impl Registry {
         session: Option<SessionId>,
         marker: Option<&str>,
     ) -> Result<Zxid> {
+        let instance = &mut instance.clone();
+        instance.normalize_address().map_err(|error| self.rejected(error))?;
+        if let Some(limitation) = instance.limitation("") {
+            tracing::warn!(%service, "{limitation}");
+        }
         let admission = self.admit(service, instance).await?;
         // First try a plain create, which succeeds in the common case: the instance id is free and the
         // service exists.
@@ -523,6 +532,8 @@ impl ServiceFollower {
     /// Waits until the service has changed since the last call (or since the start).
     ///
     /// # Errors
+    /// Fails with `NoAuth` if the client may no longer read the service.
+    ///
     /// Fails if the session has ended. The local copy of the service is then no longer updated: call
     /// [`Client::ensure_session`] and follow the service again. The load-balanced channels of the `balance`
     /// module do this automatically.
@@ -543,6 +554,14 @@ impl Drop for ServiceFollower {
     fn drop(&mut self) {
         self.task.abort();
     }
+}
+
+/// Whether a node has children, and whether this client may read any of them.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Listing {
+    Empty,
+    Denied,
+    Readable,
 }
 
 /// Applies watch events to the local copy of one service.
@@ -670,11 +689,20 @@ impl Updater {
         // The service's direct children are its policy and the parents of its instances and imports.
         self.read_children(&service).await?;
         self.read(&self.name.routes_path()).await?;
-        self.read_children(&self.name.instances_path()).await?;
-        self.read_children(&format!("{service}/imports")).await
+        self.read(&self.name.keys_path()).await?;
+        let local = self.read_children(&self.name.instances_path()).await?;
+        let imported = self.read_children(&format!("{service}/imports")).await?;
+        match local.max(imported) {
+            Listing::Denied => Err(Error::Refused {
+                error: Rejection::new(ErrorKind::NoAuth, service),
+                zxid: self.client.last_zxid(),
+            }),
+            Listing::Empty | Listing::Readable => Ok(()),
+        }
     }
 
-    async fn read_children(&mut self, parent: &str) -> Result<()> {
+    async fn read_children(&mut self, parent: &str) -> Result<Listing> {
+        let mut listing = Listing::Empty;
         let mut after: Option<String> = None;
         loop {
             let mut list = self.client.list(parent).with_stat().with_data().limit(PAGE_SIZE);
@@ -683,16 +711,17 @@ impl Updater {
             }
             let list = match list.consistency(Consistency::Session).await {
                 Ok(list) => list,
-                Err(error) if error.kind() == ErrorKind::NoNode => return Ok(()),
+                Err(error) if error.kind() == ErrorKind::NoNode => return Ok(listing),
                 Err(error) => return Err(error),
             };
             after = list.children.last().map(|child| child.name.clone());
             for child in list.children {
+                listing = listing.max(if child.stat.is_some() { Listing::Readable } else { Listing::Denied });
                 let stat = child.stat.unwrap_or_default();
                 self.catalog.put(&format!("{parent}/{}", child.name), child.data.as_deref(), &stat);
             }
             if !list.more {
-                return Ok(());
+                return Ok(listing);
             }
         }
     }

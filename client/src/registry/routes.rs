@@ -1,10 +1,10 @@
-//! Sets the routes of a service's policy.
+//! Sets the routes and the key options of a service's policy.
 
 use quorate_core::error::ErrorKind;
 use quorate_core::operations::command::Operation;
 use quorate_core::registry::routes;
 
-use super::{ATTEMPTS_MAX, Policy, Registry, Route};
+use super::{ATTEMPTS_MAX, KeyOptions, Policy, Registry, Route, ServiceName};
 use crate::error::{Error, Result};
 
 impl Registry {
@@ -33,19 +33,41 @@ impl Registry {
     pub async fn set_routes(&self, service: &str, routes: &[Route]) -> Result<()> {
         let service = self.name(service)?;
         routes::validate(routes).map_err(|error| self.rejected(error))?;
+        self.set_policy_children(&service, &[routes::child(&service, routes)]).await
+    }
+
+    /// Replaces the policy's options for keys, and keeps its other settings. Members and SDKs up to 0.3.0 ignore
+    /// these options.
+    ///
+    /// # Errors
+    /// Same as [`Registry::set_routes`].
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the write may or may not be applied.
+    pub async fn set_key_options(&self, service: &str, keys: KeyOptions) -> Result<()> {
+        let service = self.name(service)?;
+        keys.validate().map_err(|error| self.rejected(error))?;
+        self.set_policy_children(&service, &[(service.keys_path(), keys.encode())]).await
+    }
+
+    async fn set_policy_children(
+        &self,
+        service: &ServiceName,
+        children: &[routes::PolicyChild],
+    ) -> Result<()> {
         let mut last = None;
         for _ in 0..ATTEMPTS_MAX {
             let transactions = match self.client.get(&service.policy_path()).await {
                 Ok(node) => routes::transactions(
-                    &service,
+                    service,
                     node.data.unwrap_or_default(),
-                    routes,
+                    children,
                     Some(node.stat.version),
                 ),
                 Err(error) if error.kind() == ErrorKind::NoNode => {
-                    self.create_parents(&service).await?;
+                    self.create_parents(service).await?;
                     // Only create the policy: replacing it would undo another client's concurrent write.
-                    vec![routes::creation(&service, Policy::default().encode(), routes)]
+                    vec![routes::creation(service, Policy::default().encode(), children)]
                 }
                 Err(error) => return Err(error),
             };

@@ -57,8 +57,9 @@ impl RegistrationTask {
     pub(super) async fn register(
         registry: Registry,
         service: ServiceName,
-        instance: Instance,
+        mut instance: Instance,
     ) -> Result<RegistrationTask> {
+        instance.normalize_address().map_err(|error| registry.rejected(error))?;
         let (session, nonce) = (registry.client.session_id(), fastrand::u32(..));
         let marker = marker_path(&service, session, nonce);
         let registered = registry.put(&service, &instance, Some(session), Some(&marker)).await?;

@@ -18,7 +18,7 @@ use super::import::{Parts, parse_node_name};
 use super::layout::{RegistryPath, classify};
 use super::routes::{self, Route};
 use super::service::{Entry, PolicyEntry, Service};
-use super::{Import, Instance, Policy, ServiceName};
+use super::{Import, Instance, KeyOptions, Policy, ServiceName};
 use crate::error::{Error, ErrorKind};
 use crate::id::{Timestamp, Zxid};
 use crate::tree::znode::Stat;
@@ -74,6 +74,7 @@ struct Pending {
     unreadable: BTreeMap<String, Option<Zxid>>,
     policy: Option<Option<Arc<PolicyEntry>>>,
     routes: Option<Arc<[Route]>>,
+    keys: Option<KeyOptions>,
     exists: Option<bool>,
     /// Changes to the znodes that store instances imported from other clusters, by znode name. Each value
     /// holds the new contents, and a flag that is true if the source cluster is marked as unreachable. The
@@ -155,6 +156,9 @@ impl Catalog {
                 let routes = routes::decode(data.unwrap_or_default()).unwrap_or_default();
                 self.pending(name, stat.mzxid).routes = Some(routes.into());
             }
+            RegistryPath::Keys(name) => {
+                self.pending(name, stat.mzxid).keys = Some(KeyOptions::decode(data.unwrap_or_default()));
+            }
             RegistryPath::Unrecognized(name) => {
                 self.pending(name, stat.czxid);
             }
@@ -173,6 +177,7 @@ impl Catalog {
         if let RegistryPath::Instance(name, _)
         | RegistryPath::Policy(name)
         | RegistryPath::Routes(name)
+        | RegistryPath::Keys(name)
         | RegistryPath::Import(name, _) = classify(path)
         {
             self.pending(name, zxid);
@@ -191,6 +196,7 @@ impl Catalog {
             }
             RegistryPath::Policy(name) => self.pending(name, zxid).policy = Some(None),
             RegistryPath::Routes(name) => self.pending(name, zxid).routes = Some(Arc::default()),
+            RegistryPath::Keys(name) => self.pending(name, zxid).keys = Some(KeyOptions::default()),
             RegistryPath::Import(name, link) => {
                 let pending = self.pending(name, zxid);
                 pending.unreadable.insert(format!(".{link}"), None);
@@ -294,8 +300,11 @@ impl Catalog {
         let old = tracked.current.clone();
         let exists = pending.exists.unwrap_or(tracked.exists);
         let is_idle = pending.entries.is_empty() && pending.policy.is_none() && pending.unreadable.is_empty();
-        let is_idle =
-            is_idle && pending.stale.is_empty() && pending.exports.is_empty() && pending.routes.is_none();
+        let is_idle = is_idle
+            && pending.stale.is_empty()
+            && pending.exports.is_empty()
+            && pending.routes.is_none()
+            && pending.keys.is_none();
         let version = old.version().max(pending.last);
         // A write to the data of the service's own node does not change the service, so it must not push an
         // earlier version out of the history.
@@ -326,6 +335,7 @@ impl Catalog {
         let routes = pending.routes.unwrap_or_else(|| old.routes.clone());
         let mut service = Service::new(name.clone(), version, entries, policy, unreadable, base);
         service.routes = routes;
+        service.keys = pending.keys.unwrap_or(old.keys);
         let service = Arc::new(service);
         tracked.current = service.clone();
         if old.version() > Zxid(0) {

@@ -76,6 +76,11 @@ impl ServiceName {
         format!("{}/policy/routes", self.path())
     }
 
+    /// Returns the path of the node that stores the policy's options for keys.
+    pub fn keys_path(&self) -> String {
+        format!("{}/policy/keys", self.path())
+    }
+
     /// Returns the path of the node that stores this service's instances imported from the linked cluster
     /// named `link`.
     pub fn import_path(&self, link: &str) -> String {
@@ -152,6 +157,8 @@ pub enum RegistryPath<'a> {
     Policy(ServiceName),
     /// The node that stores a service's request routing rules.
     Routes(ServiceName),
+    /// The node that stores a policy's options for keys.
+    Keys(ServiceName),
     /// A service's `imports` or `exports` node. The children of `imports` store instances copied from other
     /// clusters. The children of `exports` name the clusters that may copy this service.
     Links(ServiceName),
@@ -185,6 +192,7 @@ pub fn classify(path: &str) -> RegistryPath<'_> {
         ["instances"] => RegistryPath::Instances(name),
         ["policy"] => RegistryPath::Policy(name),
         ["policy", "routes"] => RegistryPath::Routes(name),
+        ["policy", "keys"] => RegistryPath::Keys(name),
         ["imports" | "exports"] => RegistryPath::Links(name),
         ["instances", id] if is_label(id) => RegistryPath::Instance(name, id),
         ["imports", node] if parse_node_name(node).is_some() => RegistryPath::Import(name, node),

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   /quorate/registry/<namespace>/<service>/instances/<id>    one encoded instance
-//!                                          /policy            the traffic policy; its child `routes` holds its routes
+//!                                          /policy            the traffic policy; its children are `routes` and `keys`
 //!                                          /imports           instances copied from linked clusters
 //!                                          /exports           the clusters that may copy this service
 //! ```
@@ -18,6 +18,8 @@
 //! - [`withheld`] keeps traffic away from certain unhealthy instances even when too few others are healthy.
 //! - [`registration`] builds the write that registers an instance.
 //! - [`service`] is an immutable view of one version of a service, with its hash ring.
+//! - [`keys`] holds the policy's options for keys, and [`ownership`] finds where clients disagree on them.
+//! - `address` checks that clients can dial an instance.
 //! - `entries` stores a service's instances so that its versions share memory.
 //! - [`catalog`] indexes all services, and follows the tree's changes.
 //! - [`import`] stores the instances copied from linked clusters.
@@ -28,6 +30,7 @@
 //!
 //! The server, not this module, runs the health checks and manages leases.
 
+mod address;
 pub mod catalog;
 pub mod configuration;
 mod entries;
@@ -36,9 +39,11 @@ pub mod filter;
 pub mod health_check;
 pub mod import;
 pub mod instance;
+pub mod keys;
 pub mod layout;
 pub mod locality;
 pub mod names;
+pub mod ownership;
 pub mod policy;
 pub mod probe;
 pub mod record;
@@ -54,6 +59,7 @@ pub use filter::Filter;
 pub use health_check::{CheckState, HealthCheck};
 pub use import::{Import, Imported};
 pub use instance::{Check, CheckKind, Health, Instance, Locality, Mode, Status};
+pub use keys::{KeyOptions, PointsPerWeight};
 pub use layout::ServiceName;
 pub use policy::{Balancing, Policy};
 pub use probe::{HttpProbe, Probe, ProbeTls};

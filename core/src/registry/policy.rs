@@ -80,7 +80,7 @@ pub enum Balancing {
     PeakEwma,
     /// Of two random instances, picks the one that reports the lower load.
     LeastLoad,
-    /// Picks by the request's key on a consistent hash ring, with bounded loads.
+    /// Picks by the request's key on a consistent hash ring.
     RingHash,
     /// Picks by the request's key in a Maglev table.
     Maglev,
@@ -237,6 +237,11 @@ impl Balancing {
         Balancing::RingHash,
         Balancing::Maglev,
     ];
+
+    /// Returns whether the algorithm picks by the request's key.
+    pub fn is_keyed(self) -> bool {
+        matches!(self, Balancing::RingHash | Balancing::Maglev)
+    }
 
     /// Returns the algorithm with this [`name`](Balancing::name), if there is one.
     pub fn from_name(name: &str) -> Option<Balancing> {

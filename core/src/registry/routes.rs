@@ -180,40 +180,49 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<Route>, Error> {
     Ok(routes)
 }
 
-/// Builds the transactions that can store an encoded policy and its routes. Only one of them is needed, but
-/// which one depends on whether the policy's znode and the routes' znode already exist. The caller tries them
-/// in order, moving on whenever one fails with `NoNode` or `NodeExists`.
+/// The path of a child of a policy's znode, with its new data, or with `None` to remove it.
+pub type PolicyChild = (String, Option<Bytes>);
+
+/// Returns the child of the policy's znode that stores `routes`.
+pub fn child(service: &ServiceName, routes: &[Route]) -> PolicyChild {
+    (service.routes_path(), (!routes.is_empty()).then(|| encode(routes)))
+}
+
+/// Builds the transactions that can store an encoded policy and its `children`. Only one of them is needed, but
+/// which one depends on which znodes exist. The caller tries them in order, moving on whenever one fails with
+/// `NoNode` or `NodeExists`.
 ///
 /// `version` is the expected version of the policy's znode. `None` accepts any version, and creates the znode
 /// if it is missing.
 pub fn transactions(
     service: &ServiceName,
     policy: Bytes,
-    routes: &[Route],
+    children: &[PolicyChild],
     version: Option<i32>,
 ) -> Vec<Vec<MultiOperation>> {
     let set = |path, data, version| MultiOperation::SetData { path, data: Some(data), version };
-    let replace_policy = set(service.policy_path(), policy.clone(), version.unwrap_or(-1));
-    let replace_routes = match routes {
-        [] => MultiOperation::Delete { path: service.routes_path(), version: -1 },
-        _ => set(service.routes_path(), encode(routes), -1),
-    };
-    let mut transactions =
-        vec![vec![replace_policy.clone(), replace_routes], with_new_routes(replace_policy, service, routes)];
+    let mut transactions = vec![vec![set(service.policy_path(), policy.clone(), version.unwrap_or(-1))]];
+    for (path, data) in children.iter().cloned() {
+        let (if_present, if_absent) = match data {
+            Some(data) => (set(path.clone(), data.clone(), -1), vec![create(path, data)]),
+            None => (MultiOperation::Delete { path, version: -1 }, Vec::new()),
+        };
+        let alternatives = [vec![if_present], if_absent];
+        let extended = transactions
+            .iter()
+            .flat_map(|start| alternatives.iter().map(move |end| [&start[..], end].concat()));
+        transactions = extended.collect();
+    }
     if version.is_none() {
-        transactions.push(creation(service, policy, routes));
+        transactions.push(creation(service, policy, children));
     }
     transactions
 }
 
-/// Builds the transaction that stores an encoded policy and its routes, for a service that has no policy.
-pub fn creation(service: &ServiceName, policy: Bytes, routes: &[Route]) -> Vec<MultiOperation> {
-    with_new_routes(create(service.policy_path(), policy), service, routes)
-}
-
-fn with_new_routes(policy: MultiOperation, service: &ServiceName, routes: &[Route]) -> Vec<MultiOperation> {
-    let routes = (!routes.is_empty()).then(|| create(service.routes_path(), encode(routes)));
-    std::iter::once(policy).chain(routes).collect()
+/// Builds the transaction that stores an encoded policy and its `children`, for a service that has no policy.
+pub fn creation(service: &ServiceName, policy: Bytes, children: &[PolicyChild]) -> Vec<MultiOperation> {
+    let children = children.iter().cloned().filter_map(|(path, data)| Some(create(path, data?)));
+    std::iter::once(create(service.policy_path(), policy)).chain(children).collect()
 }
 
 fn create(path: String, data: Bytes) -> MultiOperation {

@@ -7,8 +7,9 @@ use std::sync::{Arc, OnceLock};
 
 use super::entries::Entries;
 use super::locality::rank_of_cluster;
+use super::ownership::Warning;
 use super::routes::Route;
-use super::{Filter, Instance, Policy, ServiceName, Status};
+use super::{Filter, Instance, KeyOptions, Policy, ServiceName, Status};
 use crate::id::{SessionId, Zxid};
 use crate::ring::{Member, Placement, Ring};
 
@@ -66,6 +67,8 @@ pub struct Service {
     contiguous: OnceLock<Vec<Arc<Entry>>>,
     policy: Option<Arc<PolicyEntry>>,
     pub(super) routes: Arc<[Route]>,
+    pub(super) keys: KeyOptions,
+    pub(super) warnings: OnceLock<Vec<Warning>>,
     /// The number of this service's znodes that should hold local or imported instances, but cannot be
     /// decoded.
     unreadable: u32,
@@ -118,7 +121,21 @@ impl Service {
     ) -> Service {
         let (contiguous, routes) = (OnceLock::new(), Arc::default());
         let (ring, owning) = (OnceLock::new(), OnceLock::new());
-        Service { name, version, entries, contiguous, policy, routes, unreadable, ring, owning, base }
+        let (keys, warnings) = Default::default();
+        Service {
+            name,
+            version,
+            entries,
+            contiguous,
+            policy,
+            routes,
+            keys,
+            warnings,
+            unreadable,
+            ring,
+            owning,
+            base,
+        }
     }
 
     /// Returns the service's name.
@@ -164,6 +181,26 @@ impl Service {
     /// Returns the routes of the policy, in the order in which they are tried.
     pub fn routes(&self) -> &[Route] {
         if self.policy.is_some() { &self.routes } else { &[] }
+    }
+
+    /// Returns the policy's options for keys.
+    pub fn key_options(&self) -> KeyOptions {
+        if self.policy.is_some() { self.keys } else { KeyOptions::default() }
+    }
+
+    /// Returns whether clients must send each key to its owner, even if that instance fails.
+    pub fn enforces_ownership(&self) -> bool {
+        self.policy.as_ref().is_some_and(|entry| entry.policy.balancing.is_keyed()) && !self.keys.failover
+    }
+
+    /// Returns the weights of the ring's members, without building the ring.
+    pub fn ring_weights(&self) -> Vec<u32> {
+        self.serving().0.iter().map(|entry| entry.instance.weight).collect()
+    }
+
+    pub(super) fn points_per_weight(&self) -> Option<u32> {
+        let is_used = self.policy.as_ref().is_some_and(|entry| entry.policy.ring_points_min == 0);
+        self.keys.points_per_weight.fixed().filter(|_| is_used)
     }
 
     /// Returns the number of this service's znodes that should hold local or imported instances, but cannot
@@ -245,7 +282,7 @@ impl Service {
         }
         let policy = self.policy();
         let members: Vec<Member> = entries.into_iter().map(|entry| member(entry, &policy.port)).collect();
-        Arc::new(Ring::new(members, policy.sizing()))
+        Arc::new(Ring::with_points_per_weight(members, policy.sizing(), self.points_per_weight()))
     }
 
     /// Returns this version's ring. It is built on first use, incrementally from an earlier version's ring if
@@ -265,12 +302,15 @@ impl Service {
         let (entries, is_panicking) = self.serving();
         let policy = self.policy();
         let members: Vec<Member> = entries.iter().map(|entry| member(entry, &policy.port)).collect();
+        let (sizing, unit) = (policy.sizing(), self.points_per_weight());
         let ring = match &self.base {
-            Some(base) if base.ring.sizing() == policy.sizing() => match base.ring.members() == members {
-                true => base.ring.clone(),
-                false => Arc::new(base.ring.update(members)),
-            },
-            _ => Arc::new(Ring::new(members, policy.sizing())),
+            Some(base) if (base.ring.sizing(), base.ring.points_per_weight()) == (sizing, unit) => {
+                match base.ring.members() == members {
+                    true => base.ring.clone(),
+                    false => Arc::new(base.ring.update(members)),
+                }
+            }
+            _ => Arc::new(Ring::with_points_per_weight(members, sizing, unit)),
         };
         ServiceRing { ring, entries, is_panicking }
     }

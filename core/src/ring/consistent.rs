@@ -24,6 +24,7 @@ use super::{Member, Placement, RingSize, Sizing, Visited, sorted};
 pub struct Ring {
     members: Arc<[Member]>,
     sizing: Sizing,
+    points_per_weight: Option<u32>,
     size: RingSize,
     points: Vec<u32>,
     hashes: Vec<u64>,
@@ -39,26 +40,31 @@ type Point = (u64, u32);
 impl Ring {
     /// Builds a ring; the order of the members does not matter.
     pub fn new(members: impl IntoIterator<Item = Member>, sizing: Sizing) -> Ring {
+        Ring::with_points_per_weight(members, sizing, None)
+    }
+
+    /// Builds a ring whose points are counted as [`Sizing::allocate`] describes.
+    pub fn with_points_per_weight(
+        members: impl IntoIterator<Item = Member>,
+        sizing: Sizing,
+        points_per_weight: Option<u32>,
+    ) -> Ring {
         let members = sorted(members);
-        let weights = weights(&members);
-        let size = sizing.resolve(&weights);
-        let counts = size.points(&weights);
+        let (size, counts) = sizing.allocate(&weights(&members), points_per_weight);
         let mut points: Vec<Point> = Vec::with_capacity(counts.iter().map(|count| *count as usize).sum());
         for (index, (member, count)) in members.iter().zip(&counts).enumerate() {
             push_points(&mut points, &member.key, 0..*count, index as u32);
         }
         points.sort_unstable();
         let (hashes, owners) = points.into_iter().unzip();
-        Ring::of_points(members, sizing, size, counts, hashes, owners)
+        Ring::of_points(members, sizing, points_per_weight, size, counts, hashes, owners)
     }
 
     /// Returns the ring for a new member set by merging only the differences into this one. The result equals
     /// that of [`Ring::new`], but is much faster to compute when few members change.
     pub fn update(&self, members: impl IntoIterator<Item = Member>) -> Ring {
         let members = sorted(members);
-        let weights = weights(&members);
-        let size = self.sizing.resolve(&weights);
-        let counts = size.points(&weights);
+        let (size, counts) = self.sizing.allocate(&weights(&members), self.points_per_weight);
         // Map each old member index to its new index, and collect the points to remove and to add.
         let mut moved = vec![u32::MAX; self.members.len()];
         let (mut removed, mut added): (Vec<Point>, Vec<Point>) = (Vec::new(), Vec::new());
@@ -87,7 +93,7 @@ impl Ring {
         removed.sort_unstable();
         added.sort_unstable();
         let (hashes, owners) = self.merge(&moved, &removed, &added);
-        Ring::of_points(members, self.sizing, size, counts, hashes, owners)
+        Ring::of_points(members, self.sizing, self.points_per_weight, size, counts, hashes, owners)
     }
 
     /// Returns the size parameters that gRPC or Envoy need to build the same ring.
@@ -98,6 +104,11 @@ impl Ring {
     /// Returns the rule that derives the ring's size from its members.
     pub fn sizing(&self) -> Sizing {
         self.sizing
+    }
+
+    /// Returns the points for each unit of weight, if they were given.
+    pub fn points_per_weight(&self) -> Option<u32> {
+        self.points_per_weight
     }
 
     /// Returns the number of points.
@@ -180,6 +191,7 @@ impl Ring {
     fn of_points(
         members: Arc<[Member]>,
         sizing: Sizing,
+        points_per_weight: Option<u32>,
         size: RingSize,
         points: Vec<u32>,
         hashes: Vec<u64>,
@@ -198,7 +210,7 @@ impl Ring {
             before += *bucket;
             *bucket = before;
         }
-        Ring { members, sizing, size, points, hashes, owners, buckets, shift }
+        Ring { members, sizing, points_per_weight, size, points, hashes, owners, buckets, shift }
     }
 }
 

@@ -4,6 +4,7 @@
 //! - [`Ring`] is the default algorithm. It builds the same ring as gRPC's `ring_hash` (gRFC A42, with XXH64),
 //!   so that the SDK, gRPC's xDS client and Envoy choose the same instance.
 //! - [`size`] computes how many points each member gets on the ring.
+//! - [`reproduce`] finds the parameters from which gRPC and Envoy build a given ring.
 //! - [`Maglev`], [`Rendezvous`] and [`Jump`] are alternatives to the ring. All four implement [`Placement`].
 //! - [`bounded`] adds a limit on each member's load to any of the algorithms.
 //! - [`movement`] measures how many keys move when the members change, and [`picture`] draws a ring as SVG.
@@ -22,6 +23,7 @@ mod maglev;
 pub mod movement;
 pub mod picture;
 mod rendezvous;
+pub mod reproduce;
 pub mod size;
 
 use std::sync::Arc;

@@ -4,9 +4,9 @@
 //! number of points. The ring is capped at `max` points. With a fixed `min`, every member's point count
 //! changes when a member joins or leaves, so keys also move between the unchanged members.
 //!
-//! [`Sizing::Stable`] avoids this by choosing `min` so that a member's point count depends only on its own
-//! weight. The only keys that move are then those that a new member takes over. (With unequal weights,
-//! rounding can change a member's count by one point.)
+//! [`Sizing::Stable`] avoids this by choosing `min` so that a member's point count is proportional to its
+//! weight. The factor follows the average weight, unless it is given to [`Sizing::allocate`]. While it stays
+//! the same, the only keys that move are those of the member that joins or leaves.
 
 /// The target number of points on the ring for a member of average weight. Such a member can get up to twice
 /// as many, because the number of points per unit of weight is rounded up to a power of two.
@@ -15,6 +15,9 @@ pub const POINTS: u64 = 256;
 pub const RING_POINTS_MAX: u64 = 8 << 20;
 /// The default limit on the number of points in a ring. A ring of this size takes 12 MiB of memory.
 pub const RING_POINTS_DEFAULT: u64 = 1 << 20;
+/// The limit on the average number of points per member, if the points per weight are given. It keeps a few
+/// heavy members from making a huge ring.
+const MEMBER_POINTS_MAX: u64 = 1 << 17;
 
 /// The two ring size parameters of gRFC A42. Together with the ordered list of members, they fully determine
 /// the ring.
@@ -53,18 +56,44 @@ impl Sizing {
             Sizing::Stable { max } => RingSize::stable(weights, max),
         }
     }
+
+    /// Returns the size parameters and the number of points of each member. With [`Sizing::Stable`], each
+    /// member gets `points_per_weight` times its weight, for as long as the ring has room.
+    pub fn allocate(self, weights: &[u32], points_per_weight: Option<u32>) -> (RingSize, Vec<u32>) {
+        let size = self.resolve(weights);
+        // While the given factor is the automatic one, round as released SDKs do, so that they agree.
+        let differs = |unit: &u32| !weights.is_empty() && *unit != automatic_points_per_weight(weights);
+        let (Sizing::Stable { .. }, Some(unit)) = (self, points_per_weight.filter(differs)) else {
+            return (size, size.points(weights));
+        };
+        let total = total_weight(weights).saturating_mul(unit.into());
+        let max = total.min(size.max).min(MEMBER_POINTS_MAX * weights.len() as u64);
+        let size = RingSize { min: max, max };
+        match max < total {
+            true => (size, size.points(weights)),
+            false => (size, weights.iter().map(|weight| weight * unit).collect()),
+        }
+    }
+}
+
+/// Returns the smallest power of two that, as points per unit of weight, gives the average member at least
+/// [`POINTS`] points. It changes only when the average weight crosses a power of two.
+pub fn automatic_points_per_weight(weights: &[u32]) -> u32 {
+    (POINTS * weights.len() as u64).div_ceil(total_weight(weights).max(1)).next_power_of_two() as u32
+}
+
+/// Returns the sum of `weights`.
+pub fn total_weight(weights: &[u32]) -> u64 {
+    weights.iter().copied().map(u64::from).sum()
 }
 
 impl RingSize {
-    /// Returns size parameters that give each member about `weight × unit` points. `unit` is the smallest
-    /// power of two for which the average member gets at least [`POINTS`] points. `unit` therefore changes
-    /// only when the members' average weight crosses a power of two.
+    /// Returns size parameters that give each member about its weight times [`automatic_points_per_weight`].
     fn stable(weights: &[u32], max: u64) -> RingSize {
         let max = max.clamp(1, RING_POINTS_MAX);
-        let total: u64 = weights.iter().map(|weight| u64::from(*weight)).sum();
+        let total = total_weight(weights);
         let Some(lightest) = weights.iter().min() else { return RingSize { min: 1, max } };
-        let target = (POINTS * weights.len() as u64).div_ceil(total.max(1));
-        let unit = target.next_power_of_two();
+        let unit = u64::from(automatic_points_per_weight(weights));
         let lightest_points = (u64::from(*lightest) * unit) as f64;
         // gRFC A42 rounds up the point count of the member with the lowest weight. Aim half a point below the
         // intended count, so that floating-point error cannot make it round up to the next integer.

@@ -33,6 +33,20 @@ const ZXID_JUMP: u64 = 1 << 40;
 const ANCESTORS_MAX: usize = 32;
 
 impl State {
+    /// Returns the zxid at which a restored cluster began, and the time of its first write if there has been one.
+    /// Returns `None` if the cluster was not restored, or if the change log no longer reaches back that far.
+    pub fn restore_point(&self) -> Option<(Zxid, Option<Timestamp>)> {
+        if self.cluster.ancestors.is_empty() || self.changes.numbers().start > 0 {
+            return None;
+        }
+        // A deletion carries the times of the deleted node.
+        let first = self
+            .changes_since(self.changes.floor)
+            .ok()?
+            .find(|change| change.stat.mzxid == change.position.zxid);
+        Some((self.changes.floor.zxid, first.map(|change| change.stat.mtime)))
+    }
+
     /// Converts this state, loaded from a snapshot, into the initial state of the new cluster `id`. Keeps the
     /// tree, ACLs and settings, and drops sessions and other client state. `now` is the time of the restore.
     ///

@@ -320,6 +320,7 @@ impl From<Policy> for v1::Policy {
             }),
             panic_permille: Some(policy.panic_permille),
             routes: None,
+            keys: None,
         }
     }
 }

@@ -1,6 +1,7 @@
-//! Converts a service's consistent hash ring to its wire form.
+//! Converts a service's consistent hash ring, and the options and warnings that concern it.
 
-use quorate_core::registry::{Service, Status};
+use quorate_core::registry::ownership::Warning;
+use quorate_core::registry::{KeyOptions, PointsPerWeight, Service, Status};
 use quorate_core::ring::Placement;
 
 use crate::v1;
@@ -23,7 +24,38 @@ pub fn ring(service: &Service) -> v1::GetRingResponse {
         max_ring_size: current.ring.size().max,
         members: members.collect(),
         points: current.ring.len() as u64,
+        points_max: service.policy().ring_points_max,
+        points_per_weight: current.ring.points_per_weight().unwrap_or(0),
+        warnings: Vec::new(),
         panicking: current.is_panicking,
         draining: draining.map(|entry| entry.instance.id.clone()).collect(),
+    }
+}
+
+impl From<&Warning> for v1::OwnershipWarning {
+    fn from((cause, message): &Warning) -> v1::OwnershipWarning {
+        v1::OwnershipWarning { cause: cause.name().into(), message: message.clone() }
+    }
+}
+
+impl From<KeyOptions> for v1::KeyOptions {
+    fn from(keys: KeyOptions) -> v1::KeyOptions {
+        let current = (keys.points_per_weight == PointsPerWeight::Current).then_some(0);
+        v1::KeyOptions {
+            failover: keys.failover,
+            points_per_weight: keys.points_per_weight.fixed().or(current),
+        }
+    }
+}
+
+impl From<v1::KeyOptions> for KeyOptions {
+    fn from(wire: v1::KeyOptions) -> KeyOptions {
+        KeyOptions::default().with_failover(wire.failover).with_points_per_weight(
+            match wire.points_per_weight {
+                None => PointsPerWeight::Automatic,
+                Some(0) => PointsPerWeight::Current,
+                Some(points) => PointsPerWeight::Fixed(points),
+            },
+        )
     }
 }

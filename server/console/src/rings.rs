@@ -128,6 +128,7 @@ async fn readable_service(
     let name = ServiceName::new(namespace, service)?;
     let discovery = principal.discovery();
     discovery.wait_directory(Consistency::Session).await?;
+    discovery.check_readable(&name, &principal.identities)?;
     let service = discovery.service(&name);
     discovery.check_visible(&name, service.entries().to_vec(), &principal.identities).map_err(|error| {
         Error::new(

@@ -235,6 +235,7 @@ pub async fn service(principal: Principal, query: ServiceQuery) -> JsonResult<In
     let discovery = principal.discovery();
     discovery.wait_directory(Consistency::Session).await?;
     let service = discovery.service(&name);
+    discovery.check_access(&service, &principal.identities)?;
     let visible = discovery.visible(&name, service.entries(), &principal.identities);
     let shares = discovery.traffic(&service, &visible, String::new(), &principal.identities);
     let mut visible: Vec<&Arc<Entry>> =

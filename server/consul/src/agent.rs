@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use axum::Json;
+use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use quorate_coordination::serving::Serving;
 use quorate_core::access::roles::Role;
@@ -14,6 +15,7 @@ use quorate_core::registry::layout;
 use quorate_discovery::directory::Found;
 use serde_json::json;
 
+use crate::blocking::filter_mark;
 use crate::failure::Failure;
 use crate::node;
 use crate::record::Record;
@@ -44,16 +46,19 @@ pub fn describe(call: &Call<'_>) -> Result<Response, Failure> {
 
 /// Handles `agent/services`.
 pub async fn services(call: &Call<'_>) -> Result<Response, Failure> {
-    let found = own_instances(call, None).await?;
+    let (found, is_filtered) = own_instances(call, None).await?;
     let records: Vec<_> = found.iter().map(|(service, entry)| Record::new(service, entry)).collect();
     let services: BTreeMap<_, _> =
         records.iter().map(|record| (&record.alias.id, record.service())).collect();
-    Ok(Json(services).into_response())
+    Ok((filter_mark(call, is_filtered), Json(services)).into_response())
 }
 
 /// Handles `agent/service/ID`.
 pub async fn service(call: &Call<'_>, id: &str) -> Result<Response, Failure> {
-    let found = own_instances(call, Some(id)).await?;
+    let (found, is_filtered) = own_instances(call, Some(id)).await?;
+    if found.is_empty() && is_filtered {
+        return Err(Failure::new(StatusCode::FORBIDDEN, "Permission denied"));
+    }
     let (service, entry) = found.first().ok_or_else(|| unknown(id))?;
     let record = Record::new(service, entry);
     Ok(Json(record.service()).into_response())
@@ -62,7 +67,7 @@ pub async fn service(call: &Call<'_>, id: &str) -> Result<Response, Failure> {
 /// Handles `agent/checks`: lists the health checks that the calling host has registered. Each check's latest
 /// output is fetched from the leader, because outputs are not replicated.
 pub async fn checks(call: &Call<'_>) -> Result<Response, Failure> {
-    let mut found = own_instances(call, None).await?;
+    let (mut found, is_filtered) = own_instances(call, None).await?;
     found.sort_by(|(a, _), (b, _)| a.cmp(b));
     let latest = found.chunk_by(|(a, _), (b, _)| a == b).map(|of_service| async move {
         let entries: Vec<_> = of_service.iter().map(|(_, entry)| entry).collect();
@@ -81,12 +86,12 @@ pub async fn checks(call: &Call<'_>) -> Result<Response, Failure> {
         }
         checks.insert(check.check_id.clone(), check);
     }
-    Ok(Json(checks).into_response())
+    Ok((filter_mark(call, is_filtered), Json(checks)).into_response())
 }
 
 /// Returns the instances that the calling host has registered and that the caller may read. With `id`,
-/// returns only those registered under that service id.
-async fn own_instances(call: &Call<'_>, id: Option<&str>) -> Result<Vec<Found>, Failure> {
+/// returns only those registered under that service id. Also returns whether any were unreadable.
+async fn own_instances(call: &Call<'_>, id: Option<&str>) -> Result<(Vec<Found>, bool), Failure> {
     let (discovery, node) = (call.discovery(), call.node()?);
     discovery.wait_directory(call.consistency()?).await?;
     call.coordinator()
@@ -96,8 +101,10 @@ async fn own_instances(call: &Call<'_>, id: Option<&str>) -> Result<Vec<Found>, 
         None => discovery.instances_of_node(&node.name),
     };
     let mut found = in_namespace(call, found);
+    let count = found.len();
     found.retain(|(service, entry)| !discovery.visible(service, [entry], &call.identities).is_empty());
-    Ok(found)
+    let is_filtered = found.len() < count;
+    Ok((found, is_filtered))
 }
 
 /// Handles `catalog/datacenters`.

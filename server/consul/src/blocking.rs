@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Response};
 use quorate_coordination::access::revocation::{Dependency, Grant};
 use quorate_coordination::client_memory::client_share;
 use quorate_coordination::serving::Serving;
-use quorate_core::error::ErrorKind;
+use quorate_core::error::{Error, ErrorKind};
 use quorate_core::operations::request::Consistency;
 use quorate_core::registry::{Service, layout};
 use quorate_discovery::Discovery;
@@ -49,11 +49,26 @@ pub async fn respond(call: &Call<'_>, query: &Query) -> Result<Response, Failure
     let path =
         || query.service().map_or_else(|| format!("{}/{}", layout::ROOT, query.namespace), |own| own.path());
     coordinator.audit_registry_read(path, &call.identities);
+    let check_access = || match query.service() {
+        Some(name) => call.discovery().check_access(&call.discovery().service(name), &call.identities),
+        None => Ok(()),
+    };
+    check_access()?;
+    // On an error, a client keeps the result that it has from before the restore.
+    if let Some(grace) = call.discovery().restore_grace().filter(|grace| (2..grace.zxid.0).contains(&index)) {
+        return Err(Error::from(grace).into());
+    }
 
     let view = call.shared.views.get(query);
     let mut result = view.read(call, query, index).await;
     if result.index <= index {
         result = wait_for_change(call, query, &view, index, wait).await?;
+    }
+    if result.is_filtered {
+        check_access()?;
+    }
+    if query.service().is_some() && result.body.trim_ascii() == b"[]" {
+        call.discovery().check_absence()?;
     }
     let is_current = coordinator.serving() == Serving::Current;
     let (age, mode) = match consistency {
@@ -71,7 +86,18 @@ pub async fn respond(call: &Call<'_>, query: &Query) -> Result<Response, Failure
     ];
     let backlog = coordinator.backlog().for_client(call.caller.address.map(|address| address.ip()));
     let body = backlog.hold_shared(result.body, &result.charge)?;
-    Ok(([(header::CONTENT_TYPE, "application/json")], headers, body).into_response())
+    Ok(([(header::CONTENT_TYPE, "application/json")], headers, filter_mark(call, result.is_filtered), body)
+        .into_response())
+}
+
+/// The header that marks a list from which unreadable items were removed.
+pub type FilterMark = Option<[(&'static str, &'static str); 1]>;
+
+/// Returns the mark of a list. As in Consul, an anonymous caller does not learn that hidden items exist.
+pub fn filter_mark(call: &Call<'_>, is_filtered: bool) -> FilterMark {
+    let is_authenticated =
+        call.identities.iter().any(|identity| !matches!(identity.scheme.as_str(), "ip" | "world"));
+    (is_filtered && is_authenticated).then_some([("x-consul-results-filtered-by-acls", "true")])
 }
 
 /// Blocks a query, and then returns its current result. The wait ends when the result differs from the one at

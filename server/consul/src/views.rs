@@ -102,6 +102,8 @@ pub struct Encoded {
     /// Equal for two results that have the same content.
     pub digest: u128,
     pub body: Bytes,
+    /// Whether the caller may not read some instances of the services that the query reads.
+    pub is_filtered: bool,
     /// Counts `body` once towards the member's limit on unsent response bytes, however many clients it is
     /// being sent to.
     pub charge: SharedCharge,
@@ -167,6 +169,7 @@ impl View {
             }
         }
         let key = key.digest128();
+        let is_filtered = granted.len() < services.iter().map(|loaded| loaded.restricted.len()).sum();
         let earlier = results.get(&key).cloned();
         let mut result = match earlier {
             Some(current) if current.version == *version => current,
@@ -181,7 +184,14 @@ impl View {
                 call.shared.views.growth.fetch_add(growth, Ordering::Relaxed);
                 let index =
                     earlier.filter(|earlier| earlier.digest == digest).map_or(*version, |same| same.index);
-                Encoded { index, digest, body, charge: SharedCharge::default(), version: *version }
+                Encoded {
+                    index,
+                    digest,
+                    body,
+                    is_filtered,
+                    charge: SharedCharge::default(),
+                    version: *version,
+                }
             }
         };
         if result.index < client_index && client_index <= *version {

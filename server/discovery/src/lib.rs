@@ -4,7 +4,8 @@
 //! - [`registrar`] registers and removes instances, and [`reports`] stores the load and health that they
 //!   report.
 //! - `admission` validates instances, and `maintenance` changes their mode, for example to draining.
-//! - `routes` writes a service's traffic policy together with its routes.
+//! - `policies` writes a service's traffic policy together with its routes and key options.
+//! - [`restore_grace`] tells frontends when instances may be missing after a restore.
 //! - [`checks`] runs health checks on the leader.
 //! - [`demand`] counts the requests that are waiting for a service, for scaling it up from zero.
 //! - [`links`] imports services and configuration from linked clusters, and exports them to such clusters.
@@ -16,9 +17,10 @@ pub mod directory;
 mod lease_locks;
 pub mod links;
 mod maintenance;
+mod policies;
 pub mod registrar;
 pub mod reports;
-mod routes;
+pub mod restore_grace;
 
 use std::sync::{Arc, Mutex};
 
@@ -42,6 +44,7 @@ struct Shared {
     lease_locks: lease_locks::LeaseLocks,
     reports: reports::Reports,
     checks: checks::Checks,
+    restore_grace: restore_grace::GraceCache,
 }
 
 impl Discovery {

@@ -156,12 +156,13 @@ impl Discovery {
     pub async fn register_inheriting(
         &self,
         service: &ServiceName,
-        instance: Instance,
+        mut instance: Instance,
         inheritance: Inheritance,
         lifetime: Lifetime,
         request: Option<RequestId>,
         identities: Vec<Identity>,
     ) -> Result<Registered, Error> {
+        instance.normalize_address()?;
         registration::validate(&instance)?;
         self.coordinator.limits().check_targets.check(&instance)?;
         // A caller without permission is rejected later, and must not use up the instance's registrations.
@@ -476,7 +477,7 @@ impl Discovery {
                 Ok(_) => Ok(reply.zxid),
                 Err(error) if error.kind == ErrorKind::NoNode && version.is_none() => Ok(Zxid(0)),
                 Err(error) if error.kind == ErrorKind::NotEmpty => {
-                    self.remove_policy_and_routes(service, version, identities).await
+                    self.remove_whole_policy(service, version, identities).await
                 }
                 Err(error) => Err(policy_error(error, service)),
             };

@@ -18,9 +18,10 @@ use super::message::{Request, Response, Transport};
 use super::names;
 use super::zone::Lookup;
 
-// The extended error codes that a stale member sends.
+// Extended error codes.
 const STALE_ANSWER: u16 = 3;
-const NOT_READY: u16 = 14;
+pub(super) const NOT_READY: u16 = 14;
+pub(super) const PROHIBITED: u16 = 18;
 const STALE_NXDOMAIN: u16 = 19;
 
 /// Configuration of the DNS frontend.
@@ -88,7 +89,7 @@ impl Responder {
         let mut response = lookup.find(&subject);
         if let Some(age) = stale_age {
             let code = if response.code == ResponseCode::NXDomain { STALE_NXDOMAIN } else { STALE_ANSWER };
-            response.extended_error = Some((code, describe_age(age)));
+            response.extended_error.get_or_insert((code, describe_age(age)));
         }
         response
     }

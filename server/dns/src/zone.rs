@@ -24,7 +24,7 @@ use quorate_runtime::environment::Environment;
 
 use super::message::Response;
 use super::names::{NAME_SERVER, QueryName, ReverseName, ServiceQuery};
-use super::responder::DnsSettings;
+use super::responder::{DnsSettings, NOT_READY, PROHIBITED};
 
 /// The maximum length of one string in a TXT record, in bytes.
 const TXT_STRING_BYTES_MAX: usize = 255;
@@ -85,15 +85,32 @@ impl Lookup<'_> {
 
     fn service(&self, query: &ServiceQuery) -> Option<Response> {
         let service = self.discovery.service(&query.service);
+        let response = self.records(query, &service)?;
+        if !response.answers.is_empty() {
+            return Some(response);
+        }
+        let failure = |code: ResponseCode, detail| Response { extended_error: Some(detail), ..code.into() };
+        if self.discovery.check_access(&service, &self.identities).is_err() {
+            return Some(failure(ResponseCode::Refused, (PROHIBITED, "permission denied".into())));
+        }
+        Some(match self.discovery.check_absence() {
+            Err(error) if service.candidates().is_empty() => {
+                failure(ResponseCode::ServFail, (NOT_READY, error.detail))
+            }
+            _ => response,
+        })
+    }
+
+    fn records(&self, query: &ServiceQuery, service: &Service) -> Option<Response> {
         let selector = query.selector.as_str();
         if selector.is_empty() {
-            return self.instances(query, &self.select(&service, self.visible(&service, service.entries())));
+            return self.instances(query, &self.select(service, self.visible(service, service.entries())));
         }
         let by_id = service.entry(selector).or_else(|| service.entry(&to_label(selector)));
-        if let Some(entry) = self.visible(&service, by_id).first() {
+        if let Some(entry) = self.visible(service, by_id).first() {
             return self.instances(query, &[(1, vec![&entry.instance])]);
         }
-        let mut entries = self.visible(&service, service.entries());
+        let mut entries = self.visible(service, service.entries());
         let suffix = format!(".{selector}");
         let has_names_below = entries.iter().any(|entry| {
             let mut names = entry.instance.tags().chain([entry.instance.id.as_str()]);
@@ -104,7 +121,7 @@ impl Lookup<'_> {
             let exists = has_names_below && query.port.is_none();
             return Some(if exists { Response::default() } else { ResponseCode::NXDomain.into() });
         }
-        self.instances(query, &self.select(&service, entries))
+        self.instances(query, &self.select(service, entries))
     }
 
     fn visible<'e>(

@@ -1,10 +1,11 @@
 //! Tracks the connected xDS clients, with their subscriptions, ACKs and NACKs, for `Cluster.ListXdsClients`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use prometheus::{IntCounter, IntGauge};
+use quorate_core::registry::ServiceName;
 use quorate_core::text::escape;
 use quorate_proto::v1;
 use quorate_runtime::environment::Environment;
@@ -12,6 +13,8 @@ use quorate_runtime::metrics::Metrics;
 
 /// Text from a client is cut off after this many characters.
 const TEXT_CHARS_MAX: usize = 1000;
+/// Only this many warnings are listed for one client.
+const WARNINGS_MAX: usize = 8;
 
 /// The xDS clients connected to this member. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -26,6 +29,7 @@ pub struct Clients {
 struct ClientTable {
     last: u64,
     clients: BTreeMap<u64, v1::XdsClient>,
+    warnings: BTreeMap<u64, BTreeMap<ServiceName, Arc<[String]>>>,
 }
 
 /// A handle to one client's entry in [`Clients`]. Dropping it removes the entry.
@@ -56,7 +60,7 @@ impl Clients {
             connected_ms: self.environment.wall_clock().0,
             ..Default::default()
         };
-        let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.lock();
         table.last += 1;
         let number = table.last;
         table.clients.insert(number, client);
@@ -66,13 +70,27 @@ impl Clients {
 
     /// Returns all clients, oldest connection first.
     pub fn all(&self) -> Vec<v1::XdsClient> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner).clients.values().cloned().collect()
+        let table = self.lock();
+        let with_warnings = |(number, client): (&u64, &v1::XdsClient)| {
+            let services = table.warnings.get(number).into_iter().flatten();
+            let mut all = services.flat_map(|(service, texts)| texts.iter().map(move |text| (service, text)));
+            let mut warnings: Vec<String> =
+                all.by_ref().take(WARNINGS_MAX).map(|(service, text)| format!("{service}: {text}")).collect();
+            let more = all.count();
+            warnings.extend((more > 0).then(|| format!("{more} more warnings; see `quorate service show`")));
+            v1::XdsClient { warnings, ..client.clone() }
+        };
+        table.clients.iter().map(with_warnings).collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, ClientTable> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl ClientHandle {
     fn update(&self, change: impl FnOnce(&mut v1::XdsClient)) {
-        let mut table = self.clients.table.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.clients.lock();
         if let Some(client) = table.clients.get_mut(&self.number) {
             change(client);
         }
@@ -96,6 +114,26 @@ impl ClientHandle {
             0 => _ = client.left_out.remove(name),
             _ => _ = client.left_out.insert(name.into(), count as u64),
         });
+    }
+
+    /// Replaces the warnings about the client's use of `service`.
+    pub fn record_warnings(&self, service: ServiceName, texts: Arc<[String]>) {
+        let mut table = self.clients.lock();
+        let warnings = table.warnings.entry(self.number).or_default();
+        match texts.is_empty() {
+            true => warnings.remove(&service),
+            false => warnings.insert(service, texts),
+        };
+    }
+
+    /// Drops the warnings about all but these services.
+    pub fn retain_warnings(&self, services: &BTreeSet<ServiceName>) {
+        self.clients
+            .lock()
+            .warnings
+            .entry(self.number)
+            .or_default()
+            .retain(|name, _| services.contains(name));
     }
 
     /// Records an ACK, and clears any earlier NACK for this resource type.
@@ -130,7 +168,9 @@ fn shortened(text: &str) -> String {
 
 impl Drop for ClientHandle {
     fn drop(&mut self) {
-        self.clients.table.lock().unwrap_or_else(PoisonError::into_inner).clients.remove(&self.number);
+        let mut table = self.clients.lock();
+        table.clients.remove(&self.number);
+        table.warnings.remove(&self.number);
         self.clients.connected.dec();
     }
 }

@@ -8,7 +8,7 @@ use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, Zxid};
 use quorate_core::operations::request::Consistency;
 use quorate_core::registry::extensions::{is_reserved_key, reserved_key_error};
-use quorate_core::registry::{Filter, Instance, Service, ServiceName};
+use quorate_core::registry::{Filter, Instance, KeyOptions, Service, ServiceName};
 use quorate_discovery::Discovery;
 use quorate_discovery::checks::CheckResult;
 use quorate_discovery::registrar::{Lifetime, Registered};
@@ -61,9 +61,12 @@ impl RegistryService {
         };
         let request = message.request_id.map(TryInto::try_into).transpose().map_err(to_status)?;
         let path = service.instance_path(&instance.id);
+        let policy =
+            self.context.discovery.effective_policy(&self.context.discovery.service(&service), &identities);
+        let warnings = Vec::from_iter(instance.limitation(&policy.port));
         let registered =
             self.context.discovery.register(&service, instance, lifetime, request, identities).await;
-        Ok(register_response(registered.map_err(to_status)?, path))
+        Ok(register_response(registered.map_err(to_status)?, path, warnings))
     }
 }
 
@@ -148,6 +151,9 @@ impl v1::registry_server::Registry for RegistryService {
         let discovery = &self.context.discovery;
         let consistency = consistency_or_default(message.consistency).map_err(to_status)?;
         let zxid = discovery.wait_directory(consistency).await.map_err(to_status)?;
+        if !message.namespace.is_empty() {
+            discovery.check_namespace(&message.namespace, &identities).map_err(to_status)?;
+        }
         let services = discovery.readable_services(&identities);
         // The state thread may have applied more entries since the wait.
         let zxid = services.iter().map(|service| service.version()).fold(zxid, Ord::max);
@@ -170,6 +176,7 @@ impl v1::registry_server::Registry for RegistryService {
         let consistency = consistency_or_default(message.consistency).map_err(to_status)?;
         let zxid = discovery.wait_directory(consistency).await.map_err(to_status)?;
         let service = discovery.service(&name);
+        discovery.check_access(&service, &identities).map_err(to_status)?;
         let filter: Filter = message.filter.unwrap_or_default().into();
         let mut visible = discovery.visible(&name, service.entries(), &identities);
         let traffic = discovery.traffic(&service, &visible, message.caller_zone, &identities);
@@ -187,6 +194,7 @@ impl v1::registry_server::Registry for RegistryService {
             version: service.version().0,
             zxid: zxid.max(service.version()).0,
             policy: policy(discovery, &service, &identities),
+            warnings: warnings(discovery, &service, &identities),
             panicking: service.is_panicking(),
             traffic: traffic.into_iter().collect(),
         }))
@@ -204,11 +212,12 @@ impl v1::registry_server::Registry for RegistryService {
         let since = message.since_version.filter(|version| *version > 0).map(Zxid);
         let fresh = since.map_or(Consistency::Linearizable, Consistency::AtLeast);
         discovery.wait_directory(fresh).await.map_err(to_status)?;
+        discovery.check_access(&discovery.service(&name), &identities).map_err(to_status)?;
         let filter = message.filter.unwrap_or_default().into();
         let follower = ServiceWatch::new(discovery, name, filter, identities, since);
         Ok(streaming(futures_util::stream::unfold(follower, |mut follower| async move {
             let update = follower.next().await?;
-            Some((Ok(update), follower))
+            Some((update.map_err(to_status), follower))
         })))
     }
 
@@ -265,7 +274,8 @@ impl v1::registry_server::Registry for RegistryService {
             discovery.wait_directory(Consistency::Linearizable).await.map_err(to_status)?;
             discovery.wait_first_upgrade().await;
         }
-        Ok(Response::new(v1::GetFeaturesResponse { extended: discovery.is_extended() }))
+        let restore_grace_ms = discovery.restore_grace().map_or(0, |grace| grace.left.as_millis() as u32);
+        Ok(Response::new(v1::GetFeaturesResponse { extended: discovery.is_extended(), restore_grace_ms }))
     }
 
     async fn report_demand(
@@ -295,8 +305,15 @@ impl v1::registry_server::Registry for RegistryService {
                 policy: policy(discovery, &service, &identities),
                 version: entry.version,
                 changed_zxid: entry.changed.0,
+                warnings: warnings(discovery, &service, &identities),
             })),
-            None => Err(to_status(Error::new(ErrorKind::NoNode, format!("{name} has no policy")))),
+            None => {
+                discovery.check_access(&service, &identities).map_err(to_status)?;
+                Err(to_status(match discovery.service(&name).policy_entry().and(service.policy_entry()) {
+                    Some(_) => Error::new(ErrorKind::NoAuth, name.policy_path()),
+                    None => Error::new(ErrorKind::NoNode, format!("{name} has no policy")),
+                }))
+            }
         }
     }
 
@@ -307,11 +324,14 @@ impl v1::registry_server::Registry for RegistryService {
         let (message, identities) = self.context.open(request, |message| &message.credentials)?;
         let name = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
         let routes = message.policy.as_ref().and_then(|policy| policy.routes.clone()).map(Vec::from);
+        let keys = message.policy.as_ref().and_then(|policy| policy.keys).map(KeyOptions::from);
         let policy = message.policy.map(TryInto::try_into).transpose().map_err(to_status)?;
         let discovery = &self.context.discovery;
-        let zxid = match policy.as_ref().zip(routes) {
-            Some((policy, routes)) => {
-                discovery.set_policy_and_routes(&name, policy, &routes, message.version, &identities).await
+        let zxid = match policy.as_ref().filter(|_| routes.is_some() || keys.is_some()) {
+            Some(policy) => {
+                discovery
+                    .set_whole_policy(&name, policy, routes.as_deref(), keys, message.version, &identities)
+                    .await
             }
             None => discovery.set_policy(&name, policy.as_ref(), message.version, &identities).await,
         };
@@ -319,7 +339,7 @@ impl v1::registry_server::Registry for RegistryService {
     }
 }
 
-fn register_response(registered: Registered, path: String) -> v1::RegisterResponse {
+fn register_response(registered: Registered, path: String, warnings: Vec<String>) -> v1::RegisterResponse {
     let lease = registered.lease.map(|(session, password, ttl_ms)| v1::Lease {
         session_id: session.0,
         password: Bytes::copy_from_slice(&password),
@@ -327,7 +347,7 @@ fn register_response(registered: Registered, path: String) -> v1::RegisterRespon
         token: registered.zxid.0,
         ttl_ms,
     });
-    v1::RegisterResponse { lease, zxid: registered.zxid.0 }
+    v1::RegisterResponse { lease, zxid: registered.zxid.0, warnings }
 }
 
 /// Returns a service's policy, if it has one and the caller may read it.
@@ -338,7 +358,16 @@ pub(super) fn policy(
 ) -> Option<v1::Policy> {
     let entry = discovery.visible_policy(service, identities)?;
     let routes = (!service.routes().is_empty()).then(|| service.routes().into());
-    Some(v1::Policy { routes, ..entry.policy.clone().into() })
+    let keys = Some(service.key_options()).filter(|keys| *keys != KeyOptions::default()).map(Into::into);
+    Some(v1::Policy { routes, keys, ..entry.policy.clone().into() })
+}
+
+pub(super) fn warnings(
+    discovery: &Discovery,
+    service: &Service,
+    identities: &[Identity],
+) -> Vec<v1::OwnershipWarning> {
+    discovery.ownership_warnings(service, identities).iter().map(Into::into).collect()
 }
 
 fn check_result(CheckResult { check, last }: CheckResult) -> v1::CheckResult {

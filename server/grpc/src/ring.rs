@@ -17,6 +17,7 @@ use tonic::{Request, Response, Status};
 
 use super::caller::{ServiceContext, to_status};
 use super::large_responses::{Streamed, streaming};
+use super::registry::warnings;
 
 /// Maximum number of owners (replicas) that one `Locate` call may request.
 const REPLICAS_MAX: u32 = 100;
@@ -98,7 +99,9 @@ impl v1::ring_server::Ring for RingService {
         let (message, identities) = self.context.open(request, |message| &message.credentials)?;
         let name = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
         let service = self.service_in_full(&name, message.version, &identities).await;
-        Ok(Response::new(ring(service.map_err(to_status)?.as_ref())))
+        let service = service.map_err(to_status)?;
+        let warnings = warnings(&self.context.discovery, &service, &identities);
+        Ok(Response::new(v1::GetRingResponse { warnings, ..ring(&service) }))
     }
 
     type WatchRingStream = Streamed<v1::GetRingResponse>;

@@ -65,6 +65,7 @@ impl ScalerService {
         discovery.check_readable(&service, identities)?;
         let waiting = discovery.demand(&service).await? as f64;
         let known = discovery.service(&service);
+        discovery.check_access(&known, identities)?;
         let entries = discovery.visible(&service, known.entries(), identities);
         // The autoscaler runs only this cluster's instances. If it counted those of a linked cluster, two clusters
         // that import from each other would scale each other up.
@@ -76,6 +77,9 @@ impl ScalerService {
         let load = own.iter().filter(|one| one.status().is_usable()).fold(0.0, |sum, one| sum + load_of(one));
         // Critical instances add no load, but a failure of all checks must not scale a busy service to zero.
         let is_active = waiting > 0.0 || own.iter().any(|one| !one.has_never_passed() && load_of(one) > 0.0);
+        if own.iter().all(|one| one.has_never_passed()) && !is_active {
+            discovery.check_absence()?;
+        }
         Ok(Usage { load, waiting, is_active })
     }
 }

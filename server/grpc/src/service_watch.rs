@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_core::access::acl::Identity;
+use quorate_core::error::Error;
 use quorate_core::id::Zxid;
 use quorate_core::registry::{Filter, Service, ServiceName};
 use quorate_discovery::Discovery;
@@ -25,6 +27,8 @@ pub(super) struct ServiceWatch {
     /// Ids of the instances in `last` that were not sent, because the client may not read them.
     hidden: BTreeSet<String>,
     is_first: bool,
+    /// How long the client keeps the instances that it knew before a restore.
+    grace: Option<Duration>,
 }
 
 impl ServiceWatch {
@@ -38,6 +42,7 @@ impl ServiceWatch {
         since: Option<Zxid>,
     ) -> ServiceWatch {
         let updates = discovery.subscribe(&name);
+        let grace = discovery.restore_grace().filter(|grace| since.is_some_and(|since| since < grace.zxid));
         let mut service_watch = ServiceWatch {
             discovery,
             name,
@@ -47,6 +52,7 @@ impl ServiceWatch {
             last: None,
             hidden: BTreeSet::new(),
             is_first: true,
+            grace: grace.map(|grace| grace.left),
         };
         service_watch.last = since.and_then(|since| service_watch.known_since(since));
         service_watch
@@ -67,16 +73,27 @@ impl ServiceWatch {
     }
 
     /// Waits for the next update to send. Returns `None` when the member shuts down.
-    pub(super) async fn next(&mut self) -> Option<v1::WatchServiceResponse> {
+    ///
+    /// # Errors
+    /// `NoAuth` if the client may no longer read the service.
+    pub(super) async fn next(&mut self) -> Option<Result<v1::WatchServiceResponse, Error>> {
+        if let Some(grace) = self.grace.take() {
+            tokio::time::sleep(grace).await;
+        }
         loop {
             if !self.is_first {
                 self.updates.changed().await.ok()?;
             }
             let now = self.updates.borrow_and_update().clone();
             let update = self.compare(&now);
+            // Instances that have only become unreadable must not look removed.
+            let may_mislead = update.snapshot || update.removed.iter().any(|id| self.hidden.contains(id));
+            if may_mislead && let Err(denied) = self.discovery.check_access(&now, &self.identities) {
+                return Some(Err(denied));
+            }
             self.last = Some(now);
             if std::mem::take(&mut self.is_first) || !is_empty(&update) {
-                return Some(update);
+                return Some(Ok(update));
             }
         }
     }

@@ -8,8 +8,10 @@ use std::collections::BTreeMap;
 use axum::Json;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
+use quorate_core::error::Error;
 use quorate_core::operations::request::Consistency;
-use quorate_core::registry::Instance;
+use quorate_core::registry::{Instance, ServiceName};
+use quorate_discovery::Discovery;
 use serde::{Deserialize, Serialize};
 
 use crate::HttpFrontend;
@@ -78,7 +80,28 @@ pub async fn targets(
             found.push(Target { targets: [instance.endpoint(&query.port)], labels });
         }
     }
+    if found.is_empty() {
+        check_access(discovery, &query).map_err(|error| (StatusCode::FORBIDDEN, format!("{error}\n")))?;
+        discovery.check_absence().map_err(|error| unavailable(error.to_string()))?;
+    }
     Ok(Json(found))
+}
+
+/// Fails if the query names a service or a namespace that anonymous clients may not read.
+fn check_access(discovery: &Discovery, query: &TargetQuery) -> Result<(), Error> {
+    let namespace = query.namespace.as_deref();
+    let Some(service) = &query.service else {
+        return namespace.map_or(Ok(()), |namespace| discovery.check_namespace(namespace, &[]));
+    };
+    // Without a namespace, the query selects the services of this name in all namespaces.
+    let mut named = discovery.services();
+    named.retain(|one| namespace.is_none() && one.name().service() == service);
+    if named.is_empty() {
+        named.extend(
+            ServiceName::new(namespace.unwrap_or_default(), service).map(|name| discovery.service(&name)),
+        );
+    }
+    named.iter().map(|one| discovery.check_access(one, &[])).reduce(Result::or).unwrap_or(Ok(()))
 }
 
 fn labels(instance: &Instance) -> BTreeMap<String, String> {

@@ -187,8 +187,8 @@ fn registry(lease: &v1::Lease) -> Vec<Row> {
         row("Links/Export", PathRole, of_web!(ExportRequest, to: "east")),
         row("Links/Follow", PathRoleToSee, message!(FollowRequest, name: "west")),
         row("Registry/ListServices", PathRoleToSee, message!(ListServicesRequest)),
-        row("Registry/Discover", PathRoleToSee, of_web!(DiscoverRequest)),
-        row("Registry/WatchService", PathRoleToSee, of_web!(WatchServiceRequest)),
+        row("Registry/Discover", PathRole, of_web!(DiscoverRequest)),
+        row("Registry/WatchService", PathRole, of_web!(WatchServiceRequest)),
         row("Registry/Register", PathRole, {
             let ttl = message!(InstanceCheck, id: "ttl", probe: v1::instance_check::Probe::TtlMs(60_000));
             of_web!(RegisterRequest, instance: v1::Instance { checks: vec![ttl], ..instance("a") })
@@ -205,7 +205,7 @@ fn registry(lease: &v1::Lease) -> Vec<Row> {
             of_web!(SetModeRequest, instance_id: "known", mode: v1::Mode::Maintenance),
         ),
         row("Registry/Deregister", PathRole, of_web!(DeregisterRequest, instance_id: "known")),
-        row("Registry/GetPolicy", PathRoleToFind, of_web!(GetPolicyRequest)),
+        row("Registry/GetPolicy", PathRole, of_web!(GetPolicyRequest)),
         row("Registry/SetPolicy", PathRole, of_web!(SetPolicyRequest, policy: message!(Policy))),
     ]
 }
@@ -236,9 +236,9 @@ fn meshes() -> Vec<Row> {
         metric_name: "quorate-waiting".into(),
     };
     vec![
-        row(&format!("{XDS}/StreamAggregatedResources"), PathRoleToSee, whole),
-        row(&format!("{XDS}/DeltaAggregatedResources"), PathRoleToSee, delta),
-        row(&format!("{DESTINATION}/Get"), PathRoleToSee, destination("web.shop.svc.local")),
+        row(&format!("{XDS}/StreamAggregatedResources"), PathRole, whole),
+        row(&format!("{XDS}/DeltaAggregatedResources"), PathRole, delta),
+        row(&format!("{DESTINATION}/Get"), PathRole, destination("web.shop.svc.local")),
         row(&format!("{DESTINATION}/GetProfile"), PathRoleToSee, destination(ENDPOINT)),
         row(&format!("{POLICIES}/Get"), PathRoleToFind, traffic.clone()),
         row(&format!("{POLICIES}/Watch"), PathRoleToFind, traffic),

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use prost::Message;
 use quorate_core::access::acl::Identity;
+use quorate_core::error::Error;
 use quorate_core::id::Zxid;
 use quorate_core::registry::locality::Locale;
 use quorate_core::registry::{Policy, ServiceName};
@@ -31,6 +32,8 @@ const INSTANCE_CA: &str = "instance_ca";
 /// values are truncated. The limit bounds memory use, because the member copies these strings for each
 /// service that the client uses.
 const PROPERTY_CHARS_MAX: usize = 1024;
+/// A client that selects more namespaces is not checked for a denial of all of them, which takes a scan for each.
+const NAMESPACES_CHECKED_MAX: usize = 64;
 
 /// An encoded resource.
 #[derive(Debug)]
@@ -56,6 +59,7 @@ impl From<Vec<u8>> for Resource {
 pub struct ServiceResources {
     view: ServiceView,
     routing: OnceLock<Arc<Routing>>,
+    warnings: OnceLock<Arc<[String]>>,
     /// The CDS and EDS resources of each of the service's xDS clusters, by cluster name.
     clusters: BTreeMap<String, ClusterResources>,
 }
@@ -69,12 +73,22 @@ struct ClusterResources {
 impl ServiceResources {
     fn new(view: ServiceView) -> Arc<ServiceResources> {
         let clusters = view.cluster_names().map(|name| (name, ClusterResources::default())).collect();
-        Arc::new(ServiceResources { view, routing: OnceLock::new(), clusters })
+        Arc::new(ServiceResources { view, routing: OnceLock::new(), warnings: OnceLock::new(), clusters })
     }
 
     /// Returns the names of the service's clusters.
     pub fn cluster_names(&self) -> impl Iterator<Item = &String> {
         self.clusters.keys()
+    }
+
+    /// Returns whether the client may not read the service.
+    pub fn is_denied(&self) -> bool {
+        self.view.is_denied
+    }
+
+    /// Returns [`ServiceView::warnings`].
+    pub fn warnings(&self) -> Arc<[String]> {
+        self.warnings.get_or_init(|| self.view.warnings().into()).clone()
     }
 
     /// Returns the service's routes.
@@ -139,7 +153,8 @@ pub struct Snapshot {
     /// The service's resources.
     pub resources: Arc<ServiceResources>,
     /// Whether the client's wildcard subscriptions include the service. This is true if the service exists,
-    /// is in a namespace that the client has selected, and is readable by the client.
+    /// is in a namespace that the client has selected, and is readable by the client. A denied service is
+    /// listed if the client has named it, so that it does not look removed.
     pub is_listed: bool,
 }
 
@@ -153,13 +168,15 @@ pub struct ClientCache {
     client: ClientInfo,
     namespaces: BTreeSet<String>,
     snapshots: BTreeMap<ServiceName, Snapshot>,
+    /// The services that the client has requested by name, or has from an earlier stream.
+    named: BTreeSet<ServiceName>,
 }
 
 impl ClientCache {
     /// Creates the cache of a client with these identities.
     pub fn new(shared: Cache, discovery: Discovery, identities: Vec<Identity>) -> ClientCache {
-        let (client, namespaces, snapshots) = Default::default();
-        ClientCache { shared, discovery, identities, client, namespaces, snapshots }
+        let (client, namespaces, snapshots, named) = Default::default();
+        ClientCache { shared, discovery, identities, client, namespaces, snapshots, named }
     }
 
     /// Records the client's type, zone, CA file and namespaces from the xDS `Node` message that it sent, and
@@ -196,12 +213,39 @@ impl ClientCache {
     /// Returns this client's snapshot of a service, and loads it if it is not cached. An unregistered service
     /// yields a snapshot without instances.
     pub fn snapshot(&mut self, name: &ServiceName) -> Snapshot {
-        if let Some(snapshot) = self.snapshots.get(name) {
-            return snapshot.clone();
-        }
-        let snapshot = self.load(name);
-        self.snapshots.insert(name.clone(), snapshot.clone());
+        let mut snapshot = self.snapshots.get(name).cloned().unwrap_or_else(|| {
+            let snapshot = self.load(name);
+            self.snapshots.insert(name.clone(), snapshot.clone());
+            snapshot
+        });
+        snapshot.is_listed |=
+            snapshot.resources.is_denied() && self.covers(name) && self.named.contains(name);
         snapshot
+    }
+
+    /// Records the services that the client has named.
+    pub fn set_named(&mut self, named: BTreeSet<ServiceName>) {
+        self.named = named;
+    }
+
+    /// Checks that the client may read something that it asks for: a named service, or with `is_wildcard` a part of
+    /// its namespaces.
+    ///
+    /// # Errors
+    /// `NoAuth` if everything is denied.
+    pub fn check_access(&self, is_wildcard: bool) -> Result<(), Error> {
+        if is_wildcard && self.namespaces.len() > NAMESPACES_CHECKED_MAX {
+            return Ok(());
+        }
+        let (discovery, identities) = (&self.discovery, &self.identities);
+        let namespaces = self.namespaces.iter().filter(|_| is_wildcard);
+        let mut results = namespaces.map(|namespace| discovery.check_namespace(namespace, identities)).chain(
+            self.named.iter().map(|name| discovery.check_access(&discovery.service(name), identities)),
+        );
+        match results.next() {
+            Some(Err(denied)) if results.all(|result| result.is_err()) => Err(denied),
+            _ => Ok(()),
+        }
     }
 
     /// Makes the next [`Self::snapshot`] of a service read its current version.
@@ -220,6 +264,8 @@ impl ClientCache {
         let service = self.discovery.service(name);
         let entries = self.discovery.visible(name, service.entries(), &self.identities);
         let entries: Vec<_> = entries.into_iter().cloned().collect();
+        let is_denied =
+            entries.is_empty() && self.discovery.check_access(&service, &self.identities).is_err();
         let is_policy_hidden =
             service.policy_entry().is_some() && !self.discovery.may_read_policy(name, &self.identities);
         let is_complete = entries.len() == service.entries().len();
@@ -231,8 +277,8 @@ impl ClientCache {
             true => (Policy::default(), Vec::new()),
             false => (service.policy(), service.routes().to_vec()),
         };
-        let view = ServiceView { service, entries, policy, routes, client: self.client.clone() };
-        let resources = if is_complete && !is_policy_hidden {
+        let view = ServiceView { service, entries, policy, routes, is_denied, client: self.client.clone() };
+        let resources = if is_complete && !is_policy_hidden && !is_denied {
             self.shared.share(view)
         } else {
             ServiceResources::new(view)
@@ -254,7 +300,14 @@ mod tests {
         let resources = |service: &Arc<Service>, is_envoy| {
             let (service, policy) = (service.clone(), Policy::default());
             let client = ClientInfo { is_envoy, ..ClientInfo::default() };
-            cache.share(ServiceView { service, entries: Vec::new(), policy, routes: Vec::new(), client })
+            cache.share(ServiceView {
+                service,
+                entries: Vec::new(),
+                policy,
+                routes: Vec::new(),
+                is_denied: false,
+                client,
+            })
         };
         let (old, new) = (version(1), version(2));
         let first = resources(&old, true);

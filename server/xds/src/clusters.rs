@@ -7,10 +7,9 @@
 use prost::Message;
 use prost_types::Any;
 use quorate_core::registry::Balancing;
-use quorate_core::ring::RingSize;
 use quorate_proto::xds;
 
-use super::endpoints::tiers;
+use super::endpoints::{ring, tiers};
 use super::protocols::{HTTP_OPTIONS, HttpVersion, tls_socket};
 use super::resources::{ServiceView, ads_source, duration};
 
@@ -37,7 +36,7 @@ pub fn cluster(view: &ServiceView, name: &str, release: Option<&str>) -> xds::Cl
         common_lb_config: Some(xds::CommonLbConfig {
             healthy_panic_threshold: Some(xds::Percent { value: 0.0 }),
         }),
-        load_balancing_policy: balancers(view),
+        load_balancing_policy: balancers(view, release),
         ..xds::Cluster::default()
     };
     match view.client.is_envoy {
@@ -91,22 +90,16 @@ fn configure_grpc(cluster: &mut xds::Cluster, view: &ServiceView, release: Optio
         // Use the legacy ring hash fields, which all gRPC clients support. The newer `load_balancing_policy`
         // field does not work with the Node.js client, which parses the ring sizes in it as strings and
         // rejects them.
-        let size = ring_size(view);
+        let size = ring(view, release).size;
         let (minimum_ring_size, maximum_ring_size) = (Some(size.min), Some(size.max));
         cluster.lb_policy = xds::LbPolicy::RingHash.into();
         cluster.ring_hash_lb_config = Some(xds::RingHashLbConfig { minimum_ring_size, maximum_ring_size });
     }
 }
 
-/// Returns the minimum and maximum size of the service's consistent hash ring, without building the ring.
-fn ring_size(view: &ServiceView) -> RingSize {
-    let weights: Vec<u32> = view.service.serving().0.iter().map(|entry| entry.instance.weight).collect();
-    view.policy.sizing().resolve(&weights)
-}
-
 fn outlier_detection(view: &ServiceView) -> Option<xds::OutlierDetection> {
     let outlier = &view.policy.outlier;
-    if outlier.failures == 0 {
+    if outlier.failures == 0 || view.enforces_ownership() {
         return None;
     }
     let common = xds::OutlierDetection {
@@ -133,11 +126,11 @@ fn outlier_detection(view: &ServiceView) -> Option<xds::OutlierDetection> {
 
 /// Builds the list of load balancing policies, of which a client uses the first that it supports. With
 /// `None`, the client uses the cluster's `lb_policy`, which defaults to round robin.
-fn balancers(view: &ServiceView) -> Option<xds::LoadBalancingPolicy> {
+fn balancers(view: &ServiceView, release: Option<&str>) -> Option<xds::LoadBalancingPolicy> {
     const BALANCERS: &str = "envoy.extensions.load_balancing_policies";
     let plain = |name: &str| (format!("{BALANCERS}.{name}"), xds::Empty {}.encode_to_vec());
     let ring = || {
-        let size = ring_size(view);
+        let size = ring(view, release).size;
         let ring = xds::RingHash {
             hash_function: xds::HashFunction::XxHash.into(),
             minimum_ring_size: Some(size.min),

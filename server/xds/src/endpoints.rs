@@ -2,10 +2,10 @@
 //! xDS priority, so that a client uses the nearest ones first and fails over to the others.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use quorate_core::registry::{Balancing, Entry, Instance, Policy};
+use quorate_core::ring::reproduce::{Endpoint, Parameters};
 use quorate_proto::xds;
 
 use super::protocols::tls_metadata;
@@ -47,25 +47,61 @@ pub fn left_out(view: &ServiceView, release: Option<&str>) -> usize {
     let instances = view.entries.iter().map(|entry| &entry.instance);
     let members = instances.filter(|instance| release.is_none_or(|release| instance.version == release));
     members
-        .filter(|instance| instance.status().is_usable() && address(instance, &view.policy).is_none())
+        .filter(|instance| {
+            instance.status().is_usable() && instance.socket_address(&view.policy.port).is_none()
+        })
         .count()
+}
+
+/// Returns the parameters with which the client gives the nearest instances the points that they have in the SDK.
+pub fn ring(view: &ServiceView, release: Option<&str>) -> Parameters {
+    let parameters = view.service.ring_parameters(tiers(view, release).first().map_or(&[], Vec::as_slice));
+    match (view.client.is_envoy, view.policy.balancing) {
+        (true, Balancing::Maglev) => parameters,
+        (true, _) => parameters.for_envoy(),
+        (false, _) => parameters.for_grpc(),
+    }
+}
+
+/// Returns the instances of each xDS priority with their weights, in the order in which they are sent.
+fn priorities<'a>(view: &'a ServiceView, release: Option<&str>) -> Vec<Vec<(&'a Instance, u32)>> {
+    let weighted = |entry: &'a Arc<Entry>| (&entry.instance, entry.instance.weight);
+    let mut priorities: Vec<Vec<_>> =
+        tiers(view, release).into_iter().map(|tier| tier.into_iter().map(weighted).collect()).collect();
+    if let Some(nearest) = priorities.first_mut().filter(|_| view.is_keyed()) {
+        let by_key: BTreeMap<String, &Instance> = nearest
+            .iter()
+            .rev()
+            .map(|(instance, _)| (instance.endpoint(&view.policy.port), *instance))
+            .collect();
+        let on_ring = |endpoint: &Endpoint| Some((*by_key.get(&endpoint.key)?, endpoint.weight));
+        *nearest = ring(view, release).endpoints.iter().filter_map(on_ring).collect();
+    }
+    if view.enforces_ownership() {
+        // gRPC would move all keys to the next priority once it cannot reach two instances.
+        priorities.truncate(1);
+    }
+    priorities
 }
 
 /// Builds the endpoint assignment of the cluster `name`.
 pub fn assignment(view: &ServiceView, name: &str, release: Option<&str>) -> xds::ClusterLoadAssignment {
     let mut addresses = BTreeSet::new();
     let mut endpoints = Vec::new();
-    for tier in tiers(view, release) {
+    for tier in priorities(view, release) {
         let mut localities: BTreeMap<(LocalityKey, u32), Vec<xds::LbEndpoint>> = BTreeMap::new();
-        for instance in tier.iter().map(|entry| &entry.instance) {
+        for (instance, weight) in tier {
             // Clients reject an assignment that contains a duplicate address.
-            let Some((ip, port)) = address(instance, &view.policy).filter(|found| addresses.insert(*found))
+            let Some(address) =
+                instance.socket_address(&view.policy.port).filter(|found| addresses.insert(*found))
             else {
                 continue;
             };
-            let (locality, weight) = locality(instance, &view.policy);
-            let socket_address =
-                Some(xds::SocketAddress { address: ip.to_string(), port_value: port.into() });
+            let (locality, weight) = locality(instance, weight, &view.policy);
+            let socket_address = Some(xds::SocketAddress {
+                address: address.ip().to_string(),
+                port_value: address.port().into(),
+            });
             localities.entry(locality).or_default().push(xds::LbEndpoint {
                 endpoint: Some(xds::Endpoint { address: Some(xds::Address { socket_address }) }),
                 metadata: tls_metadata(instance).filter(|_| view.client.is_envoy),
@@ -86,28 +122,24 @@ pub fn assignment(view: &ServiceView, name: &str, release: Option<&str>) -> xds:
     xds::ClusterLoadAssignment { cluster_name: name.into(), endpoints }
 }
 
-fn address(instance: &Instance, policy: &Policy) -> Option<(IpAddr, u16)> {
-    instance.address.parse().ok().zip(instance.port(&policy.port))
-}
-
 /// Returns an instance's xDS locality and weights, as `((locality, locality_weight), endpoint_weight)`.
 /// - `locality_weight` is the instance's contribution to the total weight of its locality. 0 means that the
 ///   locality has a fixed weight of 1.
 /// - `endpoint_weight` is the instance's own weight, or 0 to leave that field unset.
-fn locality(instance: &Instance, policy: &Policy) -> ((LocalityKey, u32), u32) {
+fn locality(instance: &Instance, weight: u32, policy: &Policy) -> ((LocalityKey, u32), u32) {
     let at = &instance.locality;
     let locality_key = |sub_zone: String| (at.region.clone(), at.zone.clone(), sub_zone);
     match policy.balancing {
         // gRPC multiplies each endpoint's weight by its locality's weight, which would distort the hash
         // ring. So put all instances in one locality of weight 1.
         Balancing::RingHash | Balancing::Maglev => {
-            (((String::new(), String::new(), "ring".into()), 0), instance.weight)
+            (((String::new(), String::new(), "ring".into()), 0), weight)
         }
         // With these algorithms, gRPC honours only locality weights. So give each distinct instance
         // weight its own locality.
         Balancing::WeightedRoundRobin | Balancing::WeightedRandom => {
-            let sub_zone = format!("{}w{}", at.sub_zone, instance.weight);
-            ((locality_key(sub_zone), instance.weight), instance.weight)
+            let sub_zone = format!("{}w{}", at.sub_zone, weight);
+            ((locality_key(sub_zone), weight), weight)
         }
         _ => ((locality_key(at.sub_zone.clone()), 1), 0),
     }

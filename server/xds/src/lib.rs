@@ -69,9 +69,10 @@ impl XdsService {
         discovery.wait_directory(Consistency::Linearizable).await.map_err(to_status)?;
         let client = self.clients.register(caller.address);
         let notifications = discovery.subscribe_all();
+        let grace = discovery.restore_grace().map(|grace| grace.left);
         let cache = ClientCache::new(self.cache.clone(), discovery, identities);
         let backlog = self.context.coordinator.backlog().for_client(caller.address.map(|own| own.ip()));
-        let stream = XdsStream::<V>::new(cache, notifications, client, backlog, request.into_inner());
+        let stream = XdsStream::<V>::new(cache, notifications, client, backlog, grace, request.into_inner());
         let responses = unfold(Some(stream), |stream| async move {
             let mut stream = stream?;
             match stream.next().await {

@@ -3,15 +3,17 @@
 //! Envoy and the gRPC libraries accept different fields and interpret them differently. The modules that build
 //! resources explain wherever they account for such a difference.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use prost::Message;
 use prost_types::Any;
 use quorate_core::registry::locality::Locale;
+use quorate_core::registry::ownership::{Cause, GRPC_FAILOVER};
 use quorate_core::registry::routes::Route;
 use quorate_core::registry::selection::Selection;
-use quorate_core::registry::{Balancing, Entry, Policy, Service};
+use quorate_core::registry::{Entry, Policy, Service};
 use quorate_proto::xds;
 
 use super::names::ClusterName;
@@ -87,16 +89,32 @@ pub struct ServiceView {
     pub policy: Policy,
     /// The policy's routes, if the client may read them.
     pub routes: Vec<Route>,
+    /// Whether the client may not read the service. Its requests then fail as denied.
+    pub is_denied: bool,
     /// The client's properties.
     pub client: ClientInfo,
 }
 
 impl ServiceView {
-    /// Selects the instances that receive the client's traffic. Instances whose address is a host name are
-    /// never selected, because xDS clients accept only IP addresses.
+    /// Selects the instances that receive the client's traffic. xDS clients accept only IP addresses, so an
+    /// instance with a host name counts as failed.
     pub fn select(&self) -> Selection<'_> {
         let has_ip = |entry: &Entry| entry.instance.address.parse::<IpAddr>().is_ok();
-        self.service.select(&self.policy, &self.client.locale, &self.entries, has_ip)
+        // Counting a host name as a failure could bring in farther instances, which would take keys from all
+        // others. So under a keyed policy it counts as available if an equally near instance can be sent.
+        let is_sent =
+            |entry: &&Arc<Entry>| self.is_keyed() && has_ip(entry) && entry.instance.status().is_usable();
+        let groups: BTreeSet<_> =
+            self.entries.iter().filter(is_sent).map(|entry| self.group(entry)).collect();
+        let is_available = |entry: &Entry| has_ip(entry) || groups.contains(&self.group(entry));
+        self.service.select(&self.policy, &self.client.locale, &self.entries, is_available)
+    }
+
+    /// Returns the attributes that decide an instance's tier and pool.
+    fn group<'a>(&self, entry: &'a Entry) -> (&'a str, u32, Option<&'a str>, &'a str) {
+        let instance = &entry.instance;
+        let zone = self.policy.is_zone_aware.then_some(instance.locality.zone.as_str());
+        (&instance.cluster, instance.priority, zone, &instance.version)
     }
 
     /// Returns the name of the xDS cluster for the application version `release`, or for the whole service if
@@ -116,7 +134,35 @@ impl ServiceView {
 
     /// Returns whether the service's load balancing policy uses consistent hashing (ring hash or Maglev).
     pub fn is_keyed(&self) -> bool {
-        matches!(self.policy.balancing, Balancing::RingHash | Balancing::Maglev)
+        self.policy.balancing.is_keyed()
+    }
+
+    /// Returns whether the client must not move a key by ejection, a retry or a failover.
+    pub fn enforces_ownership(&self) -> bool {
+        self.is_keyed() && self.service.enforces_ownership()
+    }
+
+    /// Explains why this client's requests fail as denied, or may miss the owners of their keys.
+    pub fn warnings(&self) -> Vec<String> {
+        if self.is_denied {
+            return vec!["permission denied; allow the client's identity to read the service".into()];
+        }
+        if !self.service.policy().balancing.is_keyed() {
+            return Vec::new();
+        }
+        let applies = |cause: &Cause| match cause {
+            Cause::GrpcRingCap => !self.client.is_envoy,
+            Cause::OlderReleases | Cause::FullRing => false,
+            _ => true,
+        };
+        let shared = self.service.ownership_warnings().iter().filter(|(cause, _)| applies(cause));
+        let mut warnings: Vec<String> = shared.map(|(_, text)| text.clone()).collect();
+        if !self.is_keyed() || self.entries.len() < self.service.entries().len() {
+            warnings
+                .push("keys miss their owners; allow the client to read the policy and all instances".into());
+        }
+        warnings.extend((self.enforces_ownership() && !self.client.is_envoy).then(|| GRPC_FAILOVER.into()));
+        warnings
     }
 }
 

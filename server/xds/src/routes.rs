@@ -7,10 +7,10 @@
 use std::collections::HashMap;
 
 use prost::Message;
+use quorate_core::registry::ServiceName;
 use quorate_core::registry::policy::RateLimit;
 use quorate_core::registry::routes::{HeaderMatch, Route};
 use quorate_core::registry::selection::Pool;
-use quorate_core::registry::{Policy, ServiceName};
 use quorate_proto::xds;
 use quorate_proto::xds::header_matcher::HeaderMatchSpecifier;
 use quorate_proto::xds::route_action::ClusterSpecifier;
@@ -40,13 +40,23 @@ pub struct Routing {
 }
 
 /// Builds the API listener for a gRPC client's target. It only points to the route configuration.
-pub fn listener(name: &str, service: &ServiceName) -> xds::Listener {
+/// With `is_denied`, it makes the client fail every call with `PERMISSION_DENIED`.
+pub fn listener(name: &str, service: &ServiceName, is_denied: bool) -> xds::Listener {
+    let denial = is_denied.then(|| {
+        let percentage = Some(xds::FractionalPercent { numerator: 100 });
+        let abort = Some(xds::FaultAbort { percentage, grpc_status: tonic::Code::PermissionDenied as u32 });
+        let fault = any("envoy.extensions.filters.http.fault.v3.HTTPFault", &xds::HttpFault { abort });
+        xds::HttpFilter { name: "denied".into(), typed_config: Some(fault) }
+    });
     let router = any("envoy.extensions.filters.http.router.v3.Router", &xds::Empty {});
     let route_config_name = ClusterName { service: service.clone(), release: None }.to_string();
     let manager = xds::HttpConnectionManager {
         stat_prefix: service.to_string(),
         rds: Some(xds::Rds { config_source: ads_source(), route_config_name }),
-        http_filters: vec![xds::HttpFilter { name: "router".into(), typed_config: Some(router) }],
+        http_filters: denial
+            .into_iter()
+            .chain([xds::HttpFilter { name: "router".into(), typed_config: Some(router) }])
+            .collect(),
     };
     let url = "envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager";
     let api_listener = Some(xds::ApiListener { api_listener: Some(any(url, &manager)) });
@@ -87,7 +97,9 @@ pub fn routing(view: &ServiceView) -> Routing {
         } else {
             ClusterSpecifier::WeightedClusters(xds::WeightedCluster { clusters: weighted })
         };
-        routes.push(xds::Route { r#match: Some(matcher(route)), route: Some(action(view, target)) });
+        let direct_response = (view.is_denied && view.client.is_envoy).then(|| denial(view.service.name()));
+        let action = direct_response.is_none().then(|| action(view, target));
+        routes.push(xds::Route { r#match: Some(matcher(route)), route: action, direct_response });
     }
     let name = view.service.name();
     let limit = view.policy.rate_limit.filter(|_| view.client.is_envoy);
@@ -107,6 +119,11 @@ pub fn routing(view: &ServiceView) -> Routing {
         domains.push(name.service().into());
     }
     Routing { alone: encode(vec!["*".into()]), among_all: encode(domains), clusters }
+}
+
+fn denial(service: &ServiceName) -> xds::DirectResponseAction {
+    let inline_string = format!("permission denied: this proxy may not read the service {service}\n");
+    xds::DirectResponseAction { status: 403, body: Some(xds::InlineDataSource { inline_string }) }
 }
 
 /// Builds the conditions of a route. `None` matches all requests.
@@ -136,13 +153,13 @@ fn action(view: &ServiceView, target: ClusterSpecifier) -> xds::RouteAction {
         timeout,
         max_stream_duration: (view.policy.timeout_ms > 0 && !view.client.is_envoy)
             .then_some(xds::MaxStreamDuration { max_stream_duration: timeout }),
-        retry_policy: retry_policy(&view.policy, view.client.is_envoy),
+        retry_policy: retry_policy(view),
         hash_policy: view.is_keyed().then_some(by_key).into_iter().collect(),
     }
 }
 
-fn retry_policy(policy: &Policy, is_envoy: bool) -> Option<xds::RetryPolicy> {
-    let budget = policy.retry_budget;
+fn retry_policy(view: &ServiceView) -> Option<xds::RetryPolicy> {
+    let budget = view.policy.retry_budget;
     if budget.attempts_max <= 1 || (budget.permille == 0 && budget.per_second_min == 0) {
         return None;
     }
@@ -151,7 +168,8 @@ fn retry_policy(policy: &Policy, is_envoy: bool) -> Option<xds::RetryPolicy> {
         num_retries: Some(budget.attempts_max - 1),
         ..Default::default()
     };
-    if is_envoy {
+    // Without this predicate, a retry has the same hash and so goes to the same instance.
+    if view.client.is_envoy && !view.enforces_ownership() {
         let url = "envoy.extensions.retry.host.previous_hosts.v3.PreviousHostsPredicate";
         let name = "envoy.retry_host_predicates.previous_hosts".into();
         retries.retry_host_predicate.push(xds::Plugin { name, typed_config: Some(any(url, &xds::Empty {})) });

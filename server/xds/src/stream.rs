@@ -11,6 +11,7 @@ use quorate_coordination::client_memory::{Backlog, LARGE_MESSAGE_BYTES};
 use quorate_core::registry::ServiceName;
 use quorate_discovery::directory::RegistryChange;
 use quorate_frontends::xds_clients::ClientHandle;
+use quorate_grpc::caller::to_status;
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::time::{Instant, sleep_until};
@@ -66,6 +67,10 @@ pub struct XdsStream<V: Variant> {
     /// The deadline for a reconnected client's EDS request. While it is set, no resources are sent. See
     /// [`RESUME_TIMEOUT`].
     resume_deadline: Option<Instant>,
+    /// The end of the grace period after a restore. Until then, a client that has resources keeps them.
+    grace_deadline: Option<Instant>,
+    /// Whether the client has resources from an earlier stream.
+    has_resources: bool,
     /// The messages that are built but not sent yet.
     unsent: VecDeque<XdsResponse>,
     nonces: u64,
@@ -76,12 +81,13 @@ pub struct XdsStream<V: Variant> {
 }
 
 impl<V: Variant> XdsStream<V> {
-    /// Creates the state for a newly connected client.
+    /// Creates the state for a newly connected client. `grace` is the rest of the grace period after a restore.
     pub fn new(
         cache: ClientCache,
         notifications: broadcast::Receiver<RegistryChange>,
         client: ClientHandle,
         backlog: Backlog,
+        grace: Option<Duration>,
         requests: Streaming<V::Request>,
     ) -> XdsStream<V> {
         XdsStream {
@@ -96,6 +102,8 @@ impl<V: Variant> XdsStream<V> {
             dirty: Default::default(),
             due: BTreeSet::new(),
             resume_deadline: None,
+            grace_deadline: grace.map(|grace| Instant::now() + grace),
+            has_resources: false,
             unsent: VecDeque::new(),
             nonces: 0,
             is_paced: false,
@@ -106,7 +114,7 @@ impl<V: Variant> XdsStream<V> {
     /// Waits for the next response to send. Returns `None` once the client has closed the stream.
     ///
     /// # Errors
-    /// The status with which to end the stream: a transport error, or too many subscriptions.
+    /// The status with which to end the stream: a transport error, a denial, or too many subscriptions.
     pub async fn next(&mut self) -> Result<Option<V::Response>, Status> {
         loop {
             self.in_flight.take_if(|(_, deadline)| *deadline <= Instant::now());
@@ -125,7 +133,7 @@ impl<V: Variant> XdsStream<V> {
                 }
             }
             let deadline = self.in_flight.map(|(_, deadline)| deadline).or(self.resume_deadline);
-            let deadline = deadline.or_else(|| self.order.next_deadline());
+            let deadline = deadline.or(self.held_until()).or_else(|| self.order.next_deadline());
             tokio::select! {
                 biased;
                 request = self.requests.message() => match request? {
@@ -140,6 +148,10 @@ impl<V: Variant> XdsStream<V> {
                 () = async { sleep_until(deadline.unwrap_or_else(Instant::now)).await }, if deadline.is_some() => {}
             }
         }
+    }
+
+    fn held_until(&self) -> Option<Instant> {
+        self.grace_deadline.filter(|_| self.has_resources)
     }
 
     fn mark_dirty(&mut self, change: RegistryChange) {
@@ -211,6 +223,7 @@ impl<V: Variant> XdsStream<V> {
                 format!("a client may subscribe to at most {NAMES_MAX} {} resources by name", kind.name());
             Status::new(Code::ResourceExhausted, message)
         })?;
+        self.has_resources |= change.is_first && (is_resuming || !subscriptions.sent.is_empty());
         self.client.record_subscriptions(kind.name(), subscriptions.names.len());
         if change.is_first || change.is_new {
             self.dirty[kind as usize].is_all = true;
@@ -225,7 +238,31 @@ impl<V: Variant> XdsStream<V> {
         if assignments.has_begun && self.resume_deadline.take().is_some() {
             clusters.sent.extend(assignments.names.iter().map(|name| (name.clone(), 0)));
         }
+        if change.is_first || change.is_new {
+            self.check_access(change.is_first)?;
+        }
         Ok(())
+    }
+
+    /// Ends the stream if the client may read nothing that it asks for. The client then reports the denial, and
+    /// keeps what it has. If it may read a part, the stream goes on, and only requests for the rest fail.
+    fn check_access(&mut self, is_first: bool) -> Result<(), Status> {
+        let [clusters, assignments, listeners, routes] = &self.subscriptions;
+        let names =
+            clusters.sent.keys().chain(&clusters.names).chain(&assignments.names).chain(&routes.names);
+        let named = names
+            .filter(|name| *name != ALL_ROUTES)
+            .filter_map(|name| Some(ClusterName::parse(name)?.service));
+        let named = named.chain(listeners.names.iter().filter_map(|name| target(name))).collect();
+        self.client.retain_warnings(&named);
+        self.cache.set_named(named);
+        // A wildcard stream outlives the last service that it may read.
+        let is_wildcard = clusters.is_wildcard || routes.names.contains(ALL_ROUTES);
+        if is_wildcard && !is_first {
+            Ok(())
+        } else {
+            self.cache.check_access(is_wildcard).map_err(to_status)
+        }
     }
 
     /// Builds and queues the responses that bring the client up to date. Changes that could make its requests
@@ -240,7 +277,8 @@ impl<V: Variant> XdsStream<V> {
         }
         let now = Instant::now();
         self.resume_deadline.take_if(|deadline| *deadline <= now);
-        if self.resume_deadline.is_some() {
+        self.grace_deadline.take_if(|deadline| *deadline <= now);
+        if self.resume_deadline.or(self.held_until()).is_some() {
             return;
         }
         let routes = &self.subscriptions[Kind::Route as usize];
@@ -302,8 +340,11 @@ impl<V: Variant> XdsStream<V> {
         if dirty.is_all {
             names.clone_from(&subscribed.names);
             held.extend(subscribed.sent.keys().cloned());
-        } else if kind != Kind::Listener {
-            // A listener contains only the name of its route configuration, so it never changes.
+        } else if kind == Kind::Listener {
+            let is_dirty =
+                |name: &&String| target(name).is_some_and(|service| dirty.services.contains(&service));
+            names.extend(subscribed.names.iter().filter(is_dirty).cloned());
+        } else {
             names.extend(dirty.services.iter().flat_map(|service| subscribed.of_service(service)));
         }
         if kind == Kind::Route && self.order.take_change() && subscribed.names.contains(ALL_ROUTES) {
@@ -401,7 +442,11 @@ impl<V: Variant> XdsStream<V> {
     /// empty resource.
     fn resource(&mut self, kind: Kind, name: &str) -> Option<Arc<Resource>> {
         let value = match kind {
-            Kind::Listener => routes::listener(name, &target(name)?).encode_to_vec(),
+            Kind::Listener => {
+                let service = target(name)?;
+                routes::listener(name, &service, self.cache.snapshot(&service).resources.is_denied())
+                    .encode_to_vec()
+            }
             Kind::Route if name == ALL_ROUTES => {
                 let listed = self.order.published().values().filter(|published| published.is_among_all);
                 routes::configuration(name, listed.map(|published| &published.routing.among_all[..]))
@@ -416,7 +461,9 @@ impl<V: Variant> XdsStream<V> {
             }
             Kind::Assignment => {
                 let ClusterName { service, release } = ClusterName::parse(name)?;
-                let assignment = self.cache.snapshot(&service).resources.assignment(name, release.as_deref());
+                let resources = self.cache.snapshot(&service).resources;
+                self.client.record_warnings(service, resources.warnings());
+                let assignment = resources.assignment(name, release.as_deref());
                 self.client.left_out(name, assignment.left_out);
                 return Some(assignment);
             }

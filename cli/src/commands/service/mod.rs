@@ -13,6 +13,7 @@ mod policy;
 mod register;
 mod scale;
 mod show;
+pub mod warnings;
 mod watch;
 
 use std::time::Duration;

@@ -142,6 +142,7 @@ impl RegisterArguments {
             generation: self.generation,
             ..Instance::new(&self.id, &self.address, 1)
         };
+        instance.normalize_address().map_err(invalid)?;
         instance.set_tags(&self.tag);
         instance.set_allows_panic(!self.no_panic);
         let checks = self.checks.checks()?;
@@ -178,6 +179,12 @@ pub async fn run(arguments: RegisterArguments, context: &mut Context) -> Outcome
         if instance.has_checks() {
             validate_check(context, request).await?;
         }
+        // The right to register does not include the right to read the policy.
+        let port = match super::policy::read(context, &service).await {
+            Err(failure) if failure.is_unavailable() => return Err(failure),
+            current => current.unwrap_or_default().policy.port,
+        };
+        instance.limitation(&port).iter().for_each(|warning| context.output.warn(warning));
         register(context, &service, instance, ttl).await
     };
     let started = Instant::now();
@@ -225,7 +232,9 @@ async fn register_persistent(
     request.request_id = context.api.request_id().await?;
     let response =
         context.api.registry(Call::IdempotentWrite, async |client| client.register(request.clone()).await);
-    Ok(response.await?.into_inner().zxid)
+    let response = response.await?.into_inner();
+    response.warnings.iter().for_each(|warning| context.output.warn(warning));
+    Ok(response.zxid)
 }
 
 /// Fails if the cluster's `check_targets` setting forbids the instance's health check. Such a check would

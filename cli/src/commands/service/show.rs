@@ -8,6 +8,7 @@ use quorate_proto::v1;
 use serde::Serialize;
 
 use super::checks::CheckJson;
+use super::warnings::{WarningJson, report};
 use super::{paint_status, parse_pair, parse_service};
 use crate::api::Call;
 use crate::context::Context;
@@ -47,6 +48,8 @@ struct ServiceJson {
     zxid: u64,
     panicking: bool,
     instances: Vec<InstanceJson>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<WarningJson>,
 }
 
 /// A service instance in JSON output.
@@ -177,7 +180,9 @@ pub async fn run(arguments: ShowArguments, context: &mut Context) -> Outcome {
         }
     }
     let (version, zxid, panicking) = (response.version, response.zxid, response.panicking);
-    let document = ServiceJson { service: service.to_string(), version, zxid, panicking, instances };
+    let warnings = report(&context.output, response.warnings);
+    let document =
+        ServiceJson { service: service.to_string(), version, zxid, panicking, instances, warnings };
     context.output.show(&document, |style| {
         if document.instances.is_empty() {
             return style.dim(&format!("{} has no instances", document.service));

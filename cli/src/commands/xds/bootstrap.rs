@@ -7,12 +7,13 @@
 //! - As one target with several addresses (`ipv4:a:1,b:2`). gRPC then sends the whole list as the HTTP/2
 //!   authority, which members reject.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use quorate_proto::v1;
 use serde_json::{Value, json};
+use tonic::service::Interceptor;
 
 use super::envoy;
 use crate::api::Call;
@@ -23,7 +24,8 @@ use crate::failure::{DENIED, Failure, Outcome};
 /// Print an xDS bootstrap file for proxyless gRPC clients or Envoy.
 ///
 /// Point GRPC_XDS_BOOTSTRAP at the file; the gRPC target `xds:///billing` then resolves to the service
-/// billing. Files given with the --tls options are referenced in the output.
+/// billing. Files given with the --tls options are referenced in the output, and Envoy's file
+/// contains the credential of --auth. A warning names each option that the client cannot use.
 #[derive(Args, Debug)]
 pub struct BootstrapArguments {
     /// Print a complete Envoy configuration instead (envoy -c FILE). Envoy routes each request to the service
@@ -54,7 +56,7 @@ pub struct BootstrapArguments {
 
 pub(super) async fn run(arguments: BootstrapArguments, context: &mut Context) -> Outcome {
     let members = match &arguments.server {
-        Some(server) => vec![server.clone()],
+        Some(server) => vec![without_scheme(server).to_owned()],
         None => {
             let status =
                 context.api.cluster(Call::Read, async |client| client.status(v1::StatusRequest {}).await);
@@ -66,12 +68,18 @@ pub(super) async fn run(arguments: BootstrapArguments, context: &mut Context) ->
                 // as the members' addresses.
                 Err(failure) if failure.exit_code() == DENIED => {
                     let names = context.api.names().into_iter();
-                    names.map(|name| name.trim_start_matches("https://").to_owned()).collect()
+                    names.map(|name| without_scheme(&name).to_owned()).collect()
                 }
                 Err(failure) => return Err(failure),
             }
         }
     };
+    let request = context.api.authorization().call(tonic::Request::new(()));
+    let request = request.map_err(|status| Failure::other(status.message()))?;
+    let credentials: Vec<&str> =
+        request.metadata().get_all("authorization").iter().filter_map(|value| value.to_str().ok()).collect();
+    let mut warnings = option_warnings(&arguments, context, &members, credentials.len());
+    warnings.extend(failover_warning(&arguments, &members)?);
     let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let node = Node {
         id: arguments.node.unwrap_or(name),
@@ -79,14 +87,77 @@ pub(super) async fn run(arguments: BootstrapArguments, context: &mut Context) ->
         namespaces: arguments.namespaces,
         instance_ca: arguments.instance_ca,
     };
-    let has_https = context.api.names().iter().any(|name| name.starts_with("https://"));
+    let has_https =
+        context.api.names().iter().chain(&arguments.server).any(|name| name.starts_with("https://"));
     let tls = Some(context.tls()).filter(|tls| has_https || tls.files().is_some());
     let document = match arguments.envoy {
-        true => envoy::configuration(&members, &node, arguments.listen, tls)?,
+        true => envoy::configuration(&members, &node, arguments.listen, tls, credentials.first().copied())?,
         false => grpc(&members, &node, tls),
     };
     let text = serde_json::to_string_pretty(&document).map_err(|error| Failure::other(error.to_string()))?;
+    warnings.iter().for_each(|warning| context.output.warn(warning));
     context.output.text(&text)
+}
+
+fn without_scheme(endpoint: &str) -> &str {
+    endpoint.split_once("://").map_or(endpoint, |(_, rest)| rest.trim_matches('/'))
+}
+
+/// Explains each connection option that the client does not use as this command does.
+fn option_warnings(
+    arguments: &BootstrapArguments,
+    context: &Context,
+    members: &[String],
+    credentials: usize,
+) -> Vec<&'static str> {
+    let (is_envoy, endpoints) = (arguments.envoy, context.api.names());
+    let is_socket = endpoints.iter().any(|endpoint| endpoint.starts_with("unix:"));
+    let is_listed = |endpoint: &String| members.iter().any(|member| member == without_scheme(endpoint));
+    let warnings = [
+        (is_envoy && credentials > 0, "the file contains the credential of --auth; keep it secret"),
+        (
+            is_envoy && credentials > 1,
+            "Envoy sends only one credential, so the file has only the first --auth",
+        ),
+        (
+            !is_envoy && credentials > 0,
+            "gRPC's xDS client cannot send a token or a password, so the file omits --auth; identify the client \
+             with --tls-cert",
+        ),
+        (
+            !is_envoy && context.tls().tls_server_name.is_some(),
+            "gRPC's xDS client cannot use --tls-server-name, and verifies the name that it dials; pass --server with \
+             a name that is in the members' certificates",
+        ),
+        (context.is_compressed(), "xDS clients do not compress, so the file omits --gzip and --zstd"),
+        (
+            is_socket,
+            "the file names the client port, where the admin socket's rights do not apply; pass the --tls and --auth \
+             options that the client needs",
+        ),
+        (
+            !is_socket && arguments.server.is_none() && !endpoints.iter().any(is_listed),
+            "the file names the members' advertised addresses, not --endpoints; if the client cannot reach them, \
+             pass --server",
+        ),
+    ];
+    warnings.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect()
+}
+
+/// Returns a warning if the client stops receiving changes when one member fails.
+fn failover_warning(arguments: &BootstrapArguments, members: &[String]) -> Outcome<Option<&'static str>> {
+    let [only] = members else {
+        return Ok((!arguments.envoy).then_some(
+            "single point of failure: gRPC stays with the first member that responds, and misses all changes while \
+             it is down; pass --server with a DNS name or a load balancer for all members",
+        ));
+    };
+    let (host, _) = envoy::host_and_port(only)?;
+    let is_one_address = arguments.server.is_none() || host == "localhost" || host.parse::<IpAddr>().is_ok();
+    Ok(is_one_address.then_some(
+        "single point of failure: the file names one address; unless that is a load balancer, pass --server with a \
+         DNS name for all members",
+    ))
 }
 
 /// The identity and options that an xDS client (gRPC or Envoy) sends to the server in its `node` message.

@@ -33,6 +33,7 @@ struct ClientJson {
     accepted_ms: Option<i64>,
     refusals: BTreeMap<String, String>,
     left_out: BTreeMap<String, u64>,
+    warnings: Vec<String>,
 }
 
 pub(super) async fn run(context: &mut Context) -> Outcome {
@@ -64,6 +65,7 @@ pub(super) async fn run(context: &mut Context) -> Outcome {
             subscriptions: client.subscriptions.into_iter().collect(),
             accepted_ms: client.accepted_ms,
             refusals: client.refusals.into_iter().collect(),
+            warnings: client.warnings,
             left_out: client.left_out.into_iter().collect(),
         }));
     }
@@ -85,6 +87,9 @@ pub(super) async fn run(context: &mut Context) -> Outcome {
                 further +=
                     &style.bad(&format!("{node} rejected (NACK) its {resource_type}: {}", escape(reason)));
                 further.push('\n');
+            }
+            for warning in &client.warnings {
+                further += &style.warn(&format!("{node}: {}\n", escape(warning)));
             }
             for (service, count) in &client.left_out {
                 let cause = "they have host names instead of IP addresses, or lack the named port that \

@@ -25,6 +25,7 @@ pub(super) fn configuration(
     node: &Node,
     listen: SocketAddr,
     tls: Option<&TlsArguments>,
+    authorization: Option<&str>,
 ) -> Outcome<Value> {
     let socket = |host: &str, port: u16| json!({"socket_address": {"address": host, "port_value": port}});
     let members = members.iter().map(|member| host_and_port(member)).collect::<Outcome<Vec<_>>>()?;
@@ -42,7 +43,8 @@ pub(super) fn configuration(
         // Use all addresses of a DNS name. By default, Envoy ignores the IPv4 addresses of a name that also
         // has IPv6 addresses.
         "dns_lookup_family": "ALL",
-        "connect_timeout": "1s",
+        // This includes the TLS handshake, and so several round trips.
+        "connect_timeout": "3s",
         "typed_extension_protocol_options": {"envoy.extensions.upstreams.http.v3.HttpProtocolOptions": http2},
         "load_assignment": {"cluster_name": SERVER, "endpoints": [{"lb_endpoints": endpoints}]},
     });
@@ -53,7 +55,14 @@ pub(super) fn configuration(
     if let Some(path) = &node.instance_ca {
         metadata["instance_ca"] = file(path).into();
     }
-    let from_server = json!({"ads": {}, "resource_api_version": "V3"});
+    // After a timeout, Envoy would open its port without routes, and respond with 404 for every service.
+    let from_server = json!({"ads": {}, "resource_api_version": "V3", "initial_fetch_timeout": "0s"});
+    // By default, Envoy waits up to 30 s between attempts to reconnect.
+    let retries = json!({"retry_back_off": {"base_interval": "0.5s", "max_interval": "3s"}});
+    let mut service = json!({"envoy_grpc": {"cluster_name": SERVER, "retry_policy": retries}});
+    if let Some(value) = authorization {
+        service["initial_metadata"] = json!([{"key": "authorization", "value": value}]);
+    }
     let manager = json!({
         "@type": format!("{TYPE}.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager"),
         "stat_prefix": SERVER,
@@ -86,7 +95,7 @@ pub(super) fn configuration(
             "ads_config": {
                 "api_type": "DELTA_GRPC",
                 "transport_api_version": "V3",
-                "grpc_services": [{"envoy_grpc": {"cluster_name": SERVER}}],
+                "grpc_services": [service],
             },
             "cds_config": from_server,
         },
@@ -141,7 +150,7 @@ fn transport_socket<'a>(hosts: impl Iterator<Item = &'a str>, tls: &'a TlsArgume
 }
 
 /// Splits a member's address into its host and port.
-fn host_and_port(member: &str) -> Outcome<(&str, u16)> {
+pub(super) fn host_and_port(member: &str) -> Outcome<(&str, u16)> {
     let (host, port) = member.rsplit_once(':').unwrap_or((member, "7400"));
     let port = port.parse().map_err(|_| {
         Failure::usage(format!("the member address {member} has no valid port; expected HOST:PORT"))

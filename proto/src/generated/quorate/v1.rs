@@ -4176,6 +4176,9 @@ pub struct RegisterResponse {
     /// The zxid of the registration.
     #[prost(uint64, tag = "2")]
     pub zxid: u64,
+    /// Why some clients cannot use the instance, each with its remedy.
+    #[prost(string, repeated, tag = "3")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Confirms a lease renewal. The first response is sent once the instance is registered.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4376,6 +4379,9 @@ pub struct DiscoverResponse {
     /// health, panic mode, failover, zones and the traffic split, but not the filter.
     #[prost(map = "string, double", tag = "6")]
     pub traffic: ::std::collections::HashMap<::prost::alloc::string::String, f64>,
+    /// Why clients may disagree on the owner of a key. Empty unless the caller may read the whole service.
+    #[prost(message, repeated, tag = "7")]
+    pub warnings: ::prost::alloc::vec::Vec<OwnershipWarning>,
 }
 /// Follows a service.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4478,6 +4484,10 @@ pub struct GetFeaturesResponse {
     /// The cluster is at version 3 or later, and so supports tags, `checks` and `no_panic`.
     #[prost(bool, tag = "1")]
     pub extended: bool,
+    /// The rest of the grace period after a restore, in milliseconds, or 0. Until it ends, ephemeral instances may
+    /// be missing, and a client should keep the instances that it knew before the restore.
+    #[prost(uint32, tag = "2")]
+    pub restore_grace_ms: u32,
 }
 /// Reports how many of one caller's requests are waiting for a service.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4576,6 +4586,9 @@ pub struct Policy {
     /// absent in SetPolicy, the service keeps its routes; an empty list removes them.
     #[prost(message, optional, tag = "15")]
     pub routes: ::core::option::Option<RouteList>,
+    /// How keys are assigned to instances. If this field is absent in SetPolicy, the service keeps its options.
+    #[prost(message, optional, tag = "16")]
+    pub keys: ::core::option::Option<KeyOptions>,
 }
 /// The routes of a policy. A request takes the first route that matches it and has an available instance. Any
 /// other request follows the policy's split.
@@ -4696,6 +4709,9 @@ pub struct GetPolicyResponse {
     /// The zxid that last changed the policy.
     #[prost(uint64, tag = "3")]
     pub changed_zxid: u64,
+    /// Why clients may disagree on the owner of a key. Empty unless the caller may read the whole service.
+    #[prost(message, repeated, tag = "4")]
+    pub warnings: ::prost::alloc::vec::Vec<OwnershipWarning>,
 }
 /// Sets a policy.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4723,6 +4739,27 @@ pub struct SetPolicyResponse {
     /// The zxid of the write.
     #[prost(uint64, tag = "1")]
     pub zxid: u64,
+}
+/// The options of a policy that concern keys. Releases up to 0.3.0 ignore them.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyOptions {
+    /// Prefer availability to ownership: a client may send a key to another instance if its owner fails or is busy.
+    #[prost(bool, tag = "1")]
+    pub failover: bool,
+    /// The points on the ring for each unit of weight, at most 65,536. With 0, the leader stores the current number
+    /// as soon as the ring has an instance. If absent, the number follows the average weight.
+    #[prost(uint32, optional, tag = "2")]
+    pub points_per_weight: ::core::option::Option<u32>,
+}
+/// A reason why a request may not reach the owner that Ring.Locate names, or why keys move needlessly.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OwnershipWarning {
+    /// A stable name for the reason, such as `grpc_ring_cap`.
+    #[prost(string, tag = "1")]
+    pub cause: ::prost::alloc::string::String,
+    /// A description with the remedy.
+    #[prost(string, tag = "2")]
+    pub message: ::prost::alloc::string::String,
 }
 /// The health of an instance, from checks or from its own reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -5869,6 +5906,16 @@ pub struct GetRingResponse {
     /// draining instance is gone. Locate returns that instance in `handing_over`.
     #[prost(string, repeated, tag = "7")]
     pub draining: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The policy's points for each unit of weight, or 0. If it is set, build the ring from `RingMember.points`:
+    /// the two ring sizes may give an instance one point more or less.
+    #[prost(uint32, tag = "8")]
+    pub points_per_weight: u32,
+    /// Why clients may disagree on the owner of a key. Not set by WatchRing.
+    #[prost(message, repeated, tag = "9")]
+    pub warnings: ::prost::alloc::vec::Vec<OwnershipWarning>,
+    /// The number of points to which the policy lets the ring grow.
+    #[prost(uint64, tag = "10")]
+    pub points_max: u64,
 }
 /// A member of a ring.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -121,6 +121,7 @@ impl Discovery {
         tokio::join!(
             self.coordinator
                 .while_leader(|leader| self.fenced(leader).check_instances(prober.clone(), probes_max)),
+            self.coordinator.while_leader(|leader| self.fenced(leader).fix_points_per_weight()),
             self.forward_heartbeats(),
             self.request_confirmations(probes_max),
         );

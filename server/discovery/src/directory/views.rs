@@ -4,15 +4,67 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_core::access::acl::Identity;
+use quorate_core::access::acl::{Identity, Permissions};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::registry::locality::Locale;
-use quorate_core::registry::{Entry, Policy, PolicyEntry, Service, ServiceName};
+use quorate_core::registry::ownership::Warning;
+use quorate_core::registry::{Entry, Policy, PolicyEntry, Service, ServiceName, layout};
 use quorate_runtime::threads::long_work;
 
 use crate::Discovery;
 
 impl Discovery {
+    /// Checks a request that names a service, so that a denial is not mistaken for a service without instances.
+    ///
+    /// # Errors
+    /// `NoAuth` if the caller may read none of the instances, because of its roles or of an ACL. A denial by roles
+    /// does not reveal whether the service exists.
+    pub fn check_access(&self, service: &Service, identities: &[Identity]) -> Result<(), Error> {
+        let name = service.name();
+        let is_permitted = self.coordinator.with_state(|state| {
+            let may_read = |path: String| state.permits_path(&path, Permissions::READ, identities);
+            let mut instances = service.entries().iter().filter_map(|entry| may_read(entry.path(name)));
+            match instances.next() {
+                Some(first) => first || instances.any(|is_readable| is_readable),
+                None => state
+                    .check_role_permissions(&name.instances_path(), Permissions::READ, identities)
+                    .is_ok(),
+            }
+        });
+        if is_permitted {
+            return Ok(());
+        }
+        self.coordinator.audit_registry_read(|| name.path(), identities);
+        Err(Error::new(ErrorKind::NoAuth, name.path()))
+    }
+
+    /// Checks a request for all services of a namespace.
+    ///
+    /// # Errors
+    /// `NoAuth` if the caller may read neither the namespace nor any service in it.
+    pub fn check_namespace(&self, namespace: &str, identities: &[Identity]) -> Result<(), Error> {
+        let path = format!("{}/{namespace}", layout::ROOT);
+        let is_readable = |service: &Arc<Service>| {
+            service.name().namespace() == namespace && self.check_roles(service.name(), identities).is_ok()
+        };
+        match self.coordinator.roles_permit(&path, Permissions::READ, identities)
+            || self.services().iter().any(is_readable)
+        {
+            true => Ok(()),
+            false => Err(Error::new(ErrorKind::NoAuth, path)),
+        }
+    }
+
+    /// Returns the service's ownership warnings if the caller may read the policy and the instances, which they
+    /// describe.
+    pub fn ownership_warnings<'a>(&self, service: &'a Service, identities: &[Identity]) -> &'a [Warning] {
+        let is_shown = self.visible_policy(service, identities).is_some()
+            && !service.ownership_warnings().is_empty()
+            && self.readable_entries(service.name(), service.entries(), identities).len()
+                == service.entries().len();
+        if is_shown { service.ownership_warnings() } else { &[] }
+    }
+
     /// Returns the service's instances that the caller may read. Returns `None` if the service has instances
     /// but the caller may read none of them, in which case the service should be left out of listings.
     pub fn listed<'a>(&self, service: &'a Service, identities: &[Identity]) -> Option<Vec<&'a Arc<Entry>>> {
@@ -54,9 +106,8 @@ impl Discovery {
         shares.into_iter().map(|(entry, share)| (entry.instance.id.clone(), share)).collect()
     }
 
-    /// Checks that the caller may read the service `name` and all instances in `shown`, which are the
-    /// instances that the response reveals. An instance that is no longer registered has no ACL, so only the
-    /// check of the caller's roles for the service applies to it.
+    /// Checks that the caller may read all instances in `shown`, which are those that a response reveals. An
+    /// instance that is no longer registered has no ACL, so call [`Discovery::check_readable`] first.
     ///
     /// # Errors
     /// Returns `NoAuth` if the caller lacks permission.
@@ -66,7 +117,6 @@ impl Discovery {
         mut shown: Vec<Arc<Entry>>,
         identities: &[Identity],
     ) -> Result<(), Error> {
-        self.check_readable(name, identities)?;
         loop {
             let now = self.service(name);
             shown.retain(|entry| now.entry(&entry.instance.id).is_some());

@@ -27,7 +27,7 @@ use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::operations::request::Consistency;
 use quorate_core::registry::locality::Locale;
-use quorate_core::registry::{Entry, Instance, Policy, Service, ServiceName};
+use quorate_core::registry::{Entry, Policy, Service, ServiceName};
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
@@ -77,6 +77,13 @@ impl LinkerdService {
         waited.map(drop).map_err(to_status)
     }
 
+    /// Fails if `target` names a service that the caller may not read.
+    fn check_access(&self, target: &Target, identities: &[Identity]) -> Result<(), Status> {
+        let Target::Service(name) = target else { return Ok(()) };
+        let discovery = &self.context.discovery;
+        discovery.check_access(&discovery.service(name), identities).map_err(to_status)
+    }
+
     fn policy(&self, name: &ServiceName, identities: &[Identity]) -> Policy {
         let discovery = &self.context.discovery;
         discovery.effective_policy(&discovery.service(name), identities)
@@ -89,7 +96,8 @@ impl LinkerdService {
             let policy = self.policy(service.name(), identities);
             let entries = discovery.visible(service.name(), service.entries(), identities);
             let weight = entries.iter().find_map(|entry| {
-                (endpoint(&entry.instance, &policy) == Some(address)).then_some(entry.instance.weight)
+                (entry.instance.socket_address(&policy.port) == Some(address))
+                    .then_some(entry.instance.weight)
             });
             weight.map(|weight| (service.name().clone(), weight))
         })
@@ -125,6 +133,7 @@ impl LinkerdService {
                 )));
             }
         };
+        self.check_access(&target, &identities)?;
         // On NOT_FOUND, the proxy falls back to the destination profile.
         let call_target = self.call_target(target, &path, &identities);
         call_target
@@ -134,13 +143,20 @@ impl LinkerdService {
 }
 
 impl Subscription {
+    /// Fails if the service only looks empty, because of a denial or a recent restore.
+    fn check_empty(&self) -> Result<(), Error> {
+        let discovery = &self.frontend.context.discovery;
+        discovery.check_access(&discovery.service(&self.name), &self.identities)?;
+        discovery.check_absence()
+    }
+
     /// Returns the endpoints of the instances that receive traffic.
     fn endpoints(&mut self) -> Endpoints {
         let service = self.services.borrow_and_update().clone();
         let discovery = &self.frontend.context.discovery;
         let policy = self.frontend.policy(&self.name, &self.identities);
         let seen = discovery.visible(&self.name, service.entries(), &self.identities);
-        let has_address = |entry: &Entry| endpoint(&entry.instance, &policy).is_some();
+        let has_address = |entry: &Entry| entry.instance.socket_address(&policy.port).is_some();
         let selection = service.select(&policy, &Locale::default(), seen, has_address);
         let is_split = selection.pools.len() > 1;
         let weighted =
@@ -150,7 +166,7 @@ impl Subscription {
                 } else {
                     scaled(entry.instance.weight)
                 };
-                Some((endpoint(&entry.instance, &policy)?, weight.max(1)))
+                Some((entry.instance.socket_address(&policy.port)?, weight.max(1)))
             });
         weighted.collect()
     }
@@ -211,13 +227,6 @@ fn weighted(address: SocketAddr, weight: u32) -> WeightedAddr {
     WeightedAddr { addr: Some(address.into()), weight, ..WeightedAddr::default() }
 }
 
-/// Returns an instance's IP address with the port that `policy` selects. Returns `None` if the instance has
-/// no such port, or if its address is a host name, which Linkerd proxies do not accept.
-fn endpoint(instance: &Instance, policy: &Policy) -> Option<SocketAddr> {
-    let address: IpAddr = instance.address.parse().ok()?;
-    Some(SocketAddr::new(address, instance.port(&policy.port)?))
-}
-
 fn address_of(address: &TcpAddress) -> Result<SocketAddr, Status> {
     let ip = address.ip.and_then(|ip| IpAddr::try_from(ip).ok());
     let port = u16::try_from(address.port).ok();
@@ -239,12 +248,18 @@ impl Destination for LinkerdService {
             return Err(to_status(Error::new(ErrorKind::BadArguments, detail)));
         };
         self.wait_current().await?;
+        self.check_access(&Target::Service(name.clone()), &identities)?;
         let subscription = self.follow(name, identities);
         let changes = unfold(
             (subscription, None),
             |(mut subscription, mut sent): (Subscription, Option<Endpoints>)| async move {
                 loop {
                     let (next_sent, change) = subscription.change(sent.as_ref());
+                    if next_sent.is_empty()
+                        && let Err(error) = subscription.check_empty()
+                    {
+                        return Some((Err(to_status(error)), (subscription, sent)));
+                    }
                     sent = Some(next_sent);
                     if let Some(change) = change {
                         return Some((Ok(Update { update: Some(change) }), (subscription, sent)));
@@ -266,6 +281,7 @@ impl Destination for LinkerdService {
         let (message, identities) = self.context.open(request, |_| &[])?;
         let target = Target::parse(&message.path).map_err(to_status)?;
         self.wait_current().await?;
+        self.check_access(&target, &identities)?;
         let profile = match self.call_target(target, &message.path, &identities) {
             Some(CallTarget::Service(name, _)) => DestinationProfile {
                 fully_qualified_name: format!("{}.{}.svc", name.service(), name.namespace()),

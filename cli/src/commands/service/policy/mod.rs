@@ -6,15 +6,17 @@ mod support;
 use std::time::Duration;
 
 use clap::Args;
+use quorate_core::registry::ownership::GRPC_FAILOVER;
 use quorate_core::registry::policy::{CircuitBreaker, RateLimit, RetryBudget, Split};
 use quorate_core::registry::routes::Route;
-use quorate_core::registry::{Balancing, Policy, ServiceName};
+use quorate_core::registry::{Balancing, KeyOptions, PointsPerWeight, Policy, ServiceName};
 use quorate_proto::v1;
 use serde::Serialize;
 
 use self::routes::RouteJson;
 use self::support::NotApplied;
 use super::parse_service;
+use super::warnings::{WarningJson, report};
 use crate::api::Call;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
@@ -81,8 +83,18 @@ pub struct PolicyArguments {
     #[arg(long, value_name = "CLUSTER,…")]
     failover_clusters: Option<String>,
     /// Minimum and maximum number of points on the hash ring. A minimum of 0 sizes the ring automatically.
+    /// With 0:4095, gRPC clients agree on the owners of keys at any number of instances.
     #[arg(long, value_name = "MIN:MAX", value_parser = parse_ring_points)]
     ring_points: Option<(u64, u64)>,
+    /// Points on the ring for each unit of weight. A fixed number keeps an instance's points independent of the
+    /// others' weights. `current` fixes the present number, and is the default when --balancing changes to
+    /// ring-hash. `auto` follows the average weight, as SDKs up to 0.3.0 always do.
+    #[arg(long, value_name = "NUMBER|current|auto", value_parser = parse_points_per_weight)]
+    points_per_weight: Option<PointsPerWeight>,
+    /// With ring-hash or maglev, prefer availability to ownership: eject failing instances, and send a key to
+    /// another instance if its owner fails or is busy.
+    #[arg(long, value_name = "true|false")]
+    key_failover: Option<bool>,
     /// Use all instances when the share of usable ones falls below this threshold, in thousandths.
     #[arg(long, alias = "panic", value_name = "PERMILLE")]
     panic_threshold: Option<u32>,
@@ -136,6 +148,16 @@ fn parse_ring_points(text: &str) -> Result<(u64, u64), String> {
     Ok((min_value, max_value))
 }
 
+fn parse_points_per_weight(text: &str) -> Result<PointsPerWeight, String> {
+    match text {
+        "auto" => Ok(PointsPerWeight::Automatic),
+        "current" => Ok(PointsPerWeight::Current),
+        _ => {
+            text.parse().map(PointsPerWeight::Fixed).map_err(|_| "expected a number, current or auto".into())
+        }
+    }
+}
+
 fn parse_names(text: &str) -> Vec<String> {
     text.split(',').filter(|name| !name.is_empty()).map(Into::into).collect()
 }
@@ -184,12 +206,19 @@ struct PolicyJson {
     ring_points_max: u64,
     routes: Vec<RouteJson>,
     not_applied: NotApplied,
+    key_failover: bool,
+    /// `None` while the number follows the average weight.
+    points_per_weight: Option<u32>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<WarningJson>,
 }
 
 /// A service's effective policy.
 #[derive(Default)]
-struct Current {
-    policy: Policy,
+pub(super) struct Current {
+    pub policy: Policy,
+    keys: KeyOptions,
+    warnings: Vec<v1::OwnershipWarning>,
     routes: Vec<Route>,
     /// The version of the stored policy, or `None` if the service has no stored policy and uses the default.
     version: Option<i32>,
@@ -209,6 +238,22 @@ struct CircuitBreakerJson {
 }
 
 impl PolicyArguments {
+    /// Returns `keys` with the given options applied, for a policy that changes from `before` to `after`.
+    fn apply_to_keys(&self, keys: KeyOptions, before: &Policy, after: &Policy) -> Outcome<KeyOptions> {
+        let has_minimum = after.ring_points_min > 0;
+        if has_minimum && self.points_per_weight.is_some_and(|points| points != PointsPerWeight::Automatic) {
+            return Err(Failure::usage(
+                "--points-per-weight needs a ring without a minimum size: add --ring-points 0:MAX",
+            ));
+        }
+        let is_new_ring =
+            after.balancing == Balancing::RingHash && before.balancing != after.balancing && !has_minimum;
+        let points = self.points_per_weight.or(is_new_ring.then_some(PointsPerWeight::Current));
+        Ok(keys
+            .with_failover(self.key_failover.unwrap_or(keys.failover))
+            .with_points_per_weight(points.unwrap_or(keys.points_per_weight)))
+    }
+
     /// Applies the given options to `policy`, leaving other settings unchanged.
     fn apply(&self, policy: &mut Policy) -> Outcome {
         if let Some(balancing) = self.balancing {
@@ -252,7 +297,8 @@ impl PolicyArguments {
 pub async fn run(arguments: PolicyArguments, context: &mut Context) -> Outcome {
     let service = arguments.service.clone();
     let subject = service.to_string();
-    let Current { mut policy, routes: old_routes, version, changed_zxid } = read(context, &service).await?;
+    let Current { mut policy, keys: old_keys, warnings, routes: old_routes, version, changed_zxid } =
+        read(context, &service).await?;
     if arguments.remove {
         return write(context, &service, None, version).await;
     }
@@ -261,16 +307,46 @@ pub async fn run(arguments: PolicyArguments, context: &mut Context) -> Outcome {
     let routes =
         if arguments.routes.is_empty() { old_routes.clone() } else { routes::parse(&arguments.routes)? };
     let not_applied = support::not_applied(&policy, &routes);
-    if policy != before || routes != old_routes {
+    let keys = arguments.apply_to_keys(old_keys, &before, &policy)?;
+    let mut notes: Vec<String> = support::describe(&not_applied).collect();
+    if policy.balancing.is_keyed() && !keys.failover {
+        notes.push(
+            "ejection and retries on other instances are off; --key-failover true turns them on".into(),
+        );
+        notes.push(GRPC_FAILOVER.into());
+    }
+    if policy != before || routes != old_routes || keys != old_keys {
         let checked = policy.validate().and_then(|()| quorate_core::registry::routes::validate(&routes));
-        checked.map_err(|error| Failure::from_cluster(&error, ""))?;
+        checked.and_then(|()| keys.validate()).map_err(|error| Failure::from_cluster(&error, ""))?;
         let changed_routes = (routes != old_routes).then(|| v1::RouteList::from(&routes[..]));
         let has_new_routes = changed_routes.is_some() && !routes.is_empty();
-        write(context, &service, Some(v1::Policy { routes: changed_routes, ..policy.into() }), version)
-            .await?;
-        support::describe(&not_applied).for_each(|line| context.output.note(&line));
+        let changed_keys = (keys != old_keys).then(|| keys.into());
+        write(
+            context,
+            &service,
+            Some(v1::Policy { routes: changed_routes, keys: changed_keys, ..policy.into() }),
+            version,
+        )
+        .await?;
+        let stored = read(context, &service).await?;
+        if stored.keys.points_per_weight != old_keys.points_per_weight
+            && arguments.points_per_weight.is_none()
+        {
+            notes.push(
+                "the points per weight are now fixed, which SDKs up to 0.3.0 ignore; if you use those with unequal \
+                 weights, set --points-per-weight auto".into());
+        }
+        notes.iter().for_each(|line| context.output.note(line));
+        stored.warnings.iter().for_each(|warning| context.output.warn(&warning.message));
+        let is_explicit = arguments.key_failover.is_some() || arguments.points_per_weight.is_some();
+        if is_explicit && keys != KeyOptions::default() && stored.keys == KeyOptions::default() {
+            return Err(Failure::other(
+                "--key-failover and --points-per-weight were not stored, because a member runs an older release; \
+                 upgrade all members",
+            ));
+        }
         // A member of an earlier release ignores the routes in the request.
-        if has_new_routes && read(context, &service).await?.routes.is_empty() {
+        if has_new_routes && stored.routes.is_empty() {
             return Err(Failure::other(
                 "the routes were not stored, because a member runs an older release that does not support \
                  routes; upgrade all members, then run: quorate cluster upgrade",
@@ -308,6 +384,9 @@ pub async fn run(arguments: PolicyArguments, context: &mut Context) -> Outcome {
         ring_points_max: policy.ring_points_max,
         routes: routes.iter().map(RouteJson::from).collect(),
         not_applied,
+        key_failover: keys.failover,
+        points_per_weight: keys.points_per_weight.fixed(),
+        warnings: report(&context.output, warnings),
     };
     context.output.show(&document, |style| {
         let split: Vec<String> =
@@ -365,9 +444,18 @@ pub async fn run(arguments: PolicyArguments, context: &mut Context) -> Outcome {
                     min_value => format!("{min_value} to {}", document.ring_points_max),
                 },
             ),
+            (
+                "points per weight",
+                match keys.points_per_weight {
+                    PointsPerWeight::Fixed(points) => points.to_string(),
+                    PointsPerWeight::Current => "fixed once the ring has an instance".into(),
+                    _ => "follow the average weight".into(),
+                },
+            ),
+            ("key failover", document.key_failover.to_string()),
         ];
         let routes = routes.iter().map(|route| ("route", routes::format(route)));
-        let notes = support::describe(&document.not_applied).map(|line| ("note", line));
+        let notes = notes.into_iter().map(|line| ("note", line));
         let facts =
             facts.into_iter().chain(routes).chain(notes).map(|(name, value)| (name, Cell::text(value)));
         Table::facts(style, &facts.collect::<Vec<_>>())
@@ -378,7 +466,7 @@ fn or_default_text(text: &str, word: &str) -> String {
     if text.is_empty() { word.into() } else { text.into() }
 }
 
-async fn read(context: &mut Context, service: &ServiceName) -> Outcome<Current> {
+pub(super) async fn read(context: &mut Context, service: &ServiceName) -> Outcome<Current> {
     let request = v1::GetPolicyRequest {
         namespace: service.namespace().into(),
         service: service.service().into(),
@@ -392,10 +480,13 @@ async fn read(context: &mut Context, service: &ServiceName) -> Outcome<Current> 
             let invalid = |error| Failure::other(format!("invalid response from a member: {error}"));
             let mut policy = response.policy.unwrap_or_default();
             let routes = policy.routes.take().map(Vec::from).unwrap_or_default();
+            let keys = policy.keys.map(KeyOptions::from).unwrap_or_default();
             let policy = Policy::try_from(policy).map_err(invalid)?;
             Ok(Current {
                 policy,
                 routes,
+                keys,
+                warnings: response.warnings,
                 version: Some(response.version),
                 changed_zxid: response.changed_zxid,
             })

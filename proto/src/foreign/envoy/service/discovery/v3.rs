@@ -249,6 +249,8 @@ pub struct Route {
     pub r#match: ::core::option::Option<RouteMatch>,
     #[prost(message, optional, tag = "2")]
     pub route: ::core::option::Option<RouteAction>,
+    #[prost(message, optional, tag = "7")]
+    pub direct_response: ::core::option::Option<DirectResponseAction>,
 }
 /// Selects the requests that a route applies to.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -624,6 +626,34 @@ pub struct HttpVersions {
 pub struct Http2ProtocolOptions {
     #[prost(message, optional, tag = "2")]
     pub max_concurrent_streams: ::core::option::Option<u32>,
+}
+/// A response that Envoy sends without calling an instance.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DirectResponseAction {
+    #[prost(uint32, tag = "1")]
+    pub status: u32,
+    #[prost(message, optional, tag = "2")]
+    pub body: ::core::option::Option<InlineDataSource>,
+}
+/// A DataSource that holds its text.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InlineDataSource {
+    #[prost(string, tag = "3")]
+    pub inline_string: ::prost::alloc::string::String,
+}
+/// The fault injection filter, with which a gRPC client fails calls without sending them.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HttpFault {
+    #[prost(message, optional, tag = "2")]
+    pub abort: ::core::option::Option<FaultAbort>,
+}
+/// The status of the calls that the fault injection filter fails.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FaultAbort {
+    #[prost(message, optional, tag = "3")]
+    pub percentage: ::core::option::Option<FractionalPercent>,
+    #[prost(uint32, tag = "5")]
+    pub grpc_status: u32,
 }
 /// The xDS API version of resources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

@@ -1,0 +1,135 @@
+//! Writes and removes a service's policy together with its routes and key options.
+
+use std::time::Duration;
+
+use quorate_core::access::acl::Identity;
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::id::Zxid;
+use quorate_core::operations::command::{MultiOperation, Operation};
+use quorate_core::operations::request::Consistency;
+use quorate_core::registry::routes::{self, Route};
+use quorate_core::registry::{KeyOptions, PointsPerWeight, Policy, Service, ServiceName};
+use quorate_core::ring::size::automatic_points_per_weight;
+
+use crate::Discovery;
+use crate::registrar::{ATTEMPTS_MAX, policy_error};
+
+/// How often the leader looks for services whose points per weight it can fix.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of znodes of a policy: its own, its routes and its key options.
+const POLICY_NODES: u32 = 3;
+
+impl Discovery {
+    /// Replaces a service's policy atomically, with its routes and key options if they are given. `version` is
+    /// the expected version of the policy.
+    ///
+    /// # Errors
+    /// - `BadArguments` or `TooLarge` if a field is invalid.
+    /// - `BadArguments` if `routes` is not empty and the cluster version is below 3.
+    /// - `BadVersion` if `version` is given and does not match.
+    /// - `NoAuth` if the caller lacks permission.
+    pub async fn set_whole_policy(
+        &self,
+        service: &ServiceName,
+        policy: &Policy,
+        routes: Option<&[Route]>,
+        keys: Option<KeyOptions>,
+        version: Option<i32>,
+        identities: &[Identity],
+    ) -> Result<Zxid, Error> {
+        policy.validate()?;
+        routes::validate(routes.unwrap_or_default())?;
+        if routes.is_some_and(|routes| !routes.is_empty()) {
+            self.wait_first_upgrade().await;
+            if !self.is_extended() {
+                let detail = "routes require cluster version 3; run: quorate cluster upgrade";
+                return Err(Error::new(ErrorKind::BadArguments, detail));
+            }
+        }
+        let mut children = Vec::from_iter(routes.map(|routes| routes::child(service, routes)));
+        if let Some(keys) = keys {
+            keys.validate()?;
+            self.wait_directory(Consistency::Linearizable).await?;
+            children.push((
+                service.keys_path(),
+                with_fixed_points(keys, &self.service(service)).unwrap_or(keys).encode(),
+            ));
+        }
+        for _ in 0..ATTEMPTS_MAX {
+            for operations in routes::transactions(service, policy.encode(), &children, version) {
+                match self.write_multi(operations, identities).await {
+                    Err(error) if matches!(error.kind, ErrorKind::NoNode | ErrorKind::NodeExists) => {}
+                    written => return written,
+                }
+            }
+            if version.is_some() {
+                return Err(policy_error(ErrorKind::NoNode.into(), service));
+            }
+            self.create_parents(service.parents(), identities).await?;
+        }
+        Err(Error::new(
+            ErrorKind::Overloaded,
+            format!("cannot update the policy of {service}: other clients keep changing it; retry"),
+        ))
+    }
+
+    /// Replaces [`PointsPerWeight::Current`] with a number once a service has instances. Runs on the leader.
+    pub(crate) async fn fix_points_per_weight(self) {
+        let mut checked = None;
+        loop {
+            self.coordinator.replica().ticker().next(POLL_INTERVAL).await;
+            let changes = self.directory_changes();
+            if std::mem::replace(&mut checked, changes) == changes {
+                continue;
+            }
+            for service in self.services() {
+                let keys = with_fixed_points(service.key_options(), &service);
+                let Some(entry) = service.policy_entry().filter(|_| keys.is_some()) else { continue };
+                let (name, identities) = (service.name(), [Identity::superuser()]);
+                let write =
+                    self.set_whole_policy(name, &entry.policy, None, keys, Some(entry.version), &identities);
+                if let Err(error) = write.await {
+                    tracing::debug!(service = %name, %error, "failed to fix the points per weight; retrying");
+                    checked = None;
+                }
+            }
+        }
+    }
+
+    /// Removes a policy that has routes or key options.
+    pub(crate) async fn remove_whole_policy(
+        &self,
+        service: &ServiceName,
+        version: Option<i32>,
+        identities: &[Identity],
+    ) -> Result<Zxid, Error> {
+        let delete = Operation::DeleteRecursive {
+            path: service.policy_path(),
+            version: version.unwrap_or(-1),
+            limit: POLICY_NODES,
+        };
+        let reply = self.coordinator.write(identities.to_vec(), delete, None).await?;
+        reply.result.map(|_| reply.zxid)
+    }
+
+    async fn write_multi(
+        &self,
+        operations: Vec<MultiOperation>,
+        identities: &[Identity],
+    ) -> Result<Zxid, Error> {
+        let reply = self.coordinator.write(identities.to_vec(), Operation::Multi(operations), None).await?;
+        // The caller did not send a multi, so the operation's index would mean nothing to it.
+        reply.result.map(|_| reply.zxid).map_err(|error| Error::new(error.kind, error.detail))
+    }
+}
+
+/// Returns `keys` with the current points per weight fixed, if they ask for that and the ring has members.
+fn with_fixed_points(keys: KeyOptions, service: &Service) -> Option<KeyOptions> {
+    if keys.points_per_weight != PointsPerWeight::Current {
+        return None;
+    }
+    let weights = service.ring_weights();
+    let automatic = (!weights.is_empty()).then(|| automatic_points_per_weight(&weights));
+    let points = service.key_options().points_per_weight.fixed().or(automatic)?;
+    Some(keys.with_points_per_weight(PointsPerWeight::Fixed(points)))
+}
