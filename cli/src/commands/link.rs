@@ -72,7 +72,8 @@ struct CreateArguments {
     /// exports, except services and values that a role or ACL protects in the local cluster.
     #[arg(long, value_delimiter = ',', value_name = "KIND:NAME,…")]
     accept: Vec<String>,
-    /// Replace an existing link with the same name.
+    /// Replace an existing link with the same name. Mirrored values that the link no longer accepts, or that their
+    /// source no longer exports to it, are deleted. Those from another cluster than the new one are kept.
     #[arg(long)]
     replace: bool,
 }
@@ -109,7 +110,7 @@ struct LinkJson {
     /// When the link entered its current state, in Unix milliseconds. `None` if no leader has tried to
     /// connect yet.
     since_ms: Option<i64>,
-    /// The age of the latest data from the remote cluster. Absent if the leader does not report it.
+    /// The age of the newest remote state that is imported in full. Absent if the leader does not report it.
     #[serde(skip_serializing_if = "Option::is_none")]
     lag_ms: Option<u64>,
     endpoints: Vec<String>,

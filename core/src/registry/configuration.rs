@@ -11,7 +11,7 @@
 //! Only this module knows the layout. It builds the transactions, and its callers submit them: [`put`] for
 //! the CLI and the console, [`mirror`] and [`remove`] for values imported from a linked cluster.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
@@ -111,8 +111,8 @@ pub struct MirrorStep {
 }
 
 /// Builds the next transaction that updates the local, read-only copy of a configuration value from another
-/// cluster. `revisions` lists the source's revisions, oldest first. As in [`put`], `current` is the version
-/// of the local znode, if it exists, and `children` are the names of its children.
+/// cluster. `revisions` lists the source's revisions, oldest first. `current` is the version and the data of the
+/// local znode, if it exists, and `children` are the names and the data of its children.
 ///
 /// The copy must get the same revision number as the source. That number follows the znode's version, which
 /// each write increments by one. So the transaction writes the local znode once for each missed revision.
@@ -122,21 +122,21 @@ pub struct MirrorStep {
 pub fn mirror<'a>(
     name: &str,
     revisions: &[(u32, Bytes)],
-    current: Option<i32>,
-    children: impl IntoIterator<Item = &'a str>,
+    current: Option<(i32, &[u8])>,
+    children: impl IntoIterator<Item = (&'a str, &'a [u8])>,
 ) -> Result<MirrorStep, Error> {
     let path = path(name)?;
     let mut operations = Vec::new();
     let Some((latest, value)) = revisions.last() else { return Ok(MirrorStep { operations, is_last: true }) };
     let target = version_of(*latest).unwrap_or(-1);
-    let mut stored: BTreeSet<&str> = children.into_iter().collect();
+    let mut stored: BTreeMap<&str, &[u8]> = children.into_iter().collect();
     let version = match current {
-        Some(version) if version <= target => version,
+        Some((version, data)) if version < target || version == target && data == value => version,
         _ => {
-            // The local copy is missing, or is ahead of a source that was restored from a backup. A node's
-            // version cannot decrease, so a copy that is ahead is deleted and created again.
-            if current.is_some() {
-                operations = remove(name, current, std::mem::take(&mut stored))?;
+            // The copy is missing, or the source has another history, as after a restore. A write would raise the
+            // node's version beyond the source's, so the copy is deleted and created again.
+            if let Some((version, _)) = current {
+                operations = remove(name, Some(version), std::mem::take(&mut stored).into_keys())?;
             }
             operations.push(create(path.clone(), value.clone(), AclEntry::readable()));
             0
@@ -151,11 +151,18 @@ pub fn mirror<'a>(
     }
     let source: BTreeMap<String, &Bytes> =
         revisions.iter().map(|(revision, data)| (revision_name(*revision), data)).collect();
-    for obsolete in stored.iter().filter(|child| !source.contains_key(**child)) {
+    for obsolete in stored.keys().filter(|child| !source.contains_key(**child)) {
         operations.push(delete(format!("{path}/{obsolete}")));
     }
-    for (missing, data) in source.iter().filter(|(child, _)| !stored.contains(child.as_str())) {
-        operations.push(create(format!("{path}/{missing}"), Bytes::clone(data), AclEntry::readable()));
+    for (child, data) in source {
+        let path = format!("{path}/{child}");
+        match stored.get(child.as_str()) {
+            None => operations.push(create(path, data.clone(), AclEntry::readable())),
+            Some(copy) if *copy == data => {}
+            Some(_) => {
+                operations.push(MultiOperation::SetData { path, data: Some(data.clone()), version: -1 })
+            }
+        }
     }
     Ok(MirrorStep { operations, is_last: next == target })
 }
@@ -207,7 +214,7 @@ mod tests {
     #[test]
     fn mirroring_replaces_obsolete_revisions_and_catches_up_the_version() {
         let revisions = [(2, Bytes::from("two")), (3, Bytes::from("three"))];
-        let step = mirror("a", &revisions, Some(0), ["0000000001"]).expect("valid");
+        let step = mirror("a", &revisions, Some((0, b"one")), [("0000000001", &b"one"[..])]).expect("valid");
         let set = |data| MultiOperation::SetData { path: format!("{ROOT}/a"), data, version: -1 };
         let expected = vec![
             set(None),
@@ -221,7 +228,8 @@ mod tests {
 
     #[test]
     fn a_copy_that_is_ahead_of_its_source_is_recreated() {
-        let step = mirror("a", &[(1, "one".into())], Some(1), ["0000000001"]).expect("valid");
+        let step = mirror("a", &[(1, "one".into())], Some((1, b"two")), [("0000000001", &b"one"[..])])
+            .expect("valid");
         let expected = [
             delete(format!("{ROOT}/a/0000000001")),
             delete(format!("{ROOT}/a")),
@@ -235,7 +243,7 @@ mod tests {
     fn mirroring_a_high_revision_takes_several_transactions() {
         let revisions = [(revision_of(MIRROR_SETS_MAX + 1), Bytes::new())];
         assert!(!mirror("a", &revisions, None, []).expect("valid").is_last);
-        assert!(mirror("a", &revisions, Some(MIRROR_SETS_MAX), []).expect("valid").is_last);
+        assert!(mirror("a", &revisions, Some((MIRROR_SETS_MAX, b"")), []).expect("valid").is_last);
     }
 
     #[test]

@@ -4,6 +4,9 @@
 //! The remote cluster exports one service and one configuration value. The version of each is the simulated
 //! second in which it last changed, so [`super::invariants::imports`] can detect when an old import replaces
 //! a newer one.
+//!
+//! The remote cluster is restored from one backup again and again. Its value's revision therefore repeats and goes
+//! back, always with new content.
 
 use std::time::Duration;
 
@@ -12,7 +15,7 @@ use futures_util::future::BoxFuture;
 use quorate_coordination::Coordinator;
 use quorate_core::registry::Instance;
 use quorate_discovery::links::record::Link;
-use quorate_discovery::links::stream::{LinkConnector, Responses, StreamError};
+use quorate_discovery::links::stream::{LinkConnector, Progress, Responses, StreamError};
 use quorate_discovery::{Discovery, Links};
 use quorate_proto::v1;
 use tokio::time::sleep;
@@ -60,6 +63,7 @@ impl LinkConnector for LinkedCluster {
         _: &'a str,
         _: &'a Link,
         _: v1::FollowRequest,
+        _: Progress,
     ) -> BoxFuture<'a, Result<Responses, StreamError>> {
         Box::pin(async move {
             self.transmit(self.member, NODE).await?;
@@ -85,24 +89,33 @@ impl LinkedCluster {
 }
 
 fn response(version: u64, is_first: bool) -> v1::FollowResponse {
+    let restores = version / 12;
+    let id = |restores: u64| format!("{restores:016x}{NODE:016x}");
+    let restored_from = (restores > 0).then(|| id(0));
+    let latest = [1, 2, 2, 2, 3, 1, 4][(version / 4 % 7) as usize];
+    let revisions =
+        (1..=latest).map(|revision| v1::ValueRevision { revision, data: version.to_string().into() });
     let instance = Instance::new(format!("instance-{version}"), "10.0.0.1", 80);
     let service = v1::ExportedService {
-        service: Some(v1::ServiceVersion { namespace: "default".into(), service: EXPORTED.into(), version }),
-        unchanged: false,
+        service: Some(v1::ServiceVersion {
+            namespace: "default".into(),
+            service: EXPORTED.into(),
+            version,
+            digest: None,
+        }),
         instances: vec![instance.into()],
-        restricted: false,
+        ..Default::default()
     };
     let value = v1::ExportedValue {
-        value: Some(v1::ValueVersion { name: EXPORTED.into(), version }),
-        unchanged: false,
-        revisions: vec![v1::ValueRevision { revision: version as u32, data: version.to_string().into() }],
-        restricted: false,
+        value: Some(v1::ValueVersion { name: EXPORTED.into(), version, digest: None }),
+        revisions: revisions.collect(),
+        ..Default::default()
     };
     v1::FollowResponse {
-        cluster_id: format!("{NODE:032x}"),
+        cluster_id: id(restores),
+        former_cluster_ids: restored_from.iter().cloned().collect(),
+        restored_from: restored_from.unwrap_or_default(),
         services: vec![service],
-        // Send the value only occasionally. The importer writes values before services, so a value in every
-        // response would keep service imports from ever being queued.
         values: (is_first || version.is_multiple_of(4)).then_some(value).into_iter().collect(),
         complete: is_first,
         ..v1::FollowResponse::default()

@@ -8,11 +8,12 @@ use std::time::{Duration, Instant};
 use jepsen_tests::cluster::{Binaries, Cluster, Options};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
+use quorate::registry::Instance;
 use quorate_ca::{CertificateAuthority, Owner};
 use serde_json::Value;
 use tokio::time::sleep;
 
-use crate::relay::relay;
+use crate::relay::{relay, slow_relay};
 
 /// The timeout for every wait in these tests.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -56,6 +57,18 @@ async fn register(cluster: &Cluster, id: &str) -> Result<(), Failure> {
     run_json(cluster, &format!("service register orders {id} --address 10.0.0.1 --port 80 --persistent"))
         .await
         .map(drop)
+}
+
+async fn restore(cluster: &mut Cluster, snapshot: &str) -> Result<(), Failure> {
+    cluster.kill(1)?;
+    cluster.wipe(1)?;
+    let restored = Command::new(Binaries::find()?.quorated)
+        .args(["restore", "--snapshot", snapshot, "--member-id", "1", "--data-dir"])
+        .arg(&cluster.member(1).data_dir)
+        .output()?;
+    assert!(restored.status.success(), "{restored:?}");
+    cluster.restart(1).await?;
+    Ok(())
 }
 
 #[test]
@@ -119,6 +132,9 @@ fn a_misconfigured_link_reports_a_remedy() -> Result<(), Failure> {
                 "{rejected}"
             );
         }
+        run_json(&west, "config put orders.database db-1").await?;
+        run_json(&west, "config export orders --to east").await?;
+        wait(&east, "config get orders.database", |value| value["data"] == "db-1").await?;
         // A different cluster at the same address must not be mistaken for the linked one.
         let third = Cluster::start(Options::members(1)).await?;
         run_json(&third, "service export orders --to east").await?;
@@ -136,6 +152,9 @@ fn a_misconfigured_link_reports_a_remedy() -> Result<(), Failure> {
         );
         run_json(&east, &format!("link create west --endpoints {there} --as east --replace")).await?;
         wait(&east, "service show orders", |service| ids(service) == ["stranger.west"]).await?;
+        // The mirrored value is now the last copy.
+        wait(&east, "link show west", |link| link["problem"].to_string().contains("orders.database")).await?;
+        assert_eq!(run_json(&east, "config get orders.database").await?["data"], "db-1");
         relaying.abort();
         Ok(())
     })
@@ -229,15 +248,7 @@ fn imports_follow_a_cluster_that_was_restored_to_an_older_state() -> Result<(), 
         let rejected = run_json(&east, "config put orders.timeout 9s").await?;
         assert_eq!(rejected["error"]["kind"], "no_auth", "{rejected}");
 
-        west.kill(1)?;
-        west.wipe(1)?;
-        let data = west.member(1).data_dir.clone();
-        let restored = Command::new(Binaries::find()?.quorated)
-            .args(["restore", "--snapshot", &file, "--member-id", "1", "--data-dir"])
-            .arg(data)
-            .output()?;
-        assert!(restored.status.success(), "{restored:?}");
-        west.restart(1).await?;
+        restore(&mut west, &file).await?;
         run_json(&west, "service export orders --to east").await?;
         run_json(&west, "config export orders --to east").await?;
         wait(&east, "service show orders", |service| ids(service) == ["old.west"]).await?;
@@ -252,6 +263,80 @@ fn imports_follow_a_cluster_that_was_restored_to_an_older_state() -> Result<(), 
         run_json(&east, "link remove west").await?;
         wait(&east, "service show orders", |service| ids(service).is_empty()).await?;
         assert_eq!(run_json(&east, "config put orders.timeout 9s").await?["revision"], 4);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_value_is_mirrored_by_content_after_each_restore_of_one_backup() -> Result<(), Failure> {
+    run_local(async {
+        let directory = tempfile::tempdir()?;
+        let file = directory.path().join("snapshot").display().to_string();
+        let (mut east, mut west) =
+            (Cluster::start(Options::members(1)).await?, Cluster::start(Options::members(1)).await?);
+        for command in ["config put db first", "config export db --to east", &format!("snapshot save {file}")]
+        {
+            run_json(&west, command).await?;
+        }
+        run_json(&east, &format!("link create west --endpoints {} --as east", west.member(1).client)).await?;
+        for content in ["wrong", "corrected"] {
+            east.kill(1)?;
+            restore(&mut west, &file).await?;
+            run_json(&west, &format!("config put db {content}")).await?;
+            east.restart(1).await?;
+            wait(&east, "config get db", |value| value["data"] == content && value["revision"] == 2).await?;
+            assert_eq!(run_json(&east, "config history db").await?[1]["data"], content);
+            wait(&east, "link show west", |link| link["state"] == "connected").await?;
+        }
+        run_json(&west, "set /quorate/config/db direct").await?;
+        wait(&east, "config get db", |value| value["data"] == "direct").await.map(drop)
+    })
+}
+
+#[test]
+fn on_a_slow_link_a_removal_overtakes_the_import_of_a_large_service() -> Result<(), Failure> {
+    run_local(async {
+        let (east, west) =
+            (Cluster::start(Options::members(1)).await?, Cluster::start(Options::members(1)).await?);
+        let client =
+            quorate::Client::builder().endpoints(west.endpoints()).connect().await.expect("the member is up");
+        let registry = client.registry();
+        let register_large = |number: u32| {
+            let mut instance = Instance::new(format!("i-{number}"), "10.0.0.1", 80);
+            // Random text does not compress, so the import takes about ten seconds.
+            instance
+                .metadata
+                .insert("note".into(), std::iter::repeat_with(fastrand::alphanumeric).take(330).collect());
+            registry.register_persistent("large", instance)
+        };
+        for first in (0..5000).step_by(100) {
+            futures_util::future::try_join_all((first..first + 100).map(register_large))
+                .await
+                .expect("the instances are valid");
+        }
+        register(&west, "small").await?;
+        for service in ["large", "orders"] {
+            run_json(&west, &format!("service export {service} --to east")).await?;
+        }
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+        let address = listener.local_addr()?;
+        let relaying =
+            slow_relay(listener, west.member(1).client.clone(), Duration::from_millis(300), 1_000_000);
+        run_json(&east, &format!("link create west --endpoints {address} --as east")).await?;
+        wait(&east, "link show west", |link| link["instances"] == 1).await?;
+        let began = Instant::now();
+        registry.deregister("orders", "small").await.expect("the member is up");
+        wait(&east, "link show west", |link| link["instances"] == 0).await?;
+        println!("the removal took {:?}", began.elapsed());
+        let is_behind = |link: &Value| link["problem"].to_string().contains("behind");
+        wait(&east, "link show west", |link| is_behind(link) && link["lag_ms"].as_u64() > Some(4000)).await?;
+        wait(&east, "link show west", |link| link["instances"] == 5000).await?;
+        println!("the import took {:?}", began.elapsed());
+        let began = Instant::now();
+        register_large(5000).await.expect("the instance is valid");
+        wait(&east, "link show west", |link| link["instances"] == 5001 && !is_behind(link)).await?;
+        println!("one more instance took {:?}", began.elapsed());
+        relaying.abort();
         Ok(())
     })
 }

@@ -2,17 +2,13 @@
 //! them.
 
 use std::collections::BTreeMap;
-use std::pin::Pin;
 
-use futures_util::Stream;
-use prost::Message;
-use quorate_coordination::Coordinator;
 use quorate_core::access::roles::Role;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::registry::ServiceName;
 use quorate_core::registry::names::check_label;
-use quorate_discovery::links::exports::{ExportStream, Exported};
+use quorate_discovery::links::exports::ExportStream;
 use quorate_discovery::links::record::{Link, State, StoredStatus};
 use quorate_frontends::Backend;
 use quorate_frontends::administration::Administration;
@@ -20,10 +16,7 @@ use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 
 use super::caller::{ServiceContext, caller_of, to_status};
-
-/// The approximate size in bytes of each message in which exported data is sent to a linked cluster. It is
-/// well below gRPC's default receive limit of 4 MiB.
-const MESSAGE_BYTES: usize = 1 << 20;
+use super::large_responses::{Streamed, streaming};
 
 /// The `Links` service.
 #[derive(Debug)]
@@ -165,7 +158,7 @@ impl v1::links_server::Links for LinksService {
         Ok(Response::new(v1::ExportResponse {}))
     }
 
-    type FollowStream = Pin<Box<dyn Stream<Item = Result<v1::FollowResponse, Status>> + Send>>;
+    type FollowStream = Streamed<v1::FollowResponse>;
 
     async fn follow(
         &self,
@@ -189,110 +182,10 @@ impl v1::links_server::Links for LinksService {
             ),
             _ => {}
         }
-        let coordinator = self.context.coordinator.clone();
-        let own = format!("{:032x}", coordinator.link_id());
-        let (mut known, mut known_values) = (BTreeMap::new(), BTreeMap::new());
-        // The importing cluster lists the versions that it already has. Use them only if they carry this
-        // cluster's id. Versions from another cluster, or from before a restore (which changes the id), are
-        // not comparable.
-        if message.known_cluster_id == own {
-            for known_service in &message.known {
-                let name = ServiceName::new(&known_service.namespace, &known_service.service);
-                known.insert(name.map_err(to_status)?, Zxid(known_service.version));
-            }
-            known_values
-                .extend(message.known_values.into_iter().map(|value| (value.name, Zxid(value.version))));
-        }
-        let importer =
-            ExportStream::new(self.backend.links.clone(), message.name, identities, known, known_values);
-        let parts = futures_util::stream::unfold(Some((importer, true)), move |state| {
-            let coordinator = coordinator.clone();
-            async move {
-                let (mut importer, is_first) = state?;
-                Some(match importer.next().await {
-                    Ok(exported) => (Ok(messages(&coordinator, exported, is_first)), Some((importer, false))),
-                    Err(error) => (Err(to_status(error)), None),
-                })
-            }
-        });
-        let messages = futures_util::StreamExt::flat_map(parts, |part| {
-            let messages = match part {
-                Ok(messages) => messages.into_iter().map(Ok).collect(),
-                Err(status) => vec![Err(status)],
-            };
-            futures_util::stream::iter(messages)
-        });
-        Ok(Response::new(Box::pin(messages)))
+        let exports =
+            ExportStream::new(self.backend.links.clone(), message, identities).map_err(to_status)?;
+        Ok(streaming(futures_util::stream::try_unfold(exports, |mut exports| async move {
+            Ok(Some((exports.next().await.map_err(to_status)?, exports)))
+        })))
     }
-}
-
-/// Converts `exported`, the changes to send to a linked cluster, into messages of about [`MESSAGE_BYTES`]
-/// each. If there are no changes, it still returns one message, which serves as a heartbeat.
-fn messages(coordinator: &Coordinator, exported: Exported, is_first: bool) -> Vec<v1::FollowResponse> {
-    let (own, former) = (coordinator.link_id(), coordinator.former_link_ids());
-    let empty = || v1::FollowResponse {
-        cluster_id: format!("{own:032x}"),
-        former_cluster_ids: former.iter().map(|id| format!("{id:032x}")).collect(),
-        time_ms: coordinator.cluster_time().0,
-        withheld: u32::try_from(exported.withheld).unwrap_or(u32::MAX),
-        denied: exported.is_denied,
-        ..v1::FollowResponse::default()
-    };
-    let service = |name: &ServiceName, version: Zxid| v1::ServiceVersion {
-        namespace: name.namespace().into(),
-        service: name.service().into(),
-        version: version.0,
-    };
-    let unchanged = exported.unchanged.iter().map(|(name, version, is_restricted)| v1::ExportedService {
-        restricted: *is_restricted,
-        service: Some(service(name, *version)),
-        unchanged: true,
-        instances: Vec::new(),
-    });
-    let put = exported.put.iter().map(|(name, version, view)| v1::ExportedService {
-        restricted: view.is_restricted,
-        service: Some(service(name, *version)),
-        unchanged: false,
-        instances: view.instances.iter().map(|entry| entry.as_ref().into()).collect(),
-    });
-    let unchanged_values =
-        exported.unchanged_values.iter().map(|(name, version, is_restricted)| v1::ExportedValue {
-            restricted: *is_restricted,
-            value: Some(v1::ValueVersion { name: name.clone(), version: version.0 }),
-            unchanged: true,
-            revisions: Vec::new(),
-        });
-    let values = exported.values.iter().map(|(name, value)| v1::ExportedValue {
-        restricted: value.is_restricted,
-        value: Some(v1::ValueVersion { name: name.clone(), version: value.version.0 }),
-        unchanged: false,
-        revisions: value
-            .revisions
-            .iter()
-            .map(|(revision, data)| v1::ValueRevision { revision: *revision, data: data.clone() })
-            .collect(),
-    });
-    let (mut messages, mut last, mut filled) = (Vec::new(), empty(), 0);
-    last.removed = exported.removed.iter().map(|name| service(name, Zxid(0))).collect();
-    last.removed_values.clone_from(&exported.removed_values);
-    let mut close_if_full = |last: &mut v1::FollowResponse, bytes: usize| {
-        filled += bytes;
-        if filled > MESSAGE_BYTES {
-            filled = 0;
-            messages.push(std::mem::replace(last, empty()));
-        }
-    };
-    for item in unchanged_values.chain(values) {
-        let bytes = item.encoded_len();
-        last.values.push(item);
-        close_if_full(&mut last, bytes);
-    }
-    for item in unchanged.chain(put) {
-        let bytes = item.encoded_len();
-        last.services.push(item);
-        close_if_full(&mut last, bytes);
-    }
-    last.complete = is_first;
-    messages.push(last);
-    messages
 }

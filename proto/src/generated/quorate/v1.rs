@@ -5479,8 +5479,8 @@ pub struct LinkStatus {
     /// The id of the remote cluster, once known.
     #[prost(string, tag = "9")]
     pub cluster_id: ::prost::alloc::string::String,
-    /// The age of the latest update from the remote cluster, in milliseconds. Absent if the leader has not
-    /// reported it.
+    /// The age of the newest remote state that is imported in full, in milliseconds. Absent if the leader has
+    /// not reported it.
     #[prost(uint64, optional, tag = "10")]
     pub lag_ms: ::core::option::Option<u64>,
 }
@@ -5541,6 +5541,9 @@ pub struct FollowRequest {
     /// The configuration versions that the caller already has from `known_cluster_id`.
     #[prost(message, repeated, tag = "5")]
     pub known_values: ::prost::alloc::vec::Vec<ValueVersion>,
+    /// The caller understands `continued` and `incremental` in responses.
+    #[prost(bool, tag = "6")]
+    pub incremental: bool,
 }
 /// Identifies one version of a configuration value.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5551,6 +5554,9 @@ pub struct ValueVersion {
     /// The zxid of the transaction that set the value.
     #[prost(uint64, tag = "2")]
     pub version: u64,
+    /// In a request, a hash of the caller's copy. If present, it is compared instead of the version.
+    #[prost(fixed64, optional, tag = "3")]
+    pub digest: ::core::option::Option<u64>,
 }
 /// Identifies one version of a service.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5564,6 +5570,9 @@ pub struct ServiceVersion {
     /// The service's version: the zxid of its last change.
     #[prost(uint64, tag = "3")]
     pub version: u64,
+    /// In a request, a hash of the caller's copy. If present, it is compared instead of the version.
+    #[prost(fixed64, optional, tag = "4")]
+    pub digest: ::core::option::Option<u64>,
 }
 /// An incremental update. The first messages of a stream list all services that the caller may import.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5598,6 +5607,18 @@ pub struct FollowResponse {
     /// True if everything that is exported to the caller is withheld.
     #[prost(bool, tag = "10")]
     pub denied: bool,
+    /// When this message was built, in milliseconds since the stream began.
+    #[prost(uint64, optional, tag = "11")]
+    pub sent_ms: ::core::option::Option<u64>,
+    /// How long before `sent_ms` the exporter had the newest state that it has now sent in full.
+    #[prost(uint64, tag = "12")]
+    pub backlog_ms: u64,
+    /// The id of the cluster from whose backup the exporting cluster was restored, if any.
+    #[prost(string, tag = "13")]
+    pub restored_from: ::prost::alloc::string::String,
+    /// During the grace period after a restore, the zxid at which the restored cluster began. Otherwise 0.
+    #[prost(uint64, tag = "14")]
+    pub restored_zxid: u64,
 }
 /// A configuration value with its history.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5614,6 +5635,9 @@ pub struct ExportedValue {
     /// True if some clients of the exporting cluster may not read the value.
     #[prost(bool, tag = "4")]
     pub restricted: bool,
+    /// More revisions follow in the next entry for this value.
+    #[prost(bool, tag = "5")]
+    pub continued: bool,
 }
 /// A revision of a configuration value.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5641,6 +5665,18 @@ pub struct ExportedService {
     /// True if some clients of the exporting cluster may not read the instances.
     #[prost(bool, tag = "4")]
     pub restricted: bool,
+    /// More of this update follows in the next entry for this service.
+    #[prost(bool, tag = "5")]
+    pub continued: bool,
+    /// `instances` has only the instances that are new or changed since the stream's last update of this service.
+    #[prost(bool, tag = "6")]
+    pub incremental: bool,
+    /// With `incremental`, the ids of the instances that were removed.
+    #[prost(string, repeated, tag = "7")]
+    pub removed_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// A checksum of the ids and zxids of all instances after this update.
+    #[prost(fixed64, tag = "8")]
+    pub checksum: u64,
 }
 /// The state of the connection to a linked cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

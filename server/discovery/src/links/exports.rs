@@ -1,5 +1,5 @@
-//! Exports local service instances and configuration to linked clusters. Changes are sent at most once per
-//! second.
+//! Exports local service instances and configuration to linked clusters. Changes are collected at most once
+//! per second.
 //!
 //! An importer receives what is exported to it and what its identities may read. Both are checked for as long
 //! as its stream lives, and whatever it may no longer read is sent as removed.
@@ -16,14 +16,16 @@ use quorate_core::operations::request::Consistency;
 use quorate_core::registry::names::check_label;
 use quorate_core::registry::{Entry, Service, ServiceName, configuration};
 use quorate_core::tree::znode::CreateMode;
+use quorate_proto::v1;
 use tokio::sync::broadcast;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
-use super::Links;
-use super::values::Value;
+use super::acceptance::Item;
+use super::send_queue::{SendQueue, Update, service_version};
+use super::{Links, cluster_text, digest};
 use crate::directory::RegistryChange;
 
-/// Minimum interval between two messages to an importer.
+/// Minimum interval between two comparisons of the exports with what an importer has.
 const SEND_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum interval between two messages. An empty message serves as a heartbeat.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
@@ -95,9 +97,10 @@ pub struct ExportStream {
     links: Links,
     name: String,
     identities: Vec<Identity>,
-    /// The versions that the importer already had when the stream started. `None` once the first batch has
-    /// been computed.
-    known: Option<Known>,
+    /// What the importer had when the stream started. Empty after the first comparison.
+    known: BTreeMap<Item, Known>,
+    is_incremental: bool,
+    queue: SendQueue,
     /// For each exported service, its version and the part that the importer may see, as last computed. That
     /// part is `None` if the importer may read nothing of the service.
     views: BTreeMap<ServiceName, (Zxid, Option<View>)>,
@@ -105,103 +108,135 @@ pub struct ExportStream {
     /// that is set if some clients of this cluster may not read the value.
     sent_values: BTreeMap<String, (Zxid, bool)>,
     notifications: broadcast::Receiver<RegistryChange>,
-    last: Instant,
+    /// The number of services and values that are exported to the importer, but that it may not read.
+    withheld: u32,
+    /// The zxid of the restore, if the last comparison was in its grace period.
+    restored: Option<Zxid>,
+    is_synced: bool,
+    opened: Instant,
+    compared: Option<Instant>,
     rechecked: Instant,
 }
 
-/// The versions of the services and values that an importer has.
-#[derive(Debug, Default)]
+/// Identifies the copy of a service or a value that an importer has.
+#[derive(Debug)]
 struct Known {
-    services: BTreeMap<ServiceName, Zxid>,
-    values: BTreeMap<String, Zxid>,
+    version: u64,
+    /// Importers up to release 0.3.0 send no digest.
+    digest: Option<u64>,
+}
+
+impl Known {
+    fn matches(&self, version: Zxid, digest: impl FnOnce() -> u64) -> bool {
+        self.digest.map_or(version.0 > 0 && self.version == version.0, |known| known == digest())
+    }
 }
 
 /// What an importer may see of a service.
 #[derive(Clone, Debug, PartialEq)]
-pub struct View {
+struct View {
     /// The local instances that the importer may read.
-    pub instances: Vec<Arc<Entry>>,
+    instances: Vec<Arc<Entry>>,
     /// Whether some clients of this cluster may not read the service or some of `instances`.
-    pub is_restricted: bool,
+    is_restricted: bool,
     /// Whether `instances` has all of the service's local instances, with none hidden from the importer.
     is_complete: bool,
 }
 
-/// One batch of changes for an importer.
-#[derive(Debug, Default)]
-pub struct Exported {
-    /// New and changed services.
-    pub put: Vec<(ServiceName, Zxid, View)>,
-    /// Services whose current version the importing cluster already has. The flag is set if some clients of
-    /// this cluster may not read the service or some of its instances. Only a stream's first batch fills this
-    /// list.
-    pub unchanged: Vec<(ServiceName, Zxid, bool)>,
-    /// Services that this importer may no longer import.
-    pub removed: Vec<ServiceName>,
-    /// New and changed configuration values.
-    pub values: Vec<(String, Value)>,
-    /// Configuration values whose current version the importing cluster already has. The flag is set if some
-    /// clients of this cluster may not read the value. Only a stream's first batch fills this list.
-    pub unchanged_values: Vec<(String, Zxid, bool)>,
-    /// Configuration values that this importer may no longer import.
-    pub removed_values: Vec<String>,
-    /// The number of services and values that are exported to the importer, but that it may not read.
-    pub withheld: usize,
-    /// Whether services or values are exported to the importing cluster, but it lacks permission to read any
-    /// of them.
-    pub is_denied: bool,
-}
-
 impl ExportStream {
-    /// Starts a stream for the linked cluster `name`, which already has the given versions of services and
-    /// values.
+    /// Starts a stream for the linked cluster that has sent `request`.
+    ///
+    /// # Errors
+    /// `BadArguments` if the request has an invalid service name.
     pub fn new(
         links: Links,
-        name: String,
+        request: v1::FollowRequest,
         identities: Vec<Identity>,
-        services: BTreeMap<ServiceName, Zxid>,
-        values: BTreeMap<String, Zxid>,
-    ) -> ExportStream {
-        ExportStream {
+    ) -> Result<ExportStream, Error> {
+        let mut known = BTreeMap::new();
+        // Copies from another cluster, or from before a restore (which changes the id), are sent again.
+        if request.known_cluster_id == cluster_text(links.coordinator().link_id()) {
+            for v1::ServiceVersion { namespace, service, version, digest } in request.known {
+                known.insert(
+                    Item::Service(ServiceName::new(&namespace, &service)?),
+                    Known { version, digest },
+                );
+            }
+            for v1::ValueVersion { name, version, digest } in request.known_values {
+                known.insert(Item::Value(name), Known { version, digest });
+            }
+        }
+        Ok(ExportStream {
             notifications: links.discovery.subscribe_all(),
             links,
-            name,
+            name: request.name,
             identities,
-            known: Some(Known { services, values }),
+            known,
+            is_incremental: request.incremental,
+            queue: SendQueue::new(request.incremental),
             views: BTreeMap::new(),
             sent_values: BTreeMap::new(),
-            last: Instant::now(),
+            withheld: 0,
+            restored: None,
+            is_synced: false,
+            opened: Instant::now(),
+            compared: None,
             rechecked: Instant::now(),
-        }
+        })
     }
 
-    /// Returns the next batch of changes. The batch is empty if nothing changes within the heartbeat
-    /// interval.
+    /// Builds the next message. Call this only when the connection has room, so that the message has the newest
+    /// state. It has no updates if nothing changes within the heartbeat interval.
     ///
     /// # Errors
     /// This member cannot reach a quorum, so its data may be stale.
-    pub async fn next(&mut self) -> Result<Exported, Error> {
-        if self.known.is_none() {
-            sleep_until(self.last + SEND_INTERVAL).await;
+    pub async fn next(&mut self) -> Result<v1::FollowResponse, Error> {
+        if let Some(compared) = self.compared.filter(|_| self.queue.is_empty()) {
+            sleep_until(compared + SEND_INTERVAL).await;
             tokio::select! {
                 // Ignore the result: a `Lagged` error also means that something has changed.
                 _ = self.notifications.recv() => {}
-                () = sleep(HEARTBEAT_INTERVAL - SEND_INTERVAL) => {}
+                () = sleep_until(compared + HEARTBEAT_INTERVAL) => {}
             }
-            while self.notifications.try_recv().is_ok() {}
         }
-        self.links.discovery.wait_directory(Consistency::Linearizable).await?;
-        self.last = Instant::now();
-        let (mut exported, known) = (Exported::default(), self.known.take().unwrap_or_default());
-        self.compare_services(&mut exported, known.services).await;
-        self.compare_values(&mut exported, known.values);
+        // tonic would otherwise collect many messages before it sends the first.
+        tokio::task::yield_now().await;
+        if self.compared.is_none_or(|compared| compared.elapsed() >= SEND_INTERVAL) {
+            self.compare().await?;
+        }
+        let (updates, coordinator) = (self.queue.pop(), self.links.coordinator());
+        let sent_until = self.queue.sent_until(self.compared);
         let is_nothing_shared =
             self.sent_values.is_empty() && self.views.values().all(|(_, view)| view.is_none());
-        exported.is_denied = exported.withheld > 0 && is_nothing_shared;
-        Ok(exported)
+        let restored_from = coordinator.with_state(|state| state.cluster().ancestors.last().copied());
+        Ok(v1::FollowResponse {
+            cluster_id: cluster_text(coordinator.link_id()),
+            former_cluster_ids: coordinator.former_link_ids().into_iter().map(cluster_text).collect(),
+            restored_from: restored_from.map(cluster_text).unwrap_or_default(),
+            restored_zxid: self.restored.unwrap_or_default().0,
+            time_ms: coordinator.cluster_time().0,
+            sent_ms: Some(self.opened.elapsed().as_millis() as u64),
+            backlog_ms: sent_until.unwrap_or(self.opened).elapsed().as_millis() as u64,
+            complete: sent_until.is_some() && !std::mem::replace(&mut self.is_synced, true),
+            withheld: self.withheld,
+            denied: self.withheld > 0 && is_nothing_shared,
+            ..updates
+        })
     }
 
-    async fn compare_services(&mut self, exported: &mut Exported, known: BTreeMap<ServiceName, Zxid>) {
+    /// Queues what has changed since the last comparison.
+    async fn compare(&mut self) -> Result<(), Error> {
+        self.notifications = self.notifications.resubscribe();
+        self.links.discovery.wait_directory(Consistency::Linearizable).await?;
+        (self.withheld, self.restored) = (0, self.links.discovery.restore_grace().map(|grace| grace.zxid));
+        self.compare_services().await;
+        self.compare_values();
+        std::mem::take(&mut self.known).into_keys().for_each(|item| self.queue.remove(item));
+        self.compared = Some(Instant::now());
+        Ok(())
+    }
+
+    async fn compare_services(&mut self) {
         let services: Vec<Arc<Service>> =
             self.links.discovery.with_catalog(|catalog| catalog.exported(&self.name).cloned().collect());
         // A change of a role or an ACL does not change the version of a service.
@@ -211,24 +246,17 @@ impl ExportStream {
         }
         let mut before = std::mem::take(&mut self.views);
         let shared = before.iter().filter(|(_, (_, view))| view.is_some()).map(|(name, _)| name);
-        let mut removed: BTreeSet<ServiceName> = shared.chain(known.keys()).cloned().collect();
+        let mut removed: BTreeSet<ServiceName> = shared.cloned().collect();
         for service in services {
             let (name, version) = (service.name().clone(), service.version());
             let view = match before.remove(&name) {
                 Some((checked, view)) if checked == version && !is_recheck_due => view,
                 sent => {
                     let view = self.view(&service);
-                    match &view {
-                        Some(view) if view.is_complete && known.get(&name) == Some(&version) => {
-                            exported.unchanged.push((name.clone(), version, view.is_restricted));
-                        }
-                        // Skip versions that leave the view unchanged, such as a change of the policy or of imports.
-                        Some(view) if sent.as_ref().and_then(|(_, sent)| sent.as_ref()) != Some(view) => {
-                            // A version does not identify a partial view, so the importer must not resume from it.
-                            let version = if view.is_complete { version } else { Zxid(0) };
-                            exported.put.push((name.clone(), version, view.clone()));
-                        }
-                        _ => {}
+                    // Skip versions that leave the view unchanged, such as a change of the policy or of imports.
+                    let sent = sent.and_then(|(_, sent)| sent);
+                    if let Some(view) = view.as_ref().filter(|view| sent.as_ref() != Some(view)) {
+                        self.queue_service(&name, version, view);
                     }
                     tokio::task::coop::consume_budget().await;
                     view
@@ -236,11 +264,27 @@ impl ExportStream {
             };
             match view {
                 Some(_) => drop(removed.remove(&name)),
-                None => exported.withheld += 1,
+                None => self.withheld += 1,
             }
             self.views.insert(name, (version, view));
         }
-        exported.removed = removed.into_iter().collect();
+        removed.into_iter().for_each(|name| self.queue.remove(Item::Service(name)));
+    }
+
+    fn queue_service(&mut self, name: &ServiceName, version: Zxid, view: &View) {
+        // A version does not identify a partial view, so the importer must not resume from it.
+        let (item, version) = (Item::Service(name.clone()), if view.is_complete { version } else { Zxid(0) });
+        let digest =
+            || digest::of_instances(view.instances.iter().map(|entry| (&entry.instance, entry.changed.0)));
+        let header = v1::ExportedService {
+            service: Some(service_version(name, version)),
+            unchanged: self.known.remove(&item).is_some_and(|known| known.matches(version, digest)),
+            restricted: view.is_restricted,
+            // During the grace period, the importer has more instances than it was sent.
+            incremental: self.is_incremental && self.restored.is_none(),
+            ..Default::default()
+        };
+        self.queue.put(item, Update::Service(header, view.instances.clone()), self.compared);
     }
 
     /// Returns what the importer may see of a service, or `None` if it may read nothing of it.
@@ -265,25 +309,40 @@ impl ExportStream {
         is_readable.then_some(view)
     }
 
-    fn compare_values(&mut self, exported: &mut Exported, known: BTreeMap<String, Zxid>) {
+    fn compare_values(&mut self) {
         let before = std::mem::take(&mut self.sent_values);
         for (name, version) in self.links.values_for(&self.name) {
             let path = format!("{}/{name}", configuration::ROOT);
             if self.may_read(&path, &self.identities) == Some(false) {
-                exported.withheld += 1;
+                self.withheld += 1;
                 continue;
             }
             let is_restricted = self.may_read(&path, &[]) == Some(false);
-            if known.get(&name) == Some(&version) {
-                exported.unchanged_values.push((name.clone(), version, is_restricted));
-            } else if before.get(&name) != Some(&(version, is_restricted)) {
+            if before.get(&name) != Some(&(version, is_restricted)) {
                 let Some(value) = self.links.value(&name, &self.identities, is_restricted) else { continue };
-                exported.values.push((name.clone(), value));
+                let (item, digest) = (Item::Value(name.clone()), || digest::of_revisions(&value.revisions));
+                let unchanged =
+                    self.known.remove(&item).is_some_and(|known| known.matches(value.version, digest));
+                let revisions = value.revisions.into_iter().filter(|_| !unchanged);
+                let update = v1::ExportedValue {
+                    value: Some(v1::ValueVersion {
+                        name: name.clone(),
+                        version: value.version.0,
+                        digest: None,
+                    }),
+                    revisions: revisions
+                        .map(|(revision, data)| v1::ValueRevision { revision, data })
+                        .collect(),
+                    unchanged,
+                    restricted: is_restricted,
+                    continued: false,
+                };
+                self.queue.put(item, Update::Value(update), self.compared);
             }
             self.sent_values.insert(name, (version, is_restricted));
         }
-        let had = before.into_keys().chain(known.into_keys());
-        exported.removed_values = had.filter(|name| !self.sent_values.contains_key(name)).collect();
+        let removed = before.into_keys().filter(|name| !self.sent_values.contains_key(name));
+        removed.for_each(|name| self.queue.remove(Item::Value(name)));
     }
 
     /// Returns whether these identities may read a node, or `None` if it does not exist.

@@ -1,31 +1,44 @@
 //! Imports from one linked cluster, trying its endpoints in turn until one responds.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::access::acl::{AclEntry, Identity};
-use quorate_core::error::Error;
+use quorate_core::id::Zxid;
 use quorate_core::operations::command::{Create, Guard, MultiOperation, Operation};
-use quorate_core::registry::{Import, Imported, Instance, ServiceName};
 use quorate_core::tree::znode::CreateMode;
 use quorate_proto::v1;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::Links;
-use super::acceptance::{Acceptance, Item};
+use super::acceptance::Acceptance;
 use super::imports::Change;
+use super::inbox::Inbox;
 use super::record::{Link, State, StoredStatus};
-use super::stream::{ImportStream, LinkConnector, RESPONSE_TIMEOUT, StreamError};
+use super::send_queue::service_version;
+use super::services::ServiceImports;
+use super::stream::{
+    ImportStream, LinkConnector, RESPONSE_TIMEOUT, RESPONSE_TIMEOUT_MAX, StreamError, write_error,
+};
 use super::values::Mirroring;
+use super::{Links, cluster_text, digest};
 
 /// Clock skew above this many milliseconds is reported as a problem. Imports do not depend on the clocks.
 const CLOCK_SKEW_MAX_MS: u64 = 10_000;
 const CLOCK_SKEW_PROBLEM: &str =
     "the clocks of the two clusters differ by more than ten seconds: check their time synchronization";
+const RESTORED_PROBLEM: &str =
+    "the linked cluster was restored; its earlier instances are kept while they register again";
 /// Imported instances are marked stale when no remote member has responded for this long.
 const STALE_AFTER: Duration = Duration::from_secs(10);
+/// A link whose data is older than this when it has been stored reports why.
+const BEHIND_AFTER: Duration = Duration::from_secs(5);
+/// The minimum time between two status writes that change only the cause of a failure.
+const CAUSE_INTERVAL: Duration = Duration::from_secs(3);
+/// How many of the linked cluster's earlier ids are remembered.
+const ANCESTORS_MAX: usize = 32;
 /// The pause before the next endpoint of the linked cluster is tried.
 const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 
@@ -36,7 +49,14 @@ pub struct ImportTask {
     connector: Arc<dyn LinkConnector>,
     link: Link,
     status: StoredStatus,
+    status_written: Instant,
     acceptance: Acceptance,
+    services: ServiceImports,
+    values: Mirroring,
+    /// The latest failure of each endpoint since the link last worked.
+    failures: BTreeMap<String, String>,
+    /// How many attempts have timed out since the link last worked.
+    timeouts: usize,
     /// When the last message from the linked cluster arrived. After a message could not be stored, this time
     /// stops advancing until the imported data has been fully resynchronized.
     last_contact: watch::Sender<Instant>,
@@ -70,8 +90,21 @@ impl ImportTask {
                 .link_lags()
                 .reached(&link.name, reached.unwrap_or_else(Instant::now));
         }
-        let acceptance = Acceptance::default();
-        ImportTask { links, connector, link, status, acceptance, last_contact, is_behind: false }
+        let (acceptance, services, values, failures) = Default::default();
+        ImportTask {
+            links,
+            connector,
+            link,
+            status,
+            status_written: Instant::now(),
+            acceptance,
+            services,
+            values,
+            failures,
+            timeouts: 0,
+            last_contact,
+            is_behind: false,
+        }
     }
 
     /// Imports from the linked cluster until the future is dropped.
@@ -91,14 +124,14 @@ impl ImportTask {
         for endpoint in self.link.endpoints.clone().iter().cycle() {
             let (state, problem) = match self.follow(endpoint).await {
                 Ok(()) => continue,
+                Err(StreamError::TimedOut) => {
+                    self.timeouts += 1;
+                    (State::Silent, format!("{endpoint}: timed out waiting for a response"))
+                }
                 Err(StreamError::Unreachable(reason)) => (State::Silent, format!("{endpoint}: {reason}")),
                 Err(StreamError::Rejected(reason)) => (State::Refused, format!("{endpoint}: {reason}")),
             };
-            // The failure of one remote member does not mean that its cluster is down. So record the link as
-            // unreachable only when no member has responded for `RESPONSE_TIMEOUT`.
-            if state == State::Refused || self.last_contact.borrow().elapsed() > RESPONSE_TIMEOUT {
-                self.store_status(StoredStatus { state, problem, ..self.status.clone() }).await;
-            }
+            self.report_failure(endpoint, state, problem).await;
             if let Err(error) = self.acceptance.review(&self.links, &self.link).await {
                 tracing::debug!(
                     link = self.link.name,
@@ -110,87 +143,175 @@ impl ImportTask {
         }
     }
 
+    /// Stores the failure of an endpoint, unless the stored cause still applies to some endpoint.
+    async fn report_failure(&mut self, endpoint: &str, state: State, problem: String) {
+        self.failures.insert(endpoint.to_owned(), problem.clone());
+        let is_current = self.failures.values().any(|cause| *cause == self.status.problem);
+        let is_news = match state {
+            _ if state == self.status.state => !is_current && self.status_written.elapsed() >= CAUSE_INTERVAL,
+            State::Refused => true,
+            // The failure of one remote member does not mean that its cluster is down.
+            _ => !is_current && self.last_contact.borrow().elapsed() > RESPONSE_TIMEOUT,
+        };
+        if is_news {
+            self.store_status(StoredStatus { state, problem, ..self.status.clone() }).await;
+        }
+    }
+
     /// Streams changes from the remote member at `endpoint` until the stream fails.
     ///
     /// Returns `Ok` if a service or value that was skipped earlier can now be imported. The caller must then
     /// open a new stream, because the current stream will not send the skipped data again.
     async fn follow(&mut self, endpoint: &str) -> Result<(), StreamError> {
-        let known = self.links.imports_of(&self.link.name);
-        let mirrored = self.links.mirrored(&self.link);
-        let known_cluster = known.values().next().map(|state| format!("{:032x}", state.cluster));
-        let known_cluster = known_cluster
-            .or_else(|| mirrored.values().next().map(|(cluster, _)| cluster.clone()))
-            .unwrap_or_default();
-        let request = v1::FollowRequest {
-            name: self.link.own_name.clone(),
-            cluster_id: format!("{:032x}", self.links.coordinator().link_id()),
-            known: known
-                .iter()
-                .filter(|(_, state)| format!("{:032x}", state.cluster) == known_cluster)
-                .map(|(name, state)| version(name, state.version))
-                .collect(),
-            known_values: mirrored
-                .into_iter()
-                .filter(|(_, (cluster, _))| *cluster == known_cluster)
-                .map(|(name, (_, version))| v1::ValueVersion { name, version: version.0 })
-                .collect(),
-            known_cluster_id: known_cluster,
-        };
-        let mut stream = ImportStream::open(self.connector.as_ref(), endpoint, &self.link, request).await?;
-        // Collects the services received during the initial sync. When the sync completes, any imported
-        // service not in this set is no longer exported, and is removed.
-        let mut synced = Some(BTreeSet::new());
-        let mut values = Mirroring::default();
-        let mut incomplete = BTreeMap::new();
-        let had_parts = self.links.authorizes_links();
-        self.acceptance = Acceptance::default();
+        let request = self.request().await;
+        // The timeout doubles with each round in which all endpoints have timed out.
+        let rounds = (self.timeouts / self.link.endpoints.len()).min(8);
+        let timeout = (RESPONSE_TIMEOUT * (1 << rounds)).min(RESPONSE_TIMEOUT_MAX);
+        let mut stream =
+            ImportStream::open(self.connector.as_ref(), endpoint, &self.link, request, timeout).await?;
+        let (mut inbox, had_parts) = (Inbox::new(), self.links.authorizes_links());
+        (self.acceptance, self.values) = Default::default();
+        self.services.reset();
+        let mut received = Ok(());
         loop {
-            let mut message = stream.next().await?;
-            self.verify_cluster(&message)?;
-            let last_contact = Instant::now();
-            // If a write below fails, the flag stays set. The imports then become stale, as if the linked cluster
-            // were unreachable.
-            let was_behind = std::mem::replace(&mut self.is_behind, true);
-            if !was_behind {
-                self.last_contact.send_replace(last_contact);
-            }
-            let cluster = message.cluster_id.clone();
-            let ahead = message.time_ms.abs_diff(self.links.coordinator().cluster_time().0);
-            let state = if message.denied { State::Refused } else { State::Connected };
-            let withheld = (message.withheld > 0).then(|| {
-                format!(
-                    "the linked cluster denies this cluster read access to {} of its exports; in the \
-                     linked cluster, grant read access to the link's identity",
-                    message.withheld
-                )
-            });
-            self.acceptance.screen(&self.links, &self.link, &mut message).await.map_err(write_error)?;
-            let mirrored = values.apply_message(&self.links, &self.link, &mut message).await;
-            let problem = mirrored.map_err(write_error)?;
-            self.apply_message(message, &mut synced, &mut incomplete).await?;
-            if was_behind {
-                if synced.is_some() {
-                    continue;
+            let Some((message, current_at)) = inbox.take() else {
+                std::mem::replace(&mut received, Ok(()))?;
+                inbox.push(stream.next().await?)?;
+                continue;
+            };
+            let is_missing_offers = {
+                // A failure of the stream must not cancel a write, which could still take effect later.
+                let mut storing = pin!(self.store(endpoint, message, current_at));
+                loop {
+                    tokio::select! {
+                        biased;
+                        stored = &mut storing => break stored?,
+                        message = stream.next(), if received.is_ok() && !inbox.is_full() => {
+                            received = message.and_then(|message| inbox.push(message));
+                        }
+                    }
                 }
-                self.last_contact.send_replace(Instant::now());
+            };
+            // A stream from before the upgrade has neither parts nor incremental updates.
+            let is_upgraded = self.links.authorizes_links() != had_parts;
+            if self.services.is_synced && (is_missing_offers || is_upgraded || self.services.needs_resync) {
+                return Ok(());
             }
-            self.is_behind = false;
-            // Update the lag only after the initial sync, because imported data may be stale until then.
-            if synced.is_none() {
-                self.links.coordinator().replica().link_lags().reached(&self.link.name, last_contact);
-                let is_missing_offers =
-                    self.acceptance.review(&self.links, &self.link).await.map_err(write_error)?;
-                if is_missing_offers || !incomplete.is_empty() && self.links.authorizes_links() != had_parts {
-                    return Ok(());
-                }
-            }
-            let problem = withheld.or(problem).or_else(|| incomplete.values().next().cloned());
-            let problem = problem.or_else(|| self.acceptance.problem.clone());
-            let clocks = (ahead > CLOCK_SKEW_MAX_MS).then(|| CLOCK_SKEW_PROBLEM.to_owned());
-            let problem = problem.or(clocks).unwrap_or_default();
-            let endpoint = endpoint.to_owned();
-            self.store_status(StoredStatus { state, problem, cluster, endpoint, since_ms: 0 }).await;
         }
+    }
+
+    /// Builds the request, which lists the copies that this cluster has.
+    async fn request(&self) -> v1::FollowRequest {
+        let (links, link) = (&self.links, &self.link);
+        let (services, values) = (links.imports_of(&link.name), links.mirrored(link));
+        let source = Some(self.status.cluster.clone()).filter(|pinned| !pinned.is_empty());
+        let source = source
+            .or_else(|| services.values().next().map(|state| cluster_text(state.cluster)))
+            .unwrap_or_default();
+        let (mut known, mut known_values) = (Vec::new(), Vec::new());
+        for (name, state) in services.iter().filter(|(_, state)| cluster_text(state.cluster) == source) {
+            let instances = links.stored_instances(name, &link.name);
+            let digest =
+                Some(digest::of_instances(instances.values().map(|one| (&one.instance, one.changed))));
+            known.push(v1::ServiceVersion { digest, ..service_version(name, Zxid(state.version)) });
+            tokio::task::coop::consume_budget().await;
+        }
+        for (name, (_, Zxid(version))) in values.into_iter().filter(|(_, (cluster, _))| *cluster == source) {
+            let Some(copy) = links.value(&name, &[Identity::superuser()], false) else { continue };
+            known_values.push(v1::ValueVersion {
+                name,
+                version,
+                digest: Some(digest::of_revisions(&copy.revisions)),
+            });
+            tokio::task::coop::consume_budget().await;
+        }
+        v1::FollowRequest {
+            name: link.own_name.clone(),
+            cluster_id: cluster_text(links.coordinator().link_id()),
+            known,
+            known_values,
+            known_cluster_id: source,
+            // Before cluster version 3 a large service is stored only in part, so a difference would not apply.
+            incremental: links.authorizes_links(),
+        }
+    }
+
+    /// Stores the updates in `message`, which make the imports current up to `current_at`, and then the status.
+    /// Returns whether the link now accepts something that it has rejected on this stream.
+    async fn store(
+        &mut self,
+        endpoint: &str,
+        mut message: v1::FollowResponse,
+        current_at: Instant,
+    ) -> Result<bool, StreamError> {
+        self.verify_cluster(&message)?;
+        let (links, link, began) = (&self.links, &self.link, Instant::now());
+        // If a write below fails, the flag stays set. The imports then become stale, as if the linked cluster
+        // were unreachable.
+        let was_behind = std::mem::replace(&mut self.is_behind, true);
+        if !was_behind {
+            self.last_contact.send_replace(began);
+        }
+        let skew = message.time_ms.abs_diff(links.coordinator().cluster_time().0);
+        let (ancestors, was_synced) = (self.ancestors(&message), self.services.is_synced);
+        self.acceptance.screen(links, link, &mut message).await.map_err(write_error)?;
+        self.services.apply(links, link, &mut message).await?;
+        let conflict =
+            self.values.apply_message(links, link, &mut message, &ancestors).await.map_err(write_error)?;
+        let is_synced = self.services.is_synced;
+        if was_behind && !is_synced {
+            return Ok(false);
+        }
+        self.last_contact.send_replace(Instant::now());
+        self.is_behind = false;
+        self.failures.clear();
+        if was_synced {
+            // A longer timeout is needed until the stream has got through its first pause.
+            self.timeouts = 0;
+        }
+        // During the initial sync the data keeps its age. That of a new link counts from the start of the stream.
+        if is_synced && !self.services.needs_resync || self.status.cluster.is_empty() {
+            links.coordinator().replica().link_lags().reached(&link.name, current_at);
+        }
+        let delay = delay_cause(began.duration_since(current_at), began.elapsed());
+        let is_missing_offers = self.acceptance.review(links, link).await.map_err(write_error)?;
+        let withheld = (message.withheld > 0).then(|| {
+            format!(
+                "the linked cluster denies this cluster read access to {} of its exports; in the linked cluster, \
+                 grant read access to the link's identity",
+                message.withheld
+            )
+        });
+        let problems = [
+            withheld,
+            delay.map(Into::into),
+            conflict,
+            self.services.incomplete.values().next().cloned(),
+            self.acceptance.problem.clone(),
+            self.services.keeps_instances.then(|| RESTORED_PROBLEM.into()),
+            (skew > CLOCK_SKEW_MAX_MS).then(|| CLOCK_SKEW_PROBLEM.into()),
+        ];
+        let problem = problems.into_iter().flatten().next().unwrap_or_default();
+        let state = if message.denied { State::Refused } else { State::Connected };
+        let (cluster, endpoint) = (message.cluster_id, endpoint.to_owned());
+        self.store_status(StoredStatus { state, problem, cluster, ancestors, endpoint, since_ms: 0 }).await;
+        Ok(is_missing_offers)
+    }
+
+    /// Returns the linked cluster's ids from before its restores, including those that `message` shows.
+    fn ancestors(&self, message: &v1::FollowResponse) -> Vec<String> {
+        let mut ancestors = self.status.ancestors.clone();
+        // An upgrade can change the id too, but unrelated clusters may share that former id. Only exporters that
+        // set `sent_ms` report restores.
+        if !message.restored_from.is_empty() || message.sent_ms.is_none() {
+            for id in [&self.status.cluster, &message.restored_from] {
+                if !id.is_empty() && *id != message.cluster_id {
+                    ancestors.retain(|known| known != id);
+                    ancestors.push(id.clone());
+                }
+            }
+        }
+        ancestors.split_off(ancestors.len().saturating_sub(ANCESTORS_MAX))
     }
 
     /// Checks that a response comes from the cluster that this link should import from. Fails if the sender
@@ -200,7 +321,7 @@ impl ImportTask {
         let name = &self.link.name;
         let remote_id = &message.cluster_id;
         let coordinator = self.links.coordinator();
-        let is_remote = |id: u128| *remote_id == format!("{id:032x}");
+        let is_remote = |id: u128| *remote_id == cluster_text(id);
         if is_remote(coordinator.cluster_id()) && !coordinator.replica().has_own_id() {
             return Err(StreamError::Rejected(
                 "the link points to this cluster itself, or to a cluster with the same id (release 0.1.0 \
@@ -215,9 +336,14 @@ impl ImportTask {
             )));
         }
         let known = &self.status.cluster;
-        if !known.is_empty() && known != remote_id && !message.former_cluster_ids.contains(known) {
+        let ancestors = &self.status.ancestors;
+        let is_restored = message.former_cluster_ids.iter().any(|id| id == known || ancestors.contains(id));
+        // A cluster that a restore has superseded may still be running.
+        if !known.is_empty() && known != remote_id && (!is_restored || ancestors.contains(remote_id)) {
             return Err(StreamError::Rejected(format!(
-                "the endpoint belongs to cluster {remote_id}, expected {known}; if this is intended, run: quorate link create {name} … --replace"
+                "the endpoint belongs to cluster {remote_id}, expected {known}; to import from it instead, which \
+                 removes the instances that it lacks and keeps mirrored values until it exports the same names, run: \
+                 quorate link create {name} … --replace"
             )));
         }
         let links = self.links.local_links().unwrap_or_default();
@@ -237,81 +363,16 @@ impl ImportTask {
         }
     }
 
-    async fn apply_message(
-        &self,
-        message: v1::FollowResponse,
-        synced: &mut Option<BTreeSet<ServiceName>>,
-        incomplete: &mut BTreeMap<ServiceName, String>,
-    ) -> Result<(), StreamError> {
-        let malformed = |reason: String| {
-            StreamError::Rejected(format!("invalid response from the linked cluster: {reason}"))
-        };
-        let cluster =
-            u128::from_str_radix(&message.cluster_id, 16).map_err(|error| malformed(error.to_string()))?;
-        let mut changes = BTreeMap::new();
-        for exported in message.services {
-            let service = exported.service.unwrap_or_default();
-            let name = ServiceName::new(&service.namespace, &service.service);
-            let name = name.map_err(|error| malformed(error.detail))?;
-            if let Some(synced) = synced {
-                synced.insert(name.clone());
-            }
-            if exported.unchanged {
-                continue;
-            }
-            let mut instances = Vec::new();
-            for instance in exported.instances {
-                let (registered, changed) = (instance.registered_zxid, instance.changed_zxid);
-                let instance = Instance::try_from(instance).map_err(|error| malformed(error.to_string()))?;
-                instance.validate().map_err(|error| malformed(error.detail))?;
-                instances.push(Imported { instance, registered, changed });
-            }
-            let version = service.version;
-            let acl = self.links.import_acl(&self.link, &Item::Service(name.clone()), exported.restricted);
-            changes.insert(name, Change::Put(Import { cluster, version, instances }, acl));
-        }
-        for service in message.removed {
-            if let Ok(name) = ServiceName::new(&service.namespace, &service.service) {
-                changes.insert(name, Change::Remove);
-            }
-        }
-        let known = self.links.imports_of(&self.link.name);
-        if message.complete
-            && let Some(synced) = synced.take()
-        {
-            let gone = known.keys().filter(|name| !synced.contains(name));
-            changes.extend(gone.map(|name| (name.clone(), Change::Remove)));
-        }
-        if synced.is_none() {
-            // Clear all stale marks, including any that were set while this message was in flight.
-            let marked = known.iter().filter(|(_, state)| state.stale_since.is_some());
-            for (name, _) in marked {
-                changes.entry(name.clone()).or_insert(Change::Unmark);
-            }
-        }
-        incomplete.retain(|name, _| !changes.contains_key(name));
-        let write = self.links.import(&self.link.name, changes);
-        incomplete.extend(write.await.map_err(write_error)?);
-        Ok(())
-    }
-
     /// Logs and stores the link's status if it has changed.
     async fn store_status(&mut self, status: StoredStatus) {
-        let is_same = |one: &StoredStatus, other: &StoredStatus| {
-            (one.state, &one.problem, &one.cluster, &one.endpoint)
-                == (other.state, &other.problem, &other.cluster, &other.endpoint)
-        };
-        // Each remote endpoint may fail with a different error, so do not rewrite the status while the link
-        // stays unreachable.
-        let still_unreachable = status.state == State::Silent && self.status.state == State::Silent;
-        if is_same(&status, &self.status) || still_unreachable {
-            return;
-        }
         let since_ms = match status.state == self.status.state {
             true => self.status.since_ms,
             false => self.links.coordinator().cluster_time().0,
         };
         let status = StoredStatus { since_ms, ..status };
+        if status == self.status {
+            return;
+        }
         let link = &self.link.name;
         match status.state {
             State::Connected => {
@@ -335,23 +396,20 @@ impl ImportTask {
             let operation = Operation::Multi(vec![MultiOperation::Guard(unchanged.clone()), write]);
             let written = self.links.coordinator().write(vec![Identity::superuser()], operation, None).await;
             if written.is_ok_and(|reply| reply.result.is_ok()) {
-                self.status = status;
+                (self.status, self.status_written) = (status, Instant::now());
                 return;
             }
         }
     }
 }
 
-/// Converts the error from writing imported data to the local log into a stream error.
-fn write_error(error: Error) -> StreamError {
-    match error.kind.is_retryable() {
-        true => StreamError::Unreachable(format!("failed to write imported data: {error}")),
-        false => StreamError::Rejected(format!("this cluster rejected the imported data: {error}")),
-    }
-}
-
-fn version(name: &ServiceName, version: u64) -> v1::ServiceVersion {
-    v1::ServiceVersion { namespace: name.namespace().into(), service: name.service().into(), version }
+/// Explains a high lag, given how long the changes took to arrive and to be stored.
+fn delay_cause(transfer: Duration, write: Duration) -> Option<&'static str> {
+    // Changes also wait for the previous write, which is counted in `transfer`.
+    (transfer + write > BEHIND_AFTER).then_some(match transfer > 2 * write {
+        true => "the link is behind: changes wait for the network; add bandwidth, or export less",
+        false => "the link is behind: this cluster stores the changes slowly; see `quorate cluster check`",
+    })
 }
 
 /// Marks a link's imported instances as stale whenever they could not be updated for [`STALE_AFTER`].

@@ -17,6 +17,7 @@ use quorate_core::registry::import::{node_name, parse_node_name};
 use quorate_core::registry::{Import, ServiceName};
 use quorate_core::tree::znode::CreateMode;
 
+use super::services::Instances;
 use super::{Links, delete, parts};
 
 /// Maximum number of znodes that one transaction writes when it stores services imported from a linked
@@ -142,6 +143,21 @@ impl Links {
         nodes.filter_map(|node| Some((part(&node.name)?, node.name))).collect()
     }
 
+    /// Reads the instances of a service as they were imported through `link`.
+    pub(super) fn stored_instances(&self, service: &ServiceName, link: &str) -> Instances {
+        // As in the catalog, the lower part wins if an interrupted write has left an instance in two.
+        let nodes = self.part_nodes(service, link).into_values().rev();
+        nodes
+            .flat_map(|node| self.stored_part(service, &node).instances)
+            .map(|one| (one.instance.id.clone(), one))
+            .collect()
+    }
+
+    fn stored_part(&self, service: &ServiceName, node: &str) -> Import {
+        Import::decode(&self.data_of(&service.import_path(node)).flatten().unwrap_or_default())
+            .unwrap_or_default()
+    }
+
     /// Splits the instances of an imported service into numbered parts that each fit in one znode. Also
     /// returns a warning for the operator if some instances could not be included.
     fn split(
@@ -160,8 +176,7 @@ impl Links {
         }
         let mut locations = BTreeMap::new();
         for (part, node) in stored {
-            let data = self.data_of(&service.import_path(node)).flatten().unwrap_or_default();
-            let instances = Import::decode(&data).unwrap_or_default().instances;
+            let instances = self.stored_part(service, node).instances;
             locations.extend(instances.into_iter().map(|imported| (imported.instance.id, *part)));
         }
         let (cluster, total) = (import.cluster, import.instances.len());

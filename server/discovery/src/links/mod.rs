@@ -5,6 +5,8 @@
 //! - [`record`]: a link's configuration and status, as stored in the tree;
 //! - [`import_task`]: the leader's task that imports from one cluster, over a [`stream`] from one of its
 //!   members;
+//! - `send_queue` splits updates into small messages, `inbox` joins them, and `services` applies them;
+//! - `digest`: compares a copy with its source;
 //! - `acceptance`: decides what is imported, and who may read it;
 //! - [`imports`]: writes imported services to the tree; `parts` splits a large service over several znodes;
 //! - [`exports`]: serves local services to linked clusters; [`values`]: mirrors configuration.
@@ -20,11 +22,15 @@
 //! - Imported instances are not re-exported.
 
 mod acceptance;
+mod digest;
 pub mod exports;
 pub mod import_task;
 pub mod imports;
+mod inbox;
 mod parts;
 pub mod record;
+mod send_queue;
+mod services;
 pub mod stream;
 pub mod values;
 
@@ -42,16 +48,12 @@ use quorate_core::operations::request::{Consistency, ReadRequest};
 use quorate_core::registry::layout::LINKS;
 use quorate_core::tree::znode::CreateMode;
 use quorate_runtime::tasks::TaskGuard;
-use tokio::time::{Instant, sleep};
 
 use self::import_task::ImportTask;
 use self::record::{Link, StoredStatus};
 use self::stream::LinkConnector;
 use crate::Discovery;
 
-/// How long `create_link` waits for a newly bootstrapped cluster to reach a cluster version that supports
-/// links. Such a cluster upgrades its version automatically shortly after it starts.
-const FIRST_UPGRADE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the leader checks for added, changed and removed links.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -80,15 +82,9 @@ impl Links {
     /// `NodeExists` if the link exists and `replace` is false; the errors of [`Link::complete`].
     pub async fn create_link(&self, link: Link, replace: bool) -> Result<(), Error> {
         let mut link = link.complete()?;
-        let supports_links =
-            || self.coordinator().with_state(|state| state.cluster_version().supports_links());
-        // A new cluster upgrades its cluster version automatically shortly after it starts, so wait briefly
-        // for that.
-        let started = Instant::now();
-        while !supports_links() && started.elapsed() < FIRST_UPGRADE_TIMEOUT {
-            sleep(Duration::from_millis(100)).await;
-        }
-        if !supports_links() {
+
+        self.discovery.wait_first_upgrade().await;
+        if !self.coordinator().with_state(|state| state.cluster_version().supports_links()) {
             let detail = "the current cluster version does not support links; run: quorate cluster upgrade";
             return Err(Error::new(ErrorKind::Unimplemented, detail));
         }
@@ -232,6 +228,11 @@ impl Links {
             self.coordinator().replica().ticker().next(POLL_INTERVAL).await;
         }
     }
+}
+
+/// Formats a cluster id as the protocol and a link's status have it.
+fn cluster_text(id: u128) -> String {
+    format!("{id:032x}")
 }
 
 fn delete(path: String) -> MultiOperation {

@@ -186,6 +186,9 @@ pub struct StoredStatus {
     pub problem: String,
     /// The linked cluster's id, pinned at first contact. Responses from any other cluster are rejected.
     pub cluster: String,
+    /// The ids that the linked cluster had before its restores. Another restore of any of them is accepted too.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub ancestors: Vec<String>,
 }
 
 #[cfg(test)]

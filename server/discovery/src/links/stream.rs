@@ -2,26 +2,37 @@
 
 use std::error::Error;
 use std::fmt;
+use std::pin::Pin;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt};
 use http::Uri;
+use http_body::Frame;
 use hyper_util::rt::TokioIo;
 use quorate_proto::convert::error_from_status;
 use quorate_proto::v1;
 use quorate_proto::v1::links_client::LinksClient;
 use quorate_transport::security::link_dialer::LinkDialer;
-use tokio::time::timeout;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+use tonic::body::Body;
+use tonic::codec::CompressionEncoding;
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
-use tower::service_fn;
+use tower::{ServiceExt, service_fn};
 
 use super::record::Link;
 
-/// If a remote member sends nothing for this long, the next endpoint is tried.
+/// If a remote member sends nothing for this long, the next endpoint is tried. Slow links get more time.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The upper bound of the timeout on a slow link.
+pub const RESPONSE_TIMEOUT_MAX: Duration = Duration::from_secs(60);
+/// The flow control window, and so the bytes that a new update can have ahead of it: a second at 1 Mbit/s.
+const WINDOW_BYTES: u32 = 128 << 10;
 /// Maximum size of one response message, in bytes.
 const MESSAGE_BYTES_MAX: usize = 72 << 20;
 
@@ -30,6 +41,8 @@ const MESSAGE_BYTES_MAX: usize = 72 << 20;
 pub enum StreamError {
     /// The remote member is unreachable or unavailable. Another member may respond.
     Unreachable(String),
+    /// The remote member made no progress in time.
+    TimedOut,
     /// The link is misconfigured, or one of the clusters rejected it.
     Rejected(String),
 }
@@ -54,6 +67,61 @@ impl From<Status> for StreamError {
     }
 }
 
+/// Converts the error from writing imported data to the local log into a stream error.
+pub(super) fn write_error(error: quorate_core::error::Error) -> StreamError {
+    match error.kind.is_retryable() {
+        true => StreamError::Unreachable(format!("failed to write imported data: {error}")),
+        false => StreamError::Rejected(format!("this cluster rejected the imported data: {error}")),
+    }
+}
+
+/// When a stream last made progress, and how long it may go without. Clones share that state.
+#[derive(Clone, Debug)]
+pub struct Progress(watch::Sender<(Instant, Duration)>);
+
+impl Progress {
+    /// Records progress. The timeout stays at least twice as long as recent pauses, and otherwise shrinks.
+    pub fn record(&self) {
+        self.0.send_modify(|(last, timeout)| {
+            let pause = std::mem::replace(last, Instant::now()).elapsed();
+            *timeout = timeout
+                .saturating_sub(pause / 2)
+                .max(2 * pause)
+                .clamp(RESPONSE_TIMEOUT, RESPONSE_TIMEOUT_MAX);
+        });
+    }
+
+    /// Waits for `work` for as long as there is progress.
+    async fn wait<T>(&self, mut work: impl Future<Output = T> + Unpin) -> Result<T, StreamError> {
+        loop {
+            let (last, timeout) = *self.0.borrow();
+            match timeout_at(last + timeout, &mut work).await {
+                Ok(result) => {
+                    self.record();
+                    return Ok(result);
+                }
+                Err(_) if self.0.borrow().0 == last => return Err(StreamError::TimedOut),
+                Err(_) => {}
+            }
+        }
+    }
+}
+
+/// A response body whose frames count as progress. Pings do not, since a stuck member or a proxy sends them too.
+struct ObservedBody(Body, Progress);
+
+impl http_body::Body for ObservedBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        Pin::new(&mut self.0).poll_frame(context).map(|frame| frame.inspect(|_| self.1.record()))
+    }
+}
+
 /// The responses of one `Links.Follow` call.
 pub type Responses = BoxStream<'static, Result<v1::FollowResponse, StreamError>>;
 
@@ -61,12 +129,13 @@ pub type Responses = BoxStream<'static, Result<v1::FollowResponse, StreamError>>
 /// The real implementation uses gRPC, and the simulation tests provide their own. Implementations need no
 /// timeouts, because the caller enforces them.
 pub trait LinkConnector: Send + Sync + fmt::Debug + 'static {
-    /// Connects to `endpoint` and sends the request.
+    /// Connects to `endpoint` and sends the request. Reports to `progress` whenever a part of a response arrives.
     fn follow<'a>(
         &'a self,
         endpoint: &'a str,
         link: &'a Link,
         request: v1::FollowRequest,
+        progress: Progress,
     ) -> BoxFuture<'a, Result<Responses, StreamError>>;
 }
 
@@ -76,6 +145,7 @@ impl LinkConnector for LinkDialer {
         endpoint: &'a str,
         link: &'a Link,
         request: v1::FollowRequest,
+        progress: Progress,
     ) -> BoxFuture<'a, Result<Responses, StreamError>> {
         Box::pin(async move {
             let uri: Uri = endpoint
@@ -93,22 +163,32 @@ impl LinkConnector for LinkDialer {
                 let target = target.clone();
                 async move { target.connect().await.map(TokioIo::new) }
             });
-            let channel = endpoint.connect_with_connector(connector).await;
+            let channel =
+                endpoint.initial_stream_window_size(WINDOW_BYTES).connect_with_connector(connector).await;
             let channel = channel.map_err(|error| {
                 tls_rejection(&error).unwrap_or_else(|| StreamError::Unreachable(cause(&error)))
             })?;
-            let mut client = LinksClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+            progress.record();
+            let channel = channel.map_response(move |response: http::Response<Body>| {
+                response.map(|body| ObservedBody(body, progress))
+            });
+            // A member compresses its responses only if the request is compressed.
+            let mut client = LinksClient::new(channel)
+                .send_compressed(CompressionEncoding::Zstd)
+                .accept_compressed(CompressionEncoding::Zstd)
+                .max_decoding_message_size(MESSAGE_BYTES_MAX);
             let responses = client.follow(request).await?.into_inner();
             Ok(responses.map_err(StreamError::from).boxed())
         })
     }
 }
 
-/// An open `Links.Follow` stream, with a timeout on each message.
-pub struct ImportStream(Responses);
+/// An open `Links.Follow` stream, which ends when it stops making progress.
+pub struct ImportStream(Responses, Progress);
 
 impl ImportStream {
-    /// Connects to `endpoint` and requests the linked cluster's exports.
+    /// Connects to `endpoint` and requests the linked cluster's exports. `timeout` is the initial time that the
+    /// stream may go without progress.
     ///
     /// # Errors
     /// The connection failed or timed out, or the request was rejected.
@@ -117,19 +197,19 @@ impl ImportStream {
         endpoint: &str,
         link: &Link,
         request: v1::FollowRequest,
+        timeout: Duration,
     ) -> Result<ImportStream, StreamError> {
-        let responses = timeout(RESPONSE_TIMEOUT, connector.follow(endpoint, link, request)).await;
-        Ok(ImportStream(responses.map_err(|_| StreamError::Unreachable("connection timed out".into()))??))
+        let progress = Progress(watch::Sender::new((Instant::now(), timeout)));
+        let responses = progress.wait(connector.follow(endpoint, link, request, progress.clone())).await??;
+        Ok(ImportStream(responses, progress))
     }
 
-    /// Waits for the next message.
+    /// Waits for the next message. Cancel safe.
     ///
     /// # Errors
     /// The stream failed, timed out or was closed.
     pub async fn next(&mut self) -> Result<v1::FollowResponse, StreamError> {
-        let message = timeout(RESPONSE_TIMEOUT, self.0.next()).await;
-        let message =
-            message.map_err(|_| StreamError::Unreachable("timed out waiting for a response".into()))?;
+        let message = self.1.wait(self.0.next()).await?;
         message.ok_or_else(|| StreamError::Unreachable("the remote member closed the stream".into()))?
     }
 }
@@ -151,4 +231,24 @@ fn cause(error: &dyn Error) -> String {
         inner = source;
     }
     inner.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_wait_ends_when_progress_stops_and_only_then() {
+        let progress = Progress(watch::Sender::new((Instant::now(), RESPONSE_TIMEOUT)));
+        let transfer = Box::pin(async {
+            for pause in [4, 4, 7, 12, 12, 12] {
+                sleep(Duration::from_secs(pause)).await;
+                progress.record();
+            }
+        });
+        assert!(progress.wait(transfer).await.is_ok());
+        assert!(matches!(progress.wait(std::future::pending::<()>()).await, Err(StreamError::TimedOut)));
+    }
 }

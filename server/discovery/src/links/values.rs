@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use quorate_coordination::exports::{CONFIGURATION_EXPORTS as EXPORTS, is_under};
 use quorate_core::access::acl::{AclEntry, Identity};
 use quorate_core::access::roles::Role;
@@ -26,6 +27,9 @@ use super::acceptance::{Item, marker};
 use super::exports::unknown_importer;
 use super::record::Link;
 use super::{Links, create_readable, delete};
+
+/// How many values are written concurrently, so that they share a sync.
+const WRITES_MAX: usize = 32;
 
 /// A configuration value with its revisions, oldest first.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -121,12 +125,15 @@ impl Links {
         // Read the node and its children under one lock, so that they are consistent.
         let read =
             self.coordinator().with_state(|state| (state.read(&get, &caller), state.read(&list, &caller)));
-        let (Ok(ReadResult::Data { stat, .. }), Ok(ReadResult::Children { children, .. })) = read else {
+        let (Ok(ReadResult::Data { stat, data }), Ok(ReadResult::Children { children, .. })) = read else {
             return None;
         };
         let revision = |child: Child| Some((configuration::parse_revision(&child.name)?, child.data?));
-        let revisions: Vec<_> = children.into_iter().filter_map(revision).collect();
-        (!revisions.is_empty()).then_some(Value { version: stat.mzxid, revisions, is_restricted })
+        // The node itself has the latest revision, even if a client has written it without adding a child.
+        let latest = configuration::revision_of(stat.version);
+        let earlier = children.into_iter().filter_map(revision).filter(|(revision, _)| *revision < latest);
+        let revisions = earlier.chain([(latest, data.unwrap_or_default())]).collect();
+        Some(Value { version: stat.mzxid, revisions, is_restricted })
     }
 
     /// Returns the values mirrored through `link`, each with its source cluster id and source zxid.
@@ -156,13 +163,18 @@ impl Links {
         value: &Value,
     ) -> Result<(), Error> {
         let path = configuration::path(name)?;
-        let is_marked = self.is_mirrored(link, name);
         if value.revisions.is_empty() {
             return Ok(());
         }
         loop {
-            let stored = self.version(&path);
-            if stored.is_some() && !is_marked {
+            let stored = match self
+                .coordinator()
+                .read_as_superuser(&ReadRequest::Get { path: path.clone(), watch: None })
+            {
+                Ok(ReadResult::Data { stat, data }) => Some((stat.version, data.unwrap_or_default())),
+                _ => None,
+            };
+            if stored.is_some() && !self.is_mirrored(link, name) {
                 let detail = format!(
                     "cannot mirror configuration value {name}: a value of that name already exists; remove it with \
                      `quorate delete -r {path}`"
@@ -173,8 +185,10 @@ impl Links {
                 let parents = configuration::PARENTS.map(|path| (path.to_owned(), CreateMode::Persistent));
                 self.coordinator().create_missing_nodes(parents, &[Identity::superuser()]).await?;
             }
-            let children = self.children(&path, false);
-            let children = children.iter().map(|child| child.name.as_str());
+            let children = self.children(&path, true);
+            let children =
+                children.iter().map(|child| (child.name.as_str(), child.data.as_deref().unwrap_or_default()));
+            let stored = stored.as_ref().map(|(version, data)| (*version, &data[..]));
             let MirrorStep { mut operations, is_last } =
                 configuration::mirror(name, &value.revisions, stored, children)?;
             let acl = self.import_acl(link, &Item::Value(name.to_owned()), value.is_restricted);
@@ -183,7 +197,7 @@ impl Links {
                     create.acl.clone_from(&acl);
                 }
             }
-            operations.extend(self.mark(link, cluster, name, value.version));
+            operations.extend(self.mark(link, cluster, name, if is_last { value.version } else { Zxid(0) }));
             self.coordinator()
                 .write(vec![Identity::superuser()], Operation::Multi(operations), None)
                 .await?
@@ -270,11 +284,13 @@ pub(super) struct Mirroring {
     is_complete: bool,
     /// Values that have not been written yet, for example because a local value has the same name.
     waiting: BTreeMap<String, Value>,
+    /// Values from a cluster that the link pointed to before it was replaced. They may be the last copies.
+    orphans: BTreeSet<String>,
 }
 
 impl Mirroring {
-    /// Applies the configuration changes in `message`. Returns the first name conflict, which an operator
-    /// must resolve.
+    /// Applies the configuration changes in `message`. Returns a problem that an operator must resolve.
+    /// `ancestors` are the linked cluster's ids from before its restores.
     ///
     /// # Errors
     /// The same as [`Coordinator::write`](quorate_coordination::Coordinator::write).
@@ -283,9 +299,11 @@ impl Mirroring {
         links: &Links,
         link: &Link,
         message: &mut v1::FollowResponse,
+        ancestors: &[String],
     ) -> Result<Option<String>, Error> {
         for exported in std::mem::take(&mut message.values) {
-            let v1::ValueVersion { name, version } = exported.value.unwrap_or_default();
+            let v1::ValueVersion { name, version, .. } = exported.value.unwrap_or_default();
+            self.orphans.remove(&name);
             if !self.is_complete {
                 self.synced.insert(name.clone());
             }
@@ -304,27 +322,55 @@ impl Mirroring {
         let mut gone = std::mem::take(&mut message.removed_values);
         if message.complete && !self.is_complete {
             self.is_complete = true;
-            let known = links.mirrored(link).into_keys();
-            gone.extend(known.filter(|name| !self.synced.contains(name)));
+            for (name, (source, _)) in
+                links.mirrored(link).into_iter().filter(|(name, _)| !self.synced.contains(name))
+            {
+                match source == message.cluster_id
+                    || message.former_cluster_ids.contains(&source)
+                    || ancestors.contains(&source)
+                {
+                    true => gone.push(name),
+                    false => _ = self.orphans.insert(name),
+                }
+            }
             self.synced.clear();
         }
-        for name in gone {
-            self.waiting.remove(&name);
-            if links.is_mirrored(link, &name) {
-                links.unmirror(link, &name).await?;
-            }
+        gone.sort_unstable();
+        gone.dedup();
+        gone.iter().for_each(|name| drop(self.waiting.remove(name)));
+        gone.retain(|name| links.is_mirrored(link, name));
+        for names in gone.chunks(WRITES_MAX) {
+            join_all(names.iter().map(|name| links.unmirror(link, name)))
+                .await
+                .into_iter()
+                .collect::<Result<(), _>>()?;
         }
-        let mut problem = None;
-        for (name, value) in std::mem::take(&mut self.waiting) {
-            match links.mirror(link, &message.cluster_id, &name, &value).await {
-                Ok(()) => {}
-                Err(error) if error.kind == ErrorKind::NodeExists => {
-                    problem.get_or_insert(error.detail);
-                    self.waiting.insert(name, value);
+        let (mut problem, mut left) = (None, std::mem::take(&mut self.waiting).into_iter());
+        while left.len() > 0 {
+            // The first write also creates the parent of the marks.
+            let count = if links.version(&marks(link)).is_some() { WRITES_MAX } else { 1 };
+            let batch: Vec<(String, Value)> = left.by_ref().take(count).collect();
+            let results = join_all(
+                batch.iter().map(|(name, value)| links.mirror(link, &message.cluster_id, name, value)),
+            )
+            .await;
+            for ((name, value), result) in batch.into_iter().zip(results) {
+                match result {
+                    Err(error) if error.kind == ErrorKind::NodeExists => {
+                        problem.get_or_insert(error.detail);
+                        self.waiting.insert(name, value);
+                    }
+                    result => result?,
                 }
-                Err(error) => return Err(error),
             }
         }
-        Ok(problem)
+        self.orphans.retain(|name| links.is_mirrored(link, name));
+        Ok(problem.or_else(|| {
+            Some(format!(
+                "values from the cluster that this link pointed to before are kept but no longer updated ({} in all, \
+                 such as {}); put and export them in the linked cluster, or make them local with: quorate link remove {}",
+                self.orphans.len(), self.orphans.first()?, link.name
+            ))
+        }))
     }
 }
