@@ -11,6 +11,7 @@
 # RANDOM_CHANGES=n  number of random changes of split, routes, policy and instances under load; SEED=number selects them
 # OUTAGE=seconds    duration of the outage of all members
 # KEYS=number       number of keys in the ring hash test
+# SERVICES=number   number of random services in owners_test; SEED=number selects the first
 # TESTS=scripts     run only these scripts, such as outage_test
 # ONLY=prefixes     with TESTS=xds_test or envoy_test, run only the tests named test_PREFIX*; comma-separated
 # TIMEOUT=seconds   timeout of each test script (default 300)
@@ -36,7 +37,9 @@ start_cluster
 
 export PYTHONPATH="$work/stubs:$here/.." PYTHONDONTWRITEBYTECODE=1 QUORATE_PORT="$port" QUORATED="$quorated" ENVOY WORK="$work"
 QUORATE="$(dirname "$quorated")/quorate"
-export QUORATE
-for test in ${TESTS:-xds_test killed_test ${ENVOY:+envoy_test outage_test}}; do
+SDK_CALLER="$(dirname "$quorated")/examples/keys"
+if [ ! -x "$SDK_CALLER" ]; then (cd "$root" && cargo quick-build --locked -p quorate --example keys); fi
+export QUORATE SDK_CALLER
+for test in ${TESTS:-xds_test killed_test ${ENVOY:+envoy_test outage_test owners_test access_test}}; do
   timeout "${TIMEOUT:-300}" "$python" "$here/$test.py"
 done
