@@ -181,6 +181,7 @@ def run(world: World, seed: int) -> float:
         caller.channel.close()
     cli("service", "policy", service, "--remove")
     cli("delete", "-r", f"/quorate/registry/default/{service}")
+    print(f"  seed {seed}: {count} instances, {worst:.2%} moved", flush=True)
     return worst
 
 
