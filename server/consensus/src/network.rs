@@ -34,6 +34,9 @@ use crate::serving::StaleReason;
 use crate::snapshots::{SnapshotHandle, Snapshots};
 use crate::timing::{RESPONSE_WAIT_MAX, Timeouts, TimingModel};
 
+/// A larger probe of a follower's log is sent without its entries, because a call does not report its progress.
+const PROBE_BYTES_MAX: usize = 8 << 10;
+
 /// Makes a [`PeerNetwork`] for each peer.
 #[derive(Clone, Debug)]
 pub struct PeerNetworkFactory {
@@ -99,13 +102,17 @@ impl PeerNetwork {
         Ok(self.shared.peer_table.address_of(self.envelope.to, &self.stored_address))
     }
 
-    /// Settles one of the probes with which a new leader bisects the log, by empty appends on a pooled connection.
-    /// A stream for each would take four round trips instead of one. Returns `None` if the peer needs the entries.
+    /// Settles one of the probes with which a new leader bisects the log, on a pooled connection.
+    /// A stream for each would take four round trips instead of one. Returns `None` if the peer needs large entries.
     async fn probe(
         &self,
         probe: &AppendEntriesRequest<TypeConfig>,
     ) -> Result<Option<StreamAppendResult<TypeConfig>>, RPCError<TypeConfig>> {
         let Some(last) = probe.entries.last() else { return Ok(None) };
+        if encode(&self.envelope, probe).len() <= PROBE_BYTES_MAX {
+            let response = self.append(probe.clone()).await?;
+            return Ok(Some(response.into_stream_result(probe.prev_log_id, Some(last.log_id))));
+        }
         let matches = |log_id| async move {
             let empty = AppendEntriesRequest { prev_log_id: log_id, entries: Vec::new(), ..*probe };
             self.append(empty).await.map(|response| response.into_stream_result(log_id, log_id))
