@@ -63,7 +63,7 @@ impl Connection {
         connect_request: &ConnectRequest,
         read_timeout: Duration,
     ) -> Result<(Connection, ConnectResponse), Error> {
-        let connecting = timeout(read_timeout, TcpStream::connect((host.as_str(), *port)));
+        let connecting = timeout(read_timeout, connect_any(host, *port, read_timeout));
         let stream = connecting.await.map_err(|_| Error::Timeout)??;
         stream.set_nodelay(true)?;
         let stream: Box<dyn Stream> = match tls {
@@ -150,4 +150,18 @@ impl Connection {
             }
         }
     }
+}
+
+/// Tries each address of `host` for an equal part of `limit`, so that one that drops packets hides no other.
+async fn connect_any(host: &str, port: u16, limit: Duration) -> std::io::Result<TcpStream> {
+    let addresses: Vec<_> = tokio::net::lookup_host((host, port)).await?.collect();
+    let mut error = std::io::ErrorKind::NotFound.into();
+    for address in &addresses {
+        match timeout(limit / addresses.len() as u32, TcpStream::connect(address)).await {
+            Ok(Ok(stream)) => return Ok(stream),
+            Ok(Err(failed)) => error = failed,
+            Err(_) => error = std::io::ErrorKind::TimedOut.into(),
+        }
+    }
+    Err(error)
 }

@@ -11,7 +11,7 @@ use http::Uri;
 use http::uri::Authority;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, lookup_host};
 use tokio_rustls::TlsConnector;
 use tower::Service;
 
@@ -71,9 +71,7 @@ impl Dialer {
 }
 
 async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect((host, port)).await?;
-    stream.set_nodelay(true)?;
-    Ok(stream)
+    crate::connect::connect_any(lookup_host((host, port)).await?).await
 }
 
 impl Service<Uri> for Dialer {

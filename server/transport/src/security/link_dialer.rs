@@ -3,22 +3,29 @@
 //! that exists: the CAs stored with the link, the CAs in the link's `LINK.pem` file, or this member's own
 //! CAs.
 
+use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::Uri;
 use rustls::crypto::ring;
 use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, RootCertStore};
-use tokio::net::TcpStream;
+use tokio::net::lookup_host;
 use tokio::sync::watch;
+use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use super::certificates::Certificates;
 use super::socket::Socket;
 use super::trust::{Remote, Trust};
 use super::verifier::Verifier;
+use crate::connect::connect_any;
+
+/// TCP retransmits a lost SYN at growing intervals, so after this time a new attempt succeeds sooner.
+const SYN_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Connects to members of other clusters. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -105,8 +112,12 @@ impl LinkTarget {
     /// # Errors
     /// The TCP connection or the TLS handshake failed.
     pub async fn connect(self) -> io::Result<Socket> {
-        let stream = TcpStream::connect((self.host.as_str(), self.port)).await?;
-        stream.set_nodelay(true)?;
+        let mut addresses: Vec<_> = lookup_host((self.host.as_str(), self.port)).await?.collect();
+        // Shuffle, or every attempt would go to a first member that accepts connections but cannot serve.
+        let random = RandomState::new();
+        addresses.sort_by_key(|address| random.hash_one(address));
+        let stream =
+            timeout(SYN_TIMEOUT, connect_any(addresses)).await.map_err(|_| io::ErrorKind::TimedOut)??;
         let Some(LinkTls { configuration, remote, trust }) = self.tls else {
             return Ok(Socket::plain(stream, None));
         };
