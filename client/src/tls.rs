@@ -128,7 +128,6 @@ mod files {
     use std::io;
     use std::path::{Path, PathBuf};
 
-    use quorate_core::text::decode;
     use quorate_core::text::pem::{CERTIFICATE, PRIVATE_KEY, diagnose};
     use rustls::{CertificateError, Error as TlsError};
     use tonic::transport::{Certificate, ClientTlsConfig, Identity};
@@ -212,11 +211,32 @@ mod files {
         let bad =
             |reason: &dyn std::fmt::Display| Error::BadArguments(format!("{}: {reason}", path.display()));
         let contents = std::fs::read(path).map_err(|error| bad(&error))?;
-        let text = decode(&contents).unwrap_or_default();
-        match text.contains(&format!("{label}-----")) && !text.contains("ENCRYPTED") {
-            true => Ok(text),
-            false => Err(bad(&diagnose(&path.display().to_string(), &contents, label))),
+        match sections(&contents) {
+            Some(text) if text.contains(&format!("{label}-----")) && !text.contains("ENCRYPTED") => Ok(text),
+            Some(_) => Err(bad(&diagnose(&path.display().to_string(), &contents, label))),
+            None => Err(bad(&"is a damaged PEM file: a section lacks its BEGIN or END line")),
         }
+    }
+
+    /// Returns a file's PEM sections in the strict form that tonic needs, or `None` if one is incomplete. tonic
+    /// skips a section that is indented, or follows a byte-order mark or a missing line break.
+    fn sections(contents: &[u8]) -> Option<String> {
+        // Sections are ASCII, so dropping all other bytes decodes UTF-16 too, even in part of a file.
+        let text: String =
+            contents.iter().filter(|byte| matches!(byte, 1..0x80)).map(|byte| char::from(*byte)).collect();
+        let lines: Vec<&str> = text
+            .split(['\r', '\n'])
+            .map(str::trim)
+            .filter(|line| !line.is_empty() && !line.starts_with('#'))
+            .collect();
+        let text = lines.join("\n");
+        let section = |rest: &str| {
+            let (label, rest) = rest.split_once("-----")?;
+            let (body, _) = rest.split_once(&format!("-----END {label}-----"))?;
+            Some(format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", body.trim()))
+        };
+        let sections: Vec<String> = text.split("-----BEGIN ").skip(1).map(section).collect::<Option<_>>()?;
+        (sections.len() == text.matches("-----END ").count()).then(|| sections.concat())
     }
 
     /// Returns a readable explanation if `error` is a TLS error, or an `io::Error` that wraps one. The
@@ -240,8 +260,14 @@ mod files {
             TlsError::InvalidCertificate(CertificateError::Other(reason)) if reason.to_string().contains("UnsupportedCertVersion") => {
                 "a certificate has X.509 version 1, which this client does not support: replace it with `quorate tls renew`".into()
             }
+            TlsError::InvalidCertificate(CertificateError::Other(reason)) => {
+                format!("the client's or the member's certificate is unusable ({reason}): run `quorate tls check`")
+            }
+            TlsError::General(reason) if reason.contains("private key") => {
+                "the client's private key is damaged or unsupported: generate a P-256, P-384, Ed25519 or RSA key with openssl genpkey".into()
+            }
             TlsError::InconsistentKeys(_) => {
-                "the client's private key does not match its certificate: use a matching pair of files".into()
+                "the client's private key does not match its certificate: use a matching pair of files, with the client's own certificate first".into()
             }
             TlsError::AlertReceived(alert) => return explain_alert(&format!("{alert:?}")),
             other => format!("TLS error: {other}"),

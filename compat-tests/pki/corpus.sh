@@ -43,6 +43,7 @@ issue early root "$leaf" -startdate 20900101000000Z -enddate 20910101000000Z
 cp web.key web-again.key && CN=web issue web-again root "$leaf"
 issue server-only root "extendedKeyUsage=serverAuth subjectAltName=DNS:localhost"
 issue critical root "1.2.3.4=critical,ASN1:NULL"
+issue policy root "certificatePolicies=critical,1.2.3.4"
 issue sha1 root "$leaf" -md sha1
 issue sha512 root "$leaf" -md sha512
 key p384 EC ec_paramgen_curve:P-384

@@ -55,6 +55,7 @@ CHAINS = [
     ("web", "root", "damaged-root", "not signed by that CA", None),
     ("web", "root truncated", "", "damaged PEM", "partly damaged file"),
     ("web", "root headless", "", "damaged PEM", "partly damaged file"),
+    ("policy", "root", "", "critical extension", "critical policy extensions"),
     ("p521", "root", "", "generate an ECDSA P-256", "P-521 key"),
     ("rsa1024", "root", "", "generate an ECDSA P-256", "RSA below 2048 bits"),
     ("sha1", "root", "", "sign it with SHA-256", "SHA-1 certificate"),

@@ -32,7 +32,7 @@ COMMANDS = {
     "candidate": ("elect /apps/shop/queue --session-timeout 40s -- true", ""),
     "backup": ("backup run --to backup-USER", "snapshot"),
 }
-ROUTES = [(CONSOLE, "/api/node?path=/apps/shop"), (CONSUL, "/v1/agent/service/one?ns=shop")]
+ROUTES = [(CONSOLE, "/api/node?path=/apps/shop"), (CONSUL, "/v1/agent/service/register?ns=shop")]
 
 
 class Denial(Fixture):
@@ -50,7 +50,8 @@ class Denial(Fixture):
         header = header or "Basic " + base64.b64encode(f"{user}:password-1".encode()).decode()
         with closing(http.client.HTTPSConnection(self.address(port), context=context, timeout=TIMEOUT)) as connection:
             try:
-                connection.request("GET", route, headers={"Authorization": header})
+                method, body = ("PUT", '{"Name": "cart", "Port": 80}') if port == CONSUL else ("GET", None)
+                connection.request(method, route, body, headers={"Authorization": header})
                 response = connection.getresponse()
                 return response.status, response.read()
             except ssl.SSLError:

@@ -47,3 +47,12 @@ class Input(Fixture):
                 self.assertNotEqual(code, 0)
                 self.assertIn(text, output)
                 self.assertNotIn(SECRET, output)
+
+    def test_the_client_reads_every_certificate_of_a_joined_file(self) -> None:
+        self.create_certificates(1, "web")
+        self.start_member()
+        parts = [(self.directory / ca / "ca.pem").read_text().strip() for ca in ("clients", "members")]
+        for encoding in ("ascii", "utf-8-sig", "utf-16"):
+            joined = b"".join(part.replace("\n", "\r\n  ").encode(encoding) for part in parts)
+            (self.directory / "joined").write_bytes(joined)
+            self.sh("quorate --tls-ca joined --tls-cert clients/web.pem --tls-key clients/web-key.pem sync")

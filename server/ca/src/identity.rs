@@ -15,11 +15,16 @@ use quorate_core::access::acl::Identity;
 use quorate_core::access::validation::check_holder;
 use quorate_core::access::{accounts, roles};
 
+use crate::der;
 use crate::names::{SHORT_NAMES, escaped};
 
 const SYNTAX: &str =
     "expected SCHEME:ID, such as x509:CN=ann, spiffe://example.org/web, user:ann or ip:10.0.0.0/8";
-const SUBJECT: &str = "an x509 identity is a certificate's subject, such as x509:CN=ann,O=Acme; `quorate tls check --certificate FILE` prints it";
+const SUBJECT: &str = "an x509 identity is a certificate's subject, such as x509:CN=ann,O=Acme; attributes other than \
+    CN, OU, O, L, ST, C, DC, UID, STREET, emailAddress and serialNumber must be encoded as \
+    `quorate tls check --certificate FILE` prints them";
+const AMBIGUOUS: &str = "keytool and openssl print this subject for opposite orders: keep openssl's subject= \
+    before it, or copy the identity from `quorate tls check --certificate FILE`";
 /// The attributes that Java writes as OID and DER, and that have only one string type: name, OID and type.
 const ENCODED: [(&str, &str, yasna::Tag); 4] = [
     ("EMAILADDRESS", "1.2.840.113549.1.9.1", yasna::tags::TAG_IA5STRING),
@@ -38,6 +43,7 @@ pub fn parse(text: &str) -> Result<Identity, String> {
     let (scheme, id) = (scheme.trim().to_ascii_lowercase(), id.trim());
     let id = match scheme.as_str() {
         _ if id.is_empty() => return Err(SYNTAX.into()),
+        "x509" if is_ambiguous(id) => return Err(AMBIGUOUS.into()),
         "x509" => subject(id).ok_or(SUBJECT)?,
         "spiffe" if id.contains(char::is_whitespace) || id.ends_with('/') => {
             return Err(
@@ -75,8 +81,29 @@ fn subject(text: &str) -> Option<String> {
     if is_reversed {
         parts.reverse();
     }
-    let set = |part| Some(split(part, '+').into_iter().map(attribute).collect::<Option<Vec<_>>>()?.join("+"));
     Some(parts.into_iter().map(set).collect::<Option<Vec<_>>>()?.join(","))
+}
+
+/// Returns whether a subject has keytool's punctuation, but openssl's usual order with the CN last.
+fn is_ambiguous(text: &str) -> bool {
+    !["subject=", "Owner: ", "/", "CN="].iter().any(|start| text.starts_with(start))
+        && split(text, ',').last().is_some_and(|last| last.starts_with(" CN="))
+}
+
+/// Converts one component. Its attributes are sorted as in DER, by length first, whereas openssl may reverse them.
+fn set(text: &str) -> Option<String> {
+    let mut attributes = split(text, '+').into_iter().map(attribute).collect::<Option<Vec<_>>>()?;
+    let encoded = |attribute: &String| {
+        let (name, value) = attribute.split_once('=').filter(|(_, value)| !value.starts_with('#'))?;
+        let (oid, _) = SHORT_NAMES.iter().find(|(_, short)| *short == name)?;
+        let oid: yasna::models::ObjectIdentifier = oid.parse().ok()?;
+        let oid = yasna::construct_der(|out| out.write_oid(&oid));
+        Some(der::sequence(&[&oid, &der::octets(unescaped(value)?.as_bytes())]))
+    };
+    if attributes.iter().all(|attribute| encoded(attribute).is_some()) {
+        attributes.sort_by_key(encoded);
+    }
+    Some(attributes.join("+"))
 }
 
 /// Splits at each `separator` that is neither escaped nor quoted.
@@ -152,6 +179,7 @@ mod tests {
             ("x509:subject=CN=ann,O=Acme", "CN=ann,O=Acme"),
             ("x509:emailAddress=a@b,CN=a\\=b+UID=1", "1.2.840.113549.1.9.1=#1603614062,CN=a\\=b+UID=1"),
             ("spiffe://example.org/web", "spiffe://example.org/web"),
+            ("x509:CN=a,DC=DEV+O=users", "CN=a,O=users+DC=DEV"),
             ("ip:::ffff:10.0.0.1", "10.0.0.1"),
         ] {
             let identity = parse(typed).expect(typed);
@@ -170,6 +198,7 @@ mod tests {
             "x509:secret",
             "x509:CN=",
             "x509:CN=*",
+            "x509:O=Acme, CN=a",
             "x509:CN=a,",
             "x509:O=a/CN=b",
             "x509:NAME=secret",
