@@ -130,8 +130,7 @@ def main(stack: contextlib.ExitStack) -> None:
         wait_for("403", lambda: get(proxy, "web.bank"))
         assert get(proxy, "web.shop") == port
         check_denials(token, options)
-        admin("role grant reader spiffe:spiffe://quorate.internal/client/app")
-        assert "bank/web: permission denied" in quorate(ENDPOINT, *CERTIFICATE, "xds", "clients")
+        assert "bank/web: permission denied" in admin("xds clients")
         admin("snapshot save secure.snap")
         registration.kill()
 
@@ -139,7 +138,7 @@ def main(stack: contextlib.ExitStack) -> None:
     subprocess.run([os.environ["QUORATED"], "restore", "--snapshot", "secure.snap", *OWN], check=True, env={})
     with member():
         assert not json.loads(admin("service show shop/web -o json"))["instances"]
-        wait_for(True, lambda: "envoy-token" in quorate(ENDPOINT, *CERTIFICATE, "xds", "clients"))
+        wait_for(True, lambda: "envoy-token" in admin("xds clients"))
         assert {get(proxy, "web.shop") for _ in range(100)} == {port}
         assert fetch(f"https://127.0.0.1:{CONSUL}/v1/health/service/web?ns=shop&token={token}")[0] == 503
     print("passed: bootstrap files with TLS, denials on each frontend, and the grace period after a restore")

@@ -166,6 +166,9 @@ pub async fn run(arguments: ServiceArguments, context: &mut Context) -> Outcome 
         }
         ServiceCommand::Deregister { service, id } => deregister(context, service, id).await,
         ServiceCommand::Export { service, to, stop } => {
+            if !stop {
+                policy::warn_of_export(context, &service).await;
+            }
             let (namespace, service) = (service.namespace().into(), service.service().into());
             let request = v1::ExportRequest { namespace, service, to, stop, ..Default::default() };
             super::link::export(context, request).await

@@ -8,7 +8,7 @@ use quorate_proto::v1;
 use serde::Serialize;
 
 use super::checks::CheckJson;
-use super::warnings::{WarningJson, report};
+use super::warnings::{WarningJson, of_imports, report};
 use super::{paint_status, parse_pair, parse_service};
 use crate::api::Call;
 use crate::context::Context;
@@ -170,7 +170,8 @@ pub async fn run(arguments: ShowArguments, context: &mut Context) -> Outcome {
     let metadata = meta.into_iter().collect();
     let filter =
         v1::InstanceFilter { usable_only: usable, zone, version: String::new(), metadata, tags: tag };
-    let response = discover(context, &service, Some(filter), from_zone.unwrap_or_default()).await?;
+    let mut response = discover(context, &service, Some(filter), from_zone.unwrap_or_default()).await?;
+    response.warnings.extend(of_imports(&response));
     let mut instances = response.instances.into_iter().map(instance).collect::<Outcome<Vec<_>>>()?;
     // A member of an older release sends no shares, even if there are usable instances.
     let is_usable = |instance: &InstanceJson| matches!(instance.status, "passing" | "warning");

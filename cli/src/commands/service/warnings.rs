@@ -20,3 +20,17 @@ pub fn report(output: &Output, warnings: Vec<v1::OwnershipWarning>) -> Vec<Warni
         .map(|v1::OwnershipWarning { cause, message }| WarningJson { cause, message })
         .collect()
 }
+
+/// Returns a warning if a service with a keyed policy has imported instances, whose cluster has its own policy.
+pub fn of_imports(service: &v1::DiscoverResponse) -> Option<v1::OwnershipWarning> {
+    service
+        .policy
+        .as_ref()
+        .filter(|policy| matches!(policy.balancing(), v1::Balancing::RingHash | v1::Balancing::Maglev))?;
+    let (_, link) = service.instances.iter().find_map(|instance| instance.id.split_once('.'))?;
+    let message = format!(
+        "clients in {link} follow their own policy and prefer their own instances; they find the same owners only \
+         while both clusters use the same instances, --balancing, --ring-points and --points-per-weight"
+    );
+    Some(v1::OwnershipWarning { cause: "linked_cluster".into(), message })
+}

@@ -129,6 +129,10 @@ fn option_warnings(
             "gRPC's xDS client cannot use --tls-server-name, and verifies the name that it dials; pass --server with \
              a name that is in the members' certificates",
         ),
+        (
+            is_envoy && context.tls().files().is_some(),
+            "Envoy reads the TLS files only when it starts; restart it after renewing its certificate or the CA",
+        ),
         (context.is_compressed(), "xDS clients do not compress, so the file omits --gzip and --zstd"),
         (
             is_socket,
@@ -175,7 +179,8 @@ pub(super) fn file(path: &Path) -> String {
 
 fn grpc(members: &[String], node: &Node, tls: Option<&TlsArguments>) -> Value {
     let credentials = tls.map_or(json!({"type": "insecure"}), |tls| {
-        let mut files = json!({});
+        // By default, gRPC reads renewed files only every ten minutes.
+        let mut files = json!({"refresh_interval": "10s"});
         if let Some(authority) = &tls.tls_ca {
             files["ca_certificate_file"] = file(authority).into();
         }

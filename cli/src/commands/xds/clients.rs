@@ -38,7 +38,15 @@ struct ClientJson {
 
 pub(super) async fn run(context: &mut Context) -> Outcome {
     let status = context.api.cluster(Call::Read, async |client| client.status(v1::StatusRequest {}).await);
-    let members = status.await?.into_inner().members;
+    let v1::StatusResponse { members, member_id, .. } = status.await?.into_inner();
+    // The admin socket's rights do not apply on the client port, so ask its member through the socket.
+    let mut own = None;
+    if matches!(&context.api.names()[..], [only] if only.starts_with("unix:")) {
+        let listed = context
+            .api
+            .cluster(Call::Read, async |client| client.list_xds_clients(v1::ListXdsClientsRequest {}).await);
+        own = Some(listed.await?.into_inner().clients);
+    }
     let api = &context.api;
     let responses = join_all(members.iter().map(|member| async move {
         let request = async {
@@ -52,7 +60,7 @@ pub(super) async fn run(context: &mut Context) -> Outcome {
     .await;
     let mut document = ClientsJson { clients: Vec::new(), silent: Vec::new() };
     for (member, clients) in responses {
-        let Some(clients) = clients else {
+        let Some(clients) = own.take_if(|_| member == member_id).or(clients) else {
             document.silent.push(member);
             continue;
         };
@@ -102,8 +110,9 @@ pub(super) async fn run(context: &mut Context) -> Outcome {
             }
         }
         for member in &document.silent {
-            further +=
-                &style.warn(&format!("member {member} does not respond, so its xDS clients are not listed"));
+            further += &style.warn(&format!(
+                "member {member} does not respond or denies access, so its xDS clients are not listed"
+            ));
             further.push('\n');
         }
         format!("{}{further}", table.render(style))

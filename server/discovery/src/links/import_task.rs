@@ -19,9 +19,7 @@ use super::inbox::Inbox;
 use super::record::{Link, State, StoredStatus};
 use super::send_queue::service_version;
 use super::services::ServiceImports;
-use super::stream::{
-    ImportStream, LinkConnector, RESPONSE_TIMEOUT, RESPONSE_TIMEOUT_MAX, StreamError, write_error,
-};
+use super::stream::{ImportStream, LinkConnector, RESPONSE_TIMEOUT, StreamError, write_error};
 use super::values::Mirroring;
 use super::{Links, cluster_text, digest};
 
@@ -164,9 +162,10 @@ impl ImportTask {
     /// open a new stream, because the current stream will not send the skipped data again.
     async fn follow(&mut self, endpoint: &str) -> Result<(), StreamError> {
         let request = self.request().await;
-        // The timeout doubles with each round in which all endpoints have timed out.
-        let rounds = (self.timeouts / self.link.endpoints.len()).min(8);
-        let timeout = (RESPONSE_TIMEOUT * (1 << rounds)).min(RESPONSE_TIMEOUT_MAX);
+        // The timeout doubles with each round in which all endpoints have timed out, but only twice, because
+        // a hung attempt also delays the recovery from an outage.
+        let rounds = (self.timeouts / self.link.endpoints.len()).min(2);
+        let timeout = RESPONSE_TIMEOUT * (1 << rounds);
         let mut stream =
             ImportStream::open(self.connector.as_ref(), endpoint, &self.link, request, timeout).await?;
         let (mut inbox, had_parts) = (Inbox::new(), self.links.authorizes_links());

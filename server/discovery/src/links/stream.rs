@@ -30,7 +30,7 @@ use super::record::Link;
 /// If a remote member sends nothing for this long, the next endpoint is tried. Slow links get more time.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The upper bound of the timeout on a slow link.
-pub const RESPONSE_TIMEOUT_MAX: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// The flow control window, and so the bytes that a new update can have ahead of it: a second at 1 Mbit/s.
 const WINDOW_BYTES: u32 = 128 << 10;
 /// Maximum size of one response message, in bytes.

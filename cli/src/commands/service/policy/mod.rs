@@ -462,6 +462,24 @@ pub async fn run(arguments: PolicyArguments, context: &mut Context) -> Outcome {
     })
 }
 
+/// Warns that a keyed policy is not exported with its service, and prints the command that copies it.
+pub(super) async fn warn_of_export(context: &mut Context, service: &ServiceName) {
+    // The right to export does not include the right to read the policy.
+    let Current { policy, keys, .. } = read(context, service).await.unwrap_or_default();
+    if policy.balancing.is_keyed() {
+        let (balancing, min, max) = (policy.balancing.name(), policy.ring_points_min, policy.ring_points_max);
+        let points = keys
+            .points_per_weight
+            .fixed()
+            .filter(|_| min == 0)
+            .map_or("auto".into(), |points| points.to_string());
+        context.output.warn(&format!(
+            "policies are not exported; for the same owners of keys, run in the importing cluster: quorate service \
+             policy {service} --balancing {balancing} --ring-points {min}:{max} --points-per-weight {points}"
+        ));
+    }
+}
+
 fn or_default_text(text: &str, word: &str) -> String {
     if text.is_empty() { word.into() } else { text.into() }
 }
