@@ -1,38 +1,21 @@
-//! Fault injectors, called nemeses as in Jepsen. Each injects and heals one kind of fault, and has its own
-//! file.
+//! Fault injectors, called nemeses as in Jepsen. Each injects and heals one kind of fault.
 //!
 //! [`Schedule`] decides when faults happen and how often. It is generated from the seed before the run
 //! begins, so the same seed gives the same faults at the same times.
 
 pub mod bit_rot;
-pub mod clock_drift;
-pub mod clock_jump;
-pub mod cut_link;
-pub mod delay;
 pub mod disk_full;
-pub mod duplication;
 pub mod failing_fsync;
-pub mod isolate_leader;
-pub mod kill_all;
-pub mod kill_leader;
-pub mod kill_majority;
-pub mod kill_one;
 mod log_files;
-pub mod loss;
 pub mod lost_disk;
 pub mod membership;
-pub mod none;
+mod network;
 mod partial;
-pub mod partition_bridge;
-pub mod partition_clients;
-pub mod partition_halves;
-pub mod partition_one_way;
-pub mod partition_ring;
-pub mod pause;
-pub mod reordering;
+mod processes;
 pub mod rolling_restart;
-pub mod slow_disk;
+mod simple;
 pub mod snapshot;
+mod timing;
 pub mod torn_tail;
 pub mod versions;
 
@@ -41,7 +24,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 
-use crate::cluster::{Build, Cluster, ClusterError, Network, NetworkConditions, Options, Release, Released};
+use crate::cluster::{Build, Cluster, ClusterError, Options, Release, Released};
 use crate::observation::Impairment;
 
 /// The cluster options that a nemesis requires.
@@ -122,28 +105,9 @@ pub trait Nemesis {
 
 /// Returns all nemeses.
 pub fn all() -> Vec<Box<dyn Nemesis>> {
-    let mut all: Vec<Box<dyn Nemesis>> = vec![
-        Box::new(none::Nothing),
-        Box::new(kill_one::KillOne),
-        Box::new(kill_leader::KillLeader),
-        Box::new(kill_majority::KillMajority),
-        Box::new(kill_all::KillAll),
+    let simple = [processes::all(), network::all(), timing::all()].into_iter().flatten();
+    let others: Vec<Box<dyn Nemesis>> = vec![
         Box::new(rolling_restart::RollingRestart),
-        Box::new(pause::Pause),
-        Box::new(partition_halves::PartitionHalves),
-        Box::new(isolate_leader::IsolateLeader),
-        Box::new(partition_ring::PartitionRing),
-        Box::new(partition_bridge::PartitionBridge),
-        Box::new(partition_one_way::PartitionOneWay),
-        Box::new(partition_clients::PartitionClients),
-        Box::new(cut_link::CutLink),
-        Box::new(delay::Delay),
-        Box::new(loss::Loss),
-        Box::new(duplication::Duplication),
-        Box::new(reordering::Reordering),
-        Box::new(clock_jump::ClockJump),
-        Box::new(clock_drift::ClockDrift),
-        Box::new(slow_disk::SlowDisk),
         Box::new(failing_fsync::FailingFsync),
         Box::new(disk_full::DiskFull),
         Box::new(torn_tail::TornTail),
@@ -153,8 +117,7 @@ pub fn all() -> Vec<Box<dyn Nemesis>> {
         Box::new(snapshot::Snapshot),
         Box::new(versions::Versions),
     ];
-    all.extend(partial::all());
-    all
+    simple.map(|nemesis| Box::new(nemesis) as Box<dyn Nemesis>).chain(others).chain(partial::all()).collect()
 }
 
 /// Returns the nemeses that can run on this machine. The `versions` nemesis needs the binaries of an earlier
@@ -226,31 +189,6 @@ async fn launch(cluster: &mut Cluster, members: &[u64]) -> Result<(), ClusterErr
 async fn abandon_fault(cluster: &mut Cluster, member: u64) -> Result<Vec<u64>, ClusterError> {
     cluster.restart(member).await?;
     Ok(Vec::new())
-}
-
-/// Partitions two groups of members from each other, in both directions.
-fn cut_between(network: &Network, one: &[u64], other: &[u64]) {
-    for left in one {
-        for right in other {
-            network.set(*left, *right, NetworkConditions::cut());
-            network.set(*right, *left, NetworkConditions::cut());
-        }
-    }
-}
-
-/// Applies the same network conditions to all routes between members and to clients. Returns the running
-/// members.
-fn set_conditions_everywhere(
-    cluster: &Cluster,
-    conditions: NetworkConditions,
-) -> Result<Vec<u64>, ClusterError> {
-    let network = cluster.network()?;
-    let ids = cluster.running();
-    for from in &ids {
-        network.set_clients(*from, conditions);
-        ids.iter().filter(|to| *to != from).for_each(|to| network.set(*from, *to, conditions));
-    }
-    Ok(ids)
 }
 
 /// Returns a random non-empty subset of these members.

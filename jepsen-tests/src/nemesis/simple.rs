@@ -1,0 +1,77 @@
+//! A nemesis without state of its own, defined by the closure that injects its fault.
+
+use fastrand::Rng;
+use futures_util::FutureExt;
+use futures_util::future::LocalBoxFuture;
+
+use super::{Needs, Nemesis};
+use crate::cluster::{Cluster, ClusterError};
+
+/// The ids of the members that a fault affects.
+type Affected = Result<Vec<u64>, ClusterError>;
+type Inject = dyn for<'a> Fn(&'a mut Cluster, &'a mut Rng) -> LocalBoxFuture<'a, Affected>;
+type Heal = fn(&mut Cluster, u64) -> Result<(), ClusterError>;
+
+pub(super) struct Simple {
+    name: &'static str,
+    about: &'static str,
+    needs: Needs,
+    inject: Box<Inject>,
+    heal: Heal,
+}
+
+impl Simple {
+    pub(super) fn new(
+        name: &'static str,
+        inject: impl AsyncFn(&mut Cluster, &mut Rng) -> Affected + Copy + 'static,
+    ) -> Simple {
+        Simple {
+            name,
+            about: "",
+            needs: Needs::default(),
+            inject: Box::new(move |cluster, random| {
+                async move { inject(cluster, random).await }.boxed_local()
+            }),
+            heal: |cluster, id| cluster.clear_faults(&[id]),
+        }
+    }
+
+    pub(super) fn described(self, about: &'static str) -> Simple {
+        Simple { about, ..self }
+    }
+
+    pub(super) fn needing(self, needs: Needs) -> Simple {
+        Simple { needs, ..self }
+    }
+
+    /// Sets how each affected member is healed. The default clears network, clock and fsync faults.
+    pub(super) fn healed_by(self, heal: Heal) -> Simple {
+        Simple { heal, ..self }
+    }
+}
+
+impl Nemesis for Simple {
+    fn name(&self) -> &'static str {
+        self.name
+    }
+
+    fn about(&self) -> &'static str {
+        self.about
+    }
+
+    fn needs(&self) -> Needs {
+        self.needs
+    }
+
+    fn inject<'a>(&'a self, cluster: &'a mut Cluster, random: &'a mut Rng) -> LocalBoxFuture<'a, Affected> {
+        (self.inject)(cluster, random)
+    }
+
+    fn heal<'a>(
+        &'a self,
+        cluster: &'a mut Cluster,
+        members: &'a [u64],
+    ) -> LocalBoxFuture<'a, Result<(), ClusterError>> {
+        async move { members.iter().try_for_each(|id| (self.heal)(cluster, *id)) }.boxed_local()
+    }
+}
