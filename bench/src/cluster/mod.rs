@@ -2,13 +2,11 @@
 //!
 //! - [`Cluster`] starts, kills and restarts members, and kills them all on drop.
 //! - `quorate`, `zookeeper` and `etcd` build each server's command line.
-//! - `guard` cleans up if the benchmark itself is killed.
 //! - `profile` adds network and disk latency, using `relay` and slow_fsync.c.
 //! - `ports` allocates listen ports.
 //! - `processes` reads CPU time and memory usage.
 
 mod etcd;
-mod guard;
 mod ports;
 pub mod processes;
 mod profile;
@@ -17,20 +15,18 @@ mod relay;
 pub mod tls;
 mod zookeeper;
 
-use std::fs::File;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use rustix::process::{Pid, Signal, kill_process};
+use quorate_testing::launcher::{Cleanup, Process, log_tail};
+use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::failure::Outcome;
 use crate::targets::{Connection, Freshness, Protocol, within};
 
-use guard::Guard;
 pub use profile::Profile;
 
 /// Cluster size: the smallest that tolerates the failure of one member.
@@ -53,7 +49,7 @@ struct Plan {
 struct Member {
     plan: Plan,
     log: PathBuf,
-    child: Option<Child>,
+    child: Option<Process>,
 }
 
 /// Options for starting a benchmark cluster.
@@ -104,7 +100,7 @@ impl Programs {
 pub struct Cluster {
     protocol: Protocol,
     members: Vec<Member>,
-    guard: Guard,
+    _cleanup: Cleanup,
     dir: TempDir,
     _relays: Vec<relay::Relay>,
     _ports: ports::PortBlock,
@@ -137,9 +133,9 @@ impl Cluster {
             Protocol::Etcd => etcd::plan(&programs.peers, dir.path(), &ports, setup.profile),
         };
         let relays = setup.profile.apply(&mut plans, dir.path(), &ports)?;
-        let guard = Guard::start(dir.path())?;
+        let cleanup = Cleanup::directory(dir.path())?;
         let mut cluster =
-            Cluster { protocol, members: Vec::new(), guard, dir, _relays: relays, _ports: ports };
+            Cluster { protocol, members: Vec::new(), _cleanup: cleanup, dir, _relays: relays, _ports: ports };
         for (index, plan) in plans.into_iter().enumerate() {
             let log = cluster.dir.path().join(format!("{}.log", index + 1));
             cluster.members.push(Member { plan, log, child: None });
@@ -170,7 +166,7 @@ impl Cluster {
 
     /// Returns the process ids of the running members.
     pub fn pids(&self) -> Vec<u32> {
-        self.members.iter().filter_map(|member| member.child.as_ref()).map(Child::id).collect()
+        self.members.iter().filter_map(|member| member.child.as_ref()).map(Process::id).collect()
     }
 
     /// Opens a session on member `index`, modulo the cluster size.
@@ -181,24 +177,15 @@ impl Cluster {
     /// Spawns the process of member `index` and returns the time just before the spawn.
     pub fn launch(&mut self, index: usize) -> Outcome<Instant> {
         let member = &mut self.members[index];
-        let log = File::options().create(true).append(true).open(&member.log)?;
         let started = Instant::now();
-        let child = Command::new(&member.plan.program)
-            .args(&member.plan.arguments)
-            .current_dir(self.dir.path())
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log)
-            .env("NO_COLOR", "1")
-            .process_group(0)
-            .spawn()
-            .map_err(|error| {
-                format!(
-                    "failed to start {}: {error} (run bench/install-peers.sh for ZooKeeper and etcd)",
-                    member.plan.program.display()
-                )
-            })?;
-        self.guard.add(child.id())?;
+        let mut command = Command::new(&member.plan.program);
+        command.args(&member.plan.arguments).current_dir(self.dir.path());
+        let child = Process::spawn(&mut command, &member.log).map_err(|error| {
+            format!(
+                "failed to start {}: {error} (run bench/install-peers.sh for ZooKeeper and etcd)",
+                member.plan.program.display()
+            )
+        })?;
         member.child = Some(child);
         Ok(started)
     }
@@ -207,27 +194,21 @@ impl Cluster {
     /// afterwards to reap the process.
     pub fn signal_kill(&self, index: usize) -> Outcome<Instant> {
         let sent = Instant::now();
-        let child = self.members[index].child.as_ref();
-        if let Some(pid) = child.and_then(|child| Pid::from_raw(child.id().cast_signed())) {
-            kill_process(pid, Signal::KILL)?;
+        if let Some(child) = &self.members[index].child {
+            child.signal(Signal::KILL)?;
         }
         Ok(sent)
     }
 
     /// Sends SIGKILL to a member and waits for the process to exit.
-    pub fn kill(&mut self, index: usize) -> Outcome<()> {
-        self.signal_kill(index)?;
-        if let Some(mut child) = self.members[index].child.take() {
-            child.wait()?;
-            self.guard.forget(child.id())?;
-        }
-        Ok(())
+    pub fn kill(&mut self, index: usize) {
+        self.members[index].child = None;
     }
 
     /// Sends SIGTERM to a member and waits for its graceful shutdown.
     pub async fn stop(&mut self, index: usize) -> Outcome<()> {
         let Some(child) = &mut self.members[index].child else { return Ok(()) };
-        kill_process(Pid::from_child(child), Signal::TERM)?;
+        child.signal(Signal::TERM)?;
         within(READY_TIMEOUT, "the member to exit", async {
             while child.try_wait()?.is_none() {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -235,9 +216,7 @@ impl Cluster {
             Ok(())
         })
         .await?;
-        let pid = child.id();
         self.members[index].child = None;
-        self.guard.forget(pid)?;
         Ok(())
     }
 
@@ -332,22 +311,8 @@ impl Cluster {
 
     /// Returns the last lines of each member's log, for error messages.
     pub fn log_tails(&self) -> String {
-        let tail = |path: &Path| {
-            let text = std::fs::read_to_string(path).unwrap_or_default();
-            let lines: Vec<&str> = text.lines().collect();
-            format!("--- {}\n{}\n", path.display(), lines[lines.len().saturating_sub(12)..].join("\n"))
-        };
+        let tail = |path: &Path| format!("--- {}\n{}\n", path.display(), log_tail(path, 12));
         self.members.iter().map(|member| tail(&member.log)).collect()
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for index in 0..self.members.len() {
-            if let Err(error) = self.kill(index) {
-                eprintln!("failed to kill {} member {}: {error}", self.protocol.name(), index + 1);
-            }
-        }
     }
 }
 

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use quorate_testing::launcher::status_field;
+
 use crate::failure::Outcome;
 
 /// Clock ticks per second (`USER_HZ`), which is 100 on all current Linux architectures.
@@ -28,13 +30,13 @@ pub fn thread_cpu_micros(pid: u32) -> Outcome<BTreeMap<String, (String, u64)>> {
 
 /// Returns the largest resident set size among the processes, in MiB.
 pub fn resident_mib(pids: &[u32]) -> Option<f64> {
-    let largest = pids.iter().filter_map(|pid| status_kib(*pid, "VmRSS:")).max()?;
+    let largest = pids.iter().filter_map(|pid| status_field(*pid, "VmRSS:")).max()?;
     Some(largest as f64 / 1024.0)
 }
 
 /// Returns the peak resident set size of a process, in MiB.
 pub fn peak_resident_mib(pid: u32) -> Option<f64> {
-    Some(status_kib(pid, "VmHWM:")? as f64 / 1024.0)
+    Some(status_field(pid, "VmHWM:")? as f64 / 1024.0)
 }
 
 /// Returns the one-minute load average. A value above the CPU count means that tasks had to wait.
@@ -59,9 +61,4 @@ fn ticks(dir: &str) -> Option<u64> {
     // parenthesis, so that the field positions are fixed.
     let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
     Some(fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?)
-}
-
-fn status_kib(pid: u32, field: &str) -> Option<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    status.lines().find(|line| line.starts_with(field))?.split_whitespace().nth(1)?.parse().ok()
 }

@@ -5,6 +5,7 @@ use std::process::Command;
 
 use quorate::proto::cluster_client::ClusterClient;
 use quorate::proto::{StatusRequest, StatusResponse};
+use quorate_testing::launcher::{initial_cluster, member_flags};
 
 use super::ports::{PEER, PortBlock};
 use super::{MEMBERS, Plan, Setup, tls::client};
@@ -19,28 +20,13 @@ pub(super) const ZOOKEEPER_SETTINGS: &str = "zookeeper_listen, zookeeper_connect
 pub(super) const ELECTION_TIMEOUTS: &str = "150 to 250 ms, after a lease of 250 ms";
 
 pub(super) fn plan(quorated: &Path, dir: &Path, ports: &PortBlock, setup: Setup) -> Vec<Plan> {
-    let initial_members: Vec<String> = (0..MEMBERS)
-        .map(|index| {
-            format!("{}={}/{}", index + 1, setup.profile.peer_address(ports, index), ports.address(index, 0))
-        })
-        .collect();
+    let addresses =
+        |index| (index as u64 + 1, setup.profile.peer_address(ports, index), ports.address(index, 0));
+    let initial_members = initial_cluster((0..MEMBERS).map(addresses));
     let member = |index: usize| {
-        let arguments = [
-            "serve",
-            "--member-id",
-            &(index + 1).to_string(),
-            "--data-dir",
-            &dir.join(format!("member-{}", index + 1)).display().to_string(),
-            "--initial-cluster",
-            &initial_members.join(","),
-            "--client-listen",
-            &ports.address(index, 0),
-            "--peer-listen",
-            &ports.address(index, PEER),
-            "--http-listen",
-            &ports.address(index, 2),
-        ];
-        let mut arguments = arguments.map(str::to_owned).to_vec();
+        let (id, listen) = (index as u64 + 1, [0, PEER, 2].map(|kind| ports.address(index, kind)));
+        let mut arguments = vec!["serve".into(), format!("--initial-cluster={initial_members}")];
+        arguments.extend(member_flags(id, &dir.join(format!("member-{id}")), listen));
         arguments.extend(setup.worker_threads.map(|count| format!("--worker-threads={count}")));
         Plan { program: quorated.to_owned(), arguments, endpoint: ports.address(index, 0) }
     };

@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use quorate_testing::launcher::zookeeper_arguments;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -34,25 +35,17 @@ pub(super) fn plan(peers: &Path, dir: &Path, ports: &PortBlock, profile: Profile
         };
         let servers: String = (0..MEMBERS).map(server).collect();
         let data = dir.join(format!("member-{}", index + 1));
-        std::fs::create_dir_all(&data)?;
-        std::fs::write(data.join("myid"), (index + 1).to_string())?;
-        let configuration = dir.join(format!("zoo-{}.cfg", index + 1));
-        // The first three settings come from zoo_sample.cfg. `maxClientCnxns` is lifted because the fan-out
-        // workload opens more than 60 connections from one address.
-        let text = format!(
-            "tickTime=2000\ninitLimit=10\nsyncLimit=5\ndataDir={}\nclientPort={}\n\
-             clientPortAddress=127.0.0.1\nmaxClientCnxns=0\nadmin.enableServer=false\n{servers}",
-            data.display(),
-            ports.port(index, 0),
-        );
-        std::fs::write(&configuration, text)?;
+        // These settings come from zoo_sample.cfg.
+        let settings = format!("tickTime=2000\ninitLimit=10\nsyncLimit=5\n{servers}");
+        let [class, configuration] =
+            zookeeper_arguments(index as u64 + 1, &data, ports.port(index, 0), &settings)?;
         let arguments = [
             HEAP,
             "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
             "-cp",
             &format!("{}/*", jars.display()),
-            "org.apache.zookeeper.server.quorum.QuorumPeerMain",
-            &configuration.display().to_string(),
+            &class,
+            &configuration,
         ];
         plans.push(Plan {
             program: PathBuf::from("/usr/bin/java"),

@@ -93,7 +93,7 @@ async fn one_kill(cluster: &mut Cluster, params: &Params) -> Outcome<Duration> {
     timer.killed(cluster.signal_kill(leader)?);
     let outage = within(FAILOVER_TIMEOUT, "the next write", async { Ok(timer.outage().await) }).await?;
     load.shutdown().await;
-    cluster.kill(leader)?;
+    cluster.kill(leader);
     cluster.launch(leader)?;
     cluster.wait_ready(leader).await?;
     Ok(outage)

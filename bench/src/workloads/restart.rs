@@ -34,7 +34,7 @@ pub(super) async fn run(cluster: &mut Cluster, params: &Params) -> Outcome<Vec<S
     for kill in 0..params.kills {
         let leader = cluster.leader().await?;
         let follower = (leader + 1 + kill % (MEMBERS - 1)) % MEMBERS;
-        cluster.kill(follower)?;
+        cluster.kill(follower);
         let writer = cluster.connect(leader).await?;
         let marker = Bytes::from(kill.to_string());
         writer.set(MARKER, &marker).await?;

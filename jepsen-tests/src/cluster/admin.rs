@@ -13,20 +13,21 @@ use tonic::transport::{Channel, Endpoint};
 /// How long a member may take to respond to a request of the harness.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Sends text, such as a four-letter command, and returns all that the server sends until it disconnects.
+pub async fn exchange(address: &str, request: &str) -> std::io::Result<String> {
+    let exchange = async {
+        let (mut stream, mut bytes) = (TcpStream::connect(address).await?, Vec::new());
+        stream.write_all(request.as_bytes()).await?;
+        stream.read_to_end(&mut bytes).await?;
+        Ok(String::from_utf8_lossy(&bytes).into_owned())
+    };
+    tokio::time::timeout(TIMEOUT, exchange).await?
+}
+
 /// Sends an HTTP GET request and returns the status code and body.
 pub async fn http_get(address: &str, page: &str) -> Result<(u16, String), String> {
-    let fetch = async {
-        let mut stream = TcpStream::connect(address).await?;
-        let request = format!("GET {page} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
-        stream.write_all(request.as_bytes()).await?;
-        let mut bytes = Vec::new();
-        stream.read_to_end(&mut bytes).await?;
-        std::io::Result::Ok(String::from_utf8_lossy(&bytes).into_owned())
-    };
-    let text = tokio::time::timeout(TIMEOUT, fetch)
-        .await
-        .map_err(|_| format!("{address}{page}: no response within {TIMEOUT:?}"))?
-        .map_err(|error| format!("{address}{page}: {error}"))?;
+    let request = format!("GET {page} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
+    let text = exchange(address, &request).await.map_err(|error| format!("{address}{page}: {error}"))?;
     let status = text.split(' ').nth(1).and_then(|word| word.parse().ok());
     let body = text.split_once("\r\n\r\n").map(|(_, body)| body.to_owned());
     status.zip(body).ok_or_else(|| format!("{address}{page}: invalid HTTP response"))

@@ -12,9 +12,9 @@ pub enum ClusterError {
     /// An upgrade test needs the binaries of an earlier release, and they were not found.
     #[error("released binaries not found ({0}); specify their directory with --released or QUORATE_RELEASED")]
     NoReleased(String),
-    /// No block of ports could be reserved.
-    #[error("cannot reserve ports: {0}")]
-    Ports(String),
+    /// Ports could not be reserved, or a cleanup script could not be started.
+    #[error("cannot set up the cluster: {0}")]
+    Setup(#[from] std::io::Error),
     /// The virtual network could not be set up, or a fault needs one and this cluster has none.
     #[error("test network error: {0}")]
     Network(String),

@@ -1,11 +1,10 @@
 //! One member: a real `quorated serve` process with its addresses, data directory and log file.
 
-use std::fs::File;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus};
 
-use rustix::process::{Pid, Signal, kill_process};
+use quorate_testing::launcher::{Process, log_tail, status_field};
+use rustix::process::Signal;
 
 use super::{Build, ClusterError, Environment, Faults};
 
@@ -38,7 +37,7 @@ pub struct Member {
     pub(super) library: Option<PathBuf>,
     pub(super) faults: Option<Faults>,
     pub(super) environment: Environment,
-    pub(super) child: Option<Child>,
+    pub(super) child: Option<Process>,
     pub(super) paused: bool,
     /// Whether the member was removed from the cluster. Its process may still be running.
     pub(super) is_removed: bool,
@@ -47,7 +46,7 @@ pub struct Member {
 impl Member {
     /// Returns the process id, if the member has a process.
     pub fn pid(&self) -> Option<u32> {
-        self.child.as_ref().map(Child::id)
+        self.child.as_ref().map(Process::id)
     }
 
     /// Returns whether the member has a process that is not paused.
@@ -58,7 +57,6 @@ impl Member {
     pub(super) fn spawn(&mut self, program: &Path, arguments: &[String]) -> Result<u32, ClusterError> {
         assert!(self.child.is_none(), "member {} is already running", self.id);
         let failed = |source| ClusterError::Spawn { program: program.display().to_string(), source };
-        let log = File::options().create(true).append(true).open(&self.log).map_err(failed)?;
         let mut command = match &self.namespace {
             // nsenter execs the program, so the child's pid is the member's pid.
             Some(namespace) => {
@@ -73,15 +71,7 @@ impl Member {
             command.env("SYNC_DELAY_US", self.environment.sync.as_micros().to_string());
             command.env("SYNC_STALL_US", self.environment.sync_stall.as_micros().to_string());
         }
-        let child = command
-            .args(arguments)
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().map_err(failed)?)
-            .stderr(log)
-            .env("NO_COLOR", "1")
-            .process_group(0)
-            .spawn()
-            .map_err(failed)?;
+        let child = Process::spawn(command.args(arguments), &self.log).map_err(failed)?;
         let pid = child.id();
         self.child = Some(child);
         self.paused = false;
@@ -89,8 +79,9 @@ impl Member {
     }
 
     pub(super) fn signal(&self, signal: Signal) -> Result<(), ClusterError> {
-        let Some(pid) = self.pid().and_then(|pid| Pid::from_raw(pid as i32)) else { return Ok(()) };
-        kill_process(pid, signal)
+        let Some(child) = &self.child else { return Ok(()) };
+        child
+            .signal(signal)
             .map_err(|error| ClusterError::Signal { member: self.id, reason: error.to_string() })
     }
 
@@ -110,15 +101,11 @@ impl Member {
 
     /// Returns the last lines of the member's log, for error messages.
     pub fn log_tail(&self, lines: usize) -> String {
-        let text = std::fs::read_to_string(&self.log).unwrap_or_default();
-        let all: Vec<&str> = text.lines().collect();
-        all[all.len().saturating_sub(lines)..].join("\n")
+        log_tail(&self.log, lines)
     }
 
     /// Returns the process's resident memory in KiB.
     pub fn resident_kib(&self) -> Option<u64> {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid()?)).ok()?;
-        let line = status.lines().find(|line| line.starts_with("VmRSS:"))?;
-        line.split_whitespace().nth(1)?.parse().ok()
+        status_field(self.pid()?, "VmRSS:")
     }
 }

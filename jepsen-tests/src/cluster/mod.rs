@@ -6,7 +6,6 @@
 //! - [`Member`] is one server process and its files;
 //! - [`Binaries`] locates this checkout's binaries, and [`Released`] those of a published release;
 //! - [`PortBlock`] reserves a range of TCP ports;
-//! - guard.rs cleans up if the test process itself is killed;
 //! - [`Network`] is a virtual network with fault injection, and [`Faults`] injects clock and fsync faults;
 //! - [`Environment`] is the steady delay of network and disks, and [`Profile`] names the usual ones;
 //! - [`admin`] sends status requests to members.
@@ -19,13 +18,11 @@ pub mod disk;
 mod environment;
 mod error;
 mod faults;
-mod guard;
 mod member;
 pub mod network;
 mod operator;
 mod options;
 mod partial;
-mod ports;
 mod processes;
 mod released;
 mod tls;
@@ -35,7 +32,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tempfile::TempDir;
+use quorate_testing::launcher::{Cleanup, initial_cluster, ports};
 
 pub use binaries::Binaries;
 pub use environment::{Environment, PROFILE_VARIABLE, Profile};
@@ -48,8 +45,6 @@ pub use options::Options;
 pub use ports::PortBlock;
 pub use released::{Build, Release, Released, VARIABLE as RELEASED};
 pub use tls::Certificates;
-
-pub(crate) use guard::Guard;
 
 /// The environment variable that names a directory in which to keep the data and logs of temporary clusters.
 const KEEP_VARIABLE: &str = "QUORATE_JEPSEN_KEEP";
@@ -64,6 +59,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A cluster of real `quorated` processes. Dropping it kills them.
 #[derive(Debug)]
 pub struct Cluster {
+    /// Declared first, so that the processes are killed before their resources are removed.
     members: Vec<Member>,
     flags: Vec<String>,
     /// The `--initial-cluster` value of each site. A site is a separate cluster on the same network.
@@ -77,8 +73,8 @@ pub struct Cluster {
     slots: u16,
     /// The highest member id assigned so far.
     highest: u64,
-    /// The virtual network, if there is one. This field is declared before `guard` so that it is dropped
-    /// first; the guard then cleans up whatever remains.
+    /// The virtual network, if there is one. This field is declared before `cleanups` so that it is dropped
+    /// first; those then remove whatever remains.
     network: Option<Network>,
     library: Option<PathBuf>,
     environment: Environment,
@@ -88,12 +84,13 @@ pub struct Cluster {
     ended: Vec<String>,
     /// The ids and log files of former members.
     retired: Vec<(u64, PathBuf)>,
-    guard: Guard,
-    _temporary: Option<TempDir>,
+    /// Removes the namespaces and mounts.
+    cleanups: Vec<Cleanup>,
+    _temporary: Option<Cleanup>,
     /// The block of TCP ports reserved for this cluster.
     ///
-    /// This field must be dropped after `guard`, which deletes the network namespaces named after the block.
-    /// Otherwise another cluster could reserve the block first, and `guard` would delete that cluster's
+    /// This field must be dropped after `cleanups`, which deletes the network namespaces named after the block.
+    /// Otherwise another cluster could reserve the block first, and `cleanups` would delete that cluster's
     /// namespaces.
     ports: PortBlock,
 }
@@ -146,7 +143,8 @@ impl Cluster {
                     .prefix("quorate-jepsen-")
                     .tempdir()
                     .map_err(|source| ClusterError::Files { path: std::env::temp_dir(), source })?;
-                (temporary.path().to_owned(), Some(temporary))
+                let cleanup = Cleanup::directory(temporary.path())?;
+                (temporary.keep(), Some(cleanup))
             }
         };
         std::fs::create_dir_all(&dir).map_err(|source| ClusterError::Files { path: dir.clone(), source })?;
@@ -165,7 +163,6 @@ impl Cluster {
             true => Some(Faults::install(&dir)?),
             false => None,
         };
-        let guard = Guard::start(Some(&dir), temporary.is_some())?;
         let mut cluster = Cluster {
             members: Vec::new(),
             flags: options.flags,
@@ -183,7 +180,7 @@ impl Cluster {
             zookeeper: options.zookeeper,
             ended: Vec::new(),
             retired: Vec::new(),
-            guard,
+            cleanups: Vec::new(),
             _temporary: temporary,
         };
         for id in 1..=options.members {
@@ -200,13 +197,13 @@ impl Cluster {
     }
 
     fn update_initial_clusters(&mut self) {
-        let mut sites: BTreeMap<u64, Vec<String>> = BTreeMap::new();
+        let mut sites: BTreeMap<u64, Vec<_>> = BTreeMap::new();
         for member in self.members.iter().filter(|member| !member.join) {
-            let address = format!("{}={}/{}", member.id, member.peer, member.client);
+            let address = (member.id, &member.peer, &member.client);
             sites.entry(self.site_of(member.id)).or_default().push(address);
         }
         self.initial_clusters =
-            sites.into_iter().map(|(site, addresses)| (site, addresses.join(","))).collect();
+            sites.into_iter().map(|(site, addresses)| (site, initial_cluster(addresses))).collect();
     }
 
     /// Returns the site of an initial member. Each site is a separate cluster on the same network.
@@ -287,7 +284,7 @@ impl Cluster {
             None => None,
         };
         if let Some(name) = &namespace {
-            self.guard.namespace(name)?;
+            self.cleanups.push(Cleanup::new(r#"ip netns del "$1""#, name)?);
         }
         let faults = match &self.library {
             Some(_) => Some(Faults::create(self.dir.join(format!("member-{id}.faults")))?),
@@ -295,7 +292,7 @@ impl Cluster {
         };
         let data_dir = self.dir.join(format!("member-{id}"));
         if let Some(megabytes) = self.disk_mb {
-            self.guard.mount(&data_dir)?;
+            self.cleanups.push(Cleanup::new(r#"while umount -l "$1"; do :; done"#, &data_dir)?);
             disk::mount(self.ports.first(), id, &data_dir, megabytes)?;
         }
         self.highest = self.highest.max(id);
@@ -409,12 +406,6 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("{}", self.log_tails(15));
-        }
-        let all: Vec<u64> = self.members.iter().map(|member| member.id).collect();
-        for id in all {
-            if let Err(error) = self.kill(id) {
-                eprintln!("{error}");
-            }
         }
     }
 }

@@ -4,6 +4,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
+use quorate_testing::launcher::{initial_cluster, member_flags};
 use rustix::process::Signal;
 
 use super::{Build, Cluster, ClusterError, Member, POLL_INTERVAL, Released, disk};
@@ -18,24 +19,20 @@ impl Cluster {
     /// [`ClusterError::Spawn`] if the process cannot be started.
     pub fn launch(&mut self, id: u64) -> Result<(), ClusterError> {
         let member = self.member(id);
-        let mut arguments: Vec<String> = [
-            ("--member-id", id.to_string()),
-            ("--data-dir", member.data_dir.display().to_string()),
-            ("--initial-cluster", self.initial_cluster_for(member)),
-            ("--client-listen", member.listens[0].clone()),
-            ("--client-advertise", member.client.clone()),
-            ("--peer-listen", member.listens[1].clone()),
-            ("--peer-advertise", member.peer.clone()),
-            ("--http-listen", member.http.clone()),
+        let listen = [&member.listens[0], &member.listens[1], &member.http];
+        let mut defaults = member_flags(id, &member.data_dir, listen);
+        let more = [
+            ["--initial-cluster", &self.initial_cluster_for(member)],
+            ["--client-advertise", &member.client],
+            ["--peer-advertise", &member.peer],
             // Keep the disk reserve small, because test machines may have little free space.
-            ("--disk-reserve-mb", "16".into()),
+            ["--disk-reserve-mb", "16"],
             // Several threads expose races even on a machine with few cores.
-            ("--worker-threads", "4".into()),
-        ]
-        .into_iter()
-        .filter(|(name, _)| !self.flags.iter().any(|flag| flag == name))
-        .flat_map(|(name, value)| [name.to_owned(), value])
-        .collect();
+            ["--worker-threads", "4"],
+        ];
+        defaults.extend(more.into_iter().flatten().map(str::to_owned));
+        let mut arguments: Vec<String> =
+            defaults.chunks(2).filter(|flag| !self.flags.contains(&flag[0])).flatten().cloned().collect();
         if self.zookeeper {
             arguments.extend(["--zookeeper-listen".into(), member.listens[2].clone()]);
         }
@@ -56,7 +53,7 @@ impl Cluster {
         if let Some(network) = &self.network {
             network.set_pid(id, pid);
         }
-        self.guard.add(pid)
+        Ok(())
     }
 
     /// Returns the value of a member's `--initial-cluster` flag. For an initial member, it lists all initial
@@ -67,9 +64,7 @@ impl Cluster {
             return self.initial_clusters[&self.site_of(member.id)].clone();
         }
         let others = self.own().filter(|other| other.id != member.id);
-        let addresses: Vec<String> =
-            others.map(|other| format!("{}={}/{}", other.id, other.peer, other.client)).collect();
-        addresses.join(",")
+        initial_cluster(others.map(|other| (other.id, &other.peer, &other.client)))
     }
 
     /// Starts a member's process and waits until it is ready.
@@ -93,10 +88,9 @@ impl Cluster {
         }
         self.member(id).signal(Signal::KILL)?;
         let started = Instant::now();
-        // Block the thread instead of awaiting, because `Drop` also calls this. The exit takes only
-        // milliseconds.
+        // Block the thread instead of awaiting, because the exit takes only milliseconds.
         loop {
-            if let Some(status) = self.has_exited(id)? {
+            if let Some(status) = self.member_mut(id).try_wait()? {
                 if status.signal() != Some(Signal::KILL.as_raw()) {
                     self.record_exit(id, status);
                 }
@@ -133,7 +127,7 @@ impl Cluster {
     pub async fn reap(&mut self, id: u64, timeout: Duration) -> Result<ExitStatus, ClusterError> {
         let started = Instant::now();
         loop {
-            if let Some(status) = self.has_exited(id)? {
+            if let Some(status) = self.member_mut(id).try_wait()? {
                 return Ok(status);
             }
             if started.elapsed() > timeout {
@@ -148,7 +142,7 @@ impl Cluster {
     /// # Errors
     /// Fails if the process's status cannot be read.
     pub fn has_stopped(&mut self, id: u64) -> Result<bool, ClusterError> {
-        Ok(self.member(id).pid().is_none() || self.has_exited(id)?.is_some())
+        Ok(self.member(id).pid().is_none() || self.member_mut(id).try_wait()?.is_some())
     }
 
     /// Records every member that has exited unexpectedly, and returns their ids.
@@ -170,7 +164,7 @@ impl Cluster {
         if self.member(id).child.is_none() {
             return Ok(None);
         }
-        let status = self.has_exited(id)?;
+        let status = self.member_mut(id).try_wait()?;
         if let Some(status) = status {
             self.record_exit(id, status);
         }
@@ -182,18 +176,6 @@ impl Cluster {
         if !self.member(id).is_removed {
             self.ended.push(format!("member {id} exited unexpectedly: {status}"));
         }
-    }
-
-    /// Reaps the member's process and returns its status if it has exited. Later calls return
-    /// [`ClusterError::NotRunning`].
-    fn has_exited(&mut self, id: u64) -> Result<Option<ExitStatus>, ClusterError> {
-        let member = self.member_mut(id);
-        let pid = member.pid();
-        let status = member.try_wait()?;
-        if let (Some(pid), Some(_)) = (pid, status) {
-            self.guard.forget(pid)?;
-        }
-        Ok(status)
     }
 
     /// Pauses a member with SIGSTOP. Its connections stay open. Records an unexpected exit if it had already
@@ -239,7 +221,7 @@ impl Cluster {
 mod tests {
     use std::path::Path;
 
-    use super::super::{Binaries, Guard, PortBlock};
+    use super::super::{Binaries, PortBlock};
     use super::*;
 
     const TIMEOUT: Duration = Duration::from_secs(20);
@@ -264,13 +246,12 @@ mod tests {
             zookeeper: false,
             ended: Vec::new(),
             retired: Vec::new(),
-            guard: Guard::start(None, false)?,
+            cleanups: Vec::new(),
             _temporary: None,
         };
         cluster.add_slot(1, false)?;
         let program = cluster.binaries.quorated.clone();
-        let pid = cluster.member_mut(1).spawn(&program, &["-c".into(), script.into()])?;
-        cluster.guard.add(pid)?;
+        cluster.member_mut(1).spawn(&program, &["-c".into(), script.into()])?;
         Ok(cluster)
     }
 

@@ -1,11 +1,18 @@
 //! Runs the steps of a differential test on one server (ZooKeeper or Quorate): holds the client sessions,
 //! sends their requests and collects what the server sends back.
 
+use std::io::{self, ErrorKind};
+use std::time::Duration;
+
+use quorate_testing::zookeeper::Wire;
+use quorate_testing::zookeeper::jute::Reader;
+use quorate_testing::zookeeper::records::{self, Frame, Session};
+
 use super::Failure;
 use super::generator::Step;
-use super::jute::{Reader, Truncated};
 use super::request::{Body, Field, Request, Since, join, read_reply};
-use super::wire::{ConnectRequest, Connection, Incoming};
+
+const READ_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The number of simulated clients in a test case. Each has at most one session, and is identified by an
 /// index called its slot.
@@ -70,19 +77,18 @@ impl std::fmt::Display for Item {
 }
 
 /// Runs test steps on one server (ZooKeeper or Quorate), and holds the client sessions on that server.
-#[derive(Debug)]
 pub struct ServerDriver {
     name: &'static str,
     address: String,
     slots: Vec<Slot>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct Slot {
-    connection: Option<Connection>,
+    connection: Option<Wire>,
     /// The session's previous connection, if the session was resumed on a new one. The test leaves it open,
     /// to observe whether the server closes it.
-    older: Option<Connection>,
+    older: Option<Wire>,
     session: i64,
     password: Vec<u8>,
     zxid_opened: i64,
@@ -100,23 +106,12 @@ impl ServerDriver {
     /// received, starting with the session that performed the action.
     pub fn execute(&mut self, step: &Step) -> Result<Vec<(usize, Vec<Item>)>, Failure> {
         let name = self.name;
-        let side = |reason| Failure::Server { side: name, reason };
+        let side = |error: io::Error| Failure::Server { side: name, reason: error.to_string() };
         let (acting, mut received) = match step {
             Step::Open { slot, timeout_ms, with_read_only } => {
-                let connect_request = ConnectRequest {
-                    zxid: 0,
-                    timeout_ms: *timeout_ms,
-                    session: 0,
-                    password: vec![0; 16],
-                    with_read_only: *with_read_only,
-                };
-                (
-                    *slot,
-                    vec![(
-                        *slot,
-                        self.slots[*slot].handshake(&self.address, &connect_request).map_err(side)?,
-                    )],
-                )
+                let new = Session { timeout_ms: *timeout_ms, ..Session::default() };
+                let items = self.slots[*slot].handshake(&self.address, &new, *with_read_only);
+                (*slot, vec![(*slot, items.map_err(side)?)])
             }
             Step::Resume { slot, wrong_password, future_zxid } => {
                 let state = &mut self.slots[*slot];
@@ -124,14 +119,10 @@ impl ServerDriver {
                 if *wrong_password && let Some(byte) = password.first_mut() {
                     *byte ^= 0x55;
                 }
-                let connect_request = ConnectRequest {
-                    zxid: if *future_zxid { i64::MAX } else { state.zxid_last },
-                    timeout_ms: 40_000,
-                    session: state.session,
-                    password,
-                    with_read_only: true,
-                };
-                (*slot, vec![(*slot, state.handshake(&self.address, &connect_request).map_err(side)?)])
+                let zxid = if *future_zxid { i64::MAX } else { state.zxid_last };
+                let known =
+                    Session { id: state.session, password, zxid, timeout_ms: 40_000, read_only: false };
+                (*slot, vec![(*slot, state.handshake(&self.address, &known, true).map_err(side)?)])
             }
             Step::Drop { slot } => {
                 self.slots[*slot].connection = None;
@@ -159,82 +150,69 @@ impl ServerDriver {
 }
 
 impl Slot {
-    fn handshake(&mut self, address: &str, connect_request: &ConnectRequest) -> Result<Vec<Item>, String> {
+    fn handshake(&mut self, address: &str, known: &Session, with_read_only: bool) -> io::Result<Vec<Item>> {
         self.older = self.connection.take();
-        let (connection, response) = Connection::open(address, connect_request)?;
-        let Some(response) = response else { return Ok(vec![Item::Closed]) };
+        let (mut connection, request) = (Wire::connect(address, READ_TIMEOUT)?, known.encode());
+        connection.send(&request[..request.len() - usize::from(!with_read_only)]);
+        let Some(frame) = connection.frame()? else { return Ok(vec![Item::Closed]) };
+        let mut reader = Reader(&frame);
+        let response = Session::decode(&mut reader)?;
         let mut items = vec![Item::ConnectResponse {
-            session: response.session,
+            session: response.id,
             timeout_ms: response.timeout_ms,
-            read_only: response.read_only,
+            read_only: reader.byte().ok(),
         }];
-        let mut connection = connection;
-        if response.session == 0 {
-            items.push(item_of(&connection.receive()?)?);
+        if response.id == 0 {
+            items.push(receive(&mut connection, 0)?);
             // The connect request was rejected, so the previous connection still owns the session.
             self.connection = self.older.take();
         } else {
             if let Some(mut older) = self.older.take() {
-                items.push(item_of(&older.receive()?)?);
+                items.push(receive(&mut older, 0)?);
             }
-            if connect_request.session == 0 {
+            if known.id == 0 {
                 (self.zxid_opened, self.xid) = (0, 0);
             }
-            (self.session, self.password) = (response.session, response.password);
+            (self.session, self.password) = (response.id, response.password);
             self.connection = Some(connection);
         }
         Ok(items)
     }
 
     /// Sends pipelined requests and returns everything received up to the last response.
-    fn send_batch(&mut self, requests: &[Request]) -> Result<Vec<Item>, String> {
+    fn send_batch(&mut self, requests: &[Request]) -> io::Result<Vec<Item>> {
         let mut items = Vec::new();
         let mut frames = Vec::new();
-        let mut pending = Vec::new();
         for request in requests {
             self.xid += 1;
             let xid = request.xid.unwrap_or(self.xid);
-            let mut frame = Vec::new();
-            frame.extend(xid.to_be_bytes());
-            frame.extend(request.code.to_be_bytes());
-            match &request.body {
-                Body::Same(record) => frame.extend(record),
-                Body::After(since, record) => {
-                    frame.extend(self.zxid(*since).to_be_bytes());
-                    frame.extend(record);
-                }
-            }
-            frames.push(frame);
-            pending.push((xid, request.code));
+            let body = match &request.body {
+                Body::Same(record) => record.clone(),
+                Body::After(since, record) => [&self.zxid(*since).to_be_bytes(), &record[..]].concat(),
+            };
+            frames.extend(records::request(xid, request.code, &body));
         }
         let Some(connection) = &mut self.connection else { return Ok(vec![Item::Closed]) };
-        connection.send(&frames)?;
-        let mut pending = pending.into_iter();
-        let mut expected = pending.next();
-        while let Some((_, code)) = expected {
-            let Some(connection) = &mut self.connection else { break };
-            match connection.receive()? {
-                Incoming::Frame(frame) => {
-                    let item = read_frame(&frame, code)
-                        .map_err(|Truncated| format!("truncated frame: {frame:?}"))?;
-                    if let Item::Reply { zxid, .. } = &item {
-                        if self.zxid_opened == 0 {
-                            self.zxid_opened = *zxid;
-                        }
-                        self.zxid_last = self.zxid_last.max(*zxid);
-                        expected = pending.next();
+        connection.send_raw(&frames);
+        let mut pending = requests;
+        while let ([request, rest @ ..], Some(connection)) = (pending, &mut self.connection) {
+            let item = receive(connection, request.code)?;
+            match item {
+                Item::Reply { zxid, .. } => {
+                    if self.zxid_opened == 0 {
+                        self.zxid_opened = zxid;
                     }
-                    items.push(item);
+                    self.zxid_last = self.zxid_last.max(zxid);
+                    pending = rest;
                 }
-                other => {
-                    items.push(item_of(&other)?);
-                    self.connection = None;
-                }
+                Item::Closed | Item::TimedOut => self.connection = None,
+                _ => {}
             }
+            items.push(item);
         }
         let ends = requests.last().is_some_and(Request::ends_connection);
         if ends && let Some(mut connection) = self.connection.take() {
-            items.push(item_of(&connection.receive()?)?);
+            items.push(receive(&mut connection, 0)?);
         }
         if requests.last() == Some(&Request::close()) {
             self.session = 0;
@@ -252,22 +230,16 @@ impl Slot {
     }
 }
 
-fn item_of(incoming: &Incoming) -> Result<Item, String> {
-    match incoming {
-        Incoming::Closed => Ok(Item::Closed),
-        Incoming::TimedOut => Ok(Item::TimedOut),
-        Incoming::Frame(frame) => {
-            read_frame(frame, 0).map_err(|Truncated| format!("truncated frame: {frame:?}"))
-        }
-    }
-}
-
-fn read_frame(frame: &[u8], code: i32) -> Result<Item, Truncated> {
-    /// The reserved xid of watch events.
-    const EVENT: i32 = -1;
-    let mut reader = Reader(frame);
-    let (xid, zxid, error) = (reader.int()?, reader.long()?, reader.int()?);
-    if xid == EVENT {
+/// Receives the next item. A reply is decoded as the response to the opcode `code`.
+fn receive(connection: &mut Wire, code: i32) -> io::Result<Item> {
+    let Frame { xid, zxid, error, body } = match connection.frame() {
+        Ok(Some(frame)) => Frame::decode(&frame)?,
+        Ok(None) => return Ok(Item::Closed),
+        Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(Item::TimedOut),
+        Err(error) => return Err(error),
+    };
+    let mut reader = Reader(&body);
+    if xid == Frame::EVENT {
         let (kind, state) = (reader.int()?, reader.int()?);
         return Ok(Item::Event { zxid, kind, state, path: reader.text()? });
     }

@@ -18,8 +18,9 @@
 
 use std::collections::VecDeque;
 
+use quorate_testing::zookeeper::jute::Writer;
+
 use super::driver::{Item, SLOTS};
-use super::jute::Writer;
 use super::request::{Field, Request, code};
 
 /// One action of a client.

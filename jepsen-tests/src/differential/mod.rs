@@ -5,7 +5,6 @@
 //! both servers before the next one starts. All output is compared: reply headers and records, Stats, watch
 //! events and their order relative to replies, and whether a connection is closed.
 //!
-//! - [`jute`] and [`wire`] form a small ZooKeeper client that shares no code with the server.
 //! - [`request`] defines requests and their replies, and [`generator`] and `random_request` generate
 //!   requests.
 //! - [`driver`] holds the sessions on one server, and [`compare`] compares the responses.
@@ -17,12 +16,10 @@
 pub mod compare;
 pub mod driver;
 pub mod generator;
-pub mod jute;
 mod random_request;
 pub mod request;
 pub mod servers;
 pub mod test_case;
-pub mod wire;
 
 use std::process::ExitCode;
 use std::time::Instant;

@@ -2,8 +2,9 @@
 //!
 //! This file sets the frequency of each kind of request. [`super::generator`] combines requests into steps.
 
+use quorate_testing::zookeeper::jute::Writer;
+
 use super::generator::Generator;
-use super::jute::Writer;
 use super::request::{Body, Request, Since, code};
 
 const PATHS: [&str; 14] = [

@@ -1,6 +1,6 @@
 //! Requests, and their replies decoded into typed fields so that the output of two servers can be compared.
 
-use super::jute::{Reader, Truncated, Writer};
+use quorate_testing::zookeeper::jute::{Reader, Truncated, Writer};
 
 /// Operation codes.
 pub mod code {

@@ -1,10 +1,11 @@
-//! A client of ZooKeeper's protocol (jute over TCP), for the workloads.
+//! Sends the records of [`quorate_testing::zookeeper`] asynchronously, with the SDK's errors, for the workloads.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate::{CreateMode, Error, ErrorKind, Result, Zxid};
+use quorate_testing::zookeeper::jute::{Reader, Truncated, Writer};
+use quorate_testing::zookeeper::records::{self, FRAME_BYTES_MAX, Frame, Session, framed};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
@@ -15,8 +16,6 @@ use crate::workloads::protocol::{Change, ReadResult, WriteResult};
 /// How long one member may take to accept a session before the client tries the next.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(50);
-/// A reply of this many bytes or more is treated as invalid.
-const REPLY_MAX: i32 = 16 << 20;
 
 const CREATE: i32 = 1;
 const DELETE: i32 = 2;
@@ -28,8 +27,6 @@ const PING: i32 = 11;
 const CHECK: i32 = 13;
 const MULTI: i32 = 14;
 const CLOSE: i32 = -11;
-/// The reserved xid of watch events.
-const EVENT: i32 = -1;
 
 /// A ZooKeeper session that sends one request at a time. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -91,17 +88,17 @@ impl Client {
     }
 
     async fn get_data(&self, path: &str, watch: bool) -> Result<ReadResult> {
-        let mut body = text(path);
-        body.put_u8(watch.into());
-        let (zxid, mut reply) = self.call(GET, body).await?;
-        let data = buffer(&mut reply)?;
-        Ok(ReadResult { data, version: Stat::read(&mut reply)?.version, zxid })
+        let decode =
+            |reply: &mut Reader<'_>| Ok((reply.bytes()?.unwrap_or_default().to_vec(), stat_version(reply)?));
+        let ((data, version), zxid) = self.call(GET, &records::read(path, watch), decode).await?;
+        Ok(ReadResult { data: data.into(), version, zxid })
     }
 
     /// Sets a node's data if its version matches. Version -1 matches any version.
     pub async fn set(&self, path: &str, data: String, version: i32) -> Result<WriteResult> {
-        let (zxid, mut reply) = self.call(SET, set_body(path, &data, version)).await?;
-        Ok(WriteResult { path: path.into(), version: Stat::read(&mut reply)?.version, zxid })
+        let body = Writer::default().text(path).text(&data).int(version).finish();
+        let (version, zxid) = self.call(SET, &body, stat_version).await?;
+        Ok(WriteResult { path: path.into(), version, zxid })
     }
 
     /// Creates a node with an open ACL.
@@ -113,181 +110,121 @@ impl Client {
             CreateMode::EphemeralSequential => 3,
             other => return Err(Error::BadArguments(format!("{other:?}"))),
         };
-        let mut body = text(path);
-        put_buffer(&mut body, data.as_bytes());
-        body.put_i32(1);
-        body.put_i32(31);
-        body.extend_from_slice(&text("world"));
-        body.extend_from_slice(&text("anyone"));
-        body.put_i32(flags);
-        let (zxid, mut reply) = self.call(CREATE, body).await?;
-        let path = String::from_utf8_lossy(&buffer(&mut reply)?).into_owned();
+        let body = records::create(path, data.as_bytes(), flags);
+        let (path, zxid) = self.call(CREATE, &body, |reply| reply.text()).await?;
         Ok(WriteResult { path, version: 0, zxid })
     }
 
     /// Deletes a node at any version.
     pub async fn delete(&self, path: &str) -> Result<()> {
-        let mut body = text(path);
-        body.put_i32(-1);
-        self.call(DELETE, body).await.map(drop)
+        self.call(DELETE, &Writer::default().text(path).int(-1).finish(), |_| Ok(())).await.map(drop)
     }
 
     /// Lists a node's children.
     pub async fn list(&self, path: &str) -> Result<(Vec<String>, u64)> {
-        let mut body = text(path);
-        body.put_u8(0);
-        let (zxid, mut reply) = self.call(LIST, body).await?;
-        let count = integer(&mut reply)?;
-        let names = (0..count).map(|_| buffer(&mut reply));
-        let names = names.map(|name| name.map(|name| String::from_utf8_lossy(&name).into_owned()));
-        Ok((names.collect::<Result<_>>()?, zxid))
+        let body = records::read(path, false);
+        self.call(LIST, &body, |reply| (0..reply.int()?).map(|_| reply.text()).collect()).await
     }
 
     /// Waits until the connected member has applied everything committed before this call.
     pub async fn sync(&self, path: &str) -> Result<()> {
-        self.call(SYNC, text(path)).await.map(drop)
+        self.call(SYNC, &Writer::default().text(path).finish(), |_| Ok(())).await.map(drop)
     }
 
     /// Applies all changes atomically and returns the transaction's zxid.
     pub async fn multi(&self, changes: Vec<Change>) -> Result<u64> {
-        let mut body = BytesMut::new();
+        let mut body = Writer::default();
         for change in &changes {
-            let (kind, bytes) = match change {
-                Change::Set(path, data, version) => (SET, set_body(path, data, *version)),
-                Change::Check(path, version) => {
-                    let mut bytes = text(path);
-                    bytes.put_i32(*version);
-                    (CHECK, bytes)
+            match change {
+                Change::Set(path, data, version) => {
+                    body.int(SET).byte(0).int(-1).text(path).text(data).int(*version)
                 }
+                Change::Check(path, version) => body.int(CHECK).byte(0).int(-1).text(path).int(*version),
             };
-            body.put_i32(kind);
-            body.put_u8(0);
-            body.put_i32(-1);
-            body.extend_from_slice(&bytes);
         }
-        body.put_i32(-1);
-        body.put_u8(1);
-        body.put_i32(-1);
-        let (zxid, mut reply) = self.call(MULTI, body).await?;
-        // If the transaction failed, every result is an error record.
-        while reply.remaining() >= 9 {
-            let kind = reply.get_i32();
-            let is_done = reply.get_u8() != 0;
-            let code = reply.get_i32();
-            match kind {
-                _ if is_done => break,
-                SET => {
-                    Stat::read(&mut reply)?;
-                }
-                CHECK => {}
-                _ => {
-                    let inner = integer(&mut reply)?;
-                    let code = if inner != 0 { inner } else { code };
-                    // Skip the codes of the other operations: 0 for those before the failed one, −2 for those
-                    // after it.
-                    if code != 0 && code != -2 {
-                        return Err(error_from_code(code, zxid));
-                    }
-                }
-            }
+        match self.call(MULTI, &body.int(-1).byte(1).int(-1).finish(), multi_error).await? {
+            (None, zxid) => Ok(zxid),
+            (Some(code), zxid) => Err(error_from_code(code, zxid)),
         }
-        Ok(zxid)
     }
 
     /// Sends a heartbeat.
     pub async fn ping(&self) -> Result<()> {
-        self.call(PING, BytesMut::new()).await.map(drop)
+        self.call(PING, &[], |_| Ok(())).await.map(drop)
     }
 
     /// Closes the session.
     pub async fn close(self) -> Result<()> {
-        self.call(CLOSE, BytesMut::new()).await.map(drop)
+        self.call(CLOSE, &[], |_| Ok(())).await.map(drop)
     }
 
-    async fn call(&self, kind: i32, body: BytesMut) -> Result<(u64, Bytes)> {
+    /// Returns the decoded response and its zxid.
+    async fn call<T>(
+        &self,
+        kind: i32,
+        body: &[u8],
+        decode: impl FnOnce(&mut Reader<'_>) -> Result<T, Truncated>,
+    ) -> Result<(T, u64)> {
         let mut connection = self.connection.lock().await;
         // Take the stream out of the connection until the response is complete. If the call is cancelled, the
         // stream is dropped, so that no later call reads half a response.
         let Some(mut stream) = connection.stream.take() else { return Err(Error::SessionExpired) };
         connection.xid += 1;
         let xid = if kind == PING { -2 } else { connection.xid };
-        let mut request = BytesMut::new();
-        request.put_i32(8 + body.len() as i32);
-        request.put_i32(xid);
-        request.put_i32(kind);
-        request.extend_from_slice(&body);
         let exchange = async {
-            stream.write_all(&request).await?;
+            stream.write_all(&records::request(xid, kind, body)).await?;
             loop {
-                let mut reply = frame(&mut stream).await?;
-                if reply.remaining() < 16 {
-                    return Err(std::io::ErrorKind::InvalidData.into());
+                match Frame::decode(&frame(&mut stream).await?)? {
+                    reply if reply.xid == xid => return Ok(reply),
+                    Frame { xid: Frame::EVENT, .. } => connection.events += 1,
+                    _ => return Err(std::io::ErrorKind::InvalidData.into()),
                 }
-                let (reply_xid, zxid, code) = (reply.get_i32(), reply.get_i64() as u64, reply.get_i32());
-                if reply_xid == xid {
-                    return Ok((zxid, code, reply));
-                }
-                if reply_xid != EVENT {
-                    return Err(std::io::ErrorKind::InvalidData.into());
-                }
-                connection.events += 1;
             }
         };
-        let (zxid, code, reply) = exchange.await.map_err(|_: std::io::Error| Error::OutcomeUnknown)?;
+        let reply = exchange.await.map_err(|_: std::io::Error| Error::OutcomeUnknown)?;
         connection.stream = Some(stream);
-        if code == 0 { Ok((zxid, reply)) } else { Err(error_from_code(code, zxid)) }
+        if reply.error != 0 {
+            return Err(error_from_code(reply.error, reply.zxid as u64));
+        }
+        let decoded = decode(&mut Reader(&reply.body));
+        Ok((decoded.map_err(|Truncated| Error::Protocol("truncated reply".into()))?, reply.zxid as u64))
     }
 }
 
 async fn handshake(endpoint: &str, session: Duration) -> std::io::Result<TcpStream> {
     let mut stream = TcpStream::connect(endpoint).await?;
     stream.set_nodelay(true)?;
-    let mut connect_request = BytesMut::new();
-    connect_request.put_i32(0);
-    connect_request.put_i64(0);
-    connect_request.put_i32(session.as_millis() as i32);
-    connect_request.put_i64(0);
-    put_buffer(&mut connect_request, &[0; 16]);
-    connect_request.put_u8(0);
-    let mut framed = BytesMut::new();
-    put_buffer(&mut framed, &connect_request);
-    stream.write_all(&framed).await?;
-    let mut response = frame(&mut stream).await?;
-    if response.remaining() < 16 || {
-        response.advance(4);
-        response.get_i32()
-    } <= 0
-    {
-        return Err(std::io::Error::other("no session was granted"));
-    }
-    Ok(stream)
+    let new = Session { timeout_ms: session.as_millis() as i32, ..Session::default() };
+    stream.write_all(&framed(&new.encode())).await?;
+    let granted = Session::decode(&mut Reader(&frame(&mut stream).await?))?;
+    if granted.timeout_ms > 0 { Ok(stream) } else { Err(std::io::Error::other("no session was granted")) }
 }
 
-async fn frame(stream: &mut TcpStream) -> std::io::Result<Bytes> {
-    let length = stream.read_i32().await?;
-    if !(0..REPLY_MAX).contains(&length) {
+async fn frame(stream: &mut TcpStream) -> std::io::Result<Vec<u8>> {
+    let length = stream.read_u32().await? as usize;
+    if length > FRAME_BYTES_MAX {
         return Err(std::io::ErrorKind::InvalidData.into());
     }
-    let mut bytes = vec![0; length as usize];
-    stream.read_exact(&mut bytes).await?;
-    Ok(bytes.into())
+    let mut bytes = vec![0; length];
+    stream.read_exact(&mut bytes).await.map(|_| bytes)
 }
 
-/// The fields of a Stat that the workloads need.
-struct Stat {
-    version: i32,
+/// Reads a Stat and returns its data version.
+fn stat_version(reply: &mut Reader<'_>) -> Result<i32, Truncated> {
+    Reader(&reply.take(68)?[32..]).int()
 }
 
-impl Stat {
-    fn read(reply: &mut Bytes) -> Result<Stat> {
-        if reply.remaining() < 68 {
-            return Err(Error::Protocol("truncated Stat".into()));
+/// Returns the error code of the operation that made a transaction fail, if any.
+fn multi_error(reply: &mut Reader<'_>) -> Result<Option<i32>, Truncated> {
+    // If the transaction failed, every result is an error record, of type −1.
+    while let (-1, 0, _) = (reply.int()?, reply.byte()?, reply.int()?) {
+        // The operations before the failed one have the code 0, and those after it −2.
+        match reply.int()? {
+            0 | -2 => {}
+            code => return Ok(Some(code)),
         }
-        reply.advance(32);
-        let version = reply.get_i32();
-        reply.advance(32);
-        Ok(Stat { version })
     }
+    Ok(None)
 }
 
 fn error_from_code(code: i32, zxid: u64) -> Error {
@@ -302,39 +239,6 @@ fn error_from_code(code: i32, zxid: u64) -> Error {
         other => return Error::Protocol(format!("error {other}")),
     };
     Error::Refused { error: quorate_core::error::Error::new(kind, ""), zxid: Zxid(zxid) }
-}
-
-fn text(text: &str) -> BytesMut {
-    let mut bytes = BytesMut::new();
-    put_buffer(&mut bytes, text.as_bytes());
-    bytes
-}
-
-fn put_buffer(bytes: &mut BytesMut, content: &[u8]) {
-    bytes.put_i32(content.len() as i32);
-    bytes.extend_from_slice(content);
-}
-
-fn set_body(path: &str, data: &str, version: i32) -> BytesMut {
-    let mut body = text(path);
-    put_buffer(&mut body, data.as_bytes());
-    body.put_i32(version);
-    body
-}
-
-fn integer(reply: &mut Bytes) -> Result<i32> {
-    if reply.remaining() < 4 {
-        return Err(Error::Protocol("truncated reply".into()));
-    }
-    Ok(reply.get_i32())
-}
-
-fn buffer(reply: &mut Bytes) -> Result<Bytes> {
-    let length = integer(reply)?.max(0) as usize;
-    if reply.remaining() < length {
-        return Err(Error::Protocol("truncated reply".into()));
-    }
-    Ok(reply.split_to(length))
 }
 
 #[cfg(test)]
@@ -353,32 +257,19 @@ mod tests {
         loop {
             let (mut stream, _) = listener.accept().await?;
             frame(&mut stream).await?;
-            let mut granted = BytesMut::new();
-            granted.put_i32(0);
-            granted.put_i32(4_000);
-            granted.put_i64(1);
-            put_buffer(&mut granted, &[0; 16]);
-            let mut framed = BytesMut::new();
-            put_buffer(&mut framed, &granted);
-            stream.write_all(&framed).await?;
-            while let Ok(mut request) = frame(&mut stream).await {
-                let (xid, kind) = (request.get_i32(), request.get_i32());
+            let granted = Writer::default().int(0).int(4_000).long(1).bytes(Some(&[0; 16])).finish();
+            stream.write_all(&framed(&granted)).await?;
+            while let Ok(request) = frame(&mut stream).await {
+                let mut request = Reader(&request);
+                let mut reply = Writer::default();
+                reply.int(request.int()?).long(7).int(0);
+                let kind = request.int()?;
                 opcodes.borrow_mut().push(kind);
-                let mut reply = BytesMut::new();
-                reply.put_i32(xid);
-                reply.put_i64(7);
-                reply.put_i32(0);
                 match kind {
-                    GET => {
-                        put_buffer(&mut reply, b"0");
-                        reply.put_bytes(0, 68);
-                    }
-                    LIST => reply.put_i32(0),
-                    _ => put_buffer(&mut reply, b"/"),
+                    GET => reply.text("0").0.extend([0; 68]),
+                    _ => reply.0.extend([0; 4]),
                 }
-                let mut framed = BytesMut::new();
-                put_buffer(&mut framed, &reply);
-                stream.write_all(&framed).await?;
+                stream.write_all(&framed(&reply.0)).await?;
             }
         }
     }

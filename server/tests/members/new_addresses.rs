@@ -2,25 +2,17 @@
 //! after a power failure with DHCP or in a container cluster. The test runs in its own Linux network and
 //! mount namespaces.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
+
+use quorate_testing::launcher::{Process, initial_cluster, member_flags};
+use quorate_testing::zookeeper::text_request;
 
 use crate::support::{is_isolated, run};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const MEMBERS: std::ops::RangeInclusive<u8> = 1..=3;
-
-struct Member(Child);
-
-impl Drop for Member {
-    fn drop(&mut self) {
-        self.0.kill().expect("SIGKILL");
-        self.0.wait().expect("the process exits");
-    }
-}
 
 #[test]
 #[ignore = "needs network namespaces"]
@@ -61,33 +53,21 @@ fn assign_addresses(hosts: &Path, network: u8) {
     std::fs::write(hosts, names).expect("written");
 }
 
-fn start(directory: &Path, id: u8) -> Member {
-    let initial_members = MEMBERS.map(|id| format!("{id}=member-{id}:7401/member-{id}:7400"));
-    let member = Command::new(env!("CARGO_BIN_EXE_quorated"))
-        .args(["serve", "--member-id", &id.to_string(), "--data-dir"])
-        .arg(directory.join(id.to_string()))
-        .args(["--initial-cluster", &initial_members.collect::<Vec<_>>().join(",")])
-        .args(["--client-listen", &format!("member-{id}:7400")])
-        .args(["--peer-listen", &format!("member-{id}:7401")])
-        .args(["--http-listen", &format!("member-{id}:7480")])
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn();
-    Member(member.expect("the process starts"))
+fn start(directory: &Path, id: u8) -> Process {
+    let address = |id: u8, port: u16| format!("member-{id}:{port}");
+    let members = initial_cluster(MEMBERS.map(|id| (id.into(), address(id, 7401), address(id, 7400))));
+    let data = directory.join(id.to_string());
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quorated"));
+    command.args(["serve", "--initial-cluster", &members]);
+    command.args(member_flags(id.into(), &data, [7400, 7401, 7480].map(|port| address(id, port))));
+    Process::spawn(&mut command, &data.with_extension("log")).expect("the process starts")
 }
 
 fn wait_ready(id: u8, network: u8) {
-    let ready = || -> std::io::Result<String> {
-        let mut stream = TcpStream::connect(format!("10.{network}.0.{id}:7480"))?;
-        stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
-        write!(stream, "GET /readyz HTTP/1.1\r\nHost: member-{id}\r\nConnection: close\r\n\r\n")?;
-        let mut page = String::new();
-        stream.read_to_string(&mut page).map(|_| page)
-    };
+    let request = format!("GET /readyz HTTP/1.1\r\nHost: member-{id}\r\nConnection: close\r\n\r\n");
     let began = Instant::now();
     loop {
-        let page = ready();
+        let page = text_request(format!("10.{network}.0.{id}:7480"), &request, WAIT_TIMEOUT);
         if page.as_ref().is_ok_and(|page| page.starts_with("HTTP/1.1 200")) {
             return;
         }

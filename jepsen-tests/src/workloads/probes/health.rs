@@ -5,17 +5,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use serde_json::Value;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::{Context, Probe, cli};
-use crate::cluster::admin::http_get;
+use crate::cluster::admin::{exchange, http_get};
 use crate::history::{HARNESS_PROCESS, Operation};
 use crate::observation::Observation;
 
 const INTERVAL: Duration = Duration::from_millis(400);
-const SRVR_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Polls /readyz, the metrics and `srvr` of one member.
 pub(super) async fn poll_member(probe: Probe) {
@@ -25,7 +22,7 @@ pub(super) async fn poll_member(probe: Probe) {
         let (ready, metrics, srvr) = tokio::join!(
             http_get(&target.http, "/readyz"),
             http_get(&target.http, "/metrics"),
-            timeout(SRVR_TIMEOUT, srvr(&target.zookeeper)),
+            exchange(&target.zookeeper, "srvr"),
         );
         let is_ready = matches!(ready, Ok((200, _)));
         let leads = |line: &str| line.starts_with("quorate_is_leader") && line.ends_with(" 1");
@@ -34,19 +31,11 @@ pub(super) async fn poll_member(probe: Probe) {
             from_us,
             is_ready,
             leads_in_metrics: metrics.is_ok_and(|(_, page)| page.lines().any(leads)),
-            leads_in_srvr: matches!(srvr, Ok(Ok(text)) if text.contains("Mode: leader")),
+            leads_in_srvr: matches!(srvr, Ok(text) if text.contains("Mode: leader")),
         });
         probe.set_settled(is_ready);
         sleep(INTERVAL).await;
     }
-}
-
-async fn srvr(address: &str) -> std::io::Result<String> {
-    let mut stream = TcpStream::connect(address).await?;
-    stream.write_all(b"srvr").await?;
-    let mut text = String::new();
-    stream.read_to_string(&mut text).await?;
-    Ok(text)
 }
 
 /// Describes a problem that `quorate cluster check` reported as JSON. Returns the problem's `cause` field, or

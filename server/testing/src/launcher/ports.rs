@@ -1,16 +1,17 @@
 //! Reserves a block of consecutive loopback ports for the lifetime of a test cluster, across restarts of its
 //! members. Each block has a lock file, so that concurrent tests never use the same ports.
+//! compat-tests/ports.py takes the same locks.
 //!
 //! The ports are below the kernel's ephemeral range. Otherwise an outgoing connection could occupy a killed
 //! member's port before the member restarts.
 
 use std::fs::{File, TryLockError};
+use std::io;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
+use std::sync::{Mutex, PoisonError};
 
 use tokio::net::TcpSocket;
-
-use super::ClusterError;
 
 const FIRST: u16 = 11_000;
 const LAST: u16 = 31_000;
@@ -30,10 +31,10 @@ impl PortBlock {
     /// Reserves a free block of ports.
     ///
     /// # Errors
-    /// [`ClusterError::Ports`] if no block is free.
-    pub fn take() -> Result<PortBlock, ClusterError> {
+    /// Fails if no block is free.
+    pub fn take() -> io::Result<PortBlock> {
         let dir = dir();
-        std::fs::create_dir_all(&dir).map_err(|error| ClusterError::Ports(error.to_string()))?;
+        std::fs::create_dir_all(&dir)?;
         let blocks = (LAST - FIRST) / BLOCK;
         // Start at a random block, so that concurrent harnesses rarely contend.
         let start = fastrand::u16(..blocks);
@@ -44,7 +45,7 @@ impl PortBlock {
                 return Ok(PortBlock { first, _lock: lock });
             }
         }
-        Err(ClusterError::Ports(format!("no free block of {BLOCK} ports between {FIRST} and {LAST}")))
+        Err(io::Error::other(format!("no free block of {BLOCK} ports between {FIRST} and {LAST}")))
     }
 
     /// Returns the block's first port, which also identifies the block.
@@ -70,11 +71,34 @@ impl PortBlock {
     }
 }
 
+/// Returns the first of `count` consecutive ports, which stay reserved until this process exits.
+///
+/// # Panics
+/// If `count` exceeds a block, or no block is free.
+pub fn free_ports(count: u16) -> u16 {
+    /// The reserved blocks, and how many ports of each have been handed out.
+    static RESERVED: Mutex<Vec<(PortBlock, u16)>> = Mutex::new(Vec::new());
+    assert!(count <= BLOCK, "a block has only {BLOCK} ports");
+    let mut reserved = RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
+    loop {
+        if let Some((block, used)) = reserved.iter_mut().find(|(_, used)| used + count <= BLOCK) {
+            *used += count;
+            return block.first + *used - count;
+        }
+        reserved.push((PortBlock::take().expect("a block of ports is free"), 0));
+    }
+}
+
+/// Returns one port, which stays reserved until this process exits.
+pub fn free_port() -> u16 {
+    free_ports(1)
+}
+
 /// Checks that a port is free by binding to it, and fails if it is in use.
 ///
 /// The socket deliberately does not listen. A child process forked by another thread could inherit the
 /// socket, and a listening socket would keep the port busy until the child calls exec.
-fn probe(port: u16) -> std::io::Result<()> {
+fn probe(port: u16) -> io::Result<()> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;
     socket.bind((Ipv4Addr::LOCALHOST, port).into())
@@ -83,7 +107,7 @@ fn probe(port: u16) -> std::io::Result<()> {
 /// Takes the file lock for the block of ports that starts at `first`. Returns `None` if the block is already
 /// locked. A running test cluster holds the lock on its block, so cleanup code also uses this to check
 /// whether a block is still in use.
-pub(super) fn try_lock(first: u16) -> Option<File> {
+pub fn try_lock(first: u16) -> Option<File> {
     let path = dir().join(format!("{first}.lock"));
     let lock = File::options().create(true).truncate(false).write(true).open(&path).ok()?;
     match lock.try_lock() {

@@ -6,6 +6,11 @@
 pub struct Writer(pub Vec<u8>);
 
 impl Writer {
+    /// Returns the record, and leaves the writer empty.
+    pub fn finish(&mut self) -> Vec<u8> {
+        std::mem::take(&mut self.0)
+    }
+
     /// Appends a byte.
     pub fn byte(&mut self, value: u8) -> &mut Writer {
         self.0.push(value);
@@ -50,8 +55,15 @@ pub struct Reader<'a>(pub &'a [u8]);
 #[derive(Debug)]
 pub struct Truncated;
 
+impl From<Truncated> for std::io::Error {
+    fn from(_: Truncated) -> std::io::Error {
+        std::io::Error::other("truncated record")
+    }
+}
+
 impl<'a> Reader<'a> {
-    fn take(&mut self, count: usize) -> Result<&'a [u8], Truncated> {
+    /// Reads `count` bytes.
+    pub fn take(&mut self, count: usize) -> Result<&'a [u8], Truncated> {
         let (head, rest) = self.0.split_at_checked(count).ok_or(Truncated)?;
         self.0 = rest;
         Ok(head)
