@@ -27,6 +27,8 @@ const PIPELINED: usize = 25;
 const BULK: (usize, usize) = (500_000, 80);
 /// The number of writes that a client of the paused member has in flight during the pause.
 const PENDING: u64 = 50;
+/// After a longer pause, the member may close a connection as idle, without a status for its streams.
+const IDLE_PAUSE: Duration = Duration::from_secs(18);
 
 /// Runs the scenario.
 ///
@@ -131,15 +133,16 @@ pub async fn run() -> Result<Measured, Failure> {
             match unary.message().await {
                 Ok(Some(_)) => {}
                 Ok(None) => return None,
-                Err(status) => return Some(classify(&status)),
+                Err(status) => return Some(status),
             }
         }
     });
     let ended = ended.await?;
-    // The member may also end the stream before the snapshot arrives: because it detects that it is stale, or
-    // because the connection's idle timeout expired during the pause.
-    ensure(ended.as_ref().is_some_and(is_transient), || {
-        format!("the stream did not end with a retryable error: {ended:?}")
+    let is_expected = |status: &tonic::Status| {
+        status.message().starts_with("Unavailable") || lag > IDLE_PAUSE && is_transient(&classify(status))
+    };
+    ensure(ended.as_ref().is_some_and(is_expected), || {
+        format!("the stream did not end with Unavailable: {ended:?}")
     })?;
     cluster.wait_digests_agree(Duration::from_secs(30)).await?;
     let log = std::fs::read_to_string(&cluster.member(LAGGING_MEMBER).log)?;

@@ -16,6 +16,7 @@ use quorate::{Client, Error};
 use quorate_proto::v1;
 use quorate_proto::v1::cluster_client::ClusterClient;
 use quorate_proto::v1::links_client::LinksClient;
+use tokio::sync::RwLock;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::sleep;
 
@@ -31,9 +32,12 @@ const ONE_WAY_DELAY_MS: u64 = 40;
 const SERVICE: &str = "status";
 /// The interval between calls.
 const CALL_INTERVAL: Duration = Duration::from_millis(20);
-/// The minimum time from a partition between two clusters until the imported instances are marked as stale.
-/// The timeout is 10 s, but it starts at the last message before the partition.
-const STALE_MIN: Duration = Duration::from_secs(5);
+/// Imported instances become stale when their link has been silent for this long.
+const STALE_AFTER: Duration = Duration::from_secs(10);
+/// The importing cluster must mark them within this many ticks. A tick is a pause of [`TICK`] and a write in
+/// that cluster, so a stalled machine uses up no ticks.
+const STALE_TICKS_MAX: u32 = 130;
+const TICK: Duration = Duration::from_millis(100);
 
 /// Runs the scenario with `cuts` partitions. Every tenth partition lasts until the imported instances are
 /// marked stale.
@@ -53,6 +57,7 @@ pub async fn run(cuts: u32) -> Result<Measured, Failure> {
     let (mut marks, mut healed, mut joined) = (Vec::new(), Vec::new(), Vec::new());
     for cut in 0..cuts {
         let is_long = cut % 10 == 0;
+        let before_last_message = Instant::now();
         if is_long {
             // The staleness timeout starts at the last message on the link, which may be old after an earlier
             // cut. Import a new instance first, so that the timeout starts just before this cut.
@@ -62,11 +67,11 @@ pub async fn run(cuts: u32) -> Result<Measured, Failure> {
         let began = Instant::now();
         set_links(&cluster, &[partition])?;
         if is_long {
-            with_timeout(
-                "the imported instances to become stale",
-                wait(&mut follower, |service| !stale(service).is_empty()),
-            )
-            .await??;
+            with_timeout("the imports to become stale", wait_stale(&cluster, &clients[0], &follower))
+                .await??;
+            ensure(before_last_message.elapsed() >= STALE_AFTER, || {
+                "the imports became stale too early".into()
+            })?;
             marks.push(began.elapsed());
             let is_b = |service: &Service| stale(service).iter().all(|id| id.ends_with(".b"));
             ensure(is_b(&follower.current()), || {
@@ -79,11 +84,6 @@ pub async fn run(cuts: u32) -> Result<Measured, Failure> {
         set_links(&cluster, &[])?;
         with_timeout("all instances to be current again", wait(&mut follower, all_current)).await??;
         healed.push(healed_at.elapsed());
-    }
-    for mark in &marks {
-        ensure(*mark >= STALE_MIN, || {
-            format!("instances became stale after {mark:?}, expected at least {STALE_MIN:?}")
-        })?;
     }
     let near = caller.take();
     ensure(near.failed.is_empty() && near.served.keys().all(|id| *id <= MEMBERS), || format!("{near:?}"))?;
@@ -106,6 +106,7 @@ pub async fn run(cuts: u32) -> Result<Measured, Failure> {
     let over = cut.elapsed();
     set_links(&cluster, &[])?;
     served_by(&caller, 1).await?;
+    drop(with_timeout("calls to finish", caller.in_flight.write()).await?);
     let far = caller.take();
     measured.note(format!(
         "without local instances: {} calls to other clusters, {} failed; failover to the third cluster {} ms after the second was cut off",
@@ -115,17 +116,20 @@ pub async fn run(cuts: u32) -> Result<Measured, Failure> {
     ));
 
     for site in [0, 1] {
-        let leader = leader(&cluster, site).await?;
-        cluster.kill(leader)?;
-        sleep(Duration::from_secs(2)).await;
-        cluster.restart(leader).await?;
+        let old = leader(&cluster, site, None).await?;
+        // The second cluster's leader is also an instance. Kill it between calls, because a response that has
+        // begun cannot be retried. Later calls still pick it.
+        let no_calls = with_timeout("calls to finish", caller.in_flight.write()).await?;
+        cluster.kill(old)?;
+        drop(no_calls);
+        leader(&cluster, site, Some(old)).await?;
+        caller.calls.borrow_mut().recent.clear();
+        served_by(&caller, 1).await?;
+        cluster.restart(old).await?;
     }
-    let mut killed = caller.take();
-    // The second cluster's leader is also an instance. If it dies between the headers and the body of a
-    // response, the call cannot be retried.
-    let interrupted = killed.failed.extract_if(.., |error| error.contains("error reading a body")).count();
+    let killed = caller.take();
     ensure(killed.failed.is_empty(), || format!("calls failed while leaders were killed: {killed:?}"))?;
-    measured.note(format!("leaders killed on both sides: {} calls succeeded, {interrupted} were cut off mid-response, no other failed", killed.count()));
+    measured.note(format!("leaders killed on both sides: {} calls, none failed", killed.count()));
     ensure(cluster.panics().is_empty(), || format!("{:?}", cluster.panics()))?;
     Ok(measured)
 }
@@ -267,15 +271,37 @@ async fn wait(follower: &mut ServiceFollower, holds: impl Fn(&Service) -> bool) 
     Ok(())
 }
 
-async fn leader(cluster: &Cluster, site: usize) -> Result<u64, Failure> {
-    for id in ids(site) {
-        if let Some(leader) =
-            admin::status(&cluster.member(id).client).await.ok().and_then(|status| status.leader_id)
-        {
-            return Ok(leader);
+/// Waits until the first cluster marks imports as stale, for at most [`STALE_TICKS_MAX`] ticks of one term.
+async fn wait_stale(cluster: &Cluster, client: &Client, follower: &ServiceFollower) -> Result<(), Failure> {
+    let (mut term, mut ticks) = (0, 0);
+    while stale(&follower.current()).is_empty() {
+        ensure(ticks < STALE_TICKS_MAX, || format!("the imports are not stale after {ticks} ticks"))?;
+        sleep(TICK).await;
+        client.set("/", "").await?;
+        // A new leader restarts the timeout.
+        if let Ok(status) = admin::status(&cluster.member(1).client).await {
+            (term, ticks) = (status.term, if status.term == term { ticks + 1 } else { 0 });
         }
     }
-    Err(Failure::Broken(format!("site {site} has no leader")))
+    Ok(())
+}
+
+/// Waits until a site has a leader other than `except`.
+async fn leader(cluster: &Cluster, site: usize, except: Option<u64>) -> Result<u64, Failure> {
+    let elected = async {
+        loop {
+            for id in ids(site).filter(|id| Some(*id) != except) {
+                if admin::status(&cluster.member(id).client)
+                    .await
+                    .is_ok_and(|status| status.leader_id == Some(id))
+                {
+                    return id;
+                }
+            }
+            sleep(TICK).await;
+        }
+    };
+    with_timeout("a leader", elected).await
 }
 
 /// Waits until all recent calls were served by the given site.
@@ -313,6 +339,8 @@ impl Calls {
 /// Calls the service continuously in the background.
 struct Caller {
     calls: Rc<RefCell<Calls>>,
+    /// Each call holds a read lock.
+    in_flight: Rc<RwLock<()>>,
     task: JoinHandle<()>,
 }
 
@@ -322,14 +350,15 @@ impl Caller {
     async fn start(client: &Client) -> Result<Caller, Failure> {
         let channel = Builder::new(client, SERVICE).assume_idempotent().connect().await?;
         let calls: Rc<RefCell<Calls>> = Rc::default();
-        let noted = calls.clone();
+        let in_flight: Rc<RwLock<()>> = Rc::default();
+        let (noted, lock) = (calls.clone(), in_flight.clone());
         let task = spawn_local(async move {
             loop {
-                spawn_local(call(channel.clone(), noted.clone()));
+                spawn_local(call(channel.clone(), noted.clone(), lock.clone()));
                 sleep(CALL_INTERVAL).await;
             }
         });
-        Ok(Caller { calls, task })
+        Ok(Caller { calls, in_flight, task })
     }
 
     /// Returns and resets the outcomes recorded so far.
@@ -348,7 +377,8 @@ impl Drop for Caller {
     }
 }
 
-async fn call(channel: Balanced, calls: Rc<RefCell<Calls>>) {
+async fn call(channel: Balanced, calls: Rc<RefCell<Calls>>, in_flight: Rc<RwLock<()>>) {
+    let _in_flight = in_flight.read().await;
     let response = ClusterClient::new(channel).status(v1::StatusRequest {}).await;
     let mut calls = calls.borrow_mut();
     let served = match response {

@@ -10,7 +10,7 @@ use futures_util::stream::FuturesUnordered;
 use quorate::Client;
 
 use super::stability::Monitor;
-use super::{Failure, Measured, ensure, with_timeout};
+use super::{Failure, Measured, STEP_TIMEOUT, ensure, with_timeout};
 use crate::cluster::{Cluster, Options};
 
 /// The number of writing clients.
@@ -21,8 +21,6 @@ const MAX_IN_FLIGHT: usize = 1024;
 const ZNODES: u64 = 32;
 /// The interval for sampling memory and progress.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The scenario fails if no write completes for this long.
-const STALL: Duration = Duration::from_secs(5);
 
 /// Runs the scenario for the given duration.
 ///
@@ -49,8 +47,8 @@ pub async fn run(time: Duration) -> Result<Measured, Failure> {
             slowest = slowest.max(progress.1.elapsed());
             progress = (done.get(), Instant::now());
         }
-        ensure(progress.1.elapsed() < STALL, || {
-            format!("no write completed for {STALL:?}, after {} writes", done.get())
+        ensure(progress.1.elapsed() < STEP_TIMEOUT, || {
+            format!("no write completed for {STEP_TIMEOUT:?}, after {} writes", done.get())
         })?;
         let largest = cluster.ids().into_iter().filter_map(|id| cluster.member(id).resident_kib()).max();
         resident.push(largest.unwrap_or(0) / 1024);

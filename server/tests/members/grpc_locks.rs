@@ -1,7 +1,5 @@
 //! Tests the gRPC `Locks` and `Elections` services of real member processes.
 
-use std::time::Duration;
-
 use prost::Message;
 use quorate_core::access::acl::digest_id;
 use quorate_core::error::ErrorKind;
@@ -87,7 +85,9 @@ async fn a_retry_on_another_member_takes_over_a_waiting_acquire() {
 
 #[tokio::test]
 async fn a_cancelled_acquire_stays_queued_for_a_retry_until_its_ttl() {
-    let member = Member::start(&[]);
+    // Far longer than any wait in this test.
+    const LONG_TTL_MS: u32 = 600_000;
+    let member = Member::start(&[("--session-timeout-max-ms", &LONG_TTL_MS.to_string())]);
     let locks = LocksClient::new(connect(&member).await);
     let held = acquire(locks.clone(), acquire_request(TTL_MS, None)).await.expect("the lock is free");
     let give_up = async |call: v1::AcquireRequest| {
@@ -112,13 +112,11 @@ async fn a_cancelled_acquire_stays_queued_for_a_retry_until_its_ttl() {
     // A cancelled call that is never retried blocks the queue only until its TTL expires.
     give_up(acquire_request(TTL_MIN_MS, request_id())).await;
     release(&locks, held).await;
-    let held = acquire(locks.clone(), acquire_request(TTL_MS, None)).await.expect("granted");
+    let held = acquire(locks.clone(), acquire_request(LONG_TTL_MS, None)).await.expect("granted");
 
     // A call without a request id cannot be retried, so it leaves the queue immediately.
-    give_up(acquire_request(TTL_MS, None)).await;
-    let gone = tokio::time::Instant::now();
+    give_up(acquire_request(LONG_TTL_MS, None)).await;
     waiting(&locks, 0).await;
-    assert!(gone.elapsed() < Duration::from_millis(TTL_MS.into()) / 2);
     release(&locks, held).await;
 }
 
