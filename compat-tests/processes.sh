@@ -50,9 +50,31 @@ wait_for_listener() {
   python3 -B "$(dirname "${BASH_SOURCE[0]}")/programs.py" "$@" || fail "$1 did not start"
 }
 
-# free_ports OFFSET...: prints a base port for which every base + OFFSET is free.
+# free_ports COUNT: prints the first of COUNT ports, at most 128, which stay reserved until this script exits.
 free_ports() {
-  python3 -B "$(dirname "${BASH_SOURCE[0]}")/ports.py" "$@"
+  python3 -B "$(dirname "${BASH_SOURCE[0]}")/ports.py" $$ "$1"
+}
+
+# find_programs [CARGO_FLAG...]: exports QUORATED, which defaults to a new debug build, and QUORATE, which defaults to
+# the program beside it.
+# shellcheck disable=SC2120
+find_programs() {
+  if [[ -z ${QUORATED:-} ]]; then
+    QUORATED=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && cargo build --locked "$@" && realpath "${CARGO_TARGET_DIR:-target}/debug/quorated")
+  fi
+  QUORATED=$(realpath "$QUORATED")
+  QUORATE=$(realpath "${QUORATE:-$(dirname "$QUORATED")/quorate}")
+  export QUORATED QUORATE
+}
+
+# start_dev [FLAG...]: runs `quorated dev` in $work and waits until it serves. Sets $server to its pid, and $port to the
+# first member's client port. Tests that kill single members use cluster.py instead.
+start_dev() {
+  port=$(free_ports 110)
+  "$QUORATED" dev --port "$port" --data-dir "$work/data" "$@" >"$work/server.log" 2>&1 &
+  server=$!
+  wait_for_listener quorated "$server" "$port"
+  until_true 60 "Quorate serves" grep --quiet "members run" "$work/server.log"
 }
 
 # uses_client NAME HINT COMMAND...: returns whether to test the client NAME, which is the case unless the comma-separated

@@ -3,7 +3,6 @@
 import assert from "node:assert/strict";
 import { spawn, spawnSync } from "node:child_process";
 import { mkdirSync, openSync, writeFileSync } from "node:fs";
-import { createServer } from "node:net";
 import { join } from "node:path";
 
 import { chromium } from "playwright-core";
@@ -21,24 +20,7 @@ const processes = [];
 process.on("exit", () => processes.forEach((started) => started.kill("SIGKILL")));
 for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => process.exit(1));
 
-/** Resolves to whether the port can be bound. */
-const isFree = (port) => new Promise((resolve) => {
-  const server = createServer();
-  server.once("error", () => resolve(false));
-  server.listen(port, "127.0.0.1", () => server.close(() => resolve(true)));
-});
-
-/** Returns the base of a block of free ports below the kernel's ephemeral range. */
-async function freePorts() {
-  for (let attempt = 0; attempt < 100; attempt++) {
-    const base = 12_000 + 10 * Math.floor(Math.random() * 1900);
-    const offsets = [...MEMBERS, OLD].flatMap((slot) => [0, 1, 80, 85].map((offset) => 10 * (slot - 1) + offset));
-    if ((await Promise.all(offsets.map((offset) => isFree(base + offset)))).every(Boolean)) return base;
-  }
-  throw new Error("found no free ports in 100 attempts");
-}
-
-const base = await freePorts();
+const base = Number(process.env.BASE_PORT);
 const address = (id, offset = 0) => `127.0.0.1:${base + 10 * (id - 1) + offset}`;
 const environment = { ...process.env, QUORATE_ENDPOINTS: MEMBERS.map((id) => address(id)).join() };
 

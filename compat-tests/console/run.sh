@@ -25,10 +25,10 @@ trap finish EXIT
 trap 'exit 130' INT
 trap 'exit 143' TERM
 
-QUORATED="$(realpath --canonicalize-missing "${QUORATED:-${CARGO_TARGET_DIR:-$root/target}/debug/quorated}")"
-if [ ! -x "$QUORATED" ] || [ ! -x "$(dirname "$QUORATED")/quorate" ]; then
-  (cd "$root" && cargo build --locked -p quorate-server -p quorate-cli)
-fi
+# shellcheck source=compat-tests/processes.sh
+. "$root/compat-tests/processes.sh"
+find_programs
+BASE_PORT=$(free_ports 120)
 if [ -z "${CHROMIUM:-}" ]; then
   if ! command -v chromium >/dev/null; then
     RUNLEVEL=1 apt-get install --yes --quiet --no-install-recommends chromium
@@ -38,5 +38,5 @@ fi
 cp "$here/package.json" "$here/package-lock.json" "$here/console_test.mjs" "$work"
 (cd "$work" && npm ci --silent --no-audit --no-fund --ignore-scripts)
 
-export QUORATED CHROMIUM WORK="$work" RELEASED="$root/jepsen-tests/released/b77a135/members.tar.gz"
+export BASE_PORT CHROMIUM WORK="$work" RELEASED="$root/jepsen-tests/released/b77a135/members.tar.gz"
 timeout --kill-after=100 120 node "$work/console_test.mjs"

@@ -5,13 +5,13 @@ import json
 import os
 import subprocess
 import sys
-import tempfile
 import threading
 import time
 from dataclasses import dataclass, field, replace
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
+from cluster import Cluster, Servers
 from ports import free_port
 
 TIMEOUT = 60
@@ -83,51 +83,15 @@ def wait_for(expected, observe, timeout=TIMEOUT):
         time.sleep(0.05)
 
 
-class Servers:
-    """A context manager that runs one process for each command, and waits until all of `apis` serve reads."""
-
-    def __init__(self):
-        self.directory = Path(tempfile.mkdtemp(dir=os.environ["WORK"]))
-        self.commands, self.apis, self.processes = [], [], []
-
-    def __enter__(self):
-        try:
-            for number, command in enumerate(self.commands, 1):
-                with (self.directory / f"{number}.log").open("w") as log:
-                    self.processes.append(subprocess.Popen(command, stdout=log, stderr=log))
-            for api in self.apis:
-                wait_for(200, lambda api=api: api.get("catalog/services").status)
-        except BaseException:
-            self.__exit__(*sys.exc_info())
-            raise
-        return self
-
-    def __exit__(self, kind, *_):
-        for process in self.processes:
-            process.kill()
-            process.wait()
-        for log in sorted(self.directory.glob("*.log")) if kind else []:
-            print(f"--- last lines of {log.name}", *log.read_text().splitlines()[-8:], sep="\n", file=sys.stderr)
-
-
-class Quorate(Servers):
-    def __init__(self, members, *options):
-        super().__init__()
-        ports = [[free_port() for _ in range(4)] for _ in range(members)]
-        self.endpoints = ",".join(f"127.0.0.1:{client}" for client, *_ in ports)
-        self.peers = [f"127.0.0.1:{peer}" for _, peer, *_ in ports]
-        initial = ",".join(f"{number}=127.0.0.1:{own[1]}/127.0.0.1:{own[0]}" for number, own in enumerate(ports, 1))
-        for number, own in enumerate(ports, 1):
-            command = [os.environ["QUORATED"], "serve", "--member-id", str(number), "--initial-cluster", initial]
-            command += ["--data-dir", self.directory / str(number), "--disk-reserve-mb", "16", *options]
-            for name, port in zip(("client", "peer", "http", "consul"), own, strict=True):
-                command += [f"--{name}-listen", f"127.0.0.1:{port}"]
-            self.commands.append(command)
-            self.apis.append(Api(own[3]))
+class Quorate(Cluster):
+    def __init__(self, members: int, *options: str) -> None:
+        super().__init__(members, *options, frontends=["consul"])
+        self.apis = [Api(port) for port in self.ports["consul"]]
+        self.probes = [(api.port, "/v1/catalog/services") for api in self.apis]
 
     def cli(self, *arguments, endpoints=None):
         program = Path(os.environ["QUORATED"]).with_name("quorate")
-        return run(program, "--endpoints", endpoints or self.endpoints, *arguments)
+        return run(program, "--endpoints", endpoints or ",".join(self.endpoints), *arguments)
 
 
 class Consul(Servers):
@@ -152,7 +116,8 @@ class Consul(Servers):
             path = self.directory / f"{number}.json"
             path.write_text(json.dumps(configuration))
             self.commands.append([os.environ["CONSUL"], "agent", "-config-file", path])
-            self.apis.append(Api(own["http"]))
+        self.apis = [Api(own["http"]) for own in ports]
+        self.probes = [(api.port, "/v1/catalog/services") for api in self.apis]
 
 
 def run(*command):

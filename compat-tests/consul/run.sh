@@ -12,8 +12,6 @@ set -euo pipefail
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 # shellcheck source=compat-tests/generated.sh
 . "$here/../generated.sh"
-# shellcheck source=compat-tests/processes.sh
-. "$here/../processes.sh"
 
 missing=()
 [ -n "${CONSUL:-}" ] || missing+=(consul=1.7.3)

@@ -6,7 +6,9 @@ import os
 import re
 import socket
 import struct
+from collections.abc import Iterator
 
+from cluster import Cluster
 from linked import Linked
 from ports import free_port
 from programs import Program
@@ -186,13 +188,10 @@ def test_pipelined_queries_are_answered_while_idle_connections_exceed_the_limit(
 
 
 @contextlib.contextmanager
-def member(name, dns_address, *options):
-    """Starts a member, and yields its DNS port."""
-    dns, client, peer, http = (free_port() for _ in range(4))
-    command = [os.environ["QUORATED"], "serve", "--member-id", "1", "--data-dir", name, "--disk-reserve-mb", "1"]
-    command += ["--client-listen", f"127.0.0.1:{client}", "--peer-listen", f"127.0.0.1:{peer}"]
-    command += ["--http-listen", f"127.0.0.1:{http}", "--dns-listen", f"{dns_address}:{dns}"]
-    with Program(name, command + [option.format(peer=peer, client=client) for option in options], dns, WORK):
+def member(name: str, dns_address: str, members: int = 1) -> Iterator[int]:
+    """Starts only the first member of a cluster, and yields its DNS port."""
+    dns = free_port()
+    with Program(name, Cluster(members, f"--dns-listen={dns_address}:{dns}").commands[0], dns, WORK):
         yield dns
 
 
@@ -204,8 +203,7 @@ def test_a_wildcard_listener_responds_from_the_queried_address(_registry):
 
 
 def test_a_member_that_waits_for_its_peers_responds_with_servfail(_registry):
-    absent = f"2=127.0.0.1:{free_port()}/127.0.0.1:{free_port()}"
-    with member("waiting", "127.0.0.1", "--initial-cluster", "1=127.0.0.1:{peer}/127.0.0.1:{client}," + absent) as port:
+    with member("waiting", "127.0.0.1", members=2) as port:
         for transport in ("+notcp", "+tcp"):
             assert status(transport, f"web.default.{DOMAIN}", port=port) == "SERVFAIL"
 

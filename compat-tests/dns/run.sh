@@ -20,15 +20,12 @@ if ((${#missing[@]})); then
 fi
 # shellcheck source=compat-tests/generated.sh
 . "$here/../generated.sh"
-# shellcheck source=compat-tests/processes.sh
-. "$here/../processes.sh"
 if [ -z "${COREDNS+given}" ] && ! COREDNS="$(command -v coredns)"; then
   command -v micromamba >/dev/null || fail "CoreDNS is missing: install it or micromamba, or set COREDNS= to skip it"
   micromamba create --yes --quiet --prefix "$work/coredns" --channel conda-forge coredns >/dev/null
   COREDNS="$work/coredns/bin/coredns"
 fi
-# The members serve DNS on three consecutive ports, which lie below the range that ports.py allocates from.
-dns_port=15353
+dns_port=$(free_ports 3)
 extra_args=(--dns-port "$dns_port")
 start_cluster
 wait_for_listener "the DNS frontend" "$server" "$dns_port"

@@ -8,12 +8,9 @@
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
-if [[ -z "${QUORATED:-}" ]]; then
-  (cd "$root" && cargo build --locked --workspace --bins)
-  QUORATED=${CARGO_TARGET_DIR:-$root/target}/debug/quorated
-fi
-QUORATED=$(realpath "$QUORATED")
-export QUORATED
+# shellcheck source=compat-tests/processes.sh
+. "$root/compat-tests/processes.sh"
+find_programs
 
 work=$(mktemp -d)
 export QUORATE_GO_PIDS="$work/pids"
@@ -22,7 +19,7 @@ touch "$QUORATE_GO_PIDS"
 finish() {
   # Kill any members that a panicking test left running.
   while read -r process; do
-    if [[ $(readlink "/proc/$process/exe") == "$QUORATED" ]]; then kill -9 "$process"; fi
+    if [[ $(readlink "/proc/$process/exe") == */quorated ]] && grep -qzFx "QUORATE_GO_PIDS=$QUORATE_GO_PIDS" "/proc/$process/environ"; then kill -9 "$process"; fi
   done <"$QUORATE_GO_PIDS"
   chmod -R u+w "$work"
   rm -rf "$work"

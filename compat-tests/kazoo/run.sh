@@ -44,12 +44,13 @@ if [[ $features == kerberos ]]; then
   # The suite skips its GSSAPI tests if this import fails. It also fixes the names of the realm, principals and keytabs.
   "$work/venv/bin/python" -c 'import kerberos'
   export KRB5_TEST_ENV=$work
-  start_kdc "$work" KAZOOTEST.ORG "$(free_ports 0)"
+  start_kdc "$work" KAZOOTEST.ORG "$(free_ports 1)"
   add_principal zookeeper/127.0.0.1 "$work/server.keytab"
   add_principal client "$work/client.keytab"
 fi
 
-export PATH="$here:$PATH" ZOOKEEPER_VERSION=3.9.5 ZOOKEEPER_PATH="$work"
+ZOOKEEPER_PORT_OFFSET=$(free_ports 128)
+export PATH="$here:$PATH" ZOOKEEPER_PORT_OFFSET ZOOKEEPER_VERSION=3.9.5 ZOOKEEPER_PATH="$work"
 cd "$("$work/venv/bin/python" -c 'import kazoo, os; print(os.path.dirname(os.path.dirname(kazoo.__file__)))')"
 extra_args=()
 if [[ -n "${KAZOO_TLS:-}" ]]; then

@@ -10,15 +10,11 @@ here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
 # shellcheck source=compat-tests/processes.sh
 . "$root/compat-tests/processes.sh"
-if [[ -z "${QUORATED:-}" ]]; then
-  (cd "$root" && cargo build --locked --workspace --bins)
-  QUORATED=${CARGO_TARGET_DIR:-$root/target}/debug/quorated
-fi
-QUORATED=$(realpath "$QUORATED")
+find_programs
 versions=(/usr/lib/postgresql/*/bin)
 binaries=${versions[-1]}
 work=$(mktemp -d)
-base=$(free_ports {0..5}{1..3})
+base=$(free_ports 54)
 
 # PostgreSQL cannot run as root.
 unprivileged=(env LC_ALL=C.UTF-8)

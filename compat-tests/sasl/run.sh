@@ -12,11 +12,7 @@ root=$(cd "$here/../.." && pwd)
 . "$root/compat-tests/processes.sh"
 # shellcheck source=compat-tests/sasl/kdc.sh
 . "$here/kdc.sh"
-if [[ -z ${QUORATED:-} ]]; then
-  (cd "$root" && cargo build --locked -p quorate-server --features kerberos)
-  QUORATED=${CARGO_TARGET_DIR:-$root/target}/debug/quorated
-fi
-QUORATED=$(realpath "$QUORATED")
+find_programs --features quorate-server/kerberos
 work=$(mktemp -d)
 member="" kdc=""
 stop() { if kill "$1" 2>/dev/null; then wait_for_exit "$1" 20 || true; fi; }
@@ -26,7 +22,7 @@ finish() {
 }
 trap finish EXIT
 cd "$work"
-port=$(free_ports 0 1 2 3 4)
+port=$(free_ports 5)
 secure_port=$((port + 3)) kdc_port=$((port + 4))
 export JAVA_TOOL_OPTIONS="-XX:TieredStopAtLevel=1 -XX:+UseSerialGC" # short runs of Java take less processor time
 classes=$(printf %s: /usr/share/java/{zookeeper,zookeeper-jute,slf4j-api,slf4j-nop}.jar)

@@ -23,7 +23,8 @@ if [ -z "${GRPCURL+given}" ]; then
     GRPCURL="$work/grpcurl/bin/grpcurl"
   fi
 fi
-extra_args=(--tls --zookeeper-port 31500)
+zookeeper_port=$(free_ports 3)
+extra_args=(--tls --zookeeper-port "$zookeeper_port")
 start_cluster
 
 quorate="$(dirname "$quorated")/quorate"
@@ -34,6 +35,6 @@ mkdir "$work/foreign"
 "$quorate" tls create-ca --dir "$work/foreign"
 "$quorate" tls create-cert --dir "$work/foreign" client web
 
-PYTHONPATH="$work/stubs:$here/.." PYTHONDONTWRITEBYTECODE=1 QUORATE_PORT="$port" ZOOKEEPER_PORT=31500 CERTIFICATES="$certificates" \
+PYTHONPATH="$work/stubs:$here/.." PYTHONDONTWRITEBYTECODE=1 QUORATE_PORT="$port" ZOOKEEPER_PORT="$zookeeper_port" CERTIFICATES="$certificates" \
   FOREIGN="$work/foreign" ENVOY="$ENVOY" GRPCURL="$GRPCURL" QUORATE="$quorate" WORK="$work" \
   timeout 120 "$python" "$here/tls_test.py"

@@ -5,9 +5,6 @@
 # QUORATED=path     use this server, which must be built with the default features; default: build one
 set -euo pipefail
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
-if [ -z "${QUORATED:-}" ]; then
-  (cd "$here/../.." && cargo build --locked -p quorate-server)
-fi
 # shellcheck source=compat-tests/generated.sh
 . "$here/../generated.sh"
 prepare_stubs

@@ -8,7 +8,8 @@ import time
 
 import grpc
 from callers import Clients, Instances, Load, xds_clients
-from members import Members, wait_until_ready
+from cluster import Cluster
+from members import wait_until_ready
 
 from quorate.v1 import registry_pb2_grpc
 
@@ -16,11 +17,8 @@ from quorate.v1 import registry_pb2_grpc
 CALLS = min(int(os.environ.get("CALLS", "4000")), 4000)
 
 
-def main():
-    members = Members("killed")
+def main(members: Cluster) -> None:
     registries = [registry_pb2_grpc.RegistryStub(grpc.insecure_channel(endpoint)) for endpoint in members.endpoints]
-    for registry in registries:
-        wait_until_ready(registry)
     clients = Clients(members.endpoints[0])
     try:
         instances = Instances(registries[1], "steady")
@@ -50,11 +48,10 @@ def main():
             callers = {name: caller for name, caller in callers.items() if name not in affected}
         print("passed: killing the xDS member does not affect calls")
     finally:
-        for process in members.processes:
-            process.kill()
         clients.stop()
-    sys.stdout.flush()
-    os._exit(0)  # do not wait for gRPC's background threads
 
 
-main()
+with Cluster(3) as cluster:
+    main(cluster)
+sys.stdout.flush()
+os._exit(0)  # do not wait for gRPC's background threads

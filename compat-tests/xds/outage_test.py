@@ -12,7 +12,8 @@ from concurrent import futures
 
 import grpc
 from callers import CALL_TIMEOUT, envoy
-from members import Members, wait_until_ready
+from cluster import Cluster
+from members import wait_until_ready
 from web import Backend, get, wait_for
 
 from quorate.v1 import registry_pb2, registry_pb2_grpc
@@ -23,8 +24,7 @@ TTL = 4
 
 
 def main(stack):
-    members = Members("outage")
-    stack.callback(lambda: [members.kill(index) for index in range(3)])
+    members = stack.enter_context(Cluster(3))
     endpoints = ",".join(members.endpoints)
 
     def connect():

@@ -104,8 +104,9 @@ class Solr(Application):
     installation = "micromamba create --no-deps --prefix DIR --channel conda-forge apache-solr=9.10.1"
 
     def start(self, stack: ExitStack, hosts: str) -> None:
-        self.port = free_port([0, -1000])  # the second is Jetty's stop port
+        self.port = free_port(2)  # the second is Jetty's stop port
         settings = [f"ZK_HOST={hosts}", "ZK_CLIENT_TIMEOUT=15000", "SOLR_HOST=127.0.0.1", f"SOLR_PORT={self.port}"]
+        settings.append(f"STOP_PORT={self.port + 1}")
         settings += [f"SOLR_{name}={self.directory}" for name in ("HOME", "LOGS_DIR", "PID_DIR")]
         settings += [f"GC_TUNE={' '.join(JAVA[1:])}", "SOLR_SECURITY_MANAGER_ENABLED=false", "SOLR_ULIMIT_CHECKS=false"]
         command = ["env", *settings, self.program, "start", "-f", "--force"]
@@ -141,7 +142,7 @@ class ClickHouse(Application):
     installation = "apt-get install clickhouse-server"
 
     def start(self, stack: ExitStack, hosts: str) -> None:
-        self.port = free_port(range(3))
+        self.port = free_port(3)
         nodes = "".join("<node><host>{}</host><port>{}</port></node>".format(*h.split(":")) for h in hosts.split(","))
         (self.directory / "users.xml").write_text(
             "<yandex><profiles><default/></profiles><quotas><default/></quotas><users><default><password/>"

@@ -12,15 +12,9 @@ here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
 # shellcheck source=compat-tests/processes.sh
 . "$root/compat-tests/processes.sh"
-if [[ -z "${QUORATED:-}" || -z "${QUORATE:-}" ]]; then
-  (cd "$root" && cargo build --locked --workspace --bins)
-  QUORATED=${CARGO_TARGET_DIR:-$root/target}/debug/quorated
-  QUORATE=${CARGO_TARGET_DIR:-$root/target}/debug/quorate
-fi
-QUORATED=$(realpath "$QUORATED")
-QUORATE=$(realpath "$QUORATE")
+find_programs
 work=$(mktemp -d)
-base=$(free_ports {0..2}{1..3} 2{0..2}{0,1} 2{8,9}{0,5} 30{0,5} 23{0..2})
+base=$(free_ports 33)
 declare -A members
 server="" writer="" import=""
 finish() {
@@ -52,12 +46,10 @@ for id in 1 2 3; do
     "$work/member-$id" "$((base + id))" "$servers" >"$work/member-$id/zoo.cfg"
   start_member "$id"
 done
-"$QUORATED" dev --port "$((base + 200))" --zookeeper-port "$((base + 230))" --data-dir "$work/quorate" >"$work/quorate.log" 2>&1 &
-server=$!
+start_dev --zookeeper-port "$((base + 30))"
 for id in 1 2 3; do until_true 60 "ZooKeeper $id serves" serves "$id"; done
-until_true 60 "Quorate serves" grep -q "members run" "$work/quorate.log"
-export QUORATE_ENDPOINTS=127.0.0.1:$((base + 200))
-frontend=127.0.0.1:$((base + 230)),127.0.0.1:$((base + 231)),127.0.0.1:$((base + 232))
+export QUORATE_ENDPOINTS=127.0.0.1:$port
+frontend=127.0.0.1:$((base + 30)),127.0.0.1:$((base + 31)),127.0.0.1:$((base + 32))
 
 # Debian's python3-kazoo is visible only to the system Python.
 timeout --kill-after=5 600 /usr/bin/python3 "$here/writer.py" "$hosts" 0 "${NODES:-5000}"

@@ -13,10 +13,8 @@
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
-if [[ -z "${QUORATED:-}" || -z "${QUORATE:-}" ]]; then
-  (cd "$root" && cargo build --locked --workspace --bins)
-  export QUORATED=${CARGO_TARGET_DIR:-$root/target}/debug/quorated
-  export QUORATE=${CARGO_TARGET_DIR:-$root/target}/debug/quorate
-fi
+# shellcheck source=compat-tests/processes.sh
+. "$root/compat-tests/processes.sh"
+find_programs
 if (($# == 0)); then set -- takeovers=2 files=5000; fi
 PYTHONPATH=$root/compat-tests exec "${PYTHON:-/usr/bin/python3}" -B -u "$here/migrate_test.py" "$@"

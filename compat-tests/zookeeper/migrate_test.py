@@ -21,7 +21,7 @@ from ensemble import CLASSPATH, DIRECTORY_NODES, JAVA, Ensemble, Server, add_nod
 from kazoo.client import KazooClient, KazooState
 from kazoo.exceptions import ConnectionLoss
 from kazoo.protocol.states import ZnodeStat
-from ports import dev_port, free_port
+from ports import free_port
 
 CURATOR_JARS = ["curator-client", "curator-framework", "curator-recipes", "guava", "slf4j-nop"]
 CURATOR_CLASSPATH = ":".join([CLASSPATH, *(f"/usr/share/java/{name}.jar" for name in CURATOR_JARS)])
@@ -38,7 +38,7 @@ class Cluster:
     """A Quorate cluster of three members."""
 
     def __init__(self, stack: ExitStack, log: Path):
-        port, zookeeper_port = dev_port(3), free_port(range(3))
+        port, zookeeper_port = free_port(110), free_port(3)
         command = [os.environ["QUORATED"], "dev", f"--port={port}", f"--zookeeper-port={zookeeper_port}"]
         self.process = spawn(stack, command, log)
         wait_until(lambda: "members run" in log.read_text(), "the cluster runs")

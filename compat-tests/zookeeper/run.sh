@@ -11,13 +11,7 @@ here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
 # shellcheck source=compat-tests/processes.sh
 . "$root/compat-tests/processes.sh"
-if [[ -z "${QUORATED:-}" || -z "${QUORATE:-}" ]]; then
-  (cd "$root" && cargo build --locked --workspace --bins)
-  QUORATED=${CARGO_TARGET_DIR:-$root/target}/debug/quorated
-  QUORATE=${CARGO_TARGET_DIR:-$root/target}/debug/quorate
-fi
-QUORATED=$(realpath "$QUORATED")
-QUORATE=$(realpath "$QUORATE")
+find_programs
 work=$(mktemp -d)
 server="" zookeeper=""
 finish() {
@@ -28,12 +22,10 @@ finish() {
 }
 trap finish EXIT
 
-base=$(free_ports {0..2}{0,1} {8..10}{0,5} 20{0..2} 210)
-"$QUORATED" dev --port "$base" --zookeeper-port "$((base + 200))" >"$work/server.log" 2>&1 &
-server=$!
-first=127.0.0.1:$((base + 200))
-servers=$first,127.0.0.1:$((base + 201)),127.0.0.1:$((base + 202))
-until_true 60 "Quorate serves" grep -q "members run" "$work/server.log"
+base=$(free_ports 4)
+start_dev --zookeeper-port "$base"
+first=127.0.0.1:$base
+servers=$first,127.0.0.1:$((base + 1)),127.0.0.1:$((base + 2))
 
 # expect NAME OUTPUT TEXT...: exits with an error unless OUTPUT contains every TEXT.
 expect() {
@@ -97,12 +89,12 @@ fi
 
 if uses_client ZooKeeper "apt-get install zookeeper default-jre-headless" test -e /usr/share/java/zookeeper.jar; then
   mkdir "$work/zookeeper"
-  port=$((base + 210))
+  endpoint=127.0.0.1:$port port=$((base + 3))
   printf 'dataDir=%s\nclientPort=%s\nclientPortAddress=127.0.0.1\nadmin.enableServer=false\n' "$work/zookeeper" "$port" >"$work/zoo.cfg"
   java -Dzookeeper.root.logger=ERROR,CONSOLE -cp /etc/zookeeper/conf:/usr/share/java/zookeeper.jar \
     org.apache.zookeeper.server.quorum.QuorumPeerMain "$work/zoo.cfg" >"$work/zookeeper.log" 2>&1 &
   zookeeper=$!
-  quorate() { "$QUORATE" --endpoints "127.0.0.1:$base" "$@"; }
+  quorate() { "$QUORATE" --endpoints "$endpoint" "$@"; }
   quorate create /moved "a tree" >/dev/null
   quorate create /moved/child "with data" >/dev/null
   quorate acl set /moved/child world:anyone:r >/dev/null

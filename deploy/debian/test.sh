@@ -41,14 +41,14 @@ unshare --mount --pid --fork --kill-child bash -euo pipefail -c '
   sed --in-place "s/^# member_id/member_id/; s/^disk_reserve_mb.*/disk_reserve_mb = 1/" /etc/quorate/quorate.toml
   if timeout 20 quorated serve --config /etc/quorate/quorate.toml 2>/tmp/error; then exit 1; fi
   grep --quiet "initial_cluster: .*CHANGE ME" /tmp/error  # an id alone must not bootstrap a cluster
-  sed --in-place "s|CHANGE ME|1=127.0.0.1:15401/127.0.0.1:15400|" /etc/quorate/quorate.toml
+  sed --in-place "s|CHANGE ME|1=127.0.0.1:10401/127.0.0.1:10400|" /etc/quorate/quorate.toml
   sed --in-place "s|^# audit_log = .*|audit_log = \"/var/log/quorate/audit.log\"|" /etc/quorate/quorate.toml
   # systemd does not run here, so create the directories as it would.
   logs=$(sed --quiet "s/^LogsDirectory=//p" /lib/systemd/system/quorated.service)
   install --directory --owner quorate --group quorate --mode 700 /var/lib/quorate "/var/log/${logs:?the unit has no LogsDirectory}"
   # These ports lie below the range of compat-tests/ports.py, whose suites may run at the same time.
   setpriv --reuid quorate --regid quorate --clear-groups quorated serve --config /etc/quorate/quorate.toml \
-    --client-listen 127.0.0.1:15400 --peer-listen 127.0.0.1:15401 --http-listen 127.0.0.1:15480 2>/tmp/log &
+    --client-listen 127.0.0.1:10400 --peer-listen 127.0.0.1:10401 --http-listen 127.0.0.1:10480 2>/tmp/log &
   member=$!
   admin="quorate --endpoints unix:/var/lib/quorate/admin.sock"
   SECONDS=0

@@ -14,7 +14,8 @@ use std::sync::{Mutex, PoisonError};
 use tokio::net::TcpSocket;
 
 const FIRST: u16 = 11_000;
-const LAST: u16 = 31_000;
+/// The recorded data of the releases has fixed ports above this one.
+const LAST: u16 = 25_000;
 /// The number of ports per member: client, peer, HTTP and ZooKeeper.
 const PORTS: u16 = 4;
 /// The number of ports per block. Enough for 32 members, including those added during a long run.
