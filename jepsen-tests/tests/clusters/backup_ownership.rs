@@ -166,9 +166,13 @@ fn the_clusters_record_of_a_backup_reveals_the_loss_of_its_newest_files() -> Res
 }
 
 #[test]
-fn a_backup_of_release_0_2_0_verifies_and_restores() -> Result<(), Failure> {
+fn released_backups_verify_and_restore() -> Result<(), Failure> {
+    ["1ebe57d", "bee900d"].into_iter().try_for_each(verify_and_restore)
+}
+
+fn verify_and_restore(release: &str) -> Result<(), Failure> {
     let directory = tempfile::tempdir()?;
-    unpack("1ebe57d/backup.tar.gz", "backup", &directory.path().join("backup"))?;
+    unpack(&format!("{release}/backup.tar.gz"), "backup", &directory.path().join("backup"))?;
     let run = |arguments: &[&str]| {
         let mut command = Command::new(Binaries::find().expect("the binaries are built").quorate);
         let output = command
@@ -184,7 +188,7 @@ fn a_backup_of_release_0_2_0_verifies_and_restores() -> Result<(), Failure> {
     let verified = run(&["backup", "verify", "--from", "backup"]);
     assert_eq!(verified["ranges"], run(&["backup", "list", "--from", "backup"])["ranges"]);
     assert_eq!((verified["snapshots"].as_u64(), verified["gaps"].as_u64()), (Some(2), Some(0)));
-    for line in std::fs::read_to_string(fixture("1ebe57d/backup.jsonl"))?.lines() {
+    for line in std::fs::read_to_string(fixture(&format!("{release}/backup.jsonl")))?.lines() {
         let expected: Value = serde_json::from_str(line).expect("JSON");
         let zxid = expected["zxid"].to_string();
         run(&["backup", "restore", "--from", "backup", "--at", &zxid, "--snapshot", &zxid]);

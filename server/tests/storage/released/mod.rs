@@ -11,7 +11,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-const RELEASES: [&str; 2] = ["b77a135", "1ebe57d"];
+const RELEASES: [&str; 3] = ["b77a135", "1ebe57d", "bee900d"];
 
 /// Returns the path of a release's fixture file.
 fn released(release: &str, file: &str) -> PathBuf {
