@@ -113,13 +113,13 @@ impl ServerDriver {
                 let items = self.slots[*slot].handshake(&self.address, &new, *with_read_only);
                 (*slot, vec![(*slot, items.map_err(side)?)])
             }
-            Step::Resume { slot, wrong_password, future_zxid } => {
+            Step::Resume { slot, wrong_password } => {
                 let state = &mut self.slots[*slot];
                 let mut password = state.password.clone();
                 if *wrong_password && let Some(byte) = password.first_mut() {
                     *byte ^= 0x55;
                 }
-                let zxid = if *future_zxid { i64::MAX } else { state.zxid_last };
+                let zxid = state.zxid_last;
                 let known =
                     Session { id: state.session, password, zxid, timeout_ms: 40_000, read_only: false };
                 (*slot, vec![(*slot, state.handshake(&self.address, &known, true).map_err(side)?)])

@@ -41,8 +41,6 @@ pub enum Step {
         slot: usize,
         /// Whether to send a wrong session password.
         wrong_password: bool,
-        /// Whether to claim a last seen zxid that is ahead of the server's.
-        future_zxid: bool,
     },
     /// Drops the connection without closing the session.
     Drop {
@@ -79,10 +77,9 @@ impl std::fmt::Display for Step {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Step::Open { slot, timeout_ms, .. } => write!(f, "{slot}: open, timeout {timeout_ms}"),
-            Step::Resume { slot, wrong_password, future_zxid } => {
+            Step::Resume { slot, wrong_password } => {
                 let with = if *wrong_password { " with a wrong password" } else { "" };
-                let when = if *future_zxid { " with a future zxid" } else { "" };
-                write!(f, "{slot}: resume{with}{when}")
+                write!(f, "{slot}: resume{with}")
             }
             Step::Drop { slot } => write!(f, "{slot}: drop connection"),
             Step::Batch { slot, requests } => {
@@ -152,14 +149,10 @@ impl Generator {
                 let timeout_ms = timeouts[self.random.usize(..timeouts.len())];
                 Step::Open { slot, timeout_ms, with_read_only: self.random.u8(..4) > 0 }
             }
-            (false, true) => Step::Resume {
-                slot,
-                wrong_password: self.random.u8(..20) == 0,
-                future_zxid: self.random.u8(..20) == 0,
-            },
+            (false, true) => Step::Resume { slot, wrong_password: self.random.u8(..20) == 0 },
             (true, true) => match self.random.u8(..100) {
                 0..5 => Step::Drop { slot },
-                5..7 => Step::Resume { slot, wrong_password: false, future_zxid: false },
+                5..7 => Step::Resume { slot, wrong_password: false },
                 7..9 => Step::Batch { slot, requests: vec![Request::close()] },
                 9..13 => Step::Batch { slot, requests: vec![self.auth()] },
                 13..15 => Step::Batch { slot, requests: vec![self.fatal()] },

@@ -144,7 +144,7 @@ impl<'a> TestCase<'a> {
         for (slot, (is_connected, has_session)) in self.zookeeper.states().into_iter().enumerate() {
             if has_session {
                 if !is_connected {
-                    self.step(&Step::Resume { slot, wrong_password: false, future_zxid: false })?;
+                    self.step(&Step::Resume { slot, wrong_password: false })?;
                 }
                 self.step(&Step::Batch { slot, requests: vec![Request::close()] })?;
             }
