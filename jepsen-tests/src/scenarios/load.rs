@@ -44,10 +44,7 @@ impl Load {
         let stop = Rc::new(Cell::new(false));
         let writers = (1..=writers)
             .map(|process| {
-                // Spread the writers, so that a frozen member does not hold them all.
-                let mut endpoints = cluster.endpoints();
-                endpoints.rotate_left(process as usize % cluster.ids().len());
-                let writer = write(endpoints, recorder.clone(), stop.clone(), process);
+                let writer = write(cluster.endpoints(), recorder.clone(), stop.clone(), process);
                 tokio::task::spawn_local(writer)
             })
             .collect();

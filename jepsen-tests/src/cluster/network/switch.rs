@@ -145,6 +145,11 @@ impl DelayQueue {
 }
 
 fn serve(shared: &Shared) {
+    // On a busy machine, each member that a frame wakes would preempt this thread, and the whole network would
+    // stall. On Linux, the call affects only this thread.
+    if let Err(error) = rustix::process::nice(-10) {
+        eprintln!("the switch runs at normal priority: {error}");
+    }
     let mut random = fastrand::Rng::new();
     let mut waiting = DelayQueue::default();
     let mut frame = [0; FRAME_BYTES];
