@@ -10,6 +10,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use quorate_core::id::{AttachEpoch, SessionId};
+use quorate_runtime::backoff::Backoff;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
@@ -17,8 +18,6 @@ use crate::Coordinator;
 
 /// How long heartbeats are collected into one batch.
 const BATCH_DELAY: Duration = Duration::from_millis(25);
-/// Backoff after a batch failed to reach a leader.
-const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 /// Maximum number of heartbeats awaiting a response. Further heartbeats still renew their sessions but get no
 /// response, so their clients send new ones.
 const WAITING_MAX: usize = 200_000;
@@ -66,6 +65,7 @@ impl Heartbeats {
 impl Coordinator {
     /// Forwards batches of heartbeats to the leader until the member stops.
     pub async fn run_heartbeats(self) {
+        let mut backoff = Backoff::default();
         loop {
             self.shared.heartbeats.ready.notified().await;
             sleep(BATCH_DELAY).await;
@@ -75,6 +75,7 @@ impl Coordinator {
             let sent_at = Instant::now();
             match self.shared.replica.touch(sessions.clone()).await {
                 Ok(touched) => {
+                    backoff.reset();
                     // Catch up with the leader first, so that any session it has already closed is detached
                     // here too.
                     if self.shared.local.wait_applied(touched.index).await.is_err() {
@@ -103,7 +104,7 @@ impl Coordinator {
                             self.shared.heartbeats.queue_heartbeat(session, epoch, sequence);
                         }
                     }
-                    sleep(RETRY_BACKOFF).await;
+                    backoff.wait().await;
                 }
             }
         }

@@ -9,16 +9,11 @@
 //! [`write`](mod@crate::write) module attaches the term to each write, and the proposer in
 //! [`quorate_consensus`] enforces it.
 
-use std::time::Duration;
-
 use quorate_consensus::Leadership;
 use quorate_core::error::{Error, ErrorKind};
+use quorate_runtime::backoff::Backoff;
 
 use crate::Coordinator;
-
-/// How long a new leader waits before it retries a failed read barrier (read index check). The barrier must
-/// succeed before leader-only work starts.
-const BARRIER_RETRY: Duration = Duration::from_millis(100);
 
 impl Coordinator {
     /// If this member is the leader, returns a fenced handle, whose writes are appended only in the current
@@ -37,8 +32,9 @@ impl Coordinator {
             leadership.mark_unchanged();
             let work = async {
                 if let Some(leader) = self.as_leader() {
+                    let mut backoff = Backoff::default();
                     while self.shared.replica.read_barrier().await.is_err() {
-                        tokio::time::sleep(BARRIER_RETRY).await;
+                        backoff.wait().await;
                     }
                     task(leader).await;
                 }

@@ -4,16 +4,15 @@
 use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
+use quorate_runtime::backoff::Backoff;
 use quorate_runtime::tasks::TaskGuard;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::SendError;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::connection_limit::ConnectionLimit;
@@ -23,9 +22,6 @@ use crate::security::socket::Socket;
 
 /// The maximum number of accepted connections that are queued until the server takes them.
 const BACKLOG: usize = 16;
-/// The delay between attempts to hand an accepted connection to the port's server, while that server has not
-/// started yet or has stopped.
-const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// A TCP listener that yields connections once their TLS handshake, if any, is complete.
 #[derive(Debug)]
@@ -100,6 +96,7 @@ impl ListenerHandoff {
 async fn forward(mut listener: Listener, to: Arc<Mutex<mpsc::Sender<Socket>>>) {
     loop {
         let mut arrival = listener.next().await;
+        let mut backoff = Backoff::default();
         loop {
             let server = lock(&to).clone();
             match server.send(arrival).await {
@@ -107,7 +104,7 @@ async fn forward(mut listener: Listener, to: Arc<Mutex<mpsc::Sender<Socket>>>) {
                 // The server has stopped. Keep the connection for the next server.
                 Err(SendError(back)) => arrival = back,
             }
-            sleep(RETRY_DELAY).await;
+            backoff.wait().await;
         }
     }
 }

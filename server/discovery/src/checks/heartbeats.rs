@@ -10,8 +10,9 @@ use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::operations::request::Consistency;
 use quorate_core::registry::{CheckState, Entry, Health, HealthCheck, ServiceName, registration};
+use quorate_runtime::backoff::Backoff;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::is_change;
 use super::operations::find_check;
@@ -21,8 +22,6 @@ use crate::registrar::no_instance;
 
 /// How long a heartbeat waits for a leader.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The delay before a heartbeat is forwarded again.
-const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Maximum number of batches of heartbeats in flight. Further heartbeats join the next batch.
 const BATCHES_MAX: usize = 2;
 
@@ -97,6 +96,7 @@ impl Discovery {
     /// quorum has then confirmed that the same member is still the leader.
     async fn deliver(&self, heartbeat: Heartbeat) {
         let leadership = self.coordinator.replica().leadership();
+        let mut backoff = Backoff::default();
         loop {
             let before = *leadership.borrow();
             let is_recorded = self.shared.checks.heartbeats.call(heartbeat.clone()).await == Some(true);
@@ -104,7 +104,7 @@ impl Discovery {
             if is_confirmed && before == *leadership.borrow() {
                 return;
             }
-            sleep(RETRY_DELAY).await;
+            backoff.wait().await;
         }
     }
 
