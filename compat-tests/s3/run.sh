@@ -11,7 +11,6 @@ set -euo pipefail
 root=$(cd "$(dirname "$0")/../.." && pwd)
 # shellcheck source=compat-tests/processes.sh
 . "$root/compat-tests/processes.sh"
-target=${CARGO_TARGET_DIR:-$root/target}
 work=$(mktemp -d)
 processes=()
 finish() {
@@ -20,22 +19,18 @@ finish() {
   rm -rf "$work"
 }
 trap finish EXIT
-if [[ -z ${QUORATE:-} ]]; then
-  (cd "$root" && cargo build --locked --quiet)
-  QUORATE=$target/debug/quorate
-fi
+find_programs
 python3 -m venv "$work/venv"
 "$work/venv/bin/pip" install --quiet --disable-pip-version-check -r "$root/compat-tests/s3/requirements.txt"
-port=$(free_ports 0 1000 1001 1 2 81 86)
-base=$((port + 1))
-"$work/venv/bin/moto_server" --host 127.0.0.1 --port "$port" >"$work/moto.log" 2>&1 &
+s3_port=$(free_ports 3)
+"$work/venv/bin/moto_server" --host 127.0.0.1 --port "$s3_port" >"$work/moto.log" 2>&1 &
 processes+=($!)
-wait_for_listener moto $! "$port"
-"${QUORATED:-$target/debug/quorated}" dev --members 1 --port "$base" --data-dir "$work/data" >"$work/quorated.log" 2>&1 &
-processes+=($!)
+wait_for_listener moto $! "$s3_port"
+start_dev --members 1
+processes+=("$server")
 
-export AWS_ENDPOINT=http://127.0.0.1:$port AWS_ALLOW_HTTP=true AWS_REGION=us-east-1 AWS_ACCESS_KEY_ID=key AWS_SECRET_ACCESS_KEY=secret
-quorate() { "$QUORATE" --endpoints "127.0.0.1:$base" "$@"; }
+export AWS_ENDPOINT=http://127.0.0.1:$s3_port AWS_ALLOW_HTTP=true AWS_REGION=us-east-1 AWS_ACCESS_KEY_ID=key AWS_SECRET_ACCESS_KEY=secret
+quorate() { "$QUORATE" --endpoints "127.0.0.1:$port" "$@"; }
 until_true 60 "Quorate serves" quorate create /kept one
 curl --max-time 30 --silent --show-error --fail --request PUT "$AWS_ENDPOINT/backups" >/dev/null
 
@@ -52,16 +47,16 @@ quorate backup restore --from "$location" --at "$zxid" --subtree /kept
 
 # An S3 outage must not lose entries: the backup uploads them once S3 is reachable again.
 relay() {
-  python3 "$root/compat-tests/s3/relay.py" "$((port + 1000))" "$port" "$@" 2>>"$work/relay.log" &
+  python3 "$root/compat-tests/s3/relay.py" "$((s3_port + 1))" "$s3_port" "$@" 2>>"$work/relay.log" &
   relay_pid=$!
   processes+=("$relay_pid")
-  wait_for_listener "the relay" "$relay_pid" "$((port + 1000))"
+  wait_for_listener "the relay" "$relay_pid" "$((s3_port + 1))"
 }
 wait_until_backed_up() {
   until_true 90 "$1 is backed up" quorate backup restore --from "$location" --subtree "$1"
 }
 relay
-AWS_ENDPOINT=http://127.0.0.1:$((port + 1000)) "$QUORATE" --endpoints "127.0.0.1:$base" backup run --every 200ms --to "$location" \
+AWS_ENDPOINT=http://127.0.0.1:$((s3_port + 1)) "$QUORATE" --endpoints "127.0.0.1:$port" backup run --every 200ms --to "$location" \
   >"$work/run.log" 2>&1 &
 run=$!
 processes+=("$run")
@@ -102,10 +97,10 @@ quorate backup verify --from "s3://backups/old~"
 expect_error "segment" quorate backup run --once --to s3://backups/a//b
 
 # A file counts as stored only if the store has it, and errors name what the store lacks.
-python3 "$root/compat-tests/s3/faults.py" "$((port + 1001))" "$port" 2>"$work/faults.log" &
+python3 "$root/compat-tests/s3/faults.py" "$((s3_port + 2))" "$s3_port" 2>"$work/faults.log" &
 processes+=($!)
-wait_for_listener "the proxy" $! "$((port + 1001))"
-faulty() { AWS_ENDPOINT=http://127.0.0.1:$((port + 1001)) quorate backup run --once --to "s3://backups/$1" "${@:2}"; }
+wait_for_listener "the proxy" $! "$((s3_port + 2))"
+faulty() { AWS_ENDPOINT=http://127.0.0.1:$((s3_port + 2)) quorate backup run --once --to "s3://backups/$1" "${@:2}"; }
 faulty conflicts
 quorate create /conflicted
 faulty conflicts
@@ -127,7 +122,7 @@ for node in $(seq "$megabytes"); do quorate create --parents "/large/$node" "@$w
 kill "$relay_pid"
 wait_for_exit "$relay_pid" || true
 relay --rate "$(((megabytes << 20) / ${TRANSFER_S:-3}))" --cut-after "$(((megabytes << 20) / 10))"
-throttled() { AWS_ENDPOINT=http://127.0.0.1:$((port + 1000)) AWS_TIMEOUT=1s quorate "$@"; }
+throttled() { AWS_ENDPOINT=http://127.0.0.1:$((s3_port + 1)) AWS_TIMEOUT=1s quorate "$@"; }
 throttled backup run --once --to s3://backups/large
 throttled backup verify --from s3://backups/large
 
