@@ -40,6 +40,9 @@ pub struct Fake {
 impl Drop for Fake {
     fn drop(&mut self) {
         self.task.abort();
+        if let Some(path) = self.address.strip_prefix("unix:") {
+            std::fs::remove_file(path).expect("the socket exists");
+        }
     }
 }
 
@@ -107,6 +110,26 @@ impl Fake {
             served.await.expect("the fake serves until it is aborted");
         });
         Fake { address, member, task }
+    }
+
+    /// Pauses tokio's clock and starts a fake. Time then passes only while the client and the fake are idle,
+    /// so a test can assert deadlines on a busy machine.
+    pub async fn start_on_simulated_time() -> Fake {
+        tokio::time::pause();
+        // Unlike TCP, a Unix socket delivers without the kernel's timers.
+        let path = std::env::temp_dir().join(format!("quorate-fake-{:x}", fastrand::u64(..)));
+        let listener = tokio::net::UnixListener::bind(&path).expect("the path is free");
+        let mut fake = Fake::start().await;
+        let service = v1::session_server::SessionServer::new(SessionService(fake.member.clone()));
+        let incoming = tokio_stream::wrappers::UnixListenerStream::new(listener);
+        let mut served = Box::pin(tonic::transport::Server::builder().serve_with_incoming(service, incoming));
+        fake.task.abort();
+        fake.address = format!("unix:{}", path.display());
+        // A paused clock jumps to the next timer whenever tasks wait for I/O. This timer keeps the jumps short.
+        fake.task = tokio::spawn(async move {
+            while tokio::time::timeout(Duration::from_millis(1), &mut served).await.is_err() {}
+        });
+        fake
     }
 
     pub async fn client(&self) -> Client {

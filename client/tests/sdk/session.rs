@@ -1,14 +1,16 @@
 //! Tests of sessions: request order, exactly-once writes across reconnects, and expiry.
 
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::support::Fake;
 use quorate::{Client, Consistency, CreateMode, Error, ErrorKind, SessionState, WriteResult};
+use tokio::time::Instant;
 
-/// The session timeout in tests of heartbeats and deadlines. A small fraction of it must outlast the stalls of
-/// a busy machine.
-const SESSION_TIMEOUT: Duration = Duration::from_secs(4);
+/// The session timeout in tests of heartbeats and deadlines.
+const SESSION_TIMEOUT: Duration = Duration::from_millis(1200);
+/// Timers round up to the next millisecond, and so does each exchange with the fake.
+const ROUNDING: Duration = Duration::from_millis(10);
 
 #[tokio::test]
 async fn a_client_creates_reads_sets_lists_and_deletes() {
@@ -135,7 +137,7 @@ async fn applied_writes_are_not_sent_again() {
 
 #[tokio::test]
 async fn reads_are_retried_after_a_lost_connection() {
-    let fake = Fake::start().await;
+    let fake = Fake::start_on_simulated_time().await;
     let client = fake.client().await;
     client.create("/r", "value").await.expect("create should succeed");
     fake.member.faults.drop_responses.store(true, Ordering::SeqCst);
@@ -182,7 +184,7 @@ async fn a_read_that_was_sent_before_writes_never_sees_them() {
 
 #[tokio::test]
 async fn an_awaited_read_is_retried_despite_concurrent_writes() {
-    let fake = Fake::start().await;
+    let fake = Fake::start_on_simulated_time().await;
     let client = fake.client().await;
     client.create("/r", "0").await.expect("create should succeed");
     fake.member.faults.drop_responses.store(true, Ordering::SeqCst);
@@ -215,7 +217,7 @@ async fn the_state_reports_a_disconnect_and_a_reconnect() {
 
 #[tokio::test]
 async fn a_session_without_a_member_ends_at_its_deadline() {
-    let fake = Fake::start().await;
+    let fake = Fake::start_on_simulated_time().await;
     let timeout = SESSION_TIMEOUT;
     let client = fake.client_with_timeout(timeout).await;
     client.create("/before", "").await.expect("create should succeed");
@@ -229,7 +231,7 @@ async fn a_session_without_a_member_ends_at_its_deadline() {
 
     let waited = Instant::now();
     assert_eq!(sent.await, Err(Error::OutcomeUnknown), "the write was sent but got no response");
-    assert!(waited.elapsed() <= timeout * 3 / 2, "waited {:?}", waited.elapsed());
+    assert!(waited.elapsed() <= timeout + ROUNDING, "waited {:?}", waited.elapsed());
     assert_eq!(unsent.await, Err(Error::SessionExpired), "the write was never sent");
     assert_eq!(read.await, Err(Error::SessionExpired));
     assert_eq!(client.ended().await, Error::SessionExpired);
@@ -246,7 +248,7 @@ async fn a_session_without_a_member_ends_at_its_deadline() {
 
 #[tokio::test]
 async fn the_deadline_counts_from_the_last_acknowledged_heartbeat() {
-    let fake = Fake::start().await;
+    let fake = Fake::start_on_simulated_time().await;
     let timeout = SESSION_TIMEOUT;
     let client = fake.client_with_timeout(timeout).await;
     // Acknowledged heartbeats keep the session alive for longer than one timeout.
@@ -261,7 +263,7 @@ async fn the_deadline_counts_from_the_last_acknowledged_heartbeat() {
     }
     assert_eq!(client.ended().await, Error::SessionExpired);
     let lasted = ignored_since.elapsed();
-    assert!(lasted <= timeout * 3 / 2, "{lasted:?}");
+    assert!(lasted <= timeout + ROUNDING, "{lasted:?}");
     assert!(
         lasted >= timeout / 2,
         "{lasted:?}: the last acknowledged heartbeat was at most a third of the timeout old"
@@ -270,7 +272,7 @@ async fn the_deadline_counts_from_the_last_acknowledged_heartbeat() {
 
 #[tokio::test]
 async fn the_client_fails_over_in_time_if_heartbeats_are_ignored() {
-    let fake = Fake::start().await;
+    let fake = Fake::start_on_simulated_time().await;
     let timeout = SESSION_TIMEOUT;
     let client = fake.client_with_timeout(timeout).await;
     let (session, mut state) = (client.session_id(), client.state());
@@ -301,20 +303,20 @@ async fn the_client_fails_over_in_time_if_heartbeats_are_ignored() {
 
 #[tokio::test]
 async fn a_client_side_stall_causes_no_failover() {
-    let fake = Fake::start().await;
+    let fake = Fake::start_on_simulated_time().await;
     let timeout = SESSION_TIMEOUT;
     let client = fake.client_with_timeout(timeout).await;
     let state = client.state();
     tokio::time::sleep(timeout / 4).await;
-    // Block the client's thread for longer than its heartbeat timeout, to simulate a process pause.
-    std::thread::sleep(timeout / 2);
+    // Skip more time than the heartbeat timeout, to simulate a process pause.
+    tokio::time::advance(timeout / 2).await;
     tokio::time::sleep(timeout).await;
     assert!(!state.has_changed().expect("the session task is running"), "{:?}", *state.borrow());
 }
 
 #[tokio::test]
 async fn the_client_fails_over_in_time_if_the_member_stops_reading() {
-    let fake = Fake::start().await;
+    let fake = Fake::start_on_simulated_time().await;
     let timeout = SESSION_TIMEOUT;
     let client = fake.client_with_timeout(timeout).await;
     let (session, mut state) = (client.session_id(), client.state());
@@ -459,7 +461,7 @@ async fn only_requests_beyond_the_queue_limit_are_rejected() {
 
 #[tokio::test(start_paused = true)]
 async fn a_cluster_that_cannot_be_reached_is_an_error_in_time() {
-    let started = tokio::time::Instant::now();
+    let started = Instant::now();
     let builder = Client::builder().endpoints(["127.0.0.1:1"]).connect_timeout(Duration::from_millis(300));
     assert!(matches!(builder.connect().await, Err(Error::Connect(_))));
     assert!(started.elapsed() < Duration::from_secs(2));

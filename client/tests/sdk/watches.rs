@@ -144,8 +144,8 @@ async fn a_watch_resumes_without_loss_or_duplicates() {
 
 #[tokio::test]
 async fn a_quiet_watch_advances_with_the_heartbeats() {
-    let fake = Fake::start().await;
-    let client = fake.client_with_timeout(Duration::from_secs(3)).await;
+    let fake = Fake::start_on_simulated_time().await;
+    let client = fake.client_with_timeout(Duration::from_millis(600)).await;
     client.create("/quiet", "").await.expect("create should succeed");
     let mut watch = client.watch("/quiet").await.expect("watch should succeed");
     client.create("/busy", "").await.expect("create should succeed");
@@ -153,7 +153,7 @@ async fn a_quiet_watch_advances_with_the_heartbeats() {
         fake.member.write(set("/busy", &format!("{number:01000}")));
     }
     // Heartbeats advance the idle watch's position, so truncating the change log afterwards causes no gap.
-    tokio::time::sleep(Duration::from_millis(3500)).await;
+    tokio::time::sleep(Duration::from_millis(700)).await;
     fake.member.write(Operation::Set(Setting::ChangeLogBytes(1)));
     fake.member.cut();
     client.exists("/").await.expect("the client should reconnect");
