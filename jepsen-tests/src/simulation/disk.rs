@@ -303,7 +303,7 @@ mod tests {
         let incarnation = Incarnation::begin(1);
         let wire = Arc::new(Tripwire::new(incarnation.clone(), Arc::default()));
         let segments = SegmentSizes { segment_bytes: 1 << 16, growth_bytes: 1 << 12 };
-        let disk = media.mount(&wire, segments, Duration::ZERO, fastrand::Rng::with_seed(1));
+        let disk = media.mount(&wire, segments, Duration::ZERO, Arc::default(), fastrand::Rng::with_seed(1));
         (media, wire, disk, incarnation)
     }
 
