@@ -39,9 +39,13 @@ enum Expectation {
 }
 
 impl Expectation {
-    fn of(impact: Impact) -> &'static [Expectation] {
+    fn of(window: &Window) -> &'static [Expectation] {
         use Expectation::*;
-        match impact {
+        match window.impairment.impact {
+            // A leader stays while its followers commit without its disk.
+            Impact::Disabled if window.nemesis == "hung-fsync" => {
+                &[VictimNamed, HealthyNotNamed, VictimUnready, HealthyReady]
+            }
             Impact::Disabled => &[VictimNamed, HealthyNotNamed, VictimUnready, VictimNotLeader, HealthyReady],
             Impact::Removed => &[VictimUnready, VictimNotLeader, HealthyReady],
             Impact::Recoverable => &[HealthyNotNamed, VictimReady, HealthyReady],
@@ -148,7 +152,7 @@ impl Checker for Health {
         let mut summary = format!("{checks} checks");
         for window in Window::all(history) {
             let mut measurements = Vec::new();
-            for expectation in Expectation::of(window.impairment.impact) {
+            for expectation in Expectation::of(&window) {
                 let limit = window.limit_us(expectation.bound(self.bounds, window.impairment));
                 let (name, what) = (&window.name, expectation.describe());
                 let met = expectation.met_after_us(history, &window);
