@@ -235,7 +235,7 @@ def tokens_and_roles():
         granted, revoked = block(pay, "catalog/services?"), block(shop, "health/service/cart?")
         assert are_waiting(granted, revoked)
         admin("role", "grant", "shop", "token:pay")
-        assert len(granted.result(TIMEOUT).json()) == 1
+        assert sorted(granted.result(TIMEOUT).json()) == ["cart", "taken"], granted.result()
         admin("token", "revoke", "shop")
         assert revoked.result(TIMEOUT).status == 403 and "ACL not found" in revoked.result().text
 

@@ -62,7 +62,11 @@ fn term(chaos: &Chaos) -> u64 {
 async fn write_within(host: &Host, limit: Duration, after: &str) -> Result<(), String> {
     let coordinator = host.with_components(|member| member.backend.coordinator.clone());
     let coordinator = coordinator.ok_or_else(|| format!("member {} is not running", host.node))?;
-    timeout(limit, probe(coordinator))
-        .await
-        .map_err(|_| format!("after {after}, a write through member {} took more than {limit:?}", host.node))
+    timeout(limit, probe(coordinator.clone())).await.map_err(|_| {
+        let (node, state, measured) =
+            (host.node, coordinator.serving(), coordinator.replica().timing().of_quorum());
+        format!(
+            "after {after}, a write through member {node} took more than {limit:?} ({state:?}, {measured:?})"
+        )
+    })
 }

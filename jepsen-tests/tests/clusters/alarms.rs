@@ -132,8 +132,8 @@ fn certify(quorate: &Path, directory: &Path, days: &str) -> Result<[PathBuf; 2],
     if !directory.join("ca.pem").exists() {
         run(&["create-ca"])?;
     }
-    let name = format!("for-{days}-days");
-    run(&["create-cert", "client", &name, "--days", days])?;
+    let name = format!("member-{days}");
+    run(&["create-cert", "member", days, "--host", "localhost", "--days", days])?;
     let paths = ["cert.pem", "key.pem"].map(|file| directory.join(file));
     let made = [format!("{name}.pem"), format!("{name}-key.pem")];
     for (made, target) in made.iter().zip(&paths) {

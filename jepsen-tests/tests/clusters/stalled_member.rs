@@ -328,3 +328,26 @@ async fn a_stopping_leader_hands_over_to_the_faster_follower_even_with_a_stalled
     timeout(Duration::from_secs(4), leader.retire()).await.expect("the leader sees the transfer succeed");
     assert!(followers[1].leads());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_deposed_leader_does_not_forward_the_writes_of_its_term() {
+    let cluster = Cluster::start().await;
+    let old = cluster.leader();
+    write_through(old).await;
+    let coordinator =
+        old.with_components(|member| member.backend.coordinator.clone()).expect("the leader runs");
+    let fenced = coordinator.as_leader().expect("the member leads");
+    coordinator.replica().transfer_leadership_away().await;
+    write_through(old).await;
+    let create = || {
+        Operation::Create(Create {
+            path: "/decision".into(),
+            data: None,
+            acl: AclEntry::open(),
+            mode: CreateMode::Persistent,
+        })
+    };
+    fenced.write(Vec::new(), create(), None).await.expect_err("the term has ended");
+    let forwarded = coordinator.write(Vec::new(), create(), None).await.expect("other writes are forwarded");
+    forwarded.result.expect("the fenced write had no effect");
+}
