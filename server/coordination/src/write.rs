@@ -249,7 +249,7 @@ impl Coordinator {
                 // calls from later ones.
                 let ticket = self.next_ticket();
                 self.shared.local.fail_connects_before(ticket);
-                calls_lost.push_back((now + stall, ticket));
+                calls_lost.push_back((now, ticket));
             }
             if self.shared.replica.has_commands_in_flight() || !self.shared.local.has_unapplied() {
                 // Commands in flight are slow, not lost, and an idle period is no stall. A needless resend adds
@@ -258,8 +258,8 @@ impl Coordinator {
             } else if now.duration_since(*stalled_since.get_or_insert(now)) > stall {
                 (stalled_since, resend) = (Some(now), true);
             }
-            while let Some((when, ticket)) = calls_lost.front().copied()
-                && now >= when
+            while let Some((lost_at, ticket)) = calls_lost.front().copied()
+                && now >= lost_at + stall
             {
                 self.shared.local.fail_calls_before(ticket);
                 calls_lost.pop_front();
