@@ -222,15 +222,8 @@ async fn a_session_expires_at_its_deadline_and_loses_its_ephemerals() {
     let direct = Client::builder().endpoints(members()).connect().await.expect("connect should succeed");
     let (_, gone) = direct.exists(&format!("{path}/e")).and_watch().await.expect("request should succeed");
 
-    // Isolate the client. The proxies keep listening until the runtime ends, so drop every new connection.
-    let cutter = tokio::spawn(async move {
-        loop {
-            for proxy in &proxies {
-                proxy.cut.send_modify(|count| *count += 1);
-            }
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    });
+    // Isolate the client. The proxies keep listening, but drop every connection at once.
+    drop(proxies);
     assert_eq!(isolated.ended().await, Error::SessionExpired);
     assert_eq!(*isolated.state().borrow(), SessionState::Expired);
     let known = std::time::Instant::now();
@@ -241,7 +234,6 @@ async fn a_session_expires_at_its_deadline_and_loses_its_ephemerals() {
         .expect("the session should expire")
         .expect("an update should arrive");
     println!("the cluster expired the session {:?} after the client", known.elapsed());
-    cutter.abort();
     direct.delete(&path).await.expect("delete should succeed");
 }
 
