@@ -1,5 +1,5 @@
 //! Copies data and ACLs with ordinary writes. Exports work this way, and so do imports and restores when an
-//! [exact](super::exact) copy is not possible.
+//! [exact] copy is not possible.
 
 use quorate_core::cluster::version::{ClusterVersion, NEWEST_VERSION};
 use quorate_core::tree::path::parent;

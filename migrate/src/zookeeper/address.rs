@@ -48,7 +48,7 @@ impl ConnectString {
     }
 }
 
-/// Parses "host", "host:port", "[v6]" or "[v6]:port".
+/// Parses "host", "host:port", `[v6]` or `[v6]:port`.
 fn parse_server(text: &str) -> Option<(String, u16)> {
     let (host, port) = match text.strip_prefix('[') {
         Some(rest) => {

@@ -4,7 +4,7 @@
 //! - `/commands/ruok`: the same check, for probes written for ZooKeeper;
 //! - `/commands/…`: other commands of ZooKeeper's AdminServer ([`admin_server`]);
 //! - `/v1/prometheus/targets`: service instances for Prometheus to scrape ([`targets`]);
-//! - `/readyz`: this member is known to be [current](quorate_coordination::serving) (up to date with the
+//! - `/readyz`: this member is known to be current (up to date with the
 //!   cluster) and is not stopping.
 //!
 //! The port opens before the member has joined its cluster. A member that is waiting for its peers is healthy

@@ -7,7 +7,7 @@
 //! ```
 //! - [`names`] maps resource names to services;
 //! - [`resources`] defines the resource types, and a client's view of a service;
-//! - [`routes`], [`clusters`], [`endpoints`] and [`protocols`] translate that view into resources;
+//! - [`routes`](mod@routes), [`clusters`], [`endpoints`] and [`protocols`] translate that view into resources;
 //! - [`cache`] shares the encoded resources between clients;
 //! - [`subscriptions`] tracks what one client has requested and received;
 //! - [`ordering`] delays changes until they are safe for that client (make before break);
