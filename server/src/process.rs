@@ -4,6 +4,7 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::log_queue::LogQueue;
 use quorate_runtime::logging;
@@ -19,6 +20,8 @@ use crate::server::serve;
 /// How long the process waits for blocking threads at exit. The wait is bounded because a thread stuck in a
 /// DNS lookup could otherwise delay the exit indefinitely.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a graceful shutdown may take. The packaged service and Compose send SIGKILL after 30 s.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// The number of entries to preallocate in the process's file descriptor table at startup. If the kernel had
 /// to grow the table later, `accept` would stall. A table of this size takes 512 KiB.
@@ -62,7 +65,8 @@ pub fn run(
     drop(entered);
     let outcome = runtime.block_on(async {
         let (ready, _) = oneshot::channel();
-        let outcome = serve(config, Environment::system(), stop_signal(), ready).await;
+        let stop = stop_signal().map(|()| limit_shutdown(log.clone()));
+        let outcome = serve(config, Environment::system(), stop, ready).await;
         if let Some(traces) = traces {
             traces.end().await;
         }
@@ -77,6 +81,20 @@ pub fn run(
     }
     log.drain();
     outcome
+}
+
+/// Ends the process after [`SHUTDOWN_TIMEOUT`], which loses no acknowledged write. This takes a thread of its own,
+/// because the main thread joins threads that a hung disk can block.
+fn limit_shutdown(log: LogQueue) {
+    let exit = move || {
+        std::thread::sleep(SHUTDOWN_TIMEOUT);
+        tracing::error!("the shutdown timed out after {SHUTDOWN_TIMEOUT:?}: check this member's disk");
+        log.drain();
+        std::process::exit(1);
+    };
+    if let Err(error) = std::thread::Builder::new().name("shutdown".into()).spawn(exit) {
+        tracing::warn!(%error, "cannot limit the duration of the shutdown");
+    }
 }
 
 /// Runs the command line again under the same process id. Returns only if that fails.

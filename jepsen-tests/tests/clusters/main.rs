@@ -39,6 +39,7 @@ mod rolling_upgrade;
 mod run;
 mod session_move;
 mod stale_member;
+mod stalled_disk;
 mod stalled_links;
 mod stalled_member;
 mod subtree_restore;

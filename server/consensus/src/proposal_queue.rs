@@ -15,11 +15,9 @@ use crate::fair_queue::{FairQueue, is_large};
 use crate::proposer::{ENTRY_BYTES, Group};
 use crate::window::ENTRIES_IN_FLIGHT;
 
-/// The capacity of the proposal queue, in groups of commands that were submitted together. When the queue is
-/// full, writes from client sessions wait, and writes made without a session are rejected.
+/// The capacity of the proposal queue, in groups of commands that were submitted together. Further writes wait.
 const QUEUE_GROUPS: usize = 8192;
-/// The capacity of the proposal queue, in bytes. When the queue is full, writes from client sessions wait,
-/// and writes made without a session are rejected.
+/// The capacity of the proposal queue, in bytes. Further writes wait.
 const QUEUE_BYTES: usize = 64 << 20;
 /// The maximum number of queued commands that the leader has issued itself, such as session expiries. Further
 /// ones are rejected, and the caller retries later.

@@ -27,7 +27,7 @@ use tracing::{Instrument, trace_span};
 
 use crate::{Coordinator, Writes};
 
-/// How long a write without a session waits for its result.
+/// How long a write without a session waits for space in the proposal queue, and then for its result.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often the member checks whether pending writes must be proposed again. It checks less often once
 /// nothing has been applied for a while.
@@ -120,9 +120,7 @@ impl Writes<'_> {
         let fence = self.0.fence.filter(|_| !is_injected(InjectedBug::UnfencedLeaderWrites));
         let is_resent = request.is_some() && fence.is_none();
         let origin = Origin::Call { member: self.0.shared.member, ticket, request };
-        let unencoded = Command { origin, identities, operation };
-        let (command, identities) = (unencoded.encoded(), unencoded.identities);
-        drop(unencoded.operation);
+        let command = Command { origin, identities, operation }.encoded();
         self.0.shared.limits.check_encoded(command.len())?;
         self.0.availability().ensure_serving().await?;
         if let Some(why) = self.0.shared.replica.write_rejection() {
@@ -142,8 +140,8 @@ impl Writes<'_> {
             };
         }
         let queued = match self.0.shared.replica.try_propose(command.clone()) {
-            // Sessions wait for space in the queue, so they can keep it full. An admin's write waits with them.
-            Err(full) if self.0.shared.local.with_state(|state| state.has_role(&identities, Role::Admin)) => {
+            // Most gRPC libraries do not retry `Overloaded`. The request budget limits the calls that wait here.
+            Err(full) => {
                 let queued = Box::pin(timeout(CALL_TIMEOUT, self.0.shared.replica.propose(vec![command])));
                 queued.await.unwrap_or(Err(full))
             }
