@@ -173,6 +173,11 @@ impl Timeouts {
         self.stale() + self.stall()
     }
 
+    /// Returns how long a request waits for this member to apply a write that it depends on.
+    pub fn catch_up(self) -> Duration {
+        self.new_leader() + 5 * SECOND
+    }
+
     /// Returns the timeout of a test message of about 100 KiB, which TCP sends in many rounds under packet loss.
     pub fn transfer(self) -> Duration {
         3 * SECOND + self.delay(20, 0)

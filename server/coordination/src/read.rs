@@ -21,8 +21,6 @@ use tracing::{Instrument, trace_span};
 
 use crate::{Coordinator, Reads};
 
-/// How long a read waits for this member to reach the zxid that the client names.
-const FRESHNESS_TIMEOUT: Duration = Duration::from_secs(10);
 /// The resolution of tokio's timers. Shorter pauses yield instead of sleeping.
 const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
 
@@ -124,9 +122,10 @@ impl Reads<'_> {
                     reason = self.0.availability().until_stale() => Err(reason.into()),
                 }
             }
+            Consistency::AtLeast(zxid) if self.0.shared.local.progress_now().zxid >= zxid => Ok(()),
             Consistency::AtLeast(zxid) => tokio::select! {
                 biased;
-                result = self.wait_zxid(zxid, FRESHNESS_TIMEOUT) => result,
+                result = self.wait_zxid(zxid, self.0.shared.replica.timing().of_quorum().catch_up()) => result,
                 // Stop waiting as soon as this member is stale, because it is unlikely to catch up.
                 _ = async { if self.0.availability().ensure_serving().await.is_ok() { self.0.availability().until_stale().await; } } => {
                     self.wait_zxid(zxid, Duration::ZERO).await

@@ -6,7 +6,6 @@ pub mod txn;
 pub mod waiters;
 
 use std::borrow::Cow;
-use std::time::Duration;
 
 use axum::Json;
 use axum::http::{StatusCode, header};
@@ -20,6 +19,7 @@ use quorate_core::kv::{
     layout,
 };
 use quorate_core::operations::command::Operation;
+use quorate_core::operations::request::Consistency;
 use quorate_core::registry::layout::NAMESPACE;
 use quorate_core::state::{KvListing, State};
 use quorate_runtime::threads::long_work;
@@ -33,8 +33,6 @@ use crate::request::Call;
 pub const BYTES_MAX: usize = 512 << 10;
 /// A read of more nodes takes turns with other long reads, so that writes get the state's lock in between.
 const QUICK_NODES_MAX: usize = 1000;
-/// How long a read waits for a new cluster's first transaction, in which the leader publishes the membership.
-const FIRST_TRANSACTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The approximate size of an entry's JSON, without its key and value.
 const ENTRY_BYTES: usize = 128;
 
@@ -239,8 +237,9 @@ async fn check_available(call: &Call<'_>) -> Result<(), Failure> {
 async fn prepare_read(call: &Call<'_>) -> Result<(), Failure> {
     call.coordinator().reads().wait_fresh(call.consistency()?).await?;
     check_available(call).await?;
-    // The lowest index is 1, so a client that read the empty store would miss a write with that zxid.
-    Ok(call.coordinator().reads().wait_zxid(Zxid(1), FIRST_TRANSACTION_TIMEOUT).await?)
+    // The lowest index is 1, so a client that read the empty store would miss a write with that zxid. A new cluster's
+    // leader soon uses it to publish the membership.
+    Ok(call.coordinator().reads().wait_fresh(Consistency::AtLeast(Zxid(1))).await?)
 }
 
 /// Encodes a response about `entries`, within the client's share of this member's memory.

@@ -3,8 +3,6 @@
 //! Any member accepts a heartbeat and forwards it to the leader, which keeps the deadlines in memory. The member
 //! then writes the check's state only if its health has changed. A new leader grants every check a full TTL.
 
-use std::time::Duration;
-
 use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
@@ -20,8 +18,6 @@ use super::peers::{PEER_TIMEOUT, PeerRequest};
 use crate::Discovery;
 use crate::registrar::no_instance;
 
-/// How long a heartbeat waits for a leader.
-const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of batches of heartbeats in flight. Further heartbeats join the next batch.
 const BATCHES_MAX: usize = 2;
 
@@ -73,7 +69,8 @@ impl Discovery {
             check: check.clone(),
             state: state.clone(),
         };
-        timeout(HEARTBEAT_TIMEOUT, self.deliver(heartbeat)).await.map_err(|_| {
+        let limit = self.coordinator.replica().timing().of_quorum().new_leader();
+        timeout(limit, self.deliver(heartbeat)).await.map_err(|_| {
             Error::new(
                 ErrorKind::Unavailable,
                 "timed out waiting for a leader to record the TTL check's heartbeat; retry",
