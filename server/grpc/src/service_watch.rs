@@ -104,7 +104,8 @@ impl ServiceWatch {
             Some(last) => last,
             None => Arc::new(Service::empty(self.name.clone(), Zxid(0))),
         };
-        let delta = self.discovery.delta(&last, now);
+        // A snapshot would evict the delta that the other watchers share, and hold the directory's lock for long.
+        let delta = if snapshot { Arc::new(now.since(&last)) } else { self.discovery.delta(&last, now) };
         let mut visible =
             self.discovery.visible(&self.name, &delta.put, &self.identities).into_iter().peekable();
         let (mut put, mut removed) = (Vec::new(), Vec::new());
