@@ -49,7 +49,7 @@ pub fn run(path: &Path, given: Settings) -> Result<(), ServerError> {
         if let Some(source) = source {
             let is_standalone = config.as_ref().is_ok_and(|config| config.replica.initial_members.len() == 1);
             let limits = config.map(|config| config.limits).unwrap_or_default();
-            findings.extend(check_data(&source, &limits, &missing, is_standalone));
+            check_data(&source, &limits, &missing, is_standalone, &mut findings);
         }
     }
     findings.sort_by_key(|finding| !finding.blocking);
@@ -137,8 +137,9 @@ fn check_data(
     limits: &Limits,
     missing_schemes: &[&str],
     is_standalone: bool,
-) -> Vec<Finding> {
-    let (mut findings, warnings) = (Vec::new(), Warnings::default());
+    findings: &mut Vec<Finding>,
+) {
+    let warnings = Warnings::default();
     match source.inspect(&super::bulk::describe(limits), &warnings) {
         Ok((Condition::Empty, _)) => findings.push(Finding::notice(
             format!("{} has no ZooKeeper data", source.directory.data_dir.display()),
@@ -156,7 +157,6 @@ fn check_data(
         Err(error) => findings.push(error.into()),
     }
     findings.extend(warnings.0.into_inner().unwrap_or_else(PoisonError::into_inner));
-    findings
 }
 
 #[derive(Default)]
