@@ -21,6 +21,7 @@ pods() { kubectl get pod "${@/#/$release-}" --output 'jsonpath={..metadata.uid} 
 expect() { [[ $2 == "$3" ]] || fail "$1: expected $3, but got $2"; }
 voters() { quorate get /zookeeper/config | sed -n 's/^server\.\([0-9]*\)=.*participant.*/\1/p' | xargs; }
 has_voters() { [[ $(voters) == "$1" ]]; }
+has_no_pods() { local names && names=$(kubectl get pod --output name) && [[ -z $names ]]; }
 backed_up() { kubectl logs "deployment/$release-backup" | grep "snapshot of transaction"; }
 
 # apply [KEY=VALUE]...: changes the values, and succeeds if the job does.
@@ -185,6 +186,8 @@ for namespace in "$@"; do
     certificates | released) "$namespace" ;;
     *) fail "unknown scenario $namespace" ;;
   esac
-  kubectl delete namespace "$namespace" --timeout 3m
+  # Kubernetes looks at a terminating namespace again only after half of its pods' grace period, so wait for the pods.
+  kubectl delete namespace "$namespace" --wait=false
+  until_true 180 "the pods have stopped" slowly has_no_pods
   step passed
 done
