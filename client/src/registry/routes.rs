@@ -37,7 +37,7 @@ impl Registry {
     }
 
     /// Replaces the policy's options for keys, and keeps its other settings. Members and SDKs up to 0.3.0 ignore
-    /// these options.
+    /// these options, so set a fixed number of points only after all have been upgraded.
     ///
     /// # Errors
     /// Same as [`Registry::set_routes`].

@@ -157,6 +157,11 @@ impl ClusterVersion {
         self.0 >= 4
     }
 
+    /// Returns whether all members apply a ring's fixed points per weight. Since version 4.
+    pub fn supports_fixed_points(self) -> bool {
+        self.0 >= 4
+    }
+
     /// Returns the release that introduced this version, if this build knows it.
     pub fn release(self) -> Option<&'static str> {
         RELEASES.get(self.0.checked_sub(1)? as usize).copied()

@@ -31,7 +31,8 @@ pub enum PointsPerWeight {
     /// The number follows the average weight. When it changes, about a third of all keys move.
     #[default]
     Automatic,
-    /// The leader fixes the automatic number as soon as the ring has an instance, which moves no key.
+    /// The leader fixes the automatic number once the ring has an instance and the cluster version is at least 4.
+    /// That moves no key.
     Current,
     /// The number is independent of the weights.
     Fixed(u32),

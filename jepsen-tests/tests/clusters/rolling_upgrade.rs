@@ -1,11 +1,13 @@
 //! Tests that a rolling upgrade from each release to this build loses no data under load. Also covers rolling
 //! back to the release, and raising the cluster version.
 
-use jepsen_tests::cluster::Release;
+use jepsen_tests::cluster::{Build, Cluster, Options, Release};
 use jepsen_tests::run::{Plan, RunError, run};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::{Failure, mixed_snapshots, rolling_upgrade};
 use jepsen_tests::workloads::Protocol;
+
+use crate::links::{run_json, wait};
 
 /// Returns the releases that can form a cluster with this build. Release 0.1.0 has another peer protocol.
 fn peers() -> impl Iterator<Item = Release> {
@@ -48,4 +50,25 @@ fn a_run_whose_members_change_their_build_is_valid() -> Result<(), RunError> {
     let outcome = run_local(run(&plan, &directory.path().join("run")))?;
     assert!(outcome.is_valid() && outcome.faults > 0, "{}: {outcome:#?}", plan.command());
     Ok(())
+}
+
+#[test]
+#[ignore = "needs the released binaries in QUORATE_RELEASED"]
+fn a_ring_keeps_the_points_of_older_members_until_the_cluster_version_is_raised() -> Result<(), Failure> {
+    run_local(async {
+        let release = peers().find(|release| release.cluster_version == 3).expect("release 0.3.0");
+        let mut cluster = Cluster::start(Options::members(1).build(Build::Released(release))).await?;
+        wait(&cluster, "cluster upgrade --dry-run", |upgrade| upgrade["rules_now"] == 3).await?;
+        cluster.kill(1)?;
+        cluster.install(1, Build::Current);
+        cluster.restart(1).await?;
+        run_json(&cluster, "service register cache a --address 10.0.0.1 --port 80 --persistent").await?;
+        run_json(&cluster, "service policy cache --balancing ring-hash").await?;
+        let rejected = run_json(&cluster, "service policy cache --points-per-weight 10").await?;
+        assert!(rejected["error"].to_string().contains("cluster version 4"), "{rejected}");
+        let policy = run_json(&cluster, "service policy cache").await?;
+        assert!(policy["balancing"] == "ring-hash" && policy["points_per_weight"].is_null(), "{policy}");
+        run_json(&cluster, "cluster upgrade").await?;
+        wait(&cluster, "service policy cache", |policy| policy["points_per_weight"].is_u64()).await.map(drop)
+    })
 }

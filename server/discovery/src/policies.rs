@@ -25,7 +25,8 @@ impl Discovery {
     ///
     /// # Errors
     /// - `BadArguments` or `TooLarge` if a field is invalid.
-    /// - `BadArguments` if `routes` is not empty and the cluster version is below 3.
+    /// - `BadArguments` if `routes` is not empty and the cluster version is below 3, or if `keys` fixes the points
+    ///   per weight and it is below 4.
     /// - `BadVersion` if `version` is given and does not match.
     /// - `NoAuth` if the caller lacks permission.
     pub async fn set_whole_policy(
@@ -47,13 +48,18 @@ impl Discovery {
             }
         }
         let mut children = Vec::from_iter(routes.map(|routes| routes::child(service, routes)));
-        if let Some(keys) = keys {
+        if let Some(mut keys) = keys {
             keys.validate()?;
             self.wait_directory(Consistency::Linearizable).await?;
-            children.push((
-                service.keys_path(),
-                with_fixed_points(keys, &self.service(service)).unwrap_or(keys).encode(),
-            ));
+            self.wait_first_upgrade().await;
+            if self.supports_fixed_points() {
+                keys = with_fixed_points(keys, &self.service(service)).unwrap_or(keys);
+            } else if keys.points_per_weight.fixed().is_some() {
+                let detail =
+                    "fixed points per weight require cluster version 4; run: quorate cluster upgrade";
+                return Err(Error::bad_arguments(detail));
+            }
+            children.push((service.keys_path(), keys.encode()));
         }
         for _ in 0..ATTEMPTS_MAX {
             for operations in routes::transactions(service, policy.encode(), &children, version) {
@@ -79,7 +85,7 @@ impl Discovery {
         loop {
             self.coordinator.replica().ticker().next(POLL_INTERVAL).await;
             let changes = self.directory_changes();
-            if std::mem::replace(&mut checked, changes) == changes {
+            if !self.supports_fixed_points() || std::mem::replace(&mut checked, changes) == changes {
                 continue;
             }
             for service in self.services() {
@@ -94,6 +100,10 @@ impl Discovery {
                 }
             }
         }
+    }
+
+    fn supports_fixed_points(&self) -> bool {
+        self.coordinator.view().with_state(|state| state.cluster_version().supports_fixed_points())
     }
 
     /// Removes a policy that has routes or key options.
