@@ -65,8 +65,8 @@ impl Verified {
         }
         let what = format!("{}\nstill restorable: {}", problems.join("\n"), describe(&self.ranges));
         Err(Error::other(what).with_hint(
-            "replace damaged or missing files from a copy; otherwise move the damaged files out of the backup, and \
-             run `quorate backup run --new-snapshot`",
+            "unless a file only requires a later release, replace damaged or missing files from a copy; otherwise \
+             move the damaged files out of the backup, and run `quorate backup run --new-snapshot`",
         ))
     }
 }

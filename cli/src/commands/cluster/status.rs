@@ -339,23 +339,13 @@ fn render(style: &Style, document: &StatusJson, health: &v1::HealthResponse, is_
         let text = format!("any client of member {} is an admin; set admin_access = \"roles\"", open.id);
         facts.push(("roles", Cell::text(text)));
     }
-    facts.extend(document.backups.iter().map(|backup| {
-        if backup.is_inherited {
-            let text = format!(
-                "{} in {} was taken before this cluster was restored, and does not cover the restored \
-                 cluster",
-                backup.name, backup.place
-            );
-            return ("backup", Cell::text(text).painted(Style::warn));
-        }
-        let coverage = format!(
-            "{} is restorable up to {}, stored in {}",
-            backup.name,
-            instant(Timestamp(backup.time_ms)),
-            backup.place
-        );
-        ("backup", Cell::text(coverage))
-    }));
+    for BackupJson { name, time_ms, place, is_inherited, .. } in &document.backups {
+        let coverage = match is_inherited {
+            true => Cell::text(format!("{name} does not cover the restored cluster")).painted(Style::warn),
+            false => Cell::text(format!("{name} is restorable up to {}", instant(Timestamp(*time_ms)))),
+        };
+        facts.extend([("backup", coverage), ("", Cell::text(format!("stored in {place}")))]);
+    }
     if let Some((end, member)) = document.members.iter().filter_map(expiry).min() {
         let first = format!("valid until {} (member {member} expires first)", instant(Timestamp(end)));
         facts.push(("certificates", Cell::text(first)));

@@ -52,6 +52,11 @@ pub async fn run(arguments: UpgradeArguments, context: &mut Context) -> Outcome 
         members: members.collect(),
     };
     context.output.show(&document, |style| render(style, &document, arguments.dry_run))?;
+    if document.rules_before < document.rules_newest {
+        context.output.note(
+            "upgrade `quorate backup run` too: an older release cannot store the new version's snapshots",
+        );
+    }
     match document.members.iter().any(|member| !member.problem.is_empty()) {
         true => Err(Failure::other(format!(
             "upgrade not possible: the cluster version remains {}",
