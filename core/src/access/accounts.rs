@@ -9,18 +9,16 @@
 //! - `user:NAME` or `token:NAME` is the identity that ACLs and roles refer to.
 //! - An identity with the scheme [`CREDENTIAL`] records the znode of the password or token, and the zxid of
 //!   that znode's last change. The server uses it to check that the password or token is [still
-//!   valid](check_current).
+//!   valid](crate::state::State::check_credentials).
 
 use std::fmt;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use sha2::{Digest, Sha256};
 
-use super::ROOT;
 use crate::access::acl::Identity;
 use crate::error::{Error, ErrorKind};
 use crate::id::{Timestamp, Zxid};
-use crate::state::State;
 
 /// The scheme of user accounts.
 pub const USER: &str = "user";
@@ -65,20 +63,13 @@ pub fn check_name(name: &str) -> Result<(), Error> {
 /// A user account.
 #[derive(Clone, PartialEq, Eq)]
 pub struct User {
-    name: String,
+    pub(crate) name: String,
     /// The password's hash, as a PHC string.
     pub hash: String,
-    changed: Zxid,
+    pub(crate) changed: Zxid,
 }
 
 impl User {
-    /// Returns the user `name`, if there is one.
-    pub fn find(state: &State, name: &str) -> Option<User> {
-        check_name(name).ok().filter(|()| state.cluster_version().supports_access_policy())?;
-        let (hash, changed) = state.system_node(&format!("{USERS}/{name}"))?;
-        Some(User { name: name.into(), hash: String::from_utf8_lossy(hash).into_owned(), changed })
-    }
-
     /// Returns the identities of a caller that knows the user's password.
     pub fn identities(&self) -> Vec<Identity> {
         identities(USER, &self.name, &format!("users/{}", self.name), self.changed)
@@ -134,20 +125,10 @@ impl Token {
         (is_hex(id, 16) && is_hex(secret, 32)).then_some(id)
     }
 
-    /// Returns the identities of a caller that presents the token `text` at the time `now`.
-    ///
-    /// # Errors
-    /// [`ErrorKind::AuthFailed`] if the token is unknown, revoked or expired.
-    pub fn authenticate(state: &State, text: &[u8], now: Timestamp) -> Result<Vec<Identity>, Error> {
-        let valid = || {
-            let id = Token::id_in(text).filter(|_| state.cluster_version().supports_access_policy())?;
-            let (data, changed) = state.system_node(&format!("{TOKENS}/{id}"))?;
-            let token = Token::decode(data)?;
-            // The comparison is of hashes, so its duration reveals nothing about the token.
-            let is_valid = token.hash == BASE64_STANDARD.encode(fingerprint(&[text])) && now < token.expiry;
-            is_valid.then(|| identities(TOKEN, &token.name, &format!("tokens/{id}"), changed))
-        };
-        valid().ok_or_else(|| Error::new(ErrorKind::AuthFailed, "the token is invalid, revoked or expired"))
+    /// Returns whether `text` is this token, and has not expired at the time `now`.
+    pub(crate) fn accepts(&self, text: &[u8], now: Timestamp) -> bool {
+        // The comparison is of hashes, so its duration reveals nothing about the token.
+        self.hash == BASE64_STANDARD.encode(fingerprint(&[text])) && now < self.expiry
     }
 }
 
@@ -156,34 +137,12 @@ pub fn are_revocable(identities: &[Identity]) -> bool {
     identities.iter().any(|identity| identity.scheme == CREDENTIAL)
 }
 
-/// Checks that the passwords and tokens behind these identities are still valid at the time `now`.
-///
-/// # Errors
-/// [`ErrorKind::AuthFailed`] if a user was removed, a password has changed, or a token was revoked or has expired.
-pub fn check_current(state: &State, identities: &[Identity], now: Timestamp) -> Result<(), Error> {
-    for Identity { id, .. } in identities.iter().filter(|identity| identity.scheme == CREDENTIAL) {
-        let (node, zxid) = id.rsplit_once('@').unwrap_or_default();
-        let stored =
-            state.system_node(&format!("{ROOT}/{node}")).filter(|(_, changed)| zxid.parse() == Ok(changed.0));
-        let problem = match (node.starts_with("tokens/"), stored) {
-            (false, Some(_)) => continue,
-            (true, Some((data, _))) if Token::decode(data).is_some_and(|token| now < token.expiry) => {
-                continue;
-            }
-            (true, _) => "the token was revoked or has expired",
-            (false, None) => "the user was removed, or the user's password was changed",
-        };
-        return Err(Error::new(ErrorKind::AuthFailed, problem));
-    }
-    Ok(())
-}
-
 /// Returns the SHA-256 hash of the concatenation of `parts`.
 pub fn fingerprint(parts: &[&[u8]]) -> [u8; 32] {
     parts.iter().fold(Sha256::new(), |hasher, part| hasher.chain_update(part)).finalize().into()
 }
 
-fn identities(scheme: &str, name: &str, node: &str, changed: Zxid) -> Vec<Identity> {
+pub(crate) fn identities(scheme: &str, name: &str, node: &str, changed: Zxid) -> Vec<Identity> {
     vec![
         Identity { scheme: scheme.into(), id: name.into() },
         Identity { scheme: CREDENTIAL.into(), id: format!("{node}@{}", changed.0) },

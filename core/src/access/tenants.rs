@@ -11,8 +11,7 @@ use std::str::FromStr;
 use crate::access::acl::Identity;
 use crate::access::roles;
 use crate::error::{Error, ErrorKind};
-use crate::tree::path::is_within;
-use crate::watches::ancestors;
+use crate::tree::path::{ancestors, is_within};
 
 /// The parent of all quotas.
 pub const QUOTA_ROOT: &str = "/zookeeper/quota";

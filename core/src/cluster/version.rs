@@ -8,11 +8,9 @@
 //! [`ClusterVersion`] that gates the change. This includes bug fixes: members compare hashes of their states,
 //! and a member whose state differs from the majority's by even one byte is stopped.
 //!
-//! [`Operation::Upgrade`] raises the version. It can never be lowered.
+//! An [upgrade](crate::operations::command::Operation::Upgrade) raises the version. It can never be lowered.
 
 use std::fmt;
-
-use crate::operations::command::{Command, Operation};
 
 /// The newest cluster version that this build supports. All older versions are supported too.
 pub const NEWEST_VERSION: ClusterVersion = ClusterVersion(4);
@@ -251,30 +249,9 @@ pub enum VersionPrefixError {
     ClusterVersion(UnsupportedClusterVersion),
 }
 
-/// Checks that this build can apply `commands`. A member stops rather than apply an entry that it does not
-/// support.
-///
-/// # Errors
-/// [`UnsupportedClusterVersion`] if a command raises the cluster version above [`NEWEST_VERSION`].
-pub(crate) fn check(commands: &[Command]) -> Result<(), UnsupportedClusterVersion> {
-    let unknown = commands.iter().find_map(|command| match &command.operation {
-        Operation::Upgrade { cluster_version, release, .. }
-            if ClusterVersion(*cluster_version) > NEWEST_VERSION =>
-        {
-            Some(UnsupportedClusterVersion {
-                cluster_version: ClusterVersion(*cluster_version),
-                release: release.clone(),
-            })
-        }
-        _ => None,
-    });
-    unknown.map_or(Ok(()), Err)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::operations::command::Origin;
 
     #[test]
     fn a_version_prefix_round_trips_or_names_the_required_release() {
@@ -289,18 +266,5 @@ mod tests {
         assert!(rejected.contains("cluster version 99") && rejected.contains("release 9.1.0"), "{rejected}");
         assert_eq!(decode_version_prefix(&newer[..11]), Err(VersionPrefixError::Short));
         assert_eq!(decode_version_prefix(&3_u32.to_le_bytes()), Err(VersionPrefixError::Format(3)));
-    }
-
-    #[test]
-    fn an_unsupported_upgrade_is_rejected_with_the_required_release() {
-        let raise = |cluster_version| Command {
-            origin: Origin::Internal,
-            identities: Vec::new(),
-            operation: Operation::Upgrade { cluster_version, release: "9.1.0".into(), cluster: 7 },
-        };
-        assert_eq!(check(&[raise(1), raise(NEWEST_VERSION.0)]), Ok(()));
-        let rejected =
-            check(&[raise(NEWEST_VERSION.0 + 1)]).expect_err("the version is unsupported").to_string();
-        assert!(rejected.contains("release 9.1.0"), "{rejected}");
     }
 }

@@ -5,9 +5,9 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::cluster::version::{self as cluster_version, UnsupportedClusterVersion};
+use crate::cluster::version::{ClusterVersion, NEWEST_VERSION, UnsupportedClusterVersion};
 use crate::id::Timestamp;
-use crate::operations::command::{Command, EntryHeader};
+use crate::operations::command::{Command, EntryHeader, Operation};
 use crate::record::codec::{DecodeError, Reader};
 
 /// The payload format version that this code writes, and the only one it reads.
@@ -112,7 +112,7 @@ impl Batch {
     pub fn decode_all(payload: &Bytes) -> Result<(EntryHeader, Vec<Command>), BatchError> {
         let (header, commands) = Batch::parse(payload)?;
         let commands: Vec<Command> = commands.collect::<Result<_, _>>()?;
-        cluster_version::check(&commands)?;
+        check_supported(&commands)?;
         Ok((header, commands))
     }
 }
@@ -126,10 +126,30 @@ fn split_command(rest: &mut Bytes) -> Result<Bytes, DecodeError> {
     Ok(command)
 }
 
+/// Checks that this build can apply `commands`. A member stops rather than apply an entry that it does not
+/// support.
+///
+/// # Errors
+/// [`UnsupportedClusterVersion`] if a command raises the cluster version above [`NEWEST_VERSION`].
+fn check_supported(commands: &[Command]) -> Result<(), UnsupportedClusterVersion> {
+    let unknown = commands.iter().find_map(|command| match &command.operation {
+        Operation::Upgrade { cluster_version, release, .. }
+            if ClusterVersion(*cluster_version) > NEWEST_VERSION =>
+        {
+            Some(UnsupportedClusterVersion {
+                cluster_version: ClusterVersion(*cluster_version),
+                release: release.clone(),
+            })
+        }
+        _ => None,
+    });
+    unknown.map_or(Ok(()), Err)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::operations::command::{Operation, Origin};
+    use crate::operations::command::Origin;
 
     fn command(path: &str) -> Command {
         let operation = Operation::Delete { path: path.into(), version: -1 };
@@ -171,5 +191,19 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn an_unsupported_upgrade_is_rejected_with_the_required_release() {
+        let raise = |cluster_version| Command {
+            origin: Origin::Internal,
+            identities: Vec::new(),
+            operation: Operation::Upgrade { cluster_version, release: "9.1.0".into(), cluster: 7 },
+        };
+        assert_eq!(check_supported(&[raise(1), raise(NEWEST_VERSION.0)]), Ok(()));
+        let rejected = check_supported(&[raise(NEWEST_VERSION.0 + 1)])
+            .expect_err("the version is unsupported")
+            .to_string();
+        assert!(rejected.contains("release 9.1.0"), "{rejected}");
     }
 }

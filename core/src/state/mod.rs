@@ -13,6 +13,7 @@
 //! `read` and `bulk_read`. Storage is in `journal` (change tracking), `frozen` (the point-in-time view that
 //! checkpoints read), `records` and `loader`.
 
+mod accounts;
 mod authorization;
 mod bulk_read;
 mod bulk_write;

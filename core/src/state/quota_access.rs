@@ -9,8 +9,7 @@ use crate::access::roles::{self, Role};
 use crate::access::tenants::deepest;
 use crate::error::{Error, ErrorKind};
 use crate::operations::command::{MultiOperation, Operation};
-use crate::tree::path;
-use crate::watches::ancestors;
+use crate::tree::path::{self, ancestors};
 
 impl State {
     /// Checks whether the current ACLs and roles allow a caller with `identities` to perform `operation`.

@@ -103,6 +103,20 @@ pub fn parent(path: &str) -> &str {
     last_slash(path).map_or("/", |slash| &path[..slash.max(1)])
 }
 
+/// Returns the ancestors of `path`, nearest first. The root has none.
+pub(crate) fn ancestors(path: &str) -> impl Iterator<Item = &str> {
+    let above = |path: &str| match split_last(path) {
+        Ok(("", "")) | Err(_) => None,
+        Ok((parent, _)) => Some(parent.len()),
+    };
+    let mut rest = path;
+    std::iter::from_fn(move || {
+        let length = above(rest)?;
+        rest = if length == 0 { &rest[..1] } else { &rest[..length] };
+        Some(rest)
+    })
+}
+
 /// Returns the part after the last slash.
 pub fn last_name(path: &str) -> &str {
     &path[last_slash(path).map_or(0, |slash| slash + 1)..]

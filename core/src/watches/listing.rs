@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::{LISTS, WatcherId, Watches, ancestors};
+use super::{LISTS, WatcherId, Watches};
 use crate::operations::request::{WatchId, WatchKind};
+use crate::tree::path::ancestors;
 
 /// Statistics about a member's watches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

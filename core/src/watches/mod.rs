@@ -32,7 +32,6 @@ use crate::operations::request::{WatchId, WatchKind};
 
 pub use listing::WatchCounts;
 pub use replay::rearm;
-pub(crate) use trigger::ancestors;
 pub use trigger::{MatchedWatch, OnMatch, events_by_watcher};
 
 /// Identifies a client connection within one member.

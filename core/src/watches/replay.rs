@@ -6,10 +6,11 @@
 use std::sync::Arc;
 
 use super::Watches;
-use super::trigger::{ancestors, body, triggers};
+use super::trigger::{body, triggers};
 use crate::access::acl::AclEntry;
 use crate::id::Zxid;
 use crate::operations::request::{WatchId, WatchKind};
+use crate::tree::path::ancestors;
 use crate::tree::znode::Stat;
 use crate::watches::change::{Change, EventKind, WatchEvent};
 

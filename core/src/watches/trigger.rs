@@ -22,7 +22,7 @@ use super::{Watch, WatcherId, Watches, should_shrink};
 use crate::access::acl::AclEntry;
 use crate::injected_bugs::{InjectedBug, is_injected};
 use crate::operations::request::{WatchId, WatchKind};
-use crate::tree::path;
+use crate::tree::path::ancestors;
 use crate::tree::znode::Stat;
 use crate::watches::change::{Change, ChangeKind, EventBody, EventKind, Value, WatchEvent};
 
@@ -154,20 +154,6 @@ pub(super) fn body(trigger: &Trigger<'_>, change: &Change) -> EventBody {
         stat: if is_own || same_readers() { change.stat } else { Stat::default() },
         value: if is_own { change.value.clone() } else { Value::NotKept },
     }
-}
-
-/// Returns the ancestors of `path`, nearest first. The root has none.
-pub(crate) fn ancestors(path: &str) -> impl Iterator<Item = &str> {
-    let above = |path: &str| match path::split_last(path) {
-        Ok(("", "")) | Err(_) => None,
-        Ok((parent, _)) => Some(parent.len()),
-    };
-    let mut rest = path;
-    std::iter::from_fn(move || {
-        let length = above(rest)?;
-        rest = if length == 0 { &rest[..1] } else { &rest[..length] };
-        Some(rest)
-    })
 }
 
 fn matched_watch((&(watcher, id), &with_value): (&(WatcherId, WatchId), &bool)) -> MatchedWatch {

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use quorate_coordination::Coordinator;
-use quorate_core::access::accounts::{USER, User};
+use quorate_core::access::accounts::USER;
 use quorate_core::access::acl::Identity;
 use quorate_core::access::policy::{self, Policy};
 use quorate_core::access::roles::Role;
@@ -76,7 +76,7 @@ impl InitialAccess {
         }
         let Some(password) = &self.admin_password else { return differences };
         let admin = coordinator.view().with_state(|state| {
-            User::find(state, ADMIN).filter(|user| state.has_role(&user.identities(), Role::Admin))
+            state.find_user(ADMIN).filter(|user| state.has_role(&user.identities(), Role::Admin))
         });
         // The verification is cached, and fails only under overload.
         let passwords = coordinator.authorizer().passwords();

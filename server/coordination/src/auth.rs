@@ -11,7 +11,7 @@
 
 use std::net::IpAddr;
 
-use quorate_core::access::accounts::{TOKEN, Token, USER, User};
+use quorate_core::access::accounts::{TOKEN, USER, User};
 use quorate_core::access::acl::{self, ID_BYTES_MAX, Identity};
 use quorate_core::access::roles;
 use quorate_core::error::{Error, ErrorKind};
@@ -138,7 +138,7 @@ impl Authenticator {
         }
         coordinator.authorizer().note_revocable_caller();
         let now = coordinator.view().cluster_time();
-        coordinator.view().with_state(|state| Token::authenticate(state, credential.trim_ascii(), now))
+        coordinator.view().with_state(|state| state.authenticate_token(credential.trim_ascii(), now))
     }
 
     /// Authenticates an HTTP Basic credential as a user account, or else as a ZooKeeper `digest` credential.
@@ -215,7 +215,7 @@ pub fn split_password(credential: &[u8]) -> Option<(&str, &[u8])> {
 
 fn find_user(coordinator: &Coordinator, credential: &[u8]) -> Option<User> {
     let (name, _) = split_password(credential)?;
-    coordinator.view().with_state(|state| User::find(state, name))
+    coordinator.view().with_state(|state| state.find_user(name))
 }
 
 async fn verify_password(

@@ -64,7 +64,7 @@ impl Authorizer<'_> {
             return Ok(());
         }
         let now = self.0.view().cluster_time();
-        self.0.view().with_state(|state| accounts::check_current(state, identities, now))
+        self.0.view().with_state(|state| state.check_credentials(identities, now))
     }
 
     /// Makes a session's connection report watches that lack access, which ZooKeeper's protocol cannot.
@@ -150,10 +150,7 @@ impl Authorizer<'_> {
                 self.0.shared.replica.ticker().next(CREDENTIAL_INTERVAL).await;
                 if self.0.shared.access.has_revocable_callers.load(Ordering::Relaxed) {
                     let now = self.0.view().cluster_time();
-                    self.0
-                        .shared
-                        .local
-                        .close_watchers(|state, caller| accounts::check_current(state, caller, now));
+                    self.0.shared.local.close_watchers(|state, caller| state.check_credentials(caller, now));
                 }
             }
         };

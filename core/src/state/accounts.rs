@@ -1,0 +1,54 @@
+//! Looks up and checks the stored [users and tokens](crate::access::accounts).
+
+use super::State;
+use crate::access::ROOT;
+use crate::access::accounts::{CREDENTIAL, TOKEN, TOKENS, Token, USERS, User, check_name, identities};
+use crate::access::acl::Identity;
+use crate::error::{Error, ErrorKind};
+use crate::id::Timestamp;
+
+impl State {
+    /// Returns the user `name`, if there is one.
+    pub fn find_user(&self, name: &str) -> Option<User> {
+        check_name(name).ok().filter(|()| self.cluster_version().supports_access_policy())?;
+        let (hash, changed) = self.system_node(&format!("{USERS}/{name}"))?;
+        Some(User { name: name.into(), hash: String::from_utf8_lossy(hash).into_owned(), changed })
+    }
+
+    /// Returns the identities of a caller that presents the token `text` at the time `now`.
+    ///
+    /// # Errors
+    /// [`ErrorKind::AuthFailed`] if the token is unknown, revoked or expired.
+    pub fn authenticate_token(&self, text: &[u8], now: Timestamp) -> Result<Vec<Identity>, Error> {
+        let valid = || {
+            let id = Token::id_in(text).filter(|_| self.cluster_version().supports_access_policy())?;
+            let (data, changed) = self.system_node(&format!("{TOKENS}/{id}"))?;
+            let token = Token::decode(data)?;
+            token.accepts(text, now).then(|| identities(TOKEN, &token.name, &format!("tokens/{id}"), changed))
+        };
+        valid().ok_or_else(|| Error::new(ErrorKind::AuthFailed, "the token is invalid, revoked or expired"))
+    }
+
+    /// Checks that the passwords and tokens behind these identities are still valid at the time `now`.
+    ///
+    /// # Errors
+    /// [`ErrorKind::AuthFailed`] if a user was removed, a password has changed, or a token was revoked or has expired.
+    pub fn check_credentials(&self, identities: &[Identity], now: Timestamp) -> Result<(), Error> {
+        for Identity { id, .. } in identities.iter().filter(|identity| identity.scheme == CREDENTIAL) {
+            let (node, zxid) = id.rsplit_once('@').unwrap_or_default();
+            let stored = self
+                .system_node(&format!("{ROOT}/{node}"))
+                .filter(|(_, changed)| zxid.parse() == Ok(changed.0));
+            let problem = match (node.starts_with("tokens/"), stored) {
+                (false, Some(_)) => continue,
+                (true, Some((data, _))) if Token::decode(data).is_some_and(|token| now < token.expiry) => {
+                    continue;
+                }
+                (true, _) => "the token was revoked or has expired",
+                (false, None) => "the user was removed, or the user's password was changed",
+            };
+            return Err(Error::new(ErrorKind::AuthFailed, problem));
+        }
+        Ok(())
+    }
+}
