@@ -17,7 +17,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use sha2::{Digest, Sha256};
 
 use crate::access::acl::Identity;
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 use crate::id::{Timestamp, Zxid};
 
 /// The scheme of user accounts.
@@ -41,12 +41,12 @@ const NAME_BYTES_MAX: usize = 64;
 /// Checks that `name` is a valid name for a user or token.
 ///
 /// # Errors
-/// Returns [`ErrorKind::BadArguments`] if the name is invalid. The message states the naming rule.
+/// Returns `BadArguments` if the name is invalid. The message states the naming rule.
 pub fn check_name(name: &str) -> Result<(), Error> {
     if name.starts_with(TOKEN_PREFIX) {
         let detail =
             format!("name: must not start with {TOKEN_PREFIX}; give the token's name, not the token");
-        return Err(Error::new(ErrorKind::BadArguments, detail));
+        return Err(Error::bad_arguments(detail));
     }
     let is_valid = name.len() <= NAME_BYTES_MAX
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
@@ -57,7 +57,7 @@ pub fn check_name(name: &str) -> Result<(), Error> {
     let detail = format!(
         "name: must start with a letter or digit, and consist of at most {NAME_BYTES_MAX} letters, digits, '.', '_', '@' and '-'"
     );
-    Err(Error::new(ErrorKind::BadArguments, detail))
+    Err(Error::bad_arguments(detail))
 }
 
 /// A user account.

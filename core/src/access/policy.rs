@@ -7,7 +7,7 @@
 
 use std::fmt;
 
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 
 /// The node that stores the policy.
 pub const PATH: &str = "/quorate/roles/.access/policy";
@@ -60,7 +60,7 @@ impl Policy {
     /// Changes the policy setting named `key`, such as `default_access`, to `value`.
     ///
     /// # Errors
-    /// Returns [`ErrorKind::BadArguments`] if the key or the value is unknown.
+    /// Returns `BadArguments` if the key or the value is unknown.
     pub fn set(&mut self, key: &str, value: &str) -> Result<(), Error> {
         match (key, value) {
             ("admin_access", "anyone" | "roles") => self.has_admin_roles = value == "roles",
@@ -75,7 +75,7 @@ impl Policy {
                     crate::tree::path::excerpt(key),
                     crate::tree::path::excerpt(value)
                 );
-                return Err(Error::new(ErrorKind::BadArguments, detail));
+                return Err(Error::bad_arguments(detail));
             }
         }
         Ok(())
@@ -84,7 +84,7 @@ impl Policy {
     /// Parses the data of the policy's node.
     ///
     /// # Errors
-    /// [`ErrorKind::BadArguments`] for the first invalid line.
+    /// `BadArguments` for the first invalid line.
     pub fn decode(data: &[u8]) -> Result<Policy, Error> {
         let mut policy = Policy::default();
         for line in String::from_utf8_lossy(data).lines().filter(|line| !line.trim().is_empty()) {

@@ -15,7 +15,7 @@ use std::str::FromStr;
 
 use crate::access::acl::{self, AclEntry, Identity, Permissions};
 use crate::cluster::version::{ClusterVersion, NEWEST_VERSION};
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 use crate::operations::command::Operation;
 use crate::registry::layout::LINKS;
 use crate::tree::path::{self, is_within};
@@ -48,7 +48,7 @@ impl FromStr for Line {
         let Some((letters, path)) = line.split_once(' ').filter(|(letters, _)| !letters.contains(':')) else {
             return parse(line).map(Line::Holder);
         };
-        let bad = |problem: String| Error::new(ErrorKind::BadArguments, format!("{line:?}: {problem}"));
+        let bad = |problem: String| Error::bad_arguments(format!("{line:?}: {problem}"));
         let path = path.trim();
         path::validate(path).map_err(|error| bad(error.detail))?;
         Ok(Line::Allows { permissions: letters.parse().map_err(bad)?, path: path.into() })
@@ -71,7 +71,7 @@ pub fn lines(data: &[u8]) -> impl Iterator<Item = Result<Line, Error>> + '_ {
     lines.filter(|line| !line.is_empty() && !line.starts_with(b"#")).map(|line| {
         match std::str::from_utf8(line) {
             Ok(line) => line.parse(),
-            Err(_) => Err(Error::new(ErrorKind::BadArguments, "a role must be written in UTF-8")),
+            Err(_) => Err(Error::bad_arguments("a role must be written in UTF-8")),
         }
     })
 }
@@ -84,7 +84,7 @@ pub fn name_of(path: &str) -> Option<&str> {
 /// Validates `data` as a role definition if `path` is a role's node.
 ///
 /// # Errors
-/// Returns [`ErrorKind::BadArguments`] if a line is invalid, or if there are too many lines. An invalid line
+/// Returns `BadArguments` if a line is invalid, or if there are too many lines. An invalid line
 /// is rejected rather than skipped, because the operator may have meant it to restrict access to a path.
 pub fn check(path: &str, data: &[u8], cluster_version: ClusterVersion) -> Result<(), Error> {
     if name_of(path).is_none() {
@@ -92,7 +92,7 @@ pub fn check(path: &str, data: &[u8], cluster_version: ClusterVersion) -> Result
     }
     for (count, line) in lines(data).enumerate() {
         if count == LINES_MAX {
-            return Err(Error::new(ErrorKind::BadArguments, format!("a role has at most {LINES_MAX} lines")));
+            return Err(Error::bad_arguments(format!("a role has at most {LINES_MAX} lines")));
         }
         if let Line::Holder(Identity { scheme, id }) = line? {
             parse_at(&format!("{scheme}:{id}"), cluster_version)?;
@@ -171,15 +171,14 @@ pub fn touches_quotas(operation: &Operation) -> bool {
 /// Parses `SCHEME:ID`.
 ///
 /// # Errors
-/// [`ErrorKind::BadArguments`] if the text is not an identity that is valid in an ACL.
+/// `BadArguments` if the text is not an identity that is valid in an ACL.
 pub fn parse(line: &str) -> Result<Identity, Error> {
     parse_at(line, NEWEST_VERSION)
 }
 
 /// Parses `SCHEME:ID`, accepting only the schemes of `cluster_version`.
 fn parse_at(line: &str, cluster_version: ClusterVersion) -> Result<Identity, Error> {
-    let bad =
-        || Error::new(ErrorKind::BadArguments, format!("{line:?} is not SCHEME:ID, such as x509:CN=ann"));
+    let bad = || Error::bad_arguments(format!("{line:?} is not SCHEME:ID, such as x509:CN=ann"));
     let (scheme, id) = line.split_once(':').ok_or_else(bad)?;
     let entry = AclEntry { permissions: Permissions::ALL, scheme: scheme.into(), id: id.into() };
     match scheme != "auth" && acl::resolve(&[entry], &[], cluster_version).is_ok() {

@@ -45,7 +45,7 @@ impl FromStr for Limits {
                     "{pair:?} is not a valid quota limit: expected sessions=NUMBER, watches=NUMBER \
                      or writes=NUMBER, separated by commas"
                 );
-                Error::new(ErrorKind::BadArguments, detail)
+                Error::bad_arguments(detail)
             };
             let (name, amount) = pair.split_once('=').ok_or_else(bad)?;
             let limit = match name {

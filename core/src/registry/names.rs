@@ -124,7 +124,7 @@ fn check_bytes(field: &str, text: &str, max: usize) -> Result<(), Error> {
 }
 
 pub(super) fn bad(field: &str, problem: &str) -> Error {
-    Error::new(ErrorKind::BadArguments, format!("{field} {problem}"))
+    Error::bad_arguments(format!("{field} {problem}"))
 }
 
 /// Truncates untrusted text for use in an error message.

@@ -37,7 +37,7 @@ pub fn check_supported(instance: &Instance, is_extended: bool) -> Result<(), Err
                   cluster version 3; run: quorate cluster upgrade";
     match is_extended || !instance.has_extensions() {
         true => Ok(()),
-        false => Err(Error::new(ErrorKind::BadArguments, detail)),
+        false => Err(Error::bad_arguments(detail)),
     }
 }
 

@@ -96,7 +96,7 @@ impl State {
     /// metadata of the nodes to be stored. The caller must give the transaction a higher zxid than that.
     fn validate_bulk_write(&self, identities: &[Identity], write: &BulkWrite) -> Result<Zxid, Error> {
         if write.zxid_floor > ZXID_MAX {
-            return Err(Error::new(ErrorKind::BadArguments, "zxid_floor must be at most 2^62"));
+            return Err(Error::bad_arguments("zxid_floor must be at most 2^62"));
         }
         let (mut floor, mut imports) = (write.zxid_floor, self.cluster.imports.len());
         for (index, operation) in (0..).zip(&write.operations) {
@@ -140,7 +140,7 @@ impl State {
                 self.check_limits(path, node.data.as_ref())
             }
             BulkOperation::Delete { .. } if path::is_reserved(path) => {
-                Err(Error::new(ErrorKind::BadArguments, format!("{path} is reserved")))
+                Err(Error::bad_arguments(format!("{path} is reserved")))
             }
             _ => Ok(()),
         }

@@ -398,7 +398,7 @@ impl State {
             counted: 0,
         };
         let result = if session.is_some() && !is_for_sessions {
-            Err(Error::new(ErrorKind::BadArguments, "this operation cannot be sent in a session"))
+            Err(Error::bad_arguments("this operation cannot be sent in a session"))
         } else {
             self.transact(&mut transaction, header, command)
         };

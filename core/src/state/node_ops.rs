@@ -60,13 +60,10 @@ impl State {
         if let Some(ttl_ms) = create.mode.ttl_ms()
             && !(0 < ttl_ms && ttl_ms < TTL_END_MS)
         {
-            return Err(Error::new(ErrorKind::BadArguments, "ttl_ms must be between 1 and 2^40 - 1"));
+            return Err(Error::bad_arguments("ttl_ms must be between 1 and 2^40 - 1"));
         }
         if create.mode.is_ephemeral() && transaction.session.is_none() {
-            return Err(Error::new(
-                ErrorKind::BadArguments,
-                "mode: an ephemeral node can be created only in a session",
-            ));
+            return Err(Error::bad_arguments("mode: an ephemeral node can be created only in a session"));
         }
         let (parent_path, _) = path::split_last(&create.path)?;
         let acl = acl::resolve(&create.acl, transaction.identities, self.cluster.cluster_version)?;
@@ -374,7 +371,7 @@ impl State {
 
     fn find_to_delete(&self, transaction: &Transaction<'_>, path: &str, version: i32) -> Result<Slot, Error> {
         if path::is_reserved(path) {
-            return Err(Error::new(ErrorKind::BadArguments, format!("{path} is reserved")));
+            return Err(Error::bad_arguments(format!("{path} is reserved")));
         }
         let (parent_path, _) = path::split_last(path)?;
         let parent = self.find(parent_path, path)?;

@@ -54,7 +54,7 @@ impl State {
             }
             ReadRequest::Exists { path, .. } => {
                 if path.contains('\0') {
-                    return Err(Error::new(ErrorKind::BadArguments, "path contains a NUL character"));
+                    return Err(Error::bad_arguments("path contains a NUL character"));
                 }
                 let slot = self.readable_or_traversable(path, caller)?;
                 Ok(ReadResult::Exists(self.tree.stat(slot)))
@@ -84,7 +84,7 @@ impl State {
                         }
                         _ => {
                             let detail = "a multi-read may contain only get and list requests";
-                            Err(Error::new(ErrorKind::BadArguments, detail))
+                            Err(Error::bad_arguments(detail))
                         }
                     };
                     // Exceeding the size limit fails the whole multi-read, not just this operation.
@@ -198,7 +198,7 @@ impl State {
         budget: &mut ResponseBudget,
     ) -> Result<ReadResult, Error> {
         let Some(id) = caller.session else {
-            return Err(Error::new(ErrorKind::BadArguments, "listing ephemeral nodes requires a session"));
+            return Err(Error::bad_arguments("listing ephemeral nodes requires a session"));
         };
         let slots = self.sessions.get(&id).into_iter().flat_map(|session| session.ephemerals.iter());
         let is_all = prefix.trim().is_empty() || prefix == "/";

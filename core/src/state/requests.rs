@@ -47,7 +47,7 @@ impl State {
             ));
         }
         if request.issued.0 > self.time.0.saturating_add(self.settings.request_window_ms.max(0)) {
-            return Err(Error::new(ErrorKind::BadArguments, "the request id was issued in the future"));
+            return Err(Error::bad_arguments("the request id was issued in the future"));
         }
         self.check_request_space(&command.identities, owner)?;
         // Do not cache a retryable error, or the client's retry would get the same error back.

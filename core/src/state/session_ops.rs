@@ -168,7 +168,7 @@ impl State {
             (CloseReason::ByOperator, _) => true,
         };
         if !is_allowed {
-            return Err(Error::new(ErrorKind::BadArguments, "the caller may not close this session"));
+            return Err(Error::bad_arguments("the caller may not close this session"));
         }
         let Some(session) = self.sessions.get_mut(&id) else {
             return Err(expired());

@@ -3,9 +3,9 @@
 //! The path rules are ZooKeeper's (docs/semantics.md, "Paths"). ZooKeeper rejects UTF-16 surrogates, which
 //! Java uses to represent characters above U+FFFF. Those characters are therefore rejected here too.
 
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 
-/// The maximum length of a path in bytes. A longer path is rejected with [`ErrorKind::BadArguments`]. Watch
+/// The maximum length of a path in bytes. A longer path is rejected with `BadArguments`. Watch
 /// events and lists of ephemeral nodes contain full paths, so without a limit one command could produce a
 /// very large amount of data.
 pub const PATH_BYTES_MAX: usize = 8 * 1024;
@@ -21,7 +21,7 @@ pub fn is_reserved(path: &str) -> bool {
 /// Checks that `path` is a valid node path.
 ///
 /// # Errors
-/// [`ErrorKind::BadArguments`], which names the problem.
+/// `BadArguments`, which names the problem.
 pub fn validate(path: &str) -> Result<(), Error> {
     if path.is_empty() {
         return Err(bad(path, "is empty"));
@@ -89,7 +89,7 @@ pub(crate) fn is_forbidden(character: char) -> bool {
 /// the root.
 ///
 /// # Errors
-/// [`ErrorKind::BadArguments`] if the path has no slash or contains a NUL character.
+/// `BadArguments` if the path has no slash or contains a NUL character.
 pub fn split_last(path: &str) -> Result<(&str, &str), Error> {
     match last_slash(path) {
         Some(slash) if !path.contains('\0') => Ok((&path[..slash], &path[slash + 1..])),
@@ -143,7 +143,7 @@ pub fn join(parent: &str, name: &str) -> String {
 }
 
 fn bad(path: &str, problem: &str) -> Error {
-    Error::new(ErrorKind::BadArguments, format!("path {:?} {problem}", excerpt(path)))
+    Error::bad_arguments(format!("path {:?} {problem}", excerpt(path)))
 }
 
 /// Truncates a path to at most 200 bytes, for use in error messages.
@@ -158,6 +158,7 @@ pub(crate) fn excerpt(path: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::error::ErrorKind;
 
     #[test]
     fn good_paths_are_accepted() {

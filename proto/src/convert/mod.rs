@@ -39,7 +39,7 @@ pub use replies::{SessionReply, reply_to_read, reply_to_write};
 pub use requests::{SessionRequest, read_request, write_request};
 pub use values::{bytes16, consistency_or_default};
 
-use quorate_core::error::{Error, ErrorKind};
+use quorate_core::error::Error;
 
 /// An invalid wire message. Each variant names the offending field.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -70,7 +70,7 @@ pub enum WireError {
 
 impl From<WireError> for Error {
     fn from(error: WireError) -> Error {
-        Error::new(ErrorKind::BadArguments, error.to_string())
+        Error::bad_arguments(error.to_string())
     }
 }
 

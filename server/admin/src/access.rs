@@ -71,7 +71,7 @@ impl AccessAdmin {
             if self.is_deny_configured && !policy.denies_by_default {
                 let detail = "default_access: cannot be changed while the configuration sets it; remove \
                      default_access = \"deny\" from the members' configuration first";
-                return Err(Error::new(ErrorKind::BadArguments, detail));
+                return Err(Error::bad_arguments(detail));
             }
             let (path, data) = (policy::PATH.to_owned(), policy.to_string());
             let written = match stored {
@@ -166,7 +166,7 @@ impl AccessAdmin {
     /// `BadArguments` for an invalid id; `NoNode` if there is no such token.
     pub async fn revoke_token(&self, caller: &[Identity], id: &str) -> Result<Zxid, Error> {
         if id.len() != 16 || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return Err(Error::new(ErrorKind::BadArguments, "id: must be 16 hexadecimal digits"));
+            return Err(Error::bad_arguments("id: must be 16 hexadecimal digits"));
         }
         let delete = Operation::Delete { path: format!("{TOKENS}/{id}"), version: -1 };
         self.write(caller, delete).await.map_err(about("token", id))

@@ -114,7 +114,7 @@ impl Backups {
         {
             if !expected.is_empty() && !own.is_empty() && *expected != own {
                 let detail = format!("{field}: the backup is of another cluster; this cluster's id is {own}");
-                return Err(Error::new(ErrorKind::BadArguments, detail));
+                return Err(Error::bad_arguments(detail));
             }
         }
         Ok(())
@@ -167,7 +167,7 @@ impl Backups {
                 "backup.place: the location has {} bytes, but at most {LOCATION_BYTES_MAX} are allowed",
                 progress.place.len()
             );
-            return Err(Error::new(ErrorKind::BadArguments, detail));
+            return Err(Error::bad_arguments(detail));
         }
         let known = self.list();
         if known.len() >= BACKUPS_MAX && known.iter().all(|(known, _)| known != name) {

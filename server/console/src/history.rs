@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::Json;
 use quorate_core::access::acl::{self, Permissions};
-use quorate_core::error::{Error, ErrorKind};
+use quorate_core::error::Error;
 use quorate_core::id::{Position, Zxid};
 use quorate_core::tree::path::{is_within, validate};
 use quorate_core::watches::change::{Change, ChangeKind, Value};
@@ -115,9 +115,8 @@ fn parse(cursor: &str) -> Result<Position, Error> {
         cursor.split_once('.').and_then(|(zxid, ordinal)| Some((zxid.parse().ok()?, ordinal.parse().ok()?)));
     let position = numbers.map(|(zxid, ordinal)| Position { zxid: Zxid(zxid), ordinal });
     position.ok_or_else(|| {
-        Error::new(
-            ErrorKind::BadArguments,
-            format!("before: invalid cursor {cursor:?}; use the one from the previous response"),
-        )
+        Error::bad_arguments(format!(
+            "before: invalid cursor {cursor:?}; use the one from the previous response"
+        ))
     })
 }

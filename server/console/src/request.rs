@@ -182,7 +182,7 @@ impl ApiRequest {
     {
         let ApiRequest { frontend, head, body } = self;
         let query = Query::<T>::try_from_uri(&head.uri);
-        let query = query.map_err(|error| Error::new(ErrorKind::BadArguments, error.body_text()));
+        let query = query.map_err(|error| Error::bad_arguments(error.body_text()));
         let run: Handler = Box::new(move |principal| match query {
             Ok(Query(query)) => {
                 let response = handler(principal, query, body);

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use axum::Json;
-use quorate_core::error::{Error, ErrorKind};
+use quorate_core::error::Error;
 use quorate_core::operations::reply::Child;
 use quorate_core::operations::request::ReadRequest;
 use serde::{Deserialize, Serialize};
@@ -56,7 +56,7 @@ pub async fn search(principal: Principal, query: SearchQuery) -> JsonResult<Foun
     if text.is_empty() || text.len() > TEXT_BYTES_MAX {
         let detail =
             format!("the search text is {} bytes long; it must be 1 to {TEXT_BYTES_MAX} bytes", text.len());
-        return Err(Error::new(ErrorKind::BadArguments, detail).into());
+        return Err(Error::bad_arguments(detail).into());
     }
     // Report an error if the subtree's root is missing or unreadable; the traversal would skip it silently.
     principal.read(&ReadRequest::Exists { path: query.path.clone(), watch: None }).await?;

@@ -5,7 +5,7 @@ use axum::Json;
 use quorate_admin::operators::SessionDetails;
 use quorate_core::access::acl::Identity;
 use quorate_core::access::roles::Role;
-use quorate_core::error::{Error, ErrorKind};
+use quorate_core::error::Error;
 use quorate_core::id::SessionId;
 use quorate_core::operations::reply::{ReadResult, SessionInfo};
 use quorate_core::operations::request::ReadRequest;
@@ -148,9 +148,6 @@ fn display_name(identity: &Identity) -> String {
 
 fn parse(field: &str, id: &str) -> Result<SessionId, Error> {
     SessionId::from_hex(id).ok_or_else(|| {
-        Error::new(
-            ErrorKind::BadArguments,
-            format!("{field}: invalid session id {id:?}; expected an id such as 0x1f"),
-        )
+        Error::bad_arguments(format!("{field}: invalid session id {id:?}; expected an id such as 0x1f"))
     })
 }

@@ -12,7 +12,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 use std::sync::Arc;
 
-use quorate_core::error::{Error, ErrorKind};
+use quorate_core::error::Error;
 use quorate_core::registry::Instance;
 
 /// The IPv6 address of the EC2 instance metadata service. It is not link-local, so it needs its own rule.
@@ -105,9 +105,8 @@ impl CheckTargets {
     /// # Errors
     /// `BadArguments`, naming the field.
     pub fn check(&self, instance: &Instance) -> Result<(), Error> {
-        let rejected = |field: &str, reason: &str| {
-            Err(Error::new(ErrorKind::BadArguments, format!("instance.{field}: {reason}")))
-        };
+        let rejected =
+            |field: &str, reason: &str| Err(Error::bad_arguments(format!("instance.{field}: {reason}")));
         instance.checks().iter().filter(|check| check.ttl_ms().is_none()).try_for_each(|check| {
             let (field, host) = if check.host.is_empty() {
                 ("address", &instance.address)
@@ -143,6 +142,8 @@ fn is_default_target_v6(address: Ipv6Addr) -> bool {
 #[cfg(test)]
 mod tests {
     use quorate_core::registry::{Check, CheckKind};
+
+    use quorate_core::error::ErrorKind;
 
     use super::*;
 

@@ -381,13 +381,10 @@ impl SessionLoop {
             return Ok(()); // resent after a reconnect: the reply comes from the reply cache
         }
         if number != self.submitted.next() {
-            self.outbox.close(Error::new(
-                ErrorKind::BadArguments,
-                format!(
-                    "write_number: received {} after {}, but write numbers must increase by exactly 1",
-                    number.0, self.submitted.0
-                ),
-            ));
+            self.outbox.close(Error::bad_arguments(format!(
+                "write_number: received {} after {}, but write numbers must increase by exactly 1",
+                number.0, self.submitted.0
+            )));
             return Err(Detached);
         }
         self.coordinator.availability().ensure_serving().await.map_err(|error| self.end(error))?;

@@ -44,7 +44,7 @@ impl Discovery {
             self.wait_first_upgrade().await;
             if !self.is_extended() {
                 let detail = "routes require cluster version 3; run: quorate cluster upgrade";
-                return Err(Error::new(ErrorKind::BadArguments, detail));
+                return Err(Error::bad_arguments(detail));
             }
         }
         let mut children = Vec::from_iter(routes.map(|routes| routes::child(service, routes)));

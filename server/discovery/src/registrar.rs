@@ -444,7 +444,7 @@ impl Discovery {
                     "instance {id} of {service} belongs to the linked cluster {} and is read-only here; change it there",
                     entry.instance.cluster
                 );
-                return Err(self.disclose(Error::new(ErrorKind::BadArguments, detail), service, identities));
+                return Err(self.disclose(Error::bad_arguments(detail), service, identities));
             }
             let Some(operation) = change(&entry)? else { return Ok(Zxid(0)) };
             let reply = self.coordinator.writes().write(identities.to_vec(), operation, None).await?;

@@ -159,7 +159,7 @@ impl Discovery {
                     "reports.health: instance {} is checked by the cluster, so it cannot report its own health",
                     report.id
                 );
-                return Err(Error::new(ErrorKind::BadArguments, detail));
+                return Err(Error::bad_arguments(detail));
             }
         }
         // Check permissions now, although the write checks them again. Otherwise an unauthorized report could

@@ -5,7 +5,7 @@ use quorate_core::access::accounts::{Token, USER};
 use quorate_core::access::acl::{Identity, Permissions};
 use quorate_core::access::policy::Policy;
 use quorate_core::access::roles::{self, Role};
-use quorate_core::error::{Error, ErrorKind};
+use quorate_core::error::Error;
 use quorate_core::id::Zxid;
 use quorate_core::operations::request::Consistency;
 use quorate_frontends::administration::Administration;
@@ -83,7 +83,7 @@ impl v1::access_server::Access for AccessService {
                 let detail = "connections: this value would lock you out, because your current \
                      connection does not meet it; reconnect with TLS (and a client certificate, if the \
                      value requires one) and retry";
-                Error::new(ErrorKind::BadArguments, detail)
+                Error::bad_arguments(detail)
             })
         };
         Ok(self.describe(self.administration.access.set_policy(&caller, edit).await.map_err(to_status)?))

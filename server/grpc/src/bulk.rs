@@ -120,8 +120,7 @@ impl v1::bulk_server::Bulk for BulkService {
         if let Some(after) = &after {
             self.check_path(after)?;
             if !is_within(after, &path) {
-                return Err(to_status(Error::new(
-                    ErrorKind::BadArguments,
+                return Err(to_status(Error::bad_arguments(
                     "after: the cursor must be a node in the subtree that `path` names",
                 )));
             }

@@ -10,7 +10,7 @@ use quorate_admin::membership::MemberAddress;
 use quorate_admin::membership::MembershipChange;
 use quorate_core::access::acl::Identity;
 use quorate_core::access::roles::Role;
-use quorate_core::error::{Error, ErrorKind};
+use quorate_core::error::Error;
 use quorate_core::id::SessionId;
 use quorate_core::operations::reply::ReadResult;
 use quorate_core::operations::request::{Consistency, ReadRequest};
@@ -354,10 +354,7 @@ fn check_address(field: &str, value: &str) -> Result<(), Error> {
     if value.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok()) {
         return Ok(());
     }
-    Err(Error::new(
-        ErrorKind::BadArguments,
-        format!("{field}: {value:?} is not a valid address; expected HOST:PORT"),
-    ))
+    Err(Error::bad_arguments(format!("{field}: {value:?} is not a valid address; expected HOST:PORT")))
 }
 
 fn log_part(part: &LogPart) -> v1::LogPart {

@@ -54,8 +54,7 @@ impl v1::elections_server::Elections for ElectionsService {
             self.context.coordinator.sessions().keep_alive(session, password).await?;
             let lease = message.lease.unwrap_or_default();
             let Some((path, _)) = lease.path.rsplit_once('/') else {
-                return Err(Error::new(
-                    ErrorKind::BadArguments,
+                return Err(Error::bad_arguments(
                     "lease.path is not the path of an election candidate's node; pass the lease that Campaign returned",
                 ));
             };

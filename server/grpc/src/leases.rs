@@ -115,7 +115,7 @@ pub async fn release(coordinator: &Coordinator, lease: Option<v1::Lease>) -> Res
 /// Extracts the session id and password from a lease.
 pub fn key(lease: Option<&v1::Lease>) -> Result<(SessionId, [u8; 16]), Error> {
     let Some(lease) = lease else {
-        return Err(Error::new(ErrorKind::BadArguments, "the request's lease field is missing"));
+        return Err(Error::bad_arguments("the request's lease field is missing"));
     };
     Ok((SessionId(lease.session_id), bytes16(&lease.password, "lease.password")?))
 }

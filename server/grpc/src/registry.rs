@@ -87,8 +87,7 @@ impl v1::registry_server::Registry for RegistryService {
     ) -> Result<Response<Self::KeepStream>, Status> {
         let message = request.get_ref();
         if message.lease.is_none() && message.ttl_ms == 0 {
-            return Err(to_status(Error::new(
-                ErrorKind::BadArguments,
+            return Err(to_status(Error::bad_arguments(
                 "ttl_ms: the Keep call requires an instance with a lease; set ttl_ms or lease",
             )));
         }
@@ -387,7 +386,7 @@ fn check_result(CheckResult { check, last }: CheckResult) -> v1::CheckResult {
 }
 
 fn missing(field: &str) -> Status {
-    to_status(Error::new(ErrorKind::BadArguments, format!("the request's {field} field is missing")))
+    to_status(Error::bad_arguments(format!("the request's {field} field is missing")))
 }
 
 /// Renews a lease while its `Keep` stream is open, even if the client does not read the responses. If the

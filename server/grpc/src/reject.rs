@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use axum::Router;
 use futures_util::stream::{BoxStream, Stream, StreamExt};
-use quorate_core::error::{Error, ErrorKind};
+use quorate_core::error::Error;
 use quorate_proto::convert::errors::status_from_error;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -56,7 +56,7 @@ pub fn reject_plaintext(incoming: BoxStream<'static, Socket>) -> impl Stream<Ite
 }
 
 async fn serve_rejections(rejected: mpsc::Receiver<Socket>) {
-    let routes = reject_unrouted(Router::new(), || Error::new(ErrorKind::BadArguments, TLS_ONLY));
+    let routes = reject_unrouted(Router::new(), || Error::bad_arguments(TLS_ONLY));
     let connections = ReceiverStream::new(rejected).map(io::Result::Ok);
     let served = Server::builder().add_routes(Routes::from(routes)).serve_with_incoming(connections).await;
     if let Err(error) = served {

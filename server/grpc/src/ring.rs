@@ -160,7 +160,7 @@ impl v1::ring_server::Ring for RingService {
         let name = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
         if message.replicas > REPLICAS_MAX {
             let detail = format!("replicas: {} exceeds the limit of {REPLICAS_MAX}", message.replicas);
-            return Err(to_status(Error::new(ErrorKind::BadArguments, detail)));
+            return Err(to_status(Error::bad_arguments(detail)));
         }
         if message.key.len() > KEY_BYTES_MAX {
             let detail = format!(

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use futures_util::stream::{BoxStream, unfold};
 use quorate_core::access::acl::Identity;
-use quorate_core::error::{Error, ErrorKind};
+use quorate_core::error::Error;
 use quorate_core::operations::request::Consistency;
 use quorate_core::registry::{Instance, Mode, ServiceName};
 use quorate_proto::keda;
@@ -89,7 +89,7 @@ fn parse_service(metadata: &HashMap<String, String>) -> Result<ServiceName, Erro
     let named = |key: &str| metadata.get(key).map(String::as_str).unwrap_or_default();
     if named("service").is_empty() {
         let detail = "the KEDA trigger's metadata has no service key: set service to NAME or NAMESPACE/NAME";
-        return Err(Error::new(ErrorKind::BadArguments, detail));
+        return Err(Error::bad_arguments(detail));
     }
     match named("service").split_once('/') {
         Some((namespace, service)) => ServiceName::new(namespace, service),
@@ -101,13 +101,11 @@ fn parse_service(metadata: &HashMap<String, String>) -> Result<ServiceName, Erro
 fn parse_target(metadata: &HashMap<String, String>, metric: &str) -> Result<f64, Error> {
     let Some((_, key, default_target)) = TARGETS.iter().find(|(name, ..)| *name == metric) else {
         let detail = format!("metricName: {metric:?} is neither {LOAD} nor {WAITING}");
-        return Err(Error::new(ErrorKind::BadArguments, detail));
+        return Err(Error::bad_arguments(detail));
     };
     let Some(text) = metadata.get(*key) else { return Ok(*default_target) };
     let target = text.trim().parse().ok().filter(|target: &f64| target.is_finite() && *target > 0.0);
-    target.ok_or_else(|| {
-        Error::new(ErrorKind::BadArguments, format!("{key}: {text:?} is not a positive number"))
-    })
+    target.ok_or_else(|| Error::bad_arguments(format!("{key}: {text:?} is not a positive number")))
 }
 
 #[tonic::async_trait]

@@ -24,7 +24,7 @@ use linkerd2_proxy_api::net::TcpAddress;
 use linkerd2_proxy_api::outbound::outbound_policies_server::OutboundPolicies;
 use linkerd2_proxy_api::outbound::{OutboundPolicy, TrafficSpec, traffic_spec};
 use quorate_core::access::acl::Identity;
-use quorate_core::error::{Error, ErrorKind};
+use quorate_core::error::Error;
 use quorate_core::operations::request::Consistency;
 use quorate_core::registry::locality::Locale;
 use quorate_core::registry::{Entry, Policy, Service, ServiceName};
@@ -127,10 +127,7 @@ impl LinkerdService {
                 (Target::Address(address), address.to_string())
             }
             None => {
-                return Err(to_status(Error::new(
-                    ErrorKind::BadArguments,
-                    "the request's target field is missing",
-                )));
+                return Err(to_status(Error::bad_arguments("the request's target field is missing")));
             }
         };
         self.check_access(&target, &identities)?;
@@ -231,9 +228,7 @@ fn address_of(address: &TcpAddress) -> Result<SocketAddr, Status> {
     let ip = address.ip.and_then(|ip| IpAddr::try_from(ip).ok());
     let port = u16::try_from(address.port).ok();
     let both = ip.zip(port).map(SocketAddr::from);
-    both.ok_or_else(|| {
-        to_status(Error::new(ErrorKind::BadArguments, "target.addr: not a valid IP address and port"))
-    })
+    both.ok_or_else(|| to_status(Error::bad_arguments("target.addr: not a valid IP address and port")))
 }
 
 #[tonic::async_trait]
@@ -245,7 +240,7 @@ impl Destination for LinkerdService {
         let Target::Service(name) = Target::parse(&message.path).map_err(to_status)? else {
             let detail =
                 format!("path: {:?} is an address, not a service name; use GetProfile", message.path);
-            return Err(to_status(Error::new(ErrorKind::BadArguments, detail)));
+            return Err(to_status(Error::bad_arguments(detail)));
         };
         self.wait_current().await?;
         self.check_access(&Target::Service(name.clone()), &identities)?;

@@ -38,7 +38,7 @@ impl Target {
         name.map(Target::Service).map_err(|_| {
             let detail =
                 format!("path: {authority:?} is neither SERVICE.NAMESPACE.svc.DOMAIN:PORT nor IP:PORT");
-            Error::new(ErrorKind::BadArguments, detail)
+            Error::bad_arguments(detail)
         })
     }
 }
