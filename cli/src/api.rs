@@ -343,7 +343,7 @@ impl Api {
     pub async fn bulk<T>(
         &mut self,
         call: Call,
-        send: impl AsyncFnMut(&mut BulkClient<InterceptedService<Channel, Authorization>>) -> Result<T, Status>,
+        send: impl AsyncFnMut(&mut BulkClient<Authorized>) -> Result<T, Status>,
     ) -> Outcome<T> {
         self.call(call, "", Api::authorization, send).await
     }

@@ -15,6 +15,7 @@ use sha1::{Digest, Sha1};
 use crate::access::accounts;
 use crate::cluster::version::ClusterVersion;
 use crate::error::{Error, ErrorKind};
+use crate::tree::path::excerpt;
 
 /// A set of permissions, with ZooKeeper's bits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -363,10 +364,6 @@ fn ip_matches(network: &str, address: &str) -> bool {
 
 fn too_many() -> Error {
     Error::new(ErrorKind::InvalidAcl, "the ACL has more than 256 entries")
-}
-
-fn excerpt(text: &str) -> &str {
-    crate::tree::path::excerpt(text)
 }
 
 #[cfg(test)]

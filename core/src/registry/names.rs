@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use sha2::{Digest, Sha256};
 
 use crate::error::{Error, ErrorKind};
+use crate::tree::path::excerpt;
 
 /// The maximum length of a DNS label in bytes.
 pub const LABEL_BYTES_MAX: usize = 63;
@@ -25,7 +26,10 @@ pub fn check_label(field: &str, text: &str) -> Result<(), Error> {
     check_bytes(field, text, LABEL_BYTES_MAX)?;
     let is_inner = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     if !text.bytes().all(is_inner) || text.starts_with('-') || text.ends_with('-') {
-        return Err(bad(field, &format!("{:?} is not a DNS label (a-z, 0-9, hyphens inside)", shown(text))));
+        return Err(bad(
+            field,
+            &format!("{:?} is not a DNS label (a-z, 0-9, hyphens inside)", excerpt(text)),
+        ));
     }
     Ok(())
 }
@@ -72,7 +76,7 @@ pub fn check_address(field: &str, text: &str) -> Result<(), Error> {
     let is_name = text.split('.').all(is_label) && text.bytes().any(|byte| byte.is_ascii_alphabetic());
     match is_name {
         true => Ok(()),
-        false => Err(bad(field, &format!("{:?} is neither an IP address nor a host name", shown(text)))),
+        false => Err(bad(field, &format!("{:?} is neither an IP address nor a host name", excerpt(text)))),
     }
 }
 
@@ -125,11 +129,6 @@ fn check_bytes(field: &str, text: &str, max: usize) -> Result<(), Error> {
 
 pub(super) fn bad(field: &str, problem: &str) -> Error {
     Error::bad_arguments(format!("{field} {problem}"))
-}
-
-/// Truncates untrusted text for use in an error message.
-fn shown(text: &str) -> &str {
-    crate::tree::path::excerpt(text)
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::State;
 use super::transaction::Transaction;
-use crate::access::acl::{self, AclEntry, Permissions};
+use crate::access::acl::{self, AclEntry, Identity, Permissions};
 use crate::access::acl_table::AclId;
 use crate::access::roles::{self, Role};
 use crate::error::{Error, ErrorKind};
@@ -317,14 +317,8 @@ impl State {
     }
 
     /// Returns whether both the node's ACL and the roles grant these identities one of the permissions.
-    pub(super) fn permits(
-        &self,
-        slot: Slot,
-        requested: Permissions,
-        identities: &[crate::access::acl::Identity],
-    ) -> bool {
-        acl::permits(self.acls.list(self.tree.node(slot).acl), requested, identities)
-            && self.roles_permit(slot, requested, identities)
+    pub(super) fn permits(&self, slot: Slot, requested: Permissions, identities: &[Identity]) -> bool {
+        self.acl_grants(slot, requested, identities) && self.roles_permit(slot, requested, identities)
     }
 
     /// Returns whether both the node's ACL and the roles grant these identities one of the `requested`
@@ -334,7 +328,7 @@ impl State {
         &self,
         slot: Slot,
         requested: Permissions,
-        identities: &[crate::access::acl::Identity],
+        identities: &[Identity],
         acl_cache: &RefCell<AclCache>,
     ) -> bool {
         let id = self.tree.node(slot).acl;

@@ -11,9 +11,9 @@ use quorate_core::id::{Position, Zxid};
 use quorate_core::operations::command::{Create, Operation, RequestId};
 use quorate_core::operations::reply::{ReadResult, WriteResult};
 use quorate_core::operations::request::{Consistency, ReadRequest, WatchId};
+use quorate_proto::convert::consistency_or_default;
 use quorate_proto::convert::values::{acl_or_open, create_mode, expected_version, watch_kind};
 use quorate_proto::convert::writes::{delete_limit, multi_operations};
-use quorate_proto::convert::{WireError, consistency_or_default};
 use quorate_proto::v1;
 use quorate_proto::v1::watch_response::News;
 use quorate_transport::security::socket::Caller;
@@ -54,7 +54,7 @@ impl ZnodesService {
         operation: Operation,
         request: Option<v1::RequestId>,
     ) -> Result<(WriteResult, Zxid), Status> {
-        let request: Option<RequestId> = request.map(TryInto::try_into).transpose().map_err(wire)?;
+        let request: Option<RequestId> = request.map(TryInto::try_into).transpose().map_err(to_status)?;
         let reply = self
             .context
             .coordinator
@@ -78,7 +78,7 @@ impl ZnodesService {
         request: &ReadRequest,
         consistency: Option<v1::Consistency>,
     ) -> Result<(ReadResult, Zxid), Status> {
-        let consistency = consistency_or_default(consistency).map_err(wire)?;
+        let consistency = consistency_or_default(consistency).map_err(to_status)?;
         let reply = self
             .context
             .coordinator
@@ -100,8 +100,8 @@ impl v1::znodes_server::Znodes for ZnodesService {
         let create = Create {
             path: message.path,
             data: message.data,
-            acl: acl_or_open(message.acl).map_err(wire)?,
-            mode: create_mode(message.mode, message.ttl_ms).map_err(wire)?,
+            acl: acl_or_open(message.acl).map_err(to_status)?,
+            mode: create_mode(message.mode, message.ttl_ms).map_err(to_status)?,
         };
         match self.write(identities, Operation::Create(create), message.request_id).await? {
             (WriteResult::Created { path, stat }, zxid) => {
@@ -149,7 +149,7 @@ impl v1::znodes_server::Znodes for ZnodesService {
     ) -> Result<Response<v1::ExistsResponse>, Status> {
         let (message, identities) = self.context.open(request, |message| &message.credentials)?;
         let read = ReadRequest::Exists { path: message.path, watch: None };
-        let consistency = consistency_or_default(message.consistency).map_err(wire)?;
+        let consistency = consistency_or_default(message.consistency).map_err(to_status)?;
         let reply = self
             .context
             .coordinator
@@ -246,7 +246,7 @@ impl v1::znodes_server::Znodes for ZnodesService {
         let (message, identities) = self.context.open(request, |message| &message.credentials)?;
         let operation = Operation::SetAcl {
             path: message.path,
-            acl: acl_or_open(message.acl).map_err(wire)?,
+            acl: acl_or_open(message.acl).map_err(to_status)?,
             version: expected_version(message.version),
         };
         match self.write(identities, operation, message.request_id).await? {
@@ -261,7 +261,7 @@ impl v1::znodes_server::Znodes for ZnodesService {
         let (message, identities) = self.context.open(request, |message| &message.credentials)?;
         let limits = self.context.coordinator.limits();
         limits.check_operations(message.operations.len()).map_err(to_status)?;
-        let operations = multi_operations(message.operations).map_err(wire)?;
+        let operations = multi_operations(message.operations).map_err(to_status)?;
         match self.write(identities, Operation::Multi(operations), message.request_id).await? {
             (WriteResult::Multi(results), zxid) => Ok(Response::new(v1::MultiResponse {
                 results: results.into_iter().map(Into::into).collect(),
@@ -283,7 +283,7 @@ impl v1::znodes_server::Znodes for ZnodesService {
 
     async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let (message, identities) = self.context.open(request, |message| &message.credentials)?;
-        let kind = watch_kind(message.kind).map_err(wire)?;
+        let kind = watch_kind(message.kind).map_err(to_status)?;
         let since: Option<Position> = message.since.map(Into::into);
         let coordinator = &self.context.coordinator;
         coordinator.limits().check_path(&message.path).map_err(to_status)?;
@@ -367,10 +367,6 @@ fn with_charge<M>(mut response: Response<M>, charge: Option<ResponseCharge>) -> 
         response.extensions_mut().insert(charge);
     }
     response
-}
-
-fn wire(error: WireError) -> Status {
-    to_status(error)
 }
 
 fn unexpected(result: &impl std::fmt::Debug) -> Status {
