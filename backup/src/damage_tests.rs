@@ -13,11 +13,12 @@ use quorate_core::id::Timestamp;
 use quorate_core::operations::batch::BatchBuilder;
 use quorate_core::operations::command::{Command, Create, EntryHeader, Operation, Origin};
 use quorate_core::state::{Digest, State};
+use quorate_core::text::human::hex;
 use quorate_core::tree::znode::CreateMode;
 use quorate_tooling::Silent;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::objects::{Archive, ClusterIds, Entries, EntriesMeta, Object, hex};
+use crate::objects::{Archive, ClusterIds, Entries, EntriesMeta, Object};
 use crate::partial_file::PartialFile;
 use crate::ranges::{Range, describe, exact_time, ranges};
 use crate::replay::rebuild;

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate::failover::Connection;
+use quorate_core::text::human::hex;
 use quorate_proto::v1;
 use quorate_tooling::{Error, Report, Result};
 
 use crate::cluster::{Cluster, read_error};
 use crate::destination::{Destination, Sink};
-use crate::objects::hex;
 
 /// How long to wait for the first message of a snapshot download. The timeout is long because the member must
 /// write its state to disk before it can start sending.

@@ -235,11 +235,6 @@ impl Entries {
     }
 }
 
-/// Formats a digest as a backup stores it: in lowercase hexadecimal.
-pub(crate) fn hex(digest: &[u8]) -> String {
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

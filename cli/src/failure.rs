@@ -84,6 +84,11 @@ impl Failure {
         Failure::new("other", OTHER, message)
     }
 
+    /// Creates the general error for a response that cannot be decoded.
+    pub fn invalid_response(error: impl fmt::Display) -> Failure {
+        Failure::other(format!("invalid response from a member: {error}"))
+    }
+
     /// Converts an error returned by the cluster. If the error has no detail text, the message names
     /// `subject` instead, which is usually the request's path.
     pub fn from_cluster(error: &quorate_core::error::Error, subject: &str) -> Failure {

@@ -19,14 +19,14 @@ use quorate::failover::Backoff;
 use quorate::failover::Connection;
 use quorate_core::error::ErrorKind;
 use quorate_core::operations::batch::Batch;
-use quorate_core::text::human::size;
+use quorate_core::text::human::{hex, size};
 use quorate_proto::v1;
 use quorate_tooling::{Error, Report, Result, now_ms};
 use serde::Serialize;
 use tokio::time::{Instant, sleep_until};
 
 use crate::cluster::{Cluster, respond};
-use crate::objects::{ClusterIds, Entries, EntriesMeta, Object, hex};
+use crate::objects::{ClusterIds, Entries, EntriesMeta, Object};
 use crate::ranges::{exact_time, gap_after_last_range};
 use crate::store::{Location, Store, StoredObject};
 use continuity::{Tail, check_ids};

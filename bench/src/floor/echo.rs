@@ -19,7 +19,7 @@ use crate::failure::{Failure, Outcome};
 use crate::generated::quorate::bench::v1::EchoMessage;
 use crate::generated::quorate::bench::v1::echo_client::EchoClient;
 use crate::generated::quorate::bench::v1::echo_server::{Echo, EchoServer};
-use crate::workloads::{Recorder, Stats, histogram};
+use crate::workloads::{Recorder, Stats, histogram, micros};
 
 /// Payload size of each message, in bytes.
 const PAYLOAD: usize = 100;
@@ -108,7 +108,7 @@ async fn unary(
                     pending.push(async move { client.unary(message()).await.map(|_| sent) });
                 }
                 let Some(completed) = pending.next().await else { return Ok::<_, Failure>(times) };
-                times.record(u64::try_from(completed?.elapsed().as_micros())?.max(1))?;
+                times.record(micros(completed?.elapsed()))?;
             }
         });
     }
@@ -142,7 +142,7 @@ async fn stream(
                 }
                 let Some(at) = sent.pop_front() else { return Ok::<_, Failure>(times) };
                 responses.message().await?.ok_or("the echo stream ended unexpectedly")?;
-                times.record(u64::try_from(at.elapsed().as_micros())?.max(1))?;
+                times.record(micros(at.elapsed()))?;
             }
         });
     }

@@ -6,7 +6,7 @@ use std::io::{Seek, SeekFrom, Write};
 use std::time::{Duration, Instant};
 
 use crate::failure::Outcome;
-use crate::workloads::{Recorder, Stats, histogram};
+use crate::workloads::{Recorder, Stats, histogram, micros};
 
 const BLOCK: [u8; 4096] = [7; 4096];
 /// Size of the preallocated file, in blocks (16 MiB).
@@ -36,7 +36,7 @@ fn measure(label: &str, mut file: File, duration: Duration, wrap: Option<u64>) -
         let started = Instant::now();
         file.write_all(&BLOCK)?;
         file.sync_data()?;
-        times.record(u64::try_from(started.elapsed().as_micros())?.max(1))?;
+        times.record(micros(started.elapsed()))?;
         count += 1;
     }
     Ok(recorder.finish(label, count).with_times(&times))

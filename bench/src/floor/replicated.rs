@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::cluster::MEMBERS;
 use crate::failure::Outcome;
-use crate::workloads::{Recorder, Stats, histogram};
+use crate::workloads::{Recorder, Stats, histogram, micros};
 
 /// A write or its acknowledgement. It starts with the write's number, and number 0 ends a thread.
 type Message = [u8; 100];
@@ -48,7 +48,7 @@ fn measure(client: &UdpSocket, duration: Duration) -> Outcome<Stats> {
         let started = Instant::now();
         count += 1;
         write(1 + count)?;
-        times.record(u64::try_from(started.elapsed().as_micros())?.max(1))?;
+        times.record(micros(started.elapsed()))?;
     }
     Ok(recorder.finish("replicated write, one at a time", count).with_times(&times))
 }

@@ -3,14 +3,14 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use hdrhistogram::Histogram;
 use tokio::task::JoinSet;
 
-use super::{Params, Recorder, Stats, histogram};
+use super::{Params, Recorder, Stats, histogram, micros};
 use crate::failure::Outcome;
 use crate::targets::{Connection, ResponseFuture};
 
@@ -121,9 +121,4 @@ impl Tally {
         }
         Ok(())
     }
-}
-
-/// Converts a duration to whole microseconds for a latency histogram. The result is at least 1.
-pub(super) fn micros(time: Duration) -> u64 {
-    u64::try_from(time.as_micros()).unwrap_or(u64::MAX).max(1)
 }

@@ -11,8 +11,7 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use super::closed_loop::micros;
-use super::{Params, Stats, ensure_nodes, histogram};
+use super::{Params, Stats, ensure_nodes, histogram, micros};
 use crate::cluster::Cluster;
 use crate::failure::Outcome;
 use crate::targets::{Connection, within};

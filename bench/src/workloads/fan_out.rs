@@ -12,8 +12,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::closed_loop::micros;
-use super::{Params, Recorder, Stats, TargetCluster, ensure, histogram};
+use super::{Params, Recorder, Stats, TargetCluster, ensure, histogram, micros};
 use crate::failure::Outcome;
 use crate::targets::{Freshness, within};
 

@@ -5,8 +5,7 @@ use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
 
-use super::closed_loop::micros;
-use super::{Params, Recorder, Stats, TargetCluster, ensure, histogram, unique};
+use super::{Params, Recorder, Stats, TargetCluster, ensure, histogram, micros, unique};
 use crate::failure::{Failure, Outcome};
 use crate::targets::within;
 

@@ -35,7 +35,7 @@ use crate::cluster::processes::cpu_micros;
 use crate::failure::Outcome;
 use crate::targets::{Connection, Freshness, Protocol};
 
-pub use stats::{Recorder, Stats, histogram};
+pub use stats::{Recorder, Stats, histogram, micros};
 
 /// The interval over which the servers' CPU usage is sampled. The servers count as idle once they use less
 /// than 10% of one CPU during an interval.

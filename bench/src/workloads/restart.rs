@@ -6,8 +6,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio::net::TcpStream;
 
-use super::closed_loop::micros;
-use super::{Params, Stats, ensure, histogram, tree};
+use super::{Params, Stats, ensure, histogram, micros, tree};
 use crate::cluster::{Cluster, MEMBERS};
 use crate::failure::Outcome;
 use crate::targets::{Connection, Freshness, within};

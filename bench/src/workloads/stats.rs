@@ -1,6 +1,6 @@
 //! The statistics of a workload run, and the recorder that collects them.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 use serde::Serialize;
@@ -47,6 +47,11 @@ impl Stats {
 /// Creates an empty latency histogram with three significant digits.
 pub fn histogram() -> Histogram<u64> {
     Histogram::new(3).expect("3 significant digits is a valid histogram precision")
+}
+
+/// Converts a duration to whole microseconds for a latency histogram. The result is at least 1.
+pub fn micros(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX).max(1)
 }
 
 /// Measures elapsed time and the CPU time of the servers and of this process.

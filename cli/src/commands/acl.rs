@@ -73,11 +73,8 @@ async fn get(context: &mut Context, path: String) -> Outcome {
         .into_inner();
     context.api.observe_zxid(response.zxid);
     let stat = response.stat.map(Stat::from).unwrap_or_default();
-    let entries: Vec<AclEntry> = response
-        .acl
-        .unwrap_or_default()
-        .try_into()
-        .map_err(|error| Failure::other(format!("invalid response from a member: {error}")))?;
+    let entries: Vec<AclEntry> =
+        response.acl.unwrap_or_default().try_into().map_err(Failure::invalid_response)?;
     let acl: Vec<AclEntryJson> = entries.iter().map(Into::into).collect();
     let document = AclJson { path, zxid: response.zxid, version: stat.aversion, acl: Some(acl) };
     context.output.show(&document, |style| {

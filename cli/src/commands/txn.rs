@@ -76,7 +76,7 @@ pub async fn run(arguments: TxnArguments, context: &mut Context) -> Outcome {
         .into_iter()
         .map(WriteResult::try_from)
         .collect::<Result<_, _>>()
-        .map_err(|error| Failure::other(format!("invalid response from a member: {error}")))?;
+        .map_err(Failure::invalid_response)?;
     let results =
         names.into_iter().zip(&results).map(|(operation, result)| result_json(operation, result)).collect();
     let document = TxnJson { zxid: response.zxid, results };

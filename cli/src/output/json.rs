@@ -101,11 +101,6 @@ impl From<&AclEntry> for AclEntryJson {
     }
 }
 
-/// Formats bytes as lowercase hexadecimal.
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use quorate_core::id::{SessionId, Timestamp, Zxid};

@@ -1,4 +1,4 @@
-//! Formats sizes and durations for display.
+//! Formats sizes, durations and digests.
 
 /// Formats a size in binary units, such as "512 B", "1.5 KiB" or "3.0 MiB".
 pub fn size(bytes: u64) -> String {
@@ -27,6 +27,11 @@ pub fn duration(ms: u64) -> String {
         3600..86400 => format!("{}h {}m", seconds / 3600, seconds % 3600 / 60),
         _ => format!("{}d {}h", seconds / 86400, seconds % 86400 / 3600),
     }
+}
+
+/// Formats bytes as lowercase hexadecimal.
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

@@ -82,7 +82,7 @@ pub async fn health(call: &Call<'_>, name: &str, is_id: bool) -> Result<Response
     };
     let (code, worst) = match records.iter().map(summary).max() {
         Some(worst) => worst,
-        None if is_filtered => return Err(Failure::new(StatusCode::FORBIDDEN, "Permission denied")),
+        None if is_filtered => return Err(Failure::denied()),
         None => return Err(Failure::not_found(format!("service {} not found on this node", quoted(name)))),
     };
     let mut items = records.iter().map(|record| {
@@ -109,7 +109,7 @@ pub async fn services(call: &Call<'_>) -> Result<Response, Failure> {
 pub async fn service(call: &Call<'_>, id: &str) -> Result<Response, Failure> {
     let (found, is_filtered) = own_instances(call, Some(id)).await?;
     if found.is_empty() && is_filtered {
-        return Err(Failure::new(StatusCode::FORBIDDEN, "Permission denied"));
+        return Err(Failure::denied());
     }
     let (service, entry) = found.first().ok_or_else(|| unknown(id))?;
     let record = Record::new(service, entry);

@@ -64,6 +64,11 @@ impl Failure {
         if self.status == StatusCode::SERVICE_UNAVAILABLE { Failure::internal(self.message) } else { self }
     }
 
+    /// Returns a failure with status 403, in Consul's wording.
+    pub fn denied() -> Failure {
+        Failure::new(StatusCode::FORBIDDEN, "Permission denied")
+    }
+
     /// Returns a failure with status 404.
     pub fn not_found(message: impl Into<String>) -> Failure {
         Failure::new(StatusCode::NOT_FOUND, message)
@@ -98,7 +103,7 @@ impl From<Error> for Failure {
             }
             // The path was resolved from an id, and may name a service that the caller cannot read.
             ErrorKind::NoAuth if error.detail.starts_with('/') => {
-                return Failure::new(StatusCode::FORBIDDEN, "Permission denied");
+                return Failure::denied();
             }
             ErrorKind::NoAuth => {
                 return Failure::new(StatusCode::FORBIDDEN, format!("Permission denied: {}", error.detail));

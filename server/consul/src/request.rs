@@ -128,7 +128,7 @@ impl<'a> Call<'a> {
     /// Fails unless the caller may read the instance.
     pub fn check_visible(&self, service: &ServiceName, entry: &Arc<Entry>) -> Result<(), Failure> {
         match self.discovery().visible(service, [entry], &self.identities).is_empty() {
-            true => Err(Failure::new(StatusCode::FORBIDDEN, "Permission denied")),
+            true => Err(Failure::denied()),
             false => Ok(()),
         }
     }

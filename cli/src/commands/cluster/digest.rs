@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use clap::Args;
+use quorate_core::text::human::hex;
 use quorate_proto::v1;
 use serde::Serialize;
 
 use crate::api::Call;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
-use crate::output::json::hex;
 use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
 

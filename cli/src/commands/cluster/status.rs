@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use clap::Args;
 use quorate_core::health::{CLOCK_SKEW_MS, Cause, MemberState};
 use quorate_core::id::Timestamp;
+use quorate_core::text::human::hex;
 use quorate_proto::convert::health::{MemberSummary, members};
 use quorate_proto::v1;
 use serde::Serialize;
@@ -16,7 +17,6 @@ use super::{check, role};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::human::{duration, instant, size};
-use crate::output::json::hex;
 use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
 

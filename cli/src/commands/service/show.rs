@@ -109,8 +109,7 @@ impl InstanceJson {
 pub fn instance(mut wire: v1::Instance) -> Outcome<InstanceJson> {
     let (registered_zxid, changed_zxid, session) = (wire.registered_zxid, wire.changed_zxid, wire.session_id);
     let (stale, checks) = (wire.stale, std::mem::take(&mut wire.check_results));
-    let instance = Instance::try_from(wire)
-        .map_err(|error| Failure::other(format!("invalid response from a member: {error}")))?;
+    let instance = Instance::try_from(wire).map_err(Failure::invalid_response)?;
     Ok(InstanceJson {
         status: instance.status().name(),
         endpoint: instance.endpoint(""),

@@ -4,12 +4,12 @@ use std::path::PathBuf;
 
 use clap::Args;
 use quorate_backup::snapshot_file;
+use quorate_core::text::human::hex;
 use serde::Serialize;
 
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::human::{now_ms, size, time};
-use crate::output::json::hex;
 use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
 

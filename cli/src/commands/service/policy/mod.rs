@@ -495,11 +495,10 @@ pub(super) async fn read(context: &mut Context, service: &ServiceName) -> Outcom
     match response.await {
         Ok(response) => {
             let response = response.into_inner();
-            let invalid = |error| Failure::other(format!("invalid response from a member: {error}"));
             let mut policy = response.policy.unwrap_or_default();
             let routes = policy.routes.take().map(Vec::from).unwrap_or_default();
             let keys = policy.keys.map(KeyOptions::from).unwrap_or_default();
-            let policy = Policy::try_from(policy).map_err(invalid)?;
+            let policy = Policy::try_from(policy).map_err(Failure::invalid_response)?;
             Ok(Current {
                 policy,
                 routes,
