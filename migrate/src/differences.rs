@@ -5,6 +5,7 @@ use quorate_core::access::tenants::QUOTA_ROOT;
 use quorate_core::id::SessionId;
 use quorate_core::operations::bulk::NodeImage;
 use quorate_core::state::EPHEMERALS_MAX;
+use quorate_core::tree::path::CONFIG_PATH;
 
 use crate::finding::{Finding, Problem, Tally};
 use crate::tree::{Entry, Tree};
@@ -50,7 +51,7 @@ pub fn find(tree: &Tree, enforces_quota: bool) -> Vec<Finding> {
         tally.add(EPHEMERALS, SessionId(*session));
     }
     if tree.config_acl.as_deref().is_some_and(|acl| acl != AclEntry::readable()) {
-        tally.add(CONFIG_ACL, "/zookeeper/config");
+        tally.add(CONFIG_ACL, CONFIG_PATH);
     }
     tally.into_findings()
 }

@@ -1,6 +1,7 @@
 //! An in-memory replica of ZooKeeper's state: a [`Tree`] and its last applied zxid. It checks that
 //! transactions arrive without gaps, and verifies the tree against ZooKeeper's digests.
 
+use quorate_core::tree::path::CONFIG_PATH;
 use quorate_tooling::Error;
 use serde::{Deserialize, Serialize};
 
@@ -91,7 +92,7 @@ impl Replica {
             )));
         }
         for change in changes {
-            if matches!(&change, Change::SetData { path, .. } if path == "/zookeeper/config") {
+            if matches!(&change, Change::SetData { path, .. } if path == CONFIG_PATH) {
                 self.reconfigured = zxid;
             }
             self.tree.apply(change, zxid, time);

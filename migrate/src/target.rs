@@ -12,7 +12,7 @@ use quorate_core::access::acl::AclEntry;
 use quorate_core::error::ErrorKind;
 use quorate_core::id::{SessionId, Zxid};
 use quorate_core::operations::bulk::{BulkOperation, NodeImage};
-use quorate_core::tree::path::{is_reserved, is_within};
+use quorate_core::tree::path::{CONFIG_PATH, is_reserved, is_within};
 use quorate_tooling::{Error, Report};
 
 use crate::cluster::Cluster;
@@ -81,7 +81,7 @@ pub async fn check_available<C: Cluster>(cluster: &mut C) -> Result<Option<Recor
 async fn first_content<C: Cluster>(cluster: &mut C, ignored: &[&str]) -> Result<Option<String>, Error> {
     let mut cursor = C::Cursor::default();
     while let Some(NodeImage { path, data, .. }) = cluster.next_node(&mut cursor).await? {
-        let is_own = is_within(&path, "/quorate") || path == "/zookeeper/config" || ignored.contains(&&*path);
+        let is_own = is_within(&path, "/quorate") || path == CONFIG_PATH || ignored.contains(&&*path);
         if !is_own && (!is_reserved(&path) || data.is_some_and(|data| !data.is_empty())) {
             return Ok(Some(format!("the node {path}")));
         }
@@ -118,7 +118,7 @@ pub fn list_rejections(mut rejections: impl Iterator<Item = String>) -> Result<(
 
 /// Returns whether `path` belongs to Quorate itself, so that a migration must not copy or delete it.
 fn is_clusters_own(path: &str) -> bool {
-    is_within(path, "/quorate") || is_within(path, RECORD_PATH) || path == "/zookeeper/config"
+    is_within(path, "/quorate") || is_within(path, RECORD_PATH) || path == CONFIG_PATH
 }
 
 impl<'a, C: Cluster> Target<'a, C> {

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use quorate_core::access::acl::AclEntry;
 use quorate_core::id::{SessionId, Timestamp, Zxid};
 use quorate_core::operations::bulk::{NodeImage, NodeKind};
-use quorate_core::tree::path;
+use quorate_core::tree::path::{self, CONFIG_PATH};
 
 use crate::transaction::Change;
 
@@ -255,7 +255,7 @@ impl Tree {
             }
             Change::SetAcl { path, acl, aversion } => {
                 let acl = self.intern(acl);
-                if path == "/zookeeper/config" {
+                if path == CONFIG_PATH {
                     self.config_acl = Some(acl.clone());
                 }
                 self.update(&path, |node| (node.acl, node.aversion) = (acl, aversion));

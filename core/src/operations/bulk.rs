@@ -13,7 +13,7 @@ use crate::cluster::version::ClusterVersion;
 use crate::error::{Error, ErrorKind};
 use crate::id::{SessionId, Timestamp, Zxid};
 use crate::operations::reply::WriteResult;
-use crate::tree::path;
+use crate::tree::path::{self, CONFIG_PATH};
 use crate::tree::znode::Stat;
 
 /// The highest zxid that a bulk write may contain. The limit leaves enough zxids for all later transactions.
@@ -210,7 +210,7 @@ impl NodeImage {
         path::validate(&self.path)?;
         let invalid =
             |kind, problem: &str| Err(Error::new(kind, format!("{}: {problem}", path::excerpt(&self.path))));
-        if self.path == "/zookeeper/config" {
+        if self.path == CONFIG_PATH {
             return invalid(
                 ErrorKind::BadArguments,
                 "this node is maintained by the cluster and cannot be written by clients",

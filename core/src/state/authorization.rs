@@ -13,10 +13,7 @@ use crate::access::{Access, Decision};
 use crate::error::{Error, ErrorKind};
 use crate::id::Zxid;
 use crate::tree::node::Slot;
-use crate::tree::path;
-
-/// The path of the node that lists the cluster's members. ZooKeeper clients read it to find the servers.
-const MEMBERSHIP: &str = "/zookeeper/config";
+use crate::tree::path::{self, CONFIG_PATH};
 
 impl State {
     /// Returns the parsed access control configuration: all roles, and the cluster-wide access policy. The
@@ -65,7 +62,7 @@ impl State {
     /// no role has a rule.
     fn default_permits(&self, path: &str, requested: Permissions, identities: &[Identity]) -> bool {
         let is_read = requested.intersects(Permissions::READ);
-        if !self.access.policy().denies_by_default || is_read && path == MEMBERSHIP {
+        if !self.access.policy().denies_by_default || is_read && path == CONFIG_PATH {
             return true;
         }
         match self.access.built_in_role(identities) {
@@ -206,8 +203,9 @@ impl State {
     /// Returns true if [`State::roles_permit_read`] gives the same result for both paths, no matter who the
     /// caller is. The check is conservative: it may return false even though the results are the same.
     pub fn has_same_readers_by_role(&self, one: &str, other: &str) -> bool {
-        let is_special =
-            |path: &str| roles::is_in_roles_subtree(path) || roles::is_admin_only(path) || path == MEMBERSHIP;
+        let is_special = |path: &str| {
+            roles::is_in_roles_subtree(path) || roles::is_admin_only(path) || path == CONFIG_PATH
+        };
         one == other || !is_special(one) && !is_special(other) && self.access.has_same_rules(one, other)
     }
 

@@ -14,6 +14,7 @@ use crate::id::Zxid;
 use crate::operations::command::{EntryHeader, Operation};
 use crate::operations::reply::WriteResult;
 use crate::tree::node::Kind;
+use crate::tree::path::CONFIG_PATH;
 
 /// Returns the version of a member list in the format of `/zookeeper/config`, parsed from its hexadecimal
 /// `version=…` line. Returns `None` if there is no valid line of that form.
@@ -115,7 +116,7 @@ impl State {
     }
 
     pub(super) fn publish_config(&mut self, transaction: &mut Transaction<'_>, text: &Bytes) -> WriteResult {
-        let stat = self.replace_data(transaction, CONFIG, "/zookeeper/config", Some(text));
+        let stat = self.replace_data(transaction, CONFIG, CONFIG_PATH, Some(text));
         WriteResult::DataSet(stat)
     }
 }

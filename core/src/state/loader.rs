@@ -12,6 +12,7 @@ use crate::access::acl::AclEntry;
 use crate::access::acl_table::ID_LOADED_MAX;
 use crate::cluster::ClusterRecord;
 use crate::record::codec::{DecodeError, Reader};
+use crate::tree::path::CONFIG_PATH;
 use crate::watches::change_log::ChangeLog;
 
 use crate::id::{Position, SessionId, Timestamp, Zxid};
@@ -132,7 +133,7 @@ impl StateLoader {
         }
         state.tree.link_all().map_err(LoadError::Inconsistent)?;
         let reserved = [(ROOT, "/"), (ZOOKEEPER, "/zookeeper"), (QUOTA, "/zookeeper/quota")];
-        for (slot, path) in reserved.into_iter().chain([(CONFIG, "/zookeeper/config")]) {
+        for (slot, path) in reserved.into_iter().chain([(CONFIG, CONFIG_PATH)]) {
             if state.tree.lookup(path) != Some(slot) {
                 return Err(LoadError::Inconsistent("a reserved node is missing"));
             }

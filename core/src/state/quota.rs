@@ -14,7 +14,7 @@ use crate::access::acl::{AclEntry, Permissions};
 use crate::access::tenants::{QUOTA_ROOT, exceeded, is_exempt_at_root};
 use crate::error::{Error, ErrorKind};
 use crate::tree::node::Slot;
-use crate::tree::path::{self, is_within};
+use crate::tree::path::{self, CONFIG_PATH, is_within};
 
 const LIMITS: &str = "zookeeper_limits";
 const STATS: &str = "zookeeper_stats";
@@ -241,7 +241,7 @@ pub(super) fn is_stats_node(path: &str) -> bool {
 /// Returns whether the node at `path` is exempt from quotas, because it is in `/zookeeper/quota` or
 /// `/zookeeper/config`.
 fn is_uncounted(path: &str) -> bool {
-    is_within(path, QUOTA_ROOT) || is_within(path, "/zookeeper/config")
+    is_within(path, QUOTA_ROOT) || is_within(path, CONFIG_PATH)
 }
 
 fn stats_text(count: i64, bytes: i64) -> String {

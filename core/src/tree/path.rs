@@ -10,12 +10,15 @@ use crate::error::Error;
 /// very large amount of data.
 pub const PATH_BYTES_MAX: usize = 8 * 1024;
 
+/// The path of the node that lists the cluster's members. ZooKeeper clients read it to find the servers.
+pub const CONFIG_PATH: &str = "/zookeeper/config";
+
 /// The nodes that can be neither created nor deleted.
-pub const RESERVED: [&str; 4] = ["/", "/zookeeper", "/zookeeper/quota", "/zookeeper/config"];
+pub const RESERVED: [&str; 4] = ["/", "/zookeeper", "/zookeeper/quota", CONFIG_PATH];
 
 /// Returns whether `path` is a reserved node, which can be neither created nor deleted.
 pub fn is_reserved(path: &str) -> bool {
-    path.len() <= "/zookeeper/config".len() && RESERVED.contains(&path)
+    path.len() <= CONFIG_PATH.len() && RESERVED.contains(&path)
 }
 
 /// Checks that `path` is a valid node path.

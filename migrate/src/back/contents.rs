@@ -9,7 +9,7 @@ use quorate_core::id::SessionId;
 use quorate_core::kv::layout;
 use quorate_core::operations::bulk::{NodeImage, NodeKind};
 use quorate_core::state::{State, published_version};
-use quorate_core::tree::path;
+use quorate_core::tree::path::{self, CONFIG_PATH};
 
 use crate::differences::hard_quota_of;
 use crate::finding::{Finding, Problem, Tally};
@@ -83,7 +83,7 @@ impl<'a> Contents<'a> {
         self.state.scan("/", None).filter(|node| !is_admin_only(&node.path)).map(|node| match node.kind {
             NodeKind::Ephemeral(owner) => NodeImage { kind: NodeKind::Ephemeral(self.id_of(owner)), ..node },
             // ZooKeeper fills in its own servers.
-            _ if node.path == "/zookeeper/config" => NodeImage { data: Some(Bytes::new()), ..node },
+            _ if node.path == CONFIG_PATH => NodeImage { data: Some(Bytes::new()), ..node },
             _ => node,
         })
     }

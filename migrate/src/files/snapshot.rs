@@ -13,6 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flate2::read::GzDecoder;
 use quorate_core::access::acl::{AclEntry, Permissions};
+use quorate_core::tree::path::CONFIG_PATH;
 
 use super::snappy::SnappyReader;
 use crate::input::{Input, ReadError};
@@ -107,7 +108,7 @@ pub fn read_tree(input: &mut Input<impl Read>, progress: &dyn Fn(usize)) -> Resu
             pzxid: input.long()?,
         };
         // A server writes its own configuration node outside any transaction.
-        if path == "/zookeeper/config" {
+        if path == CONFIG_PATH {
             tree.config_acl = Some(node.acl);
         } else {
             zxid_max = zxid_max.max(node.czxid).max(node.mzxid).max(node.pzxid);
