@@ -19,9 +19,9 @@ impl Outage {
     /// Records that a stream or connection attempt has failed. Prints a warning with `reason` only for the
     /// first failure of an outage, and for the first about a certificate, which waiting will not repair.
     pub fn begin(&mut self, output: &Output, reason: &dyn Display) {
-        let is_news = reason.to_string().contains("certificate")
+        let is_new_reason = reason.to_string().contains("certificate")
             && !std::mem::replace(&mut self.has_named_certificate, true);
-        if !std::mem::replace(&mut self.is_disconnected, true) || is_news {
+        if !std::mem::replace(&mut self.is_disconnected, true) || is_new_reason {
             output.warn(&format!("disconnected: {reason}; reconnecting"));
         }
     }

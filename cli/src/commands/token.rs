@@ -92,9 +92,9 @@ pub async fn run(arguments: TokenArguments, context: &mut Context) -> Outcome {
         }
         TokenCommand::Revoke { token } => {
             let token = token.trim().trim_start_matches("token:");
-            let wanted = Token::id_in(token.as_bytes()).unwrap_or(token);
+            let id_or_name = Token::id_in(token.as_bytes()).unwrap_or(token);
             let mut tokens = list(context).await?;
-            tokens.retain(|known| known.id == wanted || known.name == wanted);
+            tokens.retain(|known| known.id == id_or_name || known.name == id_or_name);
             if tokens.is_empty() {
                 return Err(Failure::not_found("no token has this id or name; see `quorate token list`"));
             }

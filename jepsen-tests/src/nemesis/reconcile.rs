@@ -56,10 +56,10 @@ impl Nemesis for Reconcile {
 
 async fn reconcile(
     cluster: &mut Cluster,
-    wanted: &[u64],
+    desired: &[u64],
     random: &mut fastrand::Rng,
 ) -> Result<(), ClusterError> {
-    let (program, peers) = (Binaries::find()?.quorate, cluster.peer_list(wanted));
+    let (program, peers) = (Binaries::find()?.quorate, cluster.peer_list(desired));
     for round in 0..INTERRUPTIONS {
         let mut commands = Vec::new();
         for _ in 0..2 {
@@ -75,5 +75,5 @@ async fn reconcile(
             command.wait()?;
         }
     }
-    cluster.reconcile(wanted).await
+    cluster.reconcile(desired).await
 }

@@ -53,12 +53,12 @@ impl ClusterAdmin {
         self.coordinator.replica().change_membership(change).await
     }
 
-    /// Takes at most one step towards the `wanted` membership, and returns what remains.
+    /// Takes at most one step towards the requested membership, and returns what remains.
     ///
     /// # Errors
     /// The same as [`ClusterAdmin::change_membership`].
-    pub async fn reconcile(&self, wanted: &v1::ReconcileRequest) -> Result<v1::ReconcileResponse, Error> {
-        self.coordinator.replica().reconcile(wanted).await
+    pub async fn reconcile(&self, request: &v1::ReconcileRequest) -> Result<v1::ReconcileResponse, Error> {
+        self.coordinator.replica().reconcile(request).await
     }
 
     /// Replaces member `old` with member `new`, even if `old` is healthy.

@@ -136,7 +136,7 @@ impl IntoResponse for Failure {
 }
 
 /// Repeats `attempt` while a queue is full or a rate limit applies. Consul's clients treat a 429 as final.
-pub async fn patiently<T, F: Future<Output = Result<T, Failure>>>(
+pub async fn retry_transient<T, F: Future<Output = Result<T, Failure>>>(
     mut attempt: impl FnMut() -> F,
 ) -> Result<T, Failure> {
     let (started, mut backoff) = (Instant::now(), Backoff::BACKGROUND);

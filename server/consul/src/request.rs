@@ -24,7 +24,7 @@ use quorate_frontends::credentials::authenticate;
 use quorate_transport::security::socket::Caller;
 use tokio::time::timeout;
 
-use crate::failure::{Failure, patiently, quoted};
+use crate::failure::{Failure, quoted, retry_transient};
 use crate::node::Node;
 use crate::{Components, Shared, duration};
 
@@ -205,7 +205,7 @@ impl<'a> Call<'a> {
         let (mut chunks, mut received) = (body.into_data_stream(), Vec::new());
         // Requests that each held a part of their memory could wait for one another.
         if declared <= bytes_max {
-            patiently(|| ready(charge.add(declared).map_err(Failure::from))).await?;
+            retry_transient(|| ready(charge.add(declared).map_err(Failure::from))).await?;
         }
         let receive = async {
             while declared.max(received.len()) <= bytes_max {

@@ -18,7 +18,7 @@ use quorate_core::registry::Health;
 use quorate_core::registry::names::check_label;
 use quorate_transport::security::socket::Caller;
 
-use crate::failure::{Failure, patiently, quoted};
+use crate::failure::{Failure, quoted, retry_transient};
 use crate::fields::Fields;
 use crate::kv::session::{self, Scope};
 use crate::query::{NodeShape, Query, Selection, Shape};
@@ -253,7 +253,7 @@ async fn serve(
     let mut call = Call::new(shared, components, caller, head).await?;
     // Writes are boxed, so that their large futures do not add to the memory of every blocking query.
     match endpoint {
-        Endpoint::Read(endpoint) => patiently(|| read(&call, endpoint, name)).await,
+        Endpoint::Read(endpoint) => retry_transient(|| read(&call, endpoint, name)).await,
         Endpoint::Write(endpoint) => {
             let fields = match endpoint {
                 Write::Register | Write::RegisterCheck => {
@@ -263,12 +263,14 @@ async fn serve(
                 Write::UpdateCheck => Fields::parse(&call.body(body, BODY_BYTES_MAX).await?)?,
                 _ => Fields::default(),
             };
-            patiently(|| Box::pin(write(&call, endpoint, name, fields.clone()))).await?;
+            retry_transient(|| Box::pin(write(&call, endpoint, name, fields.clone()))).await?;
             Ok(StatusCode::OK.into_response())
         }
         Endpoint::Store(endpoint) => {
             let body = call.body(body, kv::BYTES_MAX).await?;
-            patiently(|| store(&call, endpoint, &method, key, &body)).await.map_err(Failure::for_lock_clients)
+            retry_transient(|| store(&call, endpoint, &method, key, &body))
+                .await
+                .map_err(Failure::for_lock_clients)
         }
     }
 }

@@ -160,13 +160,13 @@ impl Lookup<'_> {
             };
         }
         let is_alias = |(_, instances): &Pool<'_>| instances.iter().all(|instance| ip(instance).is_none());
-        let is_wanted = |address: &IpAddr| self.wants(&RData::from(*address));
+        let is_requested = |address: &IpAddr| self.wants(&RData::from(*address));
         let wants_address = matches!(kind, RecordType::A | RecordType::AAAA | RecordType::ANY);
         if wants_address || pools.iter().all(is_alias) {
             // These records have no weights, so each response holds one pool, drawn by weight.
             let has_records = |pool: &&Pool<'_>| {
                 is_alias(pool)
-                    || pool.1.iter().filter_map(|instance| ip(instance)).any(|address| is_wanted(&address))
+                    || pool.1.iter().filter_map(|instance| ip(instance)).any(|address| is_requested(&address))
             };
             let Some(pool) = self.draw(pools.iter().filter(has_records).map(|pool| (pool.0, pool))) else {
                 return Some(Response::default());
@@ -177,7 +177,7 @@ impl Lookup<'_> {
                 return Some(Response { answers: vec![alias], ..Response::default() });
             }
             let addresses: BTreeSet<IpAddr> =
-                pool.1.iter().filter_map(|instance| ip(instance)).filter(is_wanted).collect();
+                pool.1.iter().filter_map(|instance| ip(instance)).filter(is_requested).collect();
             return Some(self.answer(self.sample(addresses).into_iter().map(RData::from)));
         }
         match kind {

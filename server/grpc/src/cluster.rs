@@ -145,14 +145,14 @@ impl v1::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<v1::ReconcileRequest>,
     ) -> Result<Response<v1::ReconcileResponse>, Status> {
-        let (wanted, identities) = self.context.open(request, |_| &[])?;
+        let (message, identities) = self.context.open(request, |_| &[])?;
         let reconciled = async {
             self.administration
                 .authorise(&self.context.coordinator, "reconcile", &identities, Role::Admin)
                 .await?;
-            wanted.voters.iter().try_for_each(|peer| check_address("voters", peer))?;
-            wanted.observers.iter().try_for_each(|peer| check_address("observers", peer))?;
-            self.backend.admin.reconcile(&wanted).await
+            message.voters.iter().try_for_each(|peer| check_address("voters", peer))?;
+            message.observers.iter().try_for_each(|peer| check_address("observers", peer))?;
+            self.backend.admin.reconcile(&message).await
         };
         let response = reconciled.await.map_err(to_status)?;
         if let (Some(audit), Some(step)) = (&self.administration.audit, &response.taken) {

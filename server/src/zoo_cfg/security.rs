@@ -200,14 +200,14 @@ fn convert_peers(
     };
     let has_key = has(file, "keyStore") || given.tls_certificate.is_some();
     let has_ca = has(file, "trustStore") || given.tls_client_ca.is_some() || given.tls_peer_ca.is_some();
-    let is_asked = file.flag("sslQuorum")?;
-    if is_asked && !(has_key && has_ca) {
+    let is_requested = file.flag("sslQuorum")?;
+    if is_requested && !(has_key && has_ca) {
         return Err(
             "sslQuorum requires ssl.quorum.keyStore.location and ssl.quorum.trustStore.location".into()
         );
     }
     // An open peer port would give away everything that a TLS-only client port protects.
-    if is_asked || is_tls_only && has_ca && given.peer_tls != Some(TlsMode::Required) {
+    if is_requested || is_tls_only && has_ca && given.peer_tls != Some(TlsMode::Required) {
         settings.peer_tls =
             Some(if file.flag("portUnification")? { TlsMode::Both } else { TlsMode::Required });
         let is_verified = file

@@ -315,8 +315,8 @@ impl<V: Variant> XdsStream<V> {
         }
         for service in &dirty.services {
             let is_named = routes.of_service(service).any(|name| name != ALL_ROUTES);
-            let may_be_wanted = is_named || (wants_all && self.cache.covers(service));
-            let snapshot = may_be_wanted.then(|| self.cache.snapshot(service));
+            let may_be_subscribed = is_named || (wants_all && self.cache.covers(service));
+            let snapshot = may_be_subscribed.then(|| self.cache.snapshot(service));
             let Some(snapshot) = snapshot.filter(|snapshot| is_named || snapshot.is_listed) else {
                 self.order.withdraw(service);
                 continue;

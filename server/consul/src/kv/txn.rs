@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::session::parse_id;
 use super::{EntryJson, cas, encode, path_of, prepare_read};
 use crate::blocking;
-use crate::failure::{Failure, patiently, quoted};
+use crate::failure::{Failure, quoted, retry_transient};
 use crate::fields::Fields;
 use crate::request::Call;
 
@@ -60,9 +60,10 @@ pub async fn run(call: &Call<'_>, body: &[u8]) -> Result<Response, Failure> {
             let results =
                 || Vec::from_iter(entries.iter().map(|entry| json!({ "KV": EntryJson::from(entry) })));
             // The transaction has been applied, so only its response may be retried, and a 429 would mislead.
-            let response =
-                patiently(|| encode(call, &entries, || json!({ "Results": results(), "Errors": null })))
-                    .await;
+            let response = retry_transient(|| {
+                encode(call, &entries, || json!({ "Results": results(), "Errors": null }))
+            })
+            .await;
             let unsent = |_| {
                 Failure::internal("the transaction succeeded, but its results do not fit in client_memory_mb")
             };

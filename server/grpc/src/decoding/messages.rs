@@ -237,8 +237,8 @@ fn decompress(
         .map_err(|error| corrupt(&error))?;
     let (mut part, mut limit) = ([0; 8 << 10], range.len());
     while limit > 0 {
-        let wanted = part.len().min(limit);
-        let length = reader.read(&mut part[..wanted]).map_err(|error| corrupt(&error))?;
+        let length_max = part.len().min(limit);
+        let length = reader.read(&mut part[..length_max]).map_err(|error| corrupt(&error))?;
         if length == 0 {
             return Ok(true);
         }
