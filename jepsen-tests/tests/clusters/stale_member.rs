@@ -10,6 +10,7 @@ use quorate_proto::v1::cluster_client::ClusterClient;
 use quorate_proto::v1::registry_client::RegistryClient;
 use quorate_proto::v1::znodes_client::ZnodesClient;
 use quorate_proto::v1::{self, consistency::Level};
+use quorate_testing::zookeeper::records::{Session, framed};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{Instant, sleep, timeout};
@@ -79,10 +80,9 @@ async fn create_and_observe(
 struct ZooKeeper(TcpStream);
 
 impl ZooKeeper {
-    async fn connect(address: &str, timeout_ms: u32) -> ZooKeeper {
+    async fn connect(address: &str, timeout_ms: i32) -> ZooKeeper {
         let mut client = ZooKeeper(TcpStream::connect(address).await.expect("the port is open"));
-        let request =
-            [&[0; 12][..], &timeout_ms.to_be_bytes(), &[0; 8], &16_u32.to_be_bytes(), &[0; 16]].concat();
+        let request = Session { timeout_ms, ..Session::default() }.encode();
         client.call(&request).await.expect("the session opens");
         client
     }
@@ -93,7 +93,7 @@ impl ZooKeeper {
     }
 
     async fn call(&mut self, request: &[u8]) -> std::io::Result<()> {
-        self.0.write_all(&[&(request.len() as u32).to_be_bytes(), request].concat()).await?;
+        self.0.write_all(&framed(request)).await?;
         let mut response = vec![0; self.0.read_u32().await? as usize];
         self.0.read_exact(&mut response).await.map(drop)
     }
