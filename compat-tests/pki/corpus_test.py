@@ -174,6 +174,25 @@ class Corpus(Fixture):
         self.until("a warning", lambda: "can issue any identity" in self.log("member"))
         self.assertIn("can issue any identity", self.sh("quorate tls check --certificate short.pem --ca trusted"))
 
+    def test_a_certificate_labelled_as_pinned_cannot_issue_despite_ca_true(self) -> None:
+        self.sh("sed 's/ CERTIFICATE-----/ PINNED CERTIFICATE-----/' twin.pem issuing.pem >pinned.pem")
+        self.join("trusted", "pinned regional")
+        self.join("with-root.pem", "by-twin twin")
+        self.join("with-intermediate.pem", "by-issuing issuing")
+        self.serve("server-only", "client.portUnification=true")
+        self.until("the start", lambda: "member started" in self.log("member"))
+        for chain, key, reason in [
+            ("twin", "twin", None),
+            ("issuing", "issuing", None),
+            ("by-twin", "by-twin", "PINNED"),
+            ("with-root", "by-twin", "not signed by a trusted CA"),
+            ("with-intermediate", "by-issuing", "PINNED"),
+        ]:
+            with self.subTest(chain):
+                self.assertEqual(self.is_served(self.context(f"{chain}.pem", f"{key}.key")), reason is None)
+                self.check(f"{chain}.pem --ca trusted", reason)
+        self.assertNotIn("can issue any identity", self.log("member"))
+
     def test_a_common_name_counts_only_without_alternatives_and_for_a_listed_host(self) -> None:
         self.join("trusted", "root")
         lines = [

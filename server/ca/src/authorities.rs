@@ -3,6 +3,7 @@
 //! - A listed CA whose issuer is listed too is an intermediate, so the whole chain above it is validated.
 //! - Any other listed CA is a trust anchor. webpki takes anchors on faith, so this module checks them.
 //! - Every listed certificate is also pinned: a remote end may present exactly these bytes as its own.
+//! - A certificate with the PEM label `PINNED CERTIFICATE` is not a CA, whatever its extensions say.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -151,6 +152,9 @@ impl Authorities {
             if !ca.is_ca {
                 return Err(not_a_ca(&ca));
             }
+            if let Some(pinned) = self.listed.iter().find(|listed| !listed.is_ca && listed.der == ca.der) {
+                return Err(not_a_ca(pinned));
+            }
             revocations.check(&ca)?;
             revocations.verify_lists_of(&ca)?;
         }
@@ -205,6 +209,11 @@ impl Authorities {
 }
 
 fn not_a_ca(issuer: &Certificate) -> Rejection {
+    if Certificate::parse(&issuer.der).is_some_and(|unlabelled| unlabelled.is_ca) {
+        return Rejection::Invalid(format!(
+            "{issuer} cannot issue others: it is listed as a PINNED CERTIFICATE"
+        ));
+    }
     Rejection::Invalid(format!(
         "{issuer} cannot issue others: a CA needs X.509 version 3, basicConstraints=CA:TRUE and the key usage keyCertSign"
     ))

@@ -127,6 +127,12 @@ impl Bundle {
             b"CERTIFICATE" | b"X509 CERTIFICATE" => {
                 self.certificates.push(Certificate::parse(&der).ok_or("a damaged certificate")?)
             }
+            // Only the operator can distinguish a client's certificate with CA:TRUE from a root.
+            b"PINNED CERTIFICATE" => {
+                let mut pinned = Certificate::parse(&der).ok_or("a damaged certificate")?;
+                pinned.is_ca = false;
+                self.certificates.push(pinned);
+            }
             b"X509 CRL" => self.lists.push(List::parse(&der).ok_or("a damaged revocation list")?),
             b"PRIVATE KEY" => self.keys.push(StoredKey::Plain(PrivateKeyDer::Pkcs8(der.into()))),
             b"RSA PRIVATE KEY" => self.keys.push(StoredKey::Plain(PrivateKeyDer::Pkcs1(der.into()))),

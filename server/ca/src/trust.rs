@@ -220,7 +220,7 @@ impl Trust {
     pub fn pinned_ca_warning(&self, leaf: &CertificateDer<'_>) -> Option<String> {
         let ca = self.listed().find(|listed| listed.is_ca && listed.der == *leaf)?;
         Some(format!(
-            "{ca} is trusted and has CA:TRUE, so its owner can issue any identity: replace it with one that has basicConstraints=CA:FALSE"
+            "{ca} is trusted and has CA:TRUE, so its owner can issue any identity: label it PINNED CERTIFICATE in its BEGIN and END lines in the CA file, or issue it with basicConstraints=CA:FALSE"
         ))
     }
 
