@@ -250,7 +250,8 @@ mod files {
             TlsError::InvalidMessage(_) => {
                 "this port does not use TLS: prefix the address with http://".into()
             }
-            TlsError::InvalidCertificate(CertificateError::UnknownIssuer) => {
+            // The signature is bad if a trusted CA has the issuer's name, but another key.
+            TlsError::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
                 "the member's certificate is not signed by a trusted CA: check the CA certificate".into()
             }
             TlsError::InvalidCertificate(

@@ -60,6 +60,12 @@ class Input(Fixture):
             (self.directory / "joined").write_bytes(joined)
             self.sh("quorate --tls-ca joined --tls-cert clients/web.pem --tls-key clients/web-key.pem sync")
 
+    def test_the_client_blames_a_wrong_ca_even_if_it_has_the_right_name(self) -> None:
+        self.start_cluster(1, "web")
+        self.sh("quorate tls create-ca --dir twin --name members")
+        for ca in ("clients", "twin"):
+            self.assertIn("check the CA certificate", self.attempt(f"quorate --tls-ca {ca}/ca.pem sync")[1])
+
     def test_a_direct_write_cannot_grant_a_role_to_an_impossible_identity(self) -> None:
         self.start_cluster(1, "web")
         self.admin("quorate role grant shop x509:/CN=web")
