@@ -372,3 +372,47 @@ fn on_a_slow_disk_a_removal_overtakes_the_mirroring_of_many_values() -> Result<(
         wait(&east, "ls /quorate/config", |listed| count(listed) > mirrored).await.map(drop)
     })
 }
+
+#[test]
+fn a_link_between_clusters_with_slow_disks_survives_the_loss_of_both_leaders() -> Result<(), Failure> {
+    run_local(async {
+        let start = async || {
+            let mut cluster = Cluster::start(Options { faults: true, ..Options::members(3) }).await?;
+            for id in cluster.ids() {
+                cluster.faults(id)?.slow_sync(Duration::from_millis(500))?;
+            }
+            Ok::<_, Failure>(cluster)
+        };
+        let run = async |cluster: &Cluster, command: &str| {
+            let response = run_json(cluster, &format!("--timeout 60s {command}")).await?;
+            assert!(response["error"].is_null(), "{command}: {response}");
+            Ok::<_, Failure>(())
+        };
+        let (mut east, mut west) = (start().await?, start().await?);
+        run(&west, "service register orders a --address 10.0.0.1 --port 80 --persistent").await?;
+        for command in
+            ["config put db first", "config export db --to east", "service export orders --to east"]
+        {
+            run(&west, command).await?;
+        }
+        run(&east, &format!("link create west --endpoints {} --as east", west.endpoints().join(","))).await?;
+        let is_healthy = |link: &Value| {
+            link["state"] == "connected" && link["stale_services"] == 0 && link["problem"].is_null()
+        };
+        wait(&east, "service show orders", |service| ids(service) == ["a.west"]).await?;
+        wait(&east, "config get db", |value| value["data"] == "first").await?;
+        wait(&east, "link show west", is_healthy).await?;
+
+        for cluster in [&mut east, &mut west] {
+            cluster.kill(cluster.leader().await?)?;
+        }
+        west.leader().await?;
+        run(&west, "config put db second").await?;
+        wait(&east, "config get db", |value| value["data"] == "second").await?;
+        run(&west, "service deregister orders a").await?;
+        let began = Instant::now();
+        wait(&east, "link show west", |link| link["instances"] == 0 && is_healthy(link)).await?;
+        println!("the removal took {:?}", began.elapsed());
+        Ok(())
+    })
+}
