@@ -348,7 +348,9 @@ fn on_a_slow_disk_a_removal_overtakes_the_mirroring_of_many_values() -> Result<(
         let mut east = Cluster::start(Options { faults: true, ..Options::members(1) }).await?;
         east.faults(1)?.slow_sync(Duration::from_millis(500))?;
         let west = Cluster::start(Options::members(1)).await?;
-        register(&west, "small").await?;
+        for id in ["first", "second"] {
+            register(&west, id).await?;
+        }
         for command in
             ["config put v.first x", "config export v --to east", "service export orders --to east"]
         {
@@ -361,10 +363,13 @@ fn on_a_slow_disk_a_removal_overtakes_the_mirroring_of_many_values() -> Result<(
         futures_util::future::try_join_all(values).await.expect("the member is up");
         run_json(&east, &format!("link create west --endpoints {} --as east", west.member(1).client)).await?;
         let count = |listed: &Value| listed.to_string().matches("\"v.").count();
-        wait(&east, "link show west", |link| link["instances"] == 1).await?;
+        wait(&east, "link show west", |link| link["instances"] == 2).await?;
         wait(&east, "ls /quorate/config", |listed| count(listed) > 0).await?;
-        run_json(&west, "service deregister orders small").await?;
-        wait(&east, "link show west", |link| link["instances"] == 0).await?;
+        // The first removal can be in one batch with most of the values. The second arrives while they are written.
+        for (id, left) in [("first", 1), ("second", 0)] {
+            run_json(&west, &format!("service deregister orders {id}")).await?;
+            wait(&east, "link show west", |link| link["instances"] == left).await?;
+        }
         let mirrored = count(&run_json(&east, "ls /quorate/config").await?);
         assert!(mirrored < VALUES, "the removal has waited for all values");
         let is_behind = |link: &Value| link["problem"].to_string().contains("stores the changes slowly");
