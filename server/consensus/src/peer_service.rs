@@ -325,9 +325,16 @@ impl PeerService {
                 let snapshot =
                     service.inner.snapshots.receive(offer.meta, &mut input).await.map_err(rejected)?;
                 service.inner.lease.renew(offer.vote);
-                let response =
-                    service.inner.raft.install_full_snapshot(offer.vote, snapshot).await.map_err(rejected)?;
-                Ok::<Bytes, PeerError>(encode::<Vote>(&service.reply_to(&envelope), &response.vote))
+                let last = snapshot.meta.last_log_id;
+                let vote = match service.inner.raft.install_full_snapshot(offer.vote, snapshot).await {
+                    Ok(response) => response.vote,
+                    // Without an acknowledgement, the leader would send a newer snapshot after each restart.
+                    Err(_) if service.inner.snapshots.unloaded().is_some_and(|id| Some(id) == last) => {
+                        offer.vote
+                    }
+                    Err(fatal) => return Err(rejected(fatal)),
+                };
+                Ok::<Bytes, PeerError>(encode::<Vote>(&service.reply_to(&envelope), &vote))
             };
             let result = installed.await;
             if let Err(error) = &result {

@@ -273,7 +273,7 @@ impl Replica {
 
     /// Returns whether the failure is resolved by starting the member again at once.
     pub fn needs_restart(&self) -> bool {
-        self.inner.snapshots.needs_restart()
+        self.inner.snapshots.unloaded().is_some()
     }
 
     async fn raft_failed(&self) -> String {

@@ -16,8 +16,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -33,7 +32,7 @@ use quorate_storage::checkpoint::{
 };
 use quorate_storage::log_store::LogReader;
 use quorate_storage::snapshot_store::{ReceivedSnapshot, SnapshotReceiver, SnapshotStore};
-use quorate_storage::types::{Entry, SnapshotMeta, TypeConfig};
+use quorate_storage::types::{Entry, LogId, SnapshotMeta, TypeConfig};
 use quorate_transport::peer::Inbound;
 use tokio::time::{Duration, Instant};
 
@@ -115,7 +114,7 @@ pub struct Snapshots {
     frozen: Mutex<Option<CheckpointMeta>>,
     /// The metadata of the durable checkpoint.
     durable: Mutex<Option<CheckpointMeta>>,
-    needs_restart: AtomicBool,
+    unloaded: OnceLock<LogId>,
 }
 
 impl std::fmt::Debug for Snapshots {
@@ -145,7 +144,7 @@ impl Snapshots {
             holds: Arc::new(LogHolds::new(policy.log_bytes.saturating_mul(HELD_MAX))),
             frozen: Mutex::new(None),
             durable: Mutex::new(durable),
-            needs_restart: AtomicBool::new(false),
+            unloaded: OnceLock::new(),
         }
     }
 
@@ -198,16 +197,20 @@ impl Snapshots {
         };
         // Discard the frozen view first, so that old state is not written into the new checkpoint.
         *lock(&self.frozen) = None;
+        let applied = received.meta.applied;
         let installed = self.checkpointer.run(move |_| received.install()).await;
-        self.needs_restart.store(matches!(installed, Ok(Err(CheckpointError::NotLoaded))), Ordering::SeqCst);
+        if matches!(installed, Ok(Err(CheckpointError::NotLoaded))) {
+            self.unloaded.get_or_init(|| applied);
+        }
         let (state, meta) = installed.and_then(|installed| installed).map_err(io::Error::other)?;
         *lock(&self.durable) = Some(meta);
         Ok(state)
     }
 
-    /// Returns whether Raft has stopped only so that the next start can load a received snapshot.
-    pub(crate) fn needs_restart(&self) -> bool {
-        self.needs_restart.load(Ordering::SeqCst)
+    /// Returns the last entry of a snapshot that is durable, but that only the next start can load. Raft has then
+    /// stopped.
+    pub(crate) fn unloaded(&self) -> Option<LogId> {
+        self.unloaded.get().copied()
     }
 
     /// Returns the durable checkpoint as an openraft snapshot.

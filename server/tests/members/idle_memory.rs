@@ -49,6 +49,9 @@ async fn a_full_member_sends_and_receives_snapshots_within_its_limit_in_namespac
         assert!(used.iter().all(|mib| *mib <= LIMIT_MIB), "the members use {used:?} MiB");
         publish("current", used[0].max(used[1]).min(reported_max.get()));
     }
+    // A rejection makes the leader send its newest snapshot, for which the learner would restart again.
+    let log = leader.log();
+    assert!(!log.contains("failed to send a snapshot error=peer rejected"), "{log}");
 }
 
 /// Fills both members' memory, and then lets the learner fall behind the leader's log and catch up.

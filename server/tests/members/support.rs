@@ -138,6 +138,11 @@ impl Member {
         self.process_status("RssAnon:") / 1024
     }
 
+    /// Returns what the member has logged so far.
+    pub fn log(&self) -> String {
+        std::fs::read_to_string(self.data.path().join("log")).expect("a readable log")
+    }
+
     /// Returns the number after `label` in the process's status file.
     pub fn process_status(&self, label: &str) -> usize {
         status_field(self.child.id(), label).expect("the process is running") as usize
