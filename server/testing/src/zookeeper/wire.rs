@@ -76,8 +76,13 @@ impl Wire {
 
     /// Returns the next frame without its length prefix, or `None` if the connection is closed.
     pub fn frame(&mut self) -> io::Result<Option<Vec<u8>>> {
-        // rustls reports a fatal TLS alert from the peer as `InvalidData`.
-        let closed = [ErrorKind::UnexpectedEof, ErrorKind::ConnectionReset, ErrorKind::InvalidData];
+        // rustls reports a fatal TLS alert from the peer as `InvalidData`, and repeats a failed write before it reads.
+        let closed = [
+            ErrorKind::UnexpectedEof,
+            ErrorKind::ConnectionReset,
+            ErrorKind::BrokenPipe,
+            ErrorKind::InvalidData,
+        ];
         match self.read_frame() {
             Err(error) if closed.contains(&error.kind()) => Ok(None),
             other => other.map(Some),
