@@ -114,6 +114,9 @@ impl Drop for Database {
         let is_broken = self.is_broken.load(Ordering::Relaxed);
         if is_broken || (self.drain().is_ok() && self.sync_files().is_err()) {
             std::mem::forget(self.lock().take());
+        } else if let Err(error) = panics::catch(|| *self.lock() = None) {
+            // The disk has failed since the sync above, so nothing is lost.
+            tracing::warn!(path = %self.path.display(), %error, "failed to close a checkpoint database");
         }
     }
 }

@@ -22,8 +22,8 @@ thread_local! {
 pub fn abort_on_panic() {
     let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        default_hook(panic);
         if !IS_CAUGHT.get() {
+            default_hook(panic);
             std::process::abort();
         }
     }));
