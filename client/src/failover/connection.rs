@@ -1,6 +1,7 @@
 //! One connection to one member.
 
 use std::io;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -104,25 +105,26 @@ impl Target {
         addresses.sort_unstable();
         let first = self.dialed.fetch_add(1, Ordering::Relaxed) % addresses.len().max(1);
         addresses.rotate_left(first);
+        // TCP retransmits a lost SYN at growing intervals, so a new attempt reaches a recovered member sooner than
+        // waiting would.
+        Ok(Box::new(connect_any(addresses, self.keep_alive_timeout).await?))
+    }
+}
 
-        let mut addresses = addresses.into_iter();
-        let mut attempts = FuturesUnordered::new();
-        let mut error = io::Error::new(io::ErrorKind::NotFound, "the host name resolved to no addresses");
-        loop {
-            // Time out each TCP connect. TCP retransmits a lost SYN at growing intervals, so a new attempt
-            // reaches a recovered member sooner than waiting would.
-            let attempt = |address| timeout(self.keep_alive_timeout, TcpStream::connect(address));
-            attempts.extend(addresses.next().map(attempt));
-            match timeout(STAGGER, attempts.next()).await {
-                Ok(Some(Ok(Ok(stream)))) => {
-                    stream.set_nodelay(true)?;
-                    return Ok(Box::new(stream));
-                }
-                Ok(Some(Ok(Err(failed)))) => error = failed,
-                Ok(Some(Err(elapsed))) => error = elapsed.into(),
-                Ok(None) => return Err(error),
-                Err(_) => {}
-            }
+/// Connects to whichever address accepts first. The attempts start in order and overlap, so that an address that
+/// drops packets hides no other. Each times out after `limit`.
+pub async fn connect_any(addresses: Vec<SocketAddr>, limit: Duration) -> io::Result<TcpStream> {
+    let mut addresses = addresses.into_iter();
+    let mut attempts = FuturesUnordered::new();
+    let mut error = io::Error::new(io::ErrorKind::NotFound, "the host name resolved to no addresses");
+    loop {
+        attempts.extend(addresses.next().map(|address| timeout(limit, TcpStream::connect(address))));
+        match timeout(STAGGER, attempts.next()).await {
+            Ok(Some(Ok(Ok(stream)))) => return stream.set_nodelay(true).map(|()| stream),
+            Ok(Some(Ok(Err(failed)))) => error = failed,
+            Ok(Some(Err(elapsed))) => error = elapsed.into(),
+            Ok(None) => return Err(error),
+            Err(_) => {}
         }
     }
 }

@@ -41,6 +41,8 @@ pub use backoff::{Backoff, backoff};
 pub use call::{CallError, Retry, Timeouts, classify, is_transient};
 pub use connection::Connection;
 use connection::Target;
+#[doc(hidden)]
+pub use connection::connect_any;
 
 use crate::error::{Error, Result};
 use crate::tls::Tls;

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
+use quorate::failover::Backoff;
 use quorate_core::watches::change::EventKind;
 use quorate_tooling::{Error, Report, Result};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -25,9 +26,6 @@ const BATCH_WINDOW: Duration = Duration::from_millis(20);
 /// the batch open and nothing would be copied.
 const BATCH_DURATION_MAX: Duration = Duration::from_millis(500);
 const BATCH_EVENTS_MAX: usize = 10_000;
-
-/// The delay between attempts while the source or target is unavailable.
-const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The changes that remain to be copied.
 #[derive(Default)]
@@ -75,13 +73,14 @@ pub(super) async fn drive(
     let mut stop = pin!(stop);
     let mut is_stopping = false;
     let mut due = PendingChanges::default();
+    let mut backoff = Backoff::default();
     while !is_stopping {
         let mut events = Vec::new();
-        let is_due = due.needs_rescan || !due.levels.is_empty();
+        let retry = (due.needs_rescan || !due.levels.is_empty()).then(|| backoff.next_delay());
         tokio::select! {
             biased;
             () = &mut stop => is_stopping = true,
-            () = gather(&mut changed, is_due, &mut events) => {}
+            () = gather(&mut changed, retry, &mut events) => {}
         }
         for event in events {
             match event {
@@ -117,6 +116,7 @@ pub(super) async fn drive(
         let message = match done {
             Ok(summary) => {
                 due = PendingChanges::default();
+                backoff.reset();
                 report.connected();
                 summary
             }
@@ -135,11 +135,10 @@ pub(super) async fn drive(
     pass(&due).await.map(drop)
 }
 
-/// Collects one batch of watch events from `changed` into `events`. Normally waits indefinitely for the first
-/// event. If `is_due` is true, earlier changes still have to be copied, so that wait is limited to
-/// `RETRY_DELAY`.
-async fn gather(changed: &mut impl AsyncFnMut() -> Event, is_due: bool, events: &mut Vec<Event>) {
-    let first = if is_due { timeout(RETRY_DELAY, changed()).await.ok() } else { Some(changed().await) };
+/// Collects one batch of watch events from `changed` into `events`. Waits for the first event, but only
+/// for `retry` if earlier changes still have to be copied.
+async fn gather(changed: &mut impl AsyncFnMut() -> Event, retry: Option<Duration>, events: &mut Vec<Event>) {
+    let first = timeout(retry.unwrap_or(Duration::MAX), changed()).await.ok();
     events.extend(first);
     let end = Instant::now() + BATCH_DURATION_MAX;
     while events.len() < BATCH_EVENTS_MAX

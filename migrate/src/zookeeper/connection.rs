@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
+use quorate::failover::connect_any;
 use quorate_core::watches::change::EventKind;
 use quorate_proto::zookeeper::jute::{Reader, take_frame};
 use quorate_proto::zookeeper::records::{
@@ -11,7 +12,7 @@ use quorate_proto::zookeeper::records::{
     read_event,
 };
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
-use tokio::net::TcpStream;
+use tokio::net::lookup_host;
 use tokio::time::{Instant, timeout};
 
 use super::error::Error;
@@ -63,9 +64,9 @@ impl Connection {
         connect_request: &ConnectRequest,
         read_timeout: Duration,
     ) -> Result<(Connection, ConnectResponse), Error> {
-        let connecting = timeout(read_timeout, connect_any(host, *port, read_timeout));
-        let stream = connecting.await.map_err(|_| Error::Timeout)??;
-        stream.set_nodelay(true)?;
+        let connecting =
+            async { connect_any(lookup_host((host.as_str(), *port)).await?.collect(), read_timeout).await };
+        let stream = timeout(read_timeout, connecting).await.map_err(|_| Error::Timeout)??;
         let stream: Box<dyn Stream> = match tls {
             Some(tls) => {
                 Box::new(timeout(read_timeout, tls.connect(host, stream)).await.map_err(|_| Error::Timeout)??)
@@ -150,18 +151,4 @@ impl Connection {
             }
         }
     }
-}
-
-/// Tries each address of `host` for an equal part of `limit`, so that one that drops packets hides no other.
-async fn connect_any(host: &str, port: u16, limit: Duration) -> std::io::Result<TcpStream> {
-    let addresses: Vec<_> = tokio::net::lookup_host((host, port)).await?.collect();
-    let mut error = std::io::ErrorKind::NotFound.into();
-    for address in &addresses {
-        match timeout(limit / addresses.len() as u32, TcpStream::connect(address)).await {
-            Ok(Ok(stream)) => return Ok(stream),
-            Ok(Err(failed)) => error = failed,
-            Err(_) => error = std::io::ErrorKind::TimedOut.into(),
-        }
-    }
-    Err(error)
 }
