@@ -49,7 +49,7 @@ impl InitialAccess {
             return Ok(());
         }
         // A new cluster settles for an older version if a member starts late.
-        if !coordinator.view().with_state(|state| state.cluster_version().supports_access_policy()) {
+        if !coordinator.view().cluster_version().supports_access_policy() {
             admin.upgrade(false).await?;
         }
         let caller = [Identity::superuser()];

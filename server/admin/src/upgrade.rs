@@ -38,7 +38,7 @@ impl ClusterAdmin {
     /// The same as [`Writes::write`](quorate_coordination::Writes::write).
     pub async fn upgrade(&self, is_dry_run: bool) -> Result<UpgradeReport, Error> {
         self.coordinator.reads().wait_fresh(Consistency::Linearizable).await?;
-        let before = self.coordinator.view().with_state(|state| state.cluster_version());
+        let before = self.coordinator.view().cluster_version();
         let members = self.coordinator.replica().member_versions().await;
         let newest = members.iter().filter_map(|member| member.newest).max().unwrap_or(before).max(before);
         let release = members.iter().find(|member| member.newest == Some(newest));
@@ -51,7 +51,7 @@ impl ClusterAdmin {
         }
         Ok(UpgradeReport {
             before,
-            now: self.coordinator.view().with_state(|state| state.cluster_version()),
+            now: self.coordinator.view().cluster_version(),
             newest,
             members: members.into_iter().map(|(problem, member)| (member, problem)).collect(),
         })

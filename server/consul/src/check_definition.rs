@@ -41,7 +41,8 @@ pub struct Context<'a> {
 
 impl<'a> Context<'a> {
     pub fn new(call: &Call<'_>, node: &'a Node, instance: &'a Instance) -> Context<'a> {
-        let (address, has_all_options) = (instance.address.as_str(), call.discovery().has_consul_options());
+        let address = instance.address.as_str();
+        let has_all_options = call.coordinator().view().cluster_version().supports_consul_options();
         // With shared ids, the caller's address is that of a proxy.
         let local =
             if has_all_options && !call.shared.settings.has_shared_ids { &node.address } else { address };

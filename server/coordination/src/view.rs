@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quorate_core::cluster::version::ClusterVersion;
 use quorate_core::id::{SessionId, Timestamp, Zxid};
 use quorate_core::state::{QuotaUse, State};
 use quorate_state::local_state::Sizes;
@@ -12,6 +13,11 @@ impl View<'_> {
     /// Runs `read` on the state. No entry can be applied meanwhile, so `read` must be short.
     pub fn with_state<T>(self, read: impl FnOnce(&State) -> T) -> T {
         self.0.shared.local.with_state(read)
+    }
+
+    /// Returns the cluster version that this member has applied.
+    pub fn cluster_version(self) -> ClusterVersion {
+        self.with_state(State::cluster_version)
     }
 
     /// Returns the zxid of the last transaction that this member has applied.

@@ -11,18 +11,14 @@ impl Discovery {
     /// tags, several health checks per instance, and withholding an instance. A withheld instance gets no
     /// traffic even in panic mode, when load balancers otherwise use unhealthy instances too.
     pub fn is_extended(&self) -> bool {
-        self.coordinator.view().with_state(|state| state.cluster_version().supports_extended_registry())
-    }
-
-    /// Returns whether the cluster version allows [all of Consul's options](Instance::needs_version_4).
-    pub fn has_consul_options(&self) -> bool {
-        self.coordinator.view().with_state(|state| state.cluster_version().supports_consul_options())
+        self.coordinator.view().cluster_version().supports_extended_registry()
     }
 
     /// Checks that the cluster version allows everything that the instance uses.
     pub(crate) fn check_supported(&self, instance: &Instance) -> Result<(), Error> {
         registration::check_supported(instance, self.is_extended())?;
-        if !self.has_consul_options() && instance.needs_version_4() {
+        if !self.coordinator.view().cluster_version().supports_consul_options() && instance.needs_version_4()
+        {
             return Err(Error::bad_arguments(
                 "these tags or checks require cluster version 4; run: quorate cluster upgrade",
             ));

@@ -103,7 +103,7 @@ impl Discovery {
     }
 
     fn supports_fixed_points(&self) -> bool {
-        self.coordinator.view().with_state(|state| state.cluster_version().supports_fixed_points())
+        self.coordinator.view().cluster_version().supports_fixed_points()
     }
 
     /// Removes a policy that has routes or key options.

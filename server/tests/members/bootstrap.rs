@@ -213,5 +213,5 @@ async fn a_new_cluster_reaches_the_latest_version_while_an_initial_member_is_dow
             .expect("the cluster is upgraded")
             .expect("the member runs");
     }
-    assert_eq!(coordinator.view().with_state(|state| state.cluster_version()), NEWEST_VERSION);
+    assert_eq!(coordinator.view().cluster_version(), NEWEST_VERSION);
 }

@@ -84,7 +84,7 @@ impl Links {
         let mut link = link.complete()?;
 
         self.discovery.wait_first_upgrade().await;
-        if !self.coordinator().view().with_state(|state| state.cluster_version().supports_links()) {
+        if !self.coordinator().view().cluster_version().supports_links() {
             let detail = "the current cluster version does not support links; run: quorate cluster upgrade";
             return Err(Error::new(ErrorKind::Unimplemented, detail));
         }
@@ -130,7 +130,7 @@ impl Links {
     }
 
     fn authorizes_links(&self) -> bool {
-        self.coordinator().view().with_state(|state| state.cluster_version().authorizes_links())
+        self.coordinator().view().cluster_version().authorizes_links()
     }
 
     /// Removes a link. The leader then removes the instances imported through it. Mirrored configuration is
