@@ -42,10 +42,10 @@ pub async fn exchange(
     transport: &dyn PeerTransport,
     address: &str,
     envelope: &Envelope,
-    greeting: &Greeting,
+    message: &Greeting,
     timeout: Duration,
 ) -> Result<Greeting, PeerError> {
-    let request = PeerRequest::Handshake(greeting.encode_to_vec().into());
+    let request = PeerRequest::Handshake(message.encode_to_vec().into());
     let response = transport.call(address, encode(envelope, &request), timeout).await?;
     match decode::<PeerResponse>(&response)?.1 {
         PeerResponse::Handshake(bytes) => read(&bytes),

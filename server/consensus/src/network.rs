@@ -219,9 +219,9 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             let responses = futures_util::stream::unfold(Some((inbound, 0_u64)), move |state| {
                 let (sent, peer) = (sent.clone(), peer.clone());
                 async move {
-                    let (mut inbound, answered) = state?;
+                    let (mut inbound, received) = state?;
                     let position = || {
-                        let is_waiting = sent.load(Ordering::Relaxed) > answered;
+                        let is_waiting = sent.load(Ordering::Relaxed) > received;
                         is_waiting.then(|| transport.progress(&peer, StreamKind::Append).acknowledged)
                     };
                     match next_response(&mut inbound, timing.of_peer(envelope.to).append_stream(), position)
@@ -230,7 +230,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
                         None => None,
                         Some(Ok(bytes)) => match decode::<StreamAppendResult<TypeConfig>>(&bytes) {
                             Ok((_, result)) => {
-                                let next = result.is_ok().then_some((inbound, answered + 1));
+                                let next = result.is_ok().then_some((inbound, received + 1));
                                 Some((Ok(result), next))
                             }
                             Err(error) => Some((Err(unreachable(error)), None)),

@@ -26,7 +26,7 @@ pub struct MemberVersion {
 impl MemberVersion {
     pub(crate) fn new(member: MemberId, response: Option<Greeting>) -> MemberVersion {
         let (release, newest) = match response {
-            Some(greeting) => (greeting.release, Some(ClusterVersion(greeting.rules_newest))),
+            Some(message) => (message.release, Some(ClusterVersion(message.rules_newest))),
             None => (String::new(), None),
         };
         MemberVersion { member, release, newest }

@@ -175,8 +175,8 @@ impl PeerService {
                 inner.reset_learner_on_leader(learner).await.map_err(rejected)?;
                 Ok(PeerResponse::Done)
             }
-            PeerRequest::Handshake(greeting) => {
-                inner.handle_handshake(from, &greeting).map(PeerResponse::Handshake)
+            PeerRequest::Handshake(message) => {
+                inner.handle_handshake(from, &message).map(PeerResponse::Handshake)
             }
             PeerRequest::ReplaceHealthy { lost, member, address } => {
                 let change = MembershipChange::Replace { lost, member, address };

@@ -294,9 +294,9 @@ impl Bootstrap {
     /// Sends a peer a handshake, which identifies its cluster, and then a `Hello` request.
     async fn send_hello(&self, peer: u64, address: &str) -> Result<Hello, PeerError> {
         let envelope = Envelope { cluster: self.cluster, from: self.member, to: peer };
-        let greeting = handshake::base_message(self.member);
+        let message = handshake::base_message(self.member);
         let response =
-            handshake::exchange(self.transport.as_ref(), address, &envelope, &greeting, self.timeout())
+            handshake::exchange(self.transport.as_ref(), address, &envelope, &message, self.timeout())
                 .await?;
         if response.member == self.member {
             // This member replaces `peer` on the same machine, and the configuration still lists this address
@@ -403,8 +403,8 @@ impl PeerHandler for BootstrapHandler {
             }
             if let PeerRequest::Handshake(_) = request {
                 let back = Envelope { to: envelope.from, from: self.member, ..envelope };
-                let greeting = handshake::base_message(self.member).encode_to_vec();
-                return Ok(encode(&back, &PeerResponse::Handshake(greeting.into())));
+                let message = handshake::base_message(self.member).encode_to_vec();
+                return Ok(encode(&back, &PeerResponse::Handshake(message.into())));
             }
             if envelope.cluster != self.cluster || envelope.to != self.member {
                 return Err(PeerError::rejected(format!(

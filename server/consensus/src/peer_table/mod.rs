@@ -113,8 +113,8 @@ impl PeerTable {
         let mut changes = self.changes.subscribe();
         // Wake the handshake task, so that it retries this peer now.
         self.changes.send_modify(|changes| *changes += 1);
-        let answered = changes.wait_for(|_| self.has_accepted(member));
-        match timeout(HANDSHAKE_WAIT, answered).await {
+        let accepted = changes.wait_for(|_| self.has_accepted(member));
+        match timeout(HANDSHAKE_WAIT, accepted).await {
             Ok(Ok(_)) => Ok(()),
             _ => Err(PeerError::Unreachable(format!(
                 "the handshake with member {member} has not completed yet"

@@ -18,16 +18,16 @@ use crate::reconfiguration::{self, Change};
 use crate::{Inner, Replica, occupant};
 
 impl Replica {
-    /// Takes at most one step towards the `wanted` membership, and returns what remains.
+    /// Takes at most one step towards the `desired` membership, and returns what remains.
     ///
     /// # Errors
     /// `ReconfigInProgress` if the membership has changed meanwhile; otherwise as [`Replica::change_membership`].
-    pub async fn reconcile(&self, wanted: &v1::ReconcileRequest) -> Result<v1::ReconcileResponse, Error> {
+    pub async fn reconcile(&self, desired: &v1::ReconcileRequest) -> Result<v1::ReconcileResponse, Error> {
         let inner = &self.inner;
-        plan::validate(wanted, inner.voters().len())?;
+        plan::validate(desired, inner.voters().len())?;
         self.confirm_quorum().await?;
         let (members, index) = self.committed_members();
-        let mut addresses = [wanted.voters.as_slice(), &wanted.observers].concat();
+        let mut addresses = [desired.voters.as_slice(), &desired.observers].concat();
         addresses.extend(members.iter().map(|member| member.address.peer.clone()));
         addresses.sort();
         addresses.dedup();
@@ -43,9 +43,9 @@ impl Replica {
             used: inner.ids_used(),
             survey,
         };
-        let plan = view.plan(wanted);
+        let plan = view.plan(desired);
         let mut steps = plan.steps.iter();
-        let taken = if wanted.dry_run { None } else { steps.next() };
+        let taken = if desired.dry_run { None } else { steps.next() };
         if let Some(step) = taken {
             if let (Step::Remove { member, .. }, Some(to)) = (step, plan.successor)
                 && Some(*member) == leader

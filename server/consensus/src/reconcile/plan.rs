@@ -36,7 +36,7 @@ pub(super) struct View {
     pub members: Vec<Member>,
     /// The published ids, which include all removed ones.
     pub used: BTreeSet<u64>,
-    /// The responses from the members' addresses and the wanted ones.
+    /// The responses from the members' addresses and the desired ones.
     pub survey: Survey,
 }
 
@@ -51,18 +51,18 @@ pub(super) struct Plan {
 }
 
 /// Checks a request to a cluster that now has `voters` voters.
-pub(super) fn validate(wanted: &ReconcileRequest, voters: usize) -> Result<(), Error> {
-    let count = wanted.voters.len();
-    if count == 0 || count + wanted.observers.len() > ADDRESSES_MAX {
+pub(super) fn validate(desired: &ReconcileRequest, voters: usize) -> Result<(), Error> {
+    let count = desired.voters.len();
+    if count == 0 || count + desired.observers.len() > ADDRESSES_MAX {
         return Err(Error::bad_arguments(format!(
             "voters: list 1 to {ADDRESSES_MAX} addresses, including observers"
         )));
     }
     let mut seen = BTreeSet::new();
-    if let Some(peer) = wanted.voters.iter().chain(&wanted.observers).find(|peer| !seen.insert(*peer)) {
+    if let Some(peer) = desired.voters.iter().chain(&desired.observers).find(|peer| !seen.insert(*peer)) {
         return Err(Error::bad_arguments(format!("{peer} is listed twice")));
     }
-    if count < voters.min(3) && !wanted.allow_fewer_than_three {
+    if count < voters.min(3) && !desired.allow_fewer_than_three {
         return Err(Error::bad_arguments(
             "with fewer than three voters, any failure stops the cluster; list all voters, or pass \
              --allow-fewer-than-three",
@@ -72,15 +72,15 @@ pub(super) fn validate(wanted: &ReconcileRequest, voters: usize) -> Result<(), E
 }
 
 impl View {
-    pub fn plan(&self, wanted: &ReconcileRequest) -> Plan {
+    pub fn plan(&self, desired: &ReconcileRequest) -> Plan {
         let mut plan = Plan::default();
         let mut used = self.used.clone();
         used.extend(self.members.iter().map(|member| member.id.0));
-        let mut peers: Vec<&String> = wanted.voters.iter().chain(&wanted.observers).collect();
+        let mut peers: Vec<&String> = desired.voters.iter().chain(&desired.observers).collect();
         // Finish what has begun, then repair, then grow.
         peers.sort_by_key(|peer| (self.at(peer).all(|member| member.is_voter), self.at(peer).count() == 0));
         for peer in &peers {
-            if let Err(reason) = self.fill(peer, wanted.voters.contains(peer), &mut used, &mut plan) {
+            if let Err(reason) = self.fill(peer, desired.voters.contains(peer), &mut used, &mut plan) {
                 plan.waiting_for.push(format!("{peer}: {reason}"));
             }
         }

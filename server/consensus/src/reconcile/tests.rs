@@ -11,7 +11,7 @@ use crate::occupant::{KnownCluster, Occupant};
 
 /// Returns member 1's plan. Addresses are letters. In `members`, `a1` is a voter and `a1?` a learner. In
 /// `servers`, `a1` has member 1's data, `a1?` is empty with that id configured, and `a0?` has no id.
-fn plan(members: &str, servers: &str, wanted: &str) -> String {
+fn plan(members: &str, servers: &str, desired: &str) -> String {
     let parse = |word: &str| {
         let address = MemberAddress { peer: word[..1].into(), ..Default::default() };
         (address, word[1..2].parse::<u64>().expect("a digit"), !word.ends_with('?'))
@@ -35,7 +35,7 @@ fn plan(members: &str, servers: &str, wanted: &str) -> String {
         survey: down.chain(servers).collect(),
     };
     let plan = view
-        .plan(&ReconcileRequest { voters: wanted.chars().map(Into::into).collect(), ..Default::default() });
+        .plan(&ReconcileRequest { voters: desired.chars().map(Into::into).collect(), ..Default::default() });
     let steps = plan.steps.iter().map(ReconcileStep::from).map(|step| match step.replaces {
         Some(old) => format!("swap {old} {}", step.id),
         None => format!("{} {}", step.action, step.id),
