@@ -106,7 +106,7 @@ pub async fn run(command: Command, context: &mut Context) -> Outcome {
         Command::User(arguments) => commands::user::run(arguments, context).await,
         Command::Token(arguments) => commands::token::run(arguments, context).await,
         Command::Quota(arguments) => commands::quota::run(arguments, context).await,
-        Command::Tls(arguments) => commands::tls::run(arguments, context),
+        Command::Tls(arguments) => commands::tls::run(arguments, context.tls(), &context.output),
         Command::Completions(arguments) => {
             commands::completions::run(arguments, Arguments::command(), context)
         }

@@ -61,6 +61,10 @@ pub fn run() -> ExitCode {
         }
     };
     let outcome = runtime.block_on(async {
+        // These commands create and diagnose the files that a context would load.
+        if let Command::Tls(command) = arguments.command {
+            return commands::tls::run(command, &arguments.global.tls, &output::Output::new(format));
+        }
         let mut context = Context::new(&arguments.global)?;
         let outcome = match arguments.command {
             Command::Shell => shell::run(&mut context).await,

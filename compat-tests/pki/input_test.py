@@ -14,6 +14,11 @@ class Input(Fixture):
         for host in ("a:7400", "https://a", "10.0.0.1:7400", "10.0.0.256", "a b", "*", "a,"):
             self.assertEqual(self.attempt(f"quorate tls create-cert member 2 --host '{host}'")[0], 2, host)
 
+    def test_the_configured_files_need_not_exist_yet(self) -> None:
+        self.environment |= {"QUORATE_TLS_CA": "ca.pem"}
+        self.sh("quorate tls create-ca")
+        self.assertIn("CA:TRUE", self.sh("openssl x509 -in ca.pem -noout -ext basicConstraints"))
+
     def test_renewal_keeps_names_and_respects_revocation(self) -> None:
         self.sh("""quorate tls create-ca
             openssl req -x509 -newkey ed25519 -nodes -keyout a-key.pem -out a.pem -subj /OU=x/OU=y/CN=a \

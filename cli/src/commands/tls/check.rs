@@ -14,8 +14,9 @@ use quorate_core::id::Timestamp;
 use quorate_core::text::escape;
 use serde::Serialize;
 
-use crate::context::Context;
+use crate::arguments::TlsArguments;
 use crate::failure::{Failure, Outcome};
+use crate::output::Output;
 use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
 
@@ -91,14 +92,10 @@ struct ListJson {
     revoked: usize,
 }
 
-pub fn run(mut arguments: CheckArguments, context: &Context) -> Outcome {
+pub fn run(mut arguments: CheckArguments, tls: &TlsArguments, output: &Output) -> Outcome {
     if arguments.certificate.is_none() && arguments.ca.is_none() && arguments.crl.is_none() {
-        let own = context
-            .tls()
-            .tls_cert
-            .clone()
-            .ok_or_else(|| Failure::usage("give --certificate, --ca or --crl"))?;
-        (arguments.certificate, arguments.key) = (Some(own), context.tls().tls_key.clone());
+        let own = tls.tls_cert.clone().ok_or_else(|| Failure::usage("give --certificate, --ca or --crl"))?;
+        (arguments.certificate, arguments.key) = (Some(own), tls.tls_key.clone());
     }
     let certificate = arguments.certificate.clone().unwrap_or_default();
     let mut files = TlsFiles {
@@ -119,7 +116,7 @@ pub fn run(mut arguments: CheckArguments, context: &Context) -> Outcome {
         report.problems.push(error.to_string());
     }
     report.add_trust(&trust);
-    context.output.show(&report, |style| report.render(style))?;
+    output.show(&report, |style| report.render(style))?;
     if report.problems.is_empty() { Ok(()) } else { Err(Failure::Silent(1)) }
 }
 

@@ -9,9 +9,10 @@ use clap::{Args, Subcommand};
 use quorate_ca::{CaError, CertificateAuthority, Owner, Pair};
 use serde::Serialize;
 
-use crate::context::Context;
+use crate::arguments::TlsArguments;
 use crate::failure::{Failure, Outcome};
 use crate::home::expand_home;
+use crate::output::Output;
 use crate::output::table::{Cell, Table};
 use crate::values::{parse_member_id, read_text};
 
@@ -118,11 +119,11 @@ struct RevokedJson {
     revoked: Vec<PathBuf>,
 }
 
-pub fn run(arguments: TlsCommandArguments, context: &Context) -> Outcome {
+pub fn run(arguments: TlsCommandArguments, tls: &TlsArguments, output: &Output) -> Outcome {
     let (created, pair) = match arguments.command {
-        TlsCommand::Revoke(arguments) => return revoke(arguments, context),
-        TlsCommand::Renew(arguments) => return renew::run(arguments, context),
-        TlsCommand::Check(arguments) => return check::run(arguments, context),
+        TlsCommand::Revoke(arguments) => return revoke(arguments, output),
+        TlsCommand::Renew(arguments) => return renew::run(arguments, output),
+        TlsCommand::Check(arguments) => return check::run(arguments, tls, output),
         TlsCommand::CreateCa(arguments) => {
             let (_, own) = CertificateAuthority::create(&arguments.name, arguments.days).map_err(failure)?;
             (CreatedJson { identity: None, ..files(&arguments.dir, "ca") }, own)
@@ -150,7 +151,7 @@ pub fn run(arguments: TlsCommandArguments, context: &Context) -> Outcome {
         std::fs::create_dir_all(directory)?;
     }
     pair.write(&created.certificate, &created.key)?;
-    context.output.show(&created, |style| {
+    output.show(&created, |style| {
         let mut facts = vec![
             ("certificate", Cell::text(created.certificate.to_string_lossy())),
             ("key", Cell::text(created.key.to_string_lossy())),
@@ -162,7 +163,7 @@ pub fn run(arguments: TlsCommandArguments, context: &Context) -> Outcome {
     })
 }
 
-fn revoke(arguments: RevokeArguments, context: &Context) -> Outcome {
+fn revoke(arguments: RevokeArguments, output: &Output) -> Outcome {
     let (ca, path) = (load_ca(&arguments.dir)?, arguments.dir.join("crl.pem"));
     // Lock the CA's key, so that two concurrent commands do not lose each other's entries.
     let lock = std::fs::File::open(files(&arguments.dir, "ca").key)?;
@@ -181,7 +182,7 @@ fn revoke(arguments: RevokeArguments, context: &Context) -> Outcome {
     std::fs::File::open(&partial)?.sync_all()?;
     std::fs::rename(&partial, &path)?;
     let document = RevokedJson { list: path, revoked: arguments.certificates };
-    context.output.show(&document, |style| {
+    output.show(&document, |style| {
         let list = ("revocation list", Cell::text(document.list.to_string_lossy()));
         let revoked = document.revoked.iter().map(|path| ("revoked", Cell::text(path.to_string_lossy())));
         Table::facts(style, &std::iter::once(list).chain(revoked).collect::<Vec<_>>())

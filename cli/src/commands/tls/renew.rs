@@ -10,8 +10,8 @@ use quorate_ca::Pair;
 use serde::Serialize;
 
 use super::{directory, load_ca};
-use crate::context::Context;
 use crate::failure::{Failure, Outcome};
+use crate::output::Output;
 use crate::output::table::{Cell, Table};
 use crate::values::read_text;
 
@@ -47,7 +47,7 @@ struct FilesJson {
     key: PathBuf,
 }
 
-pub fn run(arguments: RenewArguments, context: &Context) -> Outcome {
+pub fn run(arguments: RenewArguments, output: &Output) -> Outcome {
     if arguments.key.is_some() && arguments.certificates.len() > 1 {
         return Err(Failure::usage("--key applies to a single certificate"));
     }
@@ -73,7 +73,7 @@ pub fn run(arguments: RenewArguments, context: &Context) -> Outcome {
         install(files, old, pair)?;
     }
     let document = RenewedJson { renewed: issued.into_iter().map(|(files, ..)| files).collect() };
-    context.output.show(&document, |style| {
+    output.show(&document, |style| {
         let mut table = Table::new(&["RENEWED", "KEY"]);
         for FilesJson { certificate, key } in &document.renewed {
             table.row(vec![Cell::text(certificate.to_string_lossy()), Cell::text(key.to_string_lossy())]);
