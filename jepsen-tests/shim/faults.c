@@ -3,7 +3,7 @@
  * It intercepts clock_gettime, fsync and fdatasync, and applies the faults set in the control page:
  * a file shared with the harness (src/cluster/faults.rs writes the same fields in the same order).
  * It is not part of the server: the member runs the unmodified binary.
- * If QUORATE_FAIL_FIRST_SYNC is set, the process's first sync fails with EIO. SYNC_DELAY_US slows every sync,
+ * If FAILING_SYNC is N, the process's Nth sync fails with EIO. SYNC_DELAY_US slows every sync,
  * and SYNC_STALL_US blocks syncs for that long once in every 30 seconds. These need no control page.
  */
 #define _GNU_SOURCE
@@ -11,6 +11,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <stdint.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <sys/mman.h>
 #include <time.h>
@@ -35,7 +36,7 @@ struct control {
 };
 
 static struct control *control;
-static int next_sync_fails;
+static int64_t failing_sync, syncs;
 static int64_t steady_delay_us, stall_us;
 static int (*real_clock_gettime)(clockid_t, struct timespec *);
 static int (*real_fsync)(int);
@@ -50,7 +51,7 @@ __attribute__((constructor)) static void begin(void) {
     real_clock_gettime = (int (*)(clockid_t, struct timespec *))dlsym(RTLD_NEXT, "clock_gettime");
     real_fsync = (int (*)(int))dlsym(RTLD_NEXT, "fsync");
     real_fdatasync = (int (*)(int))dlsym(RTLD_NEXT, "fdatasync");
-    next_sync_fails = getenv("QUORATE_FAIL_FIRST_SYNC") != NULL;
+    failing_sync = number_in("FAILING_SYNC");
     steady_delay_us = number_in("SYNC_DELAY_US");
     stall_us = number_in("SYNC_STALL_US");
     const char *path = getenv("QUORATE_FAULTS");
@@ -110,7 +111,8 @@ static void wait_for_stall(void) {
 
 /* Applies the configured hang and delay, then returns whether the sync must fail. */
 static int sync_fails(void) {
-    if (__sync_lock_test_and_set(&next_sync_fails, 0)) {
+    if (__sync_add_and_fetch(&syncs, 1) == failing_sync) {
+        fputs("injected a sync failure\n", stderr);
         errno = EIO;
         return 1;
     }

@@ -33,6 +33,12 @@ pub async fn http_get(address: &str, page: &str) -> Result<(u16, String), String
     status.zip(body).ok_or_else(|| format!("{address}{page}: invalid HTTP response"))
 }
 
+/// Returns the value of an integer metric, or `None` if the member does not report it.
+pub async fn metric(address: &str, series: &str) -> Option<u64> {
+    let (_, page) = http_get(address, "/metrics").await.ok()?;
+    page.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())
+}
+
 /// Opens a gRPC channel to one member.
 pub async fn channel(address: &str) -> Result<Channel, String> {
     Endpoint::from_shared(format!("http://{address}"))

@@ -50,14 +50,14 @@ impl Faults {
         !LIBRARY.is_empty()
     }
 
-    /// Configures `command` so that its first fsync fails with EIO and later ones succeed. This mimics the
+    /// Configures `command` so that its `nth` fsync fails with EIO and all others succeed. This mimics the
     /// kernel, which reports a lost write only once. The fault is injected by an `LD_PRELOAD` library, which
     /// this function writes into `dir`.
     ///
     /// # Errors
     /// [`ClusterError::Files`] if the library cannot be written.
-    pub fn fail_first_sync(command: &mut Command, dir: &Path) -> Result<(), ClusterError> {
-        command.env("LD_PRELOAD", Faults::install(dir)?).env("QUORATE_FAIL_FIRST_SYNC", "1");
+    pub fn fail_nth_sync(command: &mut Command, nth: u32, dir: &Path) -> Result<(), ClusterError> {
+        command.env("LD_PRELOAD", Faults::install(dir)?).env("FAILING_SYNC", nth.to_string());
         Ok(())
     }
 

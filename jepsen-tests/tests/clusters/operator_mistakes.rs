@@ -114,7 +114,7 @@ fn a_backup_file_is_not_published_after_a_failed_sync() -> Result<(), Failure> {
         let (cluster, directory) = (Cluster::start(Options::members(1)).await?, tempfile::tempdir()?);
         let location = directory.path().join("backup");
         let mut command = Command::new(Binaries::find()?.quorate);
-        Faults::fail_first_sync(&mut command, directory.path())?;
+        Faults::fail_nth_sync(&mut command, 1, directory.path())?;
         command.env("QUORATE_ENDPOINTS", &cluster.member(1).client);
         let output = command.args(["backup", "run", "--once", "--to"]).arg(&location).output()?;
         assert_eq!(output.status.code(), Some(1), "{}", output_text(&output));
@@ -122,6 +122,26 @@ fn a_backup_file_is_not_published_after_a_failed_sync() -> Result<(), Failure> {
         assert_eq!(std::fs::read_dir(&location)?.count(), 0);
         Ok(())
     })
+}
+
+#[test]
+fn a_restore_does_not_crash_whichever_sync_fails() -> Result<(), Failure> {
+    let snapshot = concat!(env!("CARGO_MANIFEST_DIR"), "/released/bee900d/snapshot");
+    for nth in 1.. {
+        let directory = tempfile::tempdir()?;
+        let mut command = Command::new(Binaries::find()?.quorated);
+        Faults::fail_nth_sync(&mut command, nth, directory.path())?;
+        command.args(["restore", "--snapshot", snapshot, "--member-id", "1", "--data-dir"]);
+        let output = command.arg(directory.path().join("data")).output()?;
+        let text = output_text(&output);
+        if !text.contains("injected a sync failure") {
+            assert!(nth > 1 && output.status.success(), "{text}");
+            break;
+        }
+        // sled's syncs at close cover only data that is already durable.
+        assert!(matches!(output.status.code(), Some(0 | 1)), "sync {nth}: {text}");
+    }
+    Ok(())
 }
 
 #[test]

@@ -10,11 +10,6 @@ use quorate_proto::v1::znodes_client::ZnodesClient;
 
 use crate::stale_member::{TIMEOUT, eventually};
 
-async fn queued_proposals(cluster: &Cluster) -> Option<usize> {
-    let (_, page) = admin::http_get(&cluster.member(1).http, "/metrics").await.ok()?;
-    page.lines().find_map(|line| line.strip_prefix("quorate_proposal_queue "))?.parse().ok()
-}
-
 #[test]
 fn calls_without_a_session_wait_while_the_proposal_queue_is_full() -> Result<(), Failure> {
     const VALUE_BYTES: usize = 1_000_000;
@@ -33,7 +28,8 @@ fn calls_without_a_session_wait_while_the_proposal_queue_is_full() -> Result<(),
         }));
         let recovery = async {
             eventually("the queue is full", async || {
-                queued_proposals(&cluster).await >= Some(QUEUE_CAPACITY)
+                admin::metric(&cluster.member(1).http, "quorate_proposal_queue").await
+                    >= Some(QUEUE_CAPACITY as u64)
             })
             .await;
             cluster.heal()

@@ -91,10 +91,7 @@ fn a_large_write_on_slow_links_is_replicated_once() -> Result<(), Failure> {
         cluster.limit_bandwidth(&members, 2_000_000)?;
         write(&client, "/large", 900_000).await?;
         write(&client, "/small", 1).await?;
-        let (_, metrics) =
-            admin::http_get(&cluster.member(members[0]).http, "/metrics").await.map_err(Failure::Broken)?;
-        let log_bytes =
-            metrics.lines().find_map(|line| line.strip_prefix("quorate_log_bytes ")?.parse::<u64>().ok());
+        let log_bytes = admin::metric(&cluster.member(members[0]).http, "quorate_log_bytes").await;
         assert!(
             log_bytes.expect("quorate_log_bytes is exported") < 1_800_000,
             "the log has {log_bytes:?} bytes, so the write was appended more than once"
