@@ -1494,8 +1494,8 @@ pub mod guard {
     }
 }
 /// Requires that the lock at `path` is held with exactly this fencing token: the holder's node must have been
-/// created by the zxid `token`. The holder is the first child in name order whose name starts with "lock-", or
-/// the first child if there is no such name.
+/// created by the zxid `token`. The holder is the contender with the lowest sequence number, or the first child
+/// in name order if there is no contender.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LockHeld {
     /// The lock's own node, the parent of its contenders.
