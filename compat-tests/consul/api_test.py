@@ -143,6 +143,23 @@ def test_an_index_is_valid_on_every_member(cluster):
     assert first.get(f"health/service/roaming?index={now.index}&wait=100ms").index == now.index
 
 
+def test_queries_follow_a_burst_to_the_same_sorted_result(cluster):
+    ids = [f"burst-{number * 37 % 100:02}" for number in range(100)]
+
+    def follow(api):
+        seen, index = [], 0
+        while len(seen) < len(ids):
+            response = api.get(f"health/service/burst?index={index}")
+            earlier, seen, index = seen, [entry["Service"]["ID"] for entry in response.json()], response.index
+            assert seen == sorted({*seen, *earlier})
+        return response.text
+
+    with futures.ThreadPoolExecutor(20) as pool:
+        followers = pool.map(follow, cluster.apis * 4)
+        list(pool.map(lambda name: cluster.apis[0].register("burst", ID=name), ids))
+        assert len(set(followers)) == 1
+
+
 def test_all_members_report_the_same_index_after_a_restart(cluster: Quorate) -> None:
     paths = ["catalog/services", "catalog/nodes", "health/state/any", "health/service/roaming", "health/service/never"]
     for port in (1, 2):

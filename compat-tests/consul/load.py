@@ -14,6 +14,7 @@ import itertools
 import os
 import re
 import resource
+import statistics
 import tempfile
 import time
 from collections.abc import Iterator
@@ -138,13 +139,17 @@ async def register(phase: Phase, sizes: argparse.Namespace, numbers: range, seco
 
 async def measure(cluster: Servers, sizes: argparse.Namespace, instances: int) -> Results:
     responses = [asyncio.Semaphore(0) for _ in range(sizes.services)]
+    # How long each query waited in the current phase. The delay of the change that ended it was no longer.
+    durations: list[float] = []
+    began = time.monotonic()
 
     async def watch(number: int) -> None:
         connection, service, index = await connect(cluster.apis[number % 3]), number % sizes.services, 0
         with contextlib.closing(connection.transport):
             while True:
-                earlier = index
+                earlier, sent = index, time.monotonic()
                 index = await connection.call("GET", f"health/service/s{service}?passing&index={index}&wait=10m")
+                durations.append(time.monotonic() - max(sent, began))
                 if index != earlier:
                     responses[service].release()
 
@@ -176,7 +181,10 @@ async def measure(cluster: Servers, sizes: argparse.Namespace, instances: int) -
         for service in range(sizes.services):
             await all_responses(service)
         changes, more = await change(), range(instances, instances + instances // 5)
+        durations, began = [], time.monotonic()
         registrations = await register(Phase("registrations with queries", cluster), sizes, more, sizes.seconds)
+        cuts, rate = statistics.quantiles(durations, n=100), len(durations) / registrations.seconds
+        print(f"  queries meanwhile: {rate:.0f}/s, p50 {1000 * cuts[49]:.0f} ms, p99 {1000 * cuts[98]:.0f} ms")
         for watcher in watchers:
             watcher.cancel()
     return Results(fill, added_mib, changes, registrations)

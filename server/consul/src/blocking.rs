@@ -18,6 +18,7 @@ use tokio::sync::{broadcast, watch};
 use tokio::time::{Instant, sleep};
 
 use crate::failure::Failure;
+use crate::pacing::DELAY_MAX;
 use crate::query::Query;
 use crate::request::Call;
 use crate::views::{Encoded, View};
@@ -55,6 +56,14 @@ pub async fn respond(call: &Call<'_>, query: &Query) -> Result<Response, Failure
         return Err(Error::from(grace).into());
     }
 
+    let version = match query.service() {
+        Some(name) => call.discovery().service(name).version(),
+        None => call.discovery().registry_version(),
+    };
+    // The result may have changed again while the client received the last one.
+    if (1..version.0).contains(&index) {
+        call.shared.pacer.wait().await;
+    }
     let view = call.shared.views.get(query);
     let mut result = view.read(call, query).await;
     if result.changed <= index {
@@ -186,6 +195,9 @@ async fn next_result(call: &Call<'_>, query: &Query, view: &View, index: u64) ->
             sleep((started.elapsed() * PAUSE_FACTOR).clamp(PAUSE.0, PAUSE.1)).await;
         }
         changes.next().await;
+        if started.elapsed() < DELAY_MAX {
+            call.shared.pacer.wait().await;
+        }
         has_woken = true;
     }
 }

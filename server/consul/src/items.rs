@@ -39,15 +39,17 @@ impl Items {
             let digest = digest_of(&body);
             return (body.into_bytes().into_boxed_slice().into(), digest);
         }
-        let mut earlier: HashMap<*const Entry, Item> =
-            self.0.drain(..).map(|item| (Arc::as_ptr(&item.entry), item)).collect();
-        for (service, entry) in instances.filter(|(_, entry)| query.selects(entry)) {
-            let known = earlier.remove(&Arc::as_ptr(entry));
-            self.0.push(known.unwrap_or_else(|| Item::new(query, service, entry, datacenter)));
-        }
+        // The unchanged items keep their order, so sorting takes linear time.
+        let mut added: HashMap<_, _> =
+            instances.map(|(service, entry)| (Arc::as_ptr(entry), (service, entry))).collect();
+        self.0.retain(|item| added.remove(&Arc::as_ptr(&item.entry)).is_some());
+        let selected = added.into_values().filter(|(_, entry)| query.selects(entry));
+        self.0.extend(selected.map(|(service, entry)| Item::new(query, service, entry, datacenter)));
         // An instance without checks adds nothing to a list of checks.
         self.0.retain(|item| !item.json.is_empty());
-        self.0.sort_by(|a, b| a.order.cmp(&b.order));
+        self.0.sort_by(|a, b| {
+            a.order.cmp(&b.order).then_with(|| a.entry.instance.id.cmp(&b.entry.instance.id))
+        });
         self.join()
     }
 

@@ -10,7 +10,8 @@
 //!   [`check_definition`], which are parsed with [`fields`] and [`duration`];
 //! - [`agent`] lists the caller's own instances, and describes the cluster;
 //! - [`query`] encodes the catalog and health results from [`record`]s, [`items`] reuses their unchanged
-//!   parts, [`views`] shares them between callers, and [`blocking`] waits until they change;
+//!   parts, [`views`] shares them between callers, [`blocking`] waits until they change, and [`pacing`] combines
+//!   rapid changes;
 //! - [`kv`] serves keys, transactions and sessions.
 //!
 //! Connect and filter expressions are deliberately absent.
@@ -24,6 +25,7 @@ mod fields;
 mod items;
 mod kv;
 mod node;
+mod pacing;
 mod query;
 mod record;
 mod registration;
@@ -45,6 +47,7 @@ use quorate_transport::listener::Listener;
 use quorate_transport::peer::PeerSwitch;
 
 use self::kv::waiters::KvWaiters;
+use self::pacing::Pacer;
 use self::views::Views;
 
 /// The `consul_*` settings.
@@ -76,6 +79,7 @@ struct Shared {
     switch: PeerSwitch,
     components: OnceLock<Components>,
     views: Views,
+    pacer: Pacer,
     kv_waiters: KvWaiters,
     /// Counts the blocking queries, in total and by client address.
     waiters: RequestBudget,
@@ -89,7 +93,7 @@ struct Components {
 }
 
 impl ConsulFrontend {
-    /// Creates a frontend that responds with 503 until [`ConsulFrontend::start`] is called.
+    /// Creates a frontend for the current runtime. It responds with 503 until [`ConsulFrontend::start`] is called.
     pub fn new(settings: ConsulSettings, switch: PeerSwitch) -> ConsulFrontend {
         let waiters = RequestBudget::new(settings.blocking_queries_max);
         let (components, views) = (OnceLock::new(), Views::default());
@@ -98,6 +102,7 @@ impl ConsulFrontend {
             switch,
             components,
             views,
+            pacer: Pacer::new(tokio::runtime::Handle::current().metrics().num_workers()),
             kv_waiters: KvWaiters::default(),
             waiters,
         }))
