@@ -54,7 +54,8 @@ impl Target {
             .connect_timeout(keep_alive_timeout * 2)
             .initial_stream_window_size(4 << 20)
             .initial_connection_window_size(8 << 20)
-            .http2_keep_alive_interval(keep_alive_timeout * 2 / 7)
+            // With the defaults, two pings fall between a session's heartbeats. Each costs the member CPU time.
+            .http2_keep_alive_interval(keep_alive_timeout / 3)
             .keep_alive_timeout(PING_TIMEOUT)
             .keep_alive_while_idle(true);
         tls.apply(&endpoint)?;

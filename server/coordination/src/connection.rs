@@ -306,7 +306,8 @@ impl SessionLoop {
             // The client's heartbeats may be stuck in the inbox behind this batch, so keep renewing the
             // session until the batch has been served.
             let began = Instant::now();
-            let mut serving = std::pin::pin!(self.serve_batch(&mut taken));
+            // Boxed, so that an idle session does not hold this future's memory.
+            let mut serving = Box::pin(self.serve_batch(&mut taken));
             loop {
                 match timeout(touch_interval, &mut serving).await {
                     Ok(served) => break served?,
@@ -325,7 +326,7 @@ impl SessionLoop {
         let (session, epoch) = self.id;
         let mut reads = Vec::new();
         for waiting in taken.drain(..) {
-            match waiting.incoming {
+            match *waiting.incoming {
                 Incoming::Read { xid, request, consistency } => {
                     reads.push((xid, request, consistency, waiting.permit));
                     continue;

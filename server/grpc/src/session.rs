@@ -161,10 +161,11 @@ struct Ended;
 
 impl Reader {
     async fn run(mut self, first: SessionFrame, mut incoming: SessionFrames) {
-        let mut served = self.take(first).await;
+        // Boxed, so that an idle session does not hold these futures' memory.
+        let mut served = Box::pin(self.take(first)).await;
         while served.is_ok() {
             match incoming.next().await {
-                Ok(Some(frame)) => served = self.take(frame).await,
+                Ok(Some(frame)) => served = Box::pin(self.take(frame)).await,
                 Ok(None) => return, // the client closed the stream; returning drops the inbox
                 Err(status) => {
                     self.closer.close(Error::new(ErrorKind::Unavailable, status.message()));

@@ -23,6 +23,8 @@ const BYTES_MAX: u32 = 8 << 20;
 /// The minimum size in bytes of a large request. Large requests always count towards the queue's byte limit.
 /// Smaller requests count only once the queue holds about `SHORT_QUEUE_BYTES`.
 const LARGE: usize = 2 << 10;
+/// The memory of a queued request, without its paths and values.
+const REQUEST_OVERHEAD: usize = size_of::<(QueuedRequest, Incoming, OwnedSemaphorePermit, BacklogShare)>();
 
 /// One request of a connected session.
 #[derive(Debug)]
@@ -78,11 +80,11 @@ pub enum Incoming {
     },
 }
 
-/// A queued request.
+/// A queued request. Its parts are boxed, because even an idle session's channel has space for 32 requests.
 #[derive(Debug)]
 pub struct QueuedRequest {
     /// The request.
-    pub incoming: Incoming,
+    pub incoming: Box<Incoming>,
     /// Counts the request's bytes towards the queue's memory limit. Keep it until the request has been
     /// served.
     pub permit: RequestPermit,
@@ -93,7 +95,7 @@ pub struct QueuedRequest {
 pub struct RequestPermit {
     /// The request's shares of its queue's byte limit and of the member-wide total of queued bytes. `None`
     /// for a small request that is not counted.
-    _charges: Option<(OwnedSemaphorePermit, BacklogShare)>,
+    _charges: Option<Box<(OwnedSemaphorePermit, BacklogShare)>>,
 }
 
 /// The frontend's end of the queue.
@@ -128,7 +130,8 @@ impl InboxSender {
     /// # Cancel safety
     /// If the future is dropped, the request is not queued.
     pub async fn send(&self, incoming: Incoming) -> Result<(), InboxClosed> {
-        let bytes = size_of::<QueuedRequest>() + weight(&incoming);
+        let incoming = Box::new(incoming);
+        let bytes = REQUEST_OVERHEAD + weight(&incoming);
         let queued = REQUESTS_MAX - self.requests.capacity();
         let capacity = if bytes < LARGE && queued * bytes < SHORT_QUEUE_BYTES {
             None
@@ -140,7 +143,7 @@ impl InboxSender {
             let permits = u32::try_from(bytes.saturating_mul(factor)).unwrap_or(u32::MAX).min(BYTES_MAX);
             tokio::select! {
                 capacity = self.capacity.clone().acquire_many_owned(permits) => {
-                    Some((capacity.map_err(|_| InboxClosed)?, self.backlog.share(bytes)))
+                    Some(Box::new((capacity.map_err(|_| InboxClosed)?, self.backlog.share(bytes))))
                 }
                 () = self.requests.closed() => return Err(InboxClosed),
             }
@@ -287,7 +290,7 @@ mod tests {
         let timeout = std::time::Duration::from_secs(60);
         let mut bytes = 0;
         while tokio::time::timeout(timeout, sender.send(write(100))).await.is_ok() {
-            bytes += size_of::<QueuedRequest>() + 100;
+            bytes += REQUEST_OVERHEAD + 100;
         }
         assert!(bytes > 0 && bytes * 10_000 < 200 << 20, "one inbox holds {bytes} bytes");
     }
