@@ -40,7 +40,6 @@ pub mod membership;
 pub mod messages;
 pub mod network;
 pub mod occupant;
-mod opaque;
 mod peer_client;
 pub mod peer_service;
 pub mod peer_table;

@@ -44,6 +44,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use quorate_consensus::Replica;
 use quorate_core::id::MemberId;
 use quorate_runtime::metrics::Metrics;
+use quorate_runtime::opaque::Opaque;
 use quorate_state::local_state::LocalState;
 use tokio::sync::{Semaphore, watch};
 
@@ -54,7 +55,7 @@ use crate::limits::Limits;
 /// The entry point through which frontends use sessions, reads, writes and watches. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Coordinator {
-    shared: Arc<Shared>,
+    shared: Opaque<Shared>,
     /// If set, writes through this handle are appended to the log only while this member is the leader of
     /// this Raft term. See the `leader` module.
     fence: Option<u64>,
@@ -105,7 +106,7 @@ impl Coordinator {
             long_read: Semaphore::new(1),
             ticket: AtomicU64::new(first_ticket),
         };
-        Coordinator { shared: Arc::new(shared), fence: None }
+        Coordinator { shared: Opaque::new(shared), fence: None }
     }
 
     /// Returns this member's id.

@@ -22,10 +22,11 @@ pub mod registrar;
 pub mod reports;
 pub mod restore_grace;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 
 use quorate_coordination::Coordinator;
 use quorate_core::registry::ServiceName;
+use quorate_runtime::opaque::Opaque;
 use quorate_runtime::rate_limit::RateLimiter;
 
 pub use self::links::Links;
@@ -34,7 +35,7 @@ pub use self::links::Links;
 #[derive(Clone, Debug)]
 pub struct Discovery {
     coordinator: Coordinator,
-    shared: Arc<Shared>,
+    shared: Opaque<Shared>,
 }
 
 #[derive(Debug, Default)]
@@ -51,7 +52,7 @@ impl Discovery {
     /// Creates the registry. The caller spawns [`Discovery::run_directory`], [`Discovery::run_reports`] and
     /// [`Discovery::run_checks`].
     pub fn new(coordinator: Coordinator) -> Discovery {
-        Discovery { coordinator, shared: Arc::default() }
+        Discovery { coordinator, shared: Opaque::new(Shared::default()) }
     }
 
     /// Returns the coordinator that stores the registry.

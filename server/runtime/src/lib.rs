@@ -9,6 +9,7 @@ pub mod log_throttle;
 pub mod logging;
 pub mod memory;
 pub mod metrics;
+pub mod opaque;
 pub mod open_files;
 pub mod pool;
 pub mod rate_limit;

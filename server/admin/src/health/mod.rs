@@ -33,6 +33,7 @@ use quorate_discovery::Links;
 use quorate_proto::convert::health::evaluate;
 use quorate_proto::quorate::peer::v1::ReportRequest;
 use quorate_proto::v1;
+use quorate_runtime::opaque::Opaque;
 use quorate_transport::peer::PeerError;
 use quorate_transport::security::certificates::Certificates;
 use tokio::sync::watch;
@@ -56,7 +57,7 @@ pub struct Monitor {
     admin: ClusterAdmin,
     links: Links,
     backups: Backups,
-    shared: Arc<Shared>,
+    shared: Opaque<Shared>,
 }
 
 #[derive(Debug)]
@@ -109,7 +110,7 @@ impl Monitor {
             probe_rounds: watch::Sender::default(),
             metrics: HealthMetrics::new(admin.coordinator.metrics()),
         };
-        Monitor { admin, links, backups, shared: Arc::new(shared) }
+        Monitor { admin, links, backups, shared: Opaque::new(shared) }
     }
 
     /// Returns the monitor's task, which runs for as long as the member does.

@@ -46,6 +46,7 @@ use quorate_core::operations::reply::ReadReply;
 use quorate_core::operations::request::ReadRequest;
 use quorate_core::state::{Applied, QuotaUse, State};
 use quorate_core::watches::{WatcherId, Watches};
+use quorate_runtime::opaque::Opaque;
 use quorate_runtime::threads::Executor;
 use rustc_hash::FxHashMap;
 use tokio::sync::{Notify, Semaphore, watch};
@@ -90,8 +91,8 @@ pub struct LocalState {
     observer: Option<Arc<dyn ApplyObserver>>,
     /// The executor of the state thread, which applies log entries on behalf of the consensus thread.
     writer: Executor,
-    state: RwLock<State>,
-    inner: Mutex<Inner>,
+    state: Opaque<RwLock<State>>,
+    inner: Opaque<Mutex<Inner>>,
     published: Mutex<Published>,
     attached_count: Arc<AtomicUsize>,
     shared_reads: Mutex<large_reads::Cache>,
@@ -160,9 +161,9 @@ impl LocalState {
             observer: None,
             writer: Executor::default(),
             published: Mutex::new(Published::new(&state, applied_index)),
-            state: RwLock::new(state),
+            state: Opaque::new(RwLock::new(state)),
             attached_count: inner.attached_count.clone(),
-            inner: Mutex::new(inner),
+            inner: Opaque::new(Mutex::new(inner)),
             shared_reads: Mutex::default(),
             progress: watch::Sender::new(progress),
             tenants: watch::Sender::new(tenants),
