@@ -183,6 +183,7 @@ async fn grpc(host: &Host<'_>, service: &str, tls: Option<&ProbeTls>) -> Result<
 mod tests {
     use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+    use futures_util::stream::{FuturesUnordered, StreamExt};
     use tokio::net::TcpListener;
 
     use super::*;
@@ -243,17 +244,15 @@ mod tests {
             },
             ..NetworkProber::new(CheckTargets::parse("127.0.0.0/8").expect("valid"))
         };
-        let (brief, quick) = (Duration::from_millis(40), check(Probe::Tcp, 40));
-        let named = format!("orders.example:{port}");
-        let checks = (0..3 * LOOKUPS_MAX).map(|_| timeout(brief, prober.probe(&named, &quick)));
-        let findings = futures_util::future::join_all(checks).await;
-        let unasked = findings.iter().filter(|finding| matches!(finding, Ok(ProbeResult::Skipped))).count();
-        assert_eq!(
-            unasked,
-            2 * LOOKUPS_MAX,
-            "only checks without a lookup permit should be skipped: {findings:?}"
-        );
-        // The checks have timed out, but their lookups still hold all permits.
+        let (named, quick) = (format!("orders.example:{port}"), check(Probe::Tcp, 40));
+        let mut checks: FuturesUnordered<_> =
+            (0..3 * LOOKUPS_MAX).map(|_| prober.probe(&named, &quick)).collect();
+        for _ in 0..2 * LOOKUPS_MAX {
+            let result = timeout(Duration::from_secs(60), checks.next()).await;
+            assert_eq!(result, Ok(Some(ProbeResult::Skipped)), "a check without a lookup permit is skipped");
+        }
+        // The other checks are abandoned, but their lookups still hold all permits.
+        drop(checks);
         assert_eq!(prober.probe(&named, &quick).await, ProbeResult::Skipped);
         while STARTED.load(Ordering::SeqCst) < LOOKUPS_MAX {
             tokio::time::sleep(Duration::from_millis(1)).await;
