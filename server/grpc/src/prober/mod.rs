@@ -251,6 +251,8 @@ mod tests {
             let result = timeout(Duration::from_secs(60), checks.next()).await;
             assert_eq!(result, Ok(Some(ProbeResult::Skipped)), "a check without a lookup permit is skipped");
         }
+        let other = timeout(Duration::from_millis(40), checks.next()).await;
+        assert!(other.is_err(), "a check with a lookup permit waits for its lookup: {other:?}");
         // The other checks are abandoned, but their lookups still hold all permits.
         drop(checks);
         assert_eq!(prober.probe(&named, &quick).await, ProbeResult::Skipped);
