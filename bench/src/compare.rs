@@ -10,11 +10,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 
 use crate::cluster::{Cluster, Profile, Programs, Setup, processes};
 use crate::failure::Outcome;
 use crate::floor;
+use crate::progress::{progress_bar, show_step};
 use crate::report::{FailedRun, Report, Run, TargetInfo};
 use crate::targets::Protocol;
 use crate::warm_up::{WarmUp, Warmed};
@@ -132,7 +133,7 @@ impl Comparison {
             });
         }
         if !self.no_floor {
-            progress.bar.set_message("baseline");
+            show_step(&progress.bar, "baseline");
             progress.report.floor = floor::run(self.duration()).await?;
         }
         if !steady.is_empty() {
@@ -164,13 +165,13 @@ impl Comparison {
     ) -> Outcome<()> {
         let mut clusters = BTreeMap::new();
         for target in &self.targets {
-            progress.bar.set_message(format!("starting {}", target.name()));
+            show_step(&progress.bar, &format!("starting {}", target.name()));
             let cluster = Cluster::start_with(*target, programs, self.setup()).await?;
             let cluster_info = TargetCluster::of(&cluster);
-            progress.bar.set_message(format!("warming up {}", target.name()));
+            show_step(&progress.bar, &format!("warming up {}", target.name()));
             progress.record_warm_up(*target, Workload::Set, self.warm_up.cluster(&cluster).await);
             for workload in workloads.iter().filter(|one| **one != Workload::Set && one.supports(*target)) {
-                progress.bar.set_message(format!("warming up {workload:?} on {}", target.name()));
+                show_step(&progress.bar, &format!("warming up {workload:?} on {}", target.name()));
                 let warmed = self.warm_up.workload(&cluster, *workload, &self.params(*workload)).await;
                 progress.record_warm_up(*target, *workload, warmed);
             }
@@ -179,7 +180,7 @@ impl Comparison {
         for round in 1..=self.rounds {
             for workload in workloads {
                 for target in self.order_for_round(round) {
-                    progress.bar.set_message(format!("round {round}: {workload:?} on {}", target.name()));
+                    show_step(&progress.bar, &format!("round {round}: {workload:?} on {}", target.name()));
                     if workload.supports(target) {
                         let (_, cluster_info) = &clusters[&target];
                         let outcome =
@@ -212,10 +213,10 @@ impl Comparison {
             // Warm up before each of the two, because `Failover` restarts members. `Rest` measures a new
             // cluster, and `Restart` a new process.
             if matches!(workload, Workload::Failover | Workload::Growth) {
-                progress.bar.set_message(format!("round {round}: warming up {}", target.name()));
+                show_step(&progress.bar, &format!("round {round}: warming up {}", target.name()));
                 progress.record_warm_up(target, *workload, self.warm_up.cluster(&cluster).await);
             }
-            progress.bar.set_message(format!("round {round}: {workload:?} on {}", target.name()));
+            show_step(&progress.bar, &format!("round {round}: {workload:?} on {}", target.name()));
             let outcome = workloads::run_disruptive(*workload, &mut cluster, &self.params(*workload)).await;
             progress.record(round, target, *workload, outcome);
             progress.bar.inc(1);
@@ -253,13 +254,4 @@ impl Progress {
             }
         }
     }
-}
-
-/// Creates a progress bar that is drawn only on a terminal.
-pub fn progress_bar(steps: u64) -> ProgressBar {
-    let bar = ProgressBar::new(steps);
-    let style = ProgressStyle::with_template("{elapsed_precise} [{bar:30}] {pos}/{len} {wide_msg}");
-    bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
-    bar.enable_steady_tick(Duration::from_millis(500));
-    bar
 }

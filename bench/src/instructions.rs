@@ -9,8 +9,8 @@ use bytes::Bytes;
 use clap::Args;
 
 use crate::cluster::{Cluster, MEMBERS, Programs, Setup};
-use crate::compare::progress_bar;
 use crate::failure::Outcome;
+use crate::progress::{progress_bar, show_step};
 use crate::targets::Protocol;
 
 /// The writes before the count starts. They make the members allocate their buffers.
@@ -34,7 +34,8 @@ impl Instructions {
     /// Prints each member's instructions for one write, without those that it executes while idle.
     pub async fn run(self) -> Outcome<()> {
         let protocol = if self.grpc { Protocol::Quorate } else { Protocol::QuorateZookeeper };
-        let bar = progress_bar(self.writes).with_message("writing under callgrind");
+        let bar = progress_bar(self.writes);
+        show_step(&bar, "writing under callgrind");
         let setup = Setup { is_under_callgrind: true, ..Setup::default() };
         let cluster = Cluster::start_with(protocol, &Programs::find()?, setup).await?;
         let leader = cluster.leader().await?;
@@ -51,7 +52,7 @@ impl Instructions {
         }
         let duration = started.elapsed();
         let busy = dump(&cluster, 2).await?;
-        bar.set_message("counting the idle members' instructions");
+        show_step(&bar, "counting the idle members' instructions");
         tokio::time::sleep(duration).await;
         let idle = dump(&cluster, 3).await?;
         bar.finish_and_clear();

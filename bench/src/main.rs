@@ -23,6 +23,7 @@ mod followers;
 mod generated;
 mod instructions;
 mod isolation;
+mod progress;
 mod report;
 mod scale;
 mod targets;

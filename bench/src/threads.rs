@@ -6,8 +6,8 @@ use clap::Args;
 
 use crate::cluster::processes::{cpu_micros, thread_cpu_micros};
 use crate::cluster::{Cluster, Programs, Setup};
-use crate::compare::progress_bar;
 use crate::failure::Outcome;
+use crate::progress::{progress_bar, show_step};
 use crate::targets::{Freshness, Protocol};
 use crate::workloads::{Params, TargetCluster, Workload, get};
 
@@ -35,7 +35,8 @@ impl Threads {
     /// Runs the reads and prints each thread's share of the leader's CPU time.
     pub async fn run(self) -> Outcome<()> {
         let programs = Programs::find()?;
-        let bar = progress_bar(1).with_message("reading over TLS");
+        let bar = progress_bar(1);
+        show_step(&bar, "reading over TLS");
         let setup = Setup { worker_threads: Some(self.workers), ..Setup::default() };
         let cluster = Cluster::start_with(Protocol::QuorateTls, &programs, setup).await?;
         let leader = cluster.leader().await?;

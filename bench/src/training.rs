@@ -10,9 +10,9 @@ use std::time::Duration;
 use clap::ValueEnum;
 
 use crate::cluster::{Cluster, MEMBERS, Programs};
-use crate::compare::progress_bar;
 use crate::failure::Outcome;
 use crate::followers::{Api, Followers};
+use crate::progress::{progress_bar, show_step};
 use crate::targets::Protocol;
 use crate::workloads::{Params, TargetCluster, Workload, run_steady, tree};
 
@@ -42,11 +42,11 @@ pub async fn run() -> Outcome<()> {
         for workload in
             Workload::value_variants().iter().filter(|one| !one.is_disruptive() && one.supports(protocol))
         {
-            bar.set_message(format!("{workload:?} on {}", protocol.name()));
+            show_step(&bar, &format!("{workload:?} on {}", protocol.name()));
             run_steady(*workload, &cluster_info, &params(*workload)).await?;
         }
         if protocol == Protocol::Quorate {
-            bar.set_message("large tree, service discovery and restart");
+            show_step(&bar, "large tree, service discovery and restart");
             tree::fill(&cluster, &params(Workload::Growth), 0, NODES).await?;
             let (streams, instances) = FOLLOWING;
             Followers::of_one_service(&cluster, Api::Xds, streams, instances).measure().await?;

@@ -183,8 +183,9 @@ async def measure(cluster: Servers, sizes: argparse.Namespace, instances: int) -
         changes, more = await change(), range(instances, instances + instances // 5)
         durations, began = [], time.monotonic()
         registrations = await register(Phase("registrations with queries", cluster), sizes, more, sizes.seconds)
-        cuts, rate = statistics.quantiles(durations, n=100), len(durations) / registrations.seconds
-        print(f"  queries meanwhile: {rate:.0f}/s, p50 {1000 * cuts[49]:.0f} ms, p99 {1000 * cuts[98]:.0f} ms")
+        if len(durations) > 1:
+            cuts, rate = statistics.quantiles(durations, n=100), len(durations) / registrations.seconds
+            print(f"  queries meanwhile: {rate:.0f}/s, p50 {1000 * cuts[49]:.0f} ms, p99 {1000 * cuts[98]:.0f} ms")
         for watcher in watchers:
             watcher.cancel()
     return Results(fill, added_mib, changes, registrations)

@@ -17,8 +17,8 @@ use indicatif::ProgressBar;
 use serde::Serialize;
 
 use crate::cluster::{Cluster, MEMBERS, Profile, Programs, Setup, processes};
-use crate::compare::progress_bar;
 use crate::failure::Outcome;
+use crate::progress::{progress_bar, show_step};
 use crate::targets::{Protocol, within};
 use crate::warm_up::WarmUp;
 use crate::workloads::TargetCluster;
@@ -121,7 +121,7 @@ impl Isolation {
                         rounds: Vec::new(),
                         error: None,
                     };
-                    bar.set_message(format!("{} on {}", row.load, row.target));
+                    show_step(&bar, &format!("{} on {}", row.load, row.target));
                     let outcome = self.measure(&scenario, protocol, &programs, &bar, &mut row.rounds).await;
                     row.error = outcome.err().map(|error| error.to_string());
                     bar.suspend(|| row.print());

@@ -13,8 +13,8 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 
 use crate::cluster::{Cluster, Programs, processes};
-use crate::compare::progress_bar;
 use crate::failure::Outcome;
+use crate::progress::{progress_bar, show_step};
 use crate::targets::Protocol;
 
 /// Time to wait for members to return freed memory to the OS, which they do every five seconds.
@@ -100,7 +100,7 @@ impl Scale {
         for resource in bar.wrap_iter(resources.iter()) {
             let (name, own_count) = resource.name_and_count();
             let count = self.count.map_or(own_count, |count| count as usize);
-            bar.set_message(name);
+            show_step(&bar, name);
             let both = async {
                 Outcome::Ok((
                     resource.measure(&programs, count).await?,
