@@ -8,7 +8,7 @@ import socket
 import time
 from concurrent import futures
 
-from fixtures import TIMEOUT, Backend, Quorate, are_waiting, block, fetch, run_tests, wait_for
+from fixtures import POOL, TIMEOUT, Backend, Quorate, are_waiting, block, fetch, run_tests, wait_for
 
 PASSING = {"TTL": "10m", "Status": "passing"}
 
@@ -160,6 +160,30 @@ def test_queries_follow_a_burst_to_the_same_sorted_result(cluster):
         assert len(set(followers)) == 1
 
 
+def paced_queries(cluster):
+    return int(re.search(r"quorate_consul_pacing_seconds_count (\d+)", fetch(cluster.ports["http"][0], "/metrics"))[1])
+
+
+def test_only_queries_that_follow_rapid_changes_are_paced(cluster):
+    api, path = cluster.apis[0], "health/service/paced?"
+    api.register("paced")
+    before, first = paced_queries(cluster), api.get(path).index
+    api.get(f"{path}index={first}&wait=1ms")
+    assert paced_queries(cluster) == before
+    api.register("paced", ID="second")
+    assert api.ids(f"paced?index={first}") == ["paced", "second"]
+    assert paced_queries(cluster) == before + 1
+
+    def is_paced_while_it_waits():
+        # No change reaches this index, so the query is never outdated when it arrives.
+        query = POOL.submit(api.get, f"{path}index={2**62}&wait=500ms")
+        while not query.done():
+            api.register("paced", ID=f"paced-{time.monotonic_ns()}")
+        return paced_queries(cluster) > before + 1
+
+    wait_for(True, is_paced_while_it_waits)
+
+
 def test_all_members_report_the_same_index_after_a_restart(cluster: Quorate) -> None:
     paths = ["catalog/services", "catalog/nodes", "health/state/any", "health/service/roaming", "health/service/never"]
     for port in (1, 2):
@@ -261,6 +285,8 @@ def shared_ids_and_the_limit_on_blocking_queries():
         queries = [block(api, "health/service/web?") for _ in range(4)]
         rejected = next(futures.as_completed(queries, TIMEOUT)).result()
         assert rejected.status == 429 and "consul_blocking_queries" in rejected.text, rejected
+        assert api.ids("web?index=1") == ["web"], "an outdated query needs no slot"
+        assert paced_queries(cluster) == 0, "a query without a slot does not wait"
         api.put("agent/service/deregister/web")
         assert sorted(query.result(TIMEOUT).status for query in queries) == [200, 200, 200, 429]
 

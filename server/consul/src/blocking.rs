@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use quorate_coordination::access::revocation::{Dependency, Grant};
-use quorate_coordination::client_memory::client_share;
+use quorate_coordination::client_memory::{Charge, client_share};
 use quorate_coordination::serving::Serving;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::operations::request::Consistency;
@@ -60,9 +60,12 @@ pub async fn respond(call: &Call<'_>, query: &Query) -> Result<Response, Failure
         Some(name) => call.discovery().service(name).version(),
         None => call.discovery().registry_version(),
     };
-    // The result may have changed again while the client received the last one.
-    if (1..version.0).contains(&index) {
-        call.shared.pacer.wait().await;
+    // The result may have changed again while the client received the last one. If too many queries are waiting,
+    // respond at once instead of rejecting a query that has a result.
+    if (1..version.0).contains(&index)
+        && let Ok(slot) = reserve_slot(call)
+    {
+        wait.until_with_slot(call, slot, pace(call)).await?;
     }
     let view = call.shared.views.get(query);
     let mut result = view.read(call, query).await;
@@ -140,9 +143,16 @@ impl Wait {
         call: &Call<'_>,
         change: impl Future<Output = T>,
     ) -> Result<Option<T>, Failure> {
+        self.until_with_slot(call, reserve_slot(call)?, change).await
+    }
+
+    async fn until_with_slot<T>(
+        self,
+        call: &Call<'_>,
+        _slot: Charge,
+        change: impl Future<Output = T>,
+    ) -> Result<Option<T>, Failure> {
         let coordinator = call.coordinator();
-        let mut slot = call.shared.waiters.charge(call.client());
-        slot.add(1).map_err(|_| too_many(call.shared.settings.blocking_queries_max))?;
         let grant = Grant {
             caller: call.caller.clone(),
             identities: call.identities.clone(),
@@ -165,6 +175,13 @@ impl Wait {
         coordinator.authorizer().check_credentials(&call.identities)?;
         Ok(changed)
     }
+}
+
+/// Counts a query against `consul_blocking_queries` until the result is dropped.
+fn reserve_slot(call: &Call<'_>) -> Result<Charge, Failure> {
+    let mut slot = call.shared.waiters.charge(call.client());
+    slot.add(1).map_err(|_| too_many(call.shared.settings.blocking_queries_max))?;
+    Ok(slot)
 }
 
 fn too_many(limit: usize) -> Failure {
@@ -196,10 +213,15 @@ async fn next_result(call: &Call<'_>, query: &Query, view: &View, index: u64) ->
         }
         changes.next().await;
         if started.elapsed() < DELAY_MAX {
-            call.shared.pacer.wait().await;
+            pace(call).await;
         }
         has_woken = true;
     }
+}
+
+async fn pace(call: &Call<'_>) {
+    let _timer = call.coordinator().metrics().consul_pacing.start_timer();
+    call.shared.pacer.wait().await;
 }
 
 /// Waits until this member is out of date, plus a short delay if the request accepts stale data. A blocking

@@ -15,6 +15,8 @@ pub struct Metrics {
     registry: Registry,
     /// Time from the arrival of a unary write until this member applies it.
     pub proposal: Histogram,
+    /// Time for which a blocking Consul query yields to other requests.
+    pub consul_pacing: Histogram,
     /// Time to write and sync one batch of log entries.
     pub fsync: Histogram,
     /// Time to apply one log entry.
@@ -106,6 +108,11 @@ impl Metrics {
                 &registry,
                 "quorate_proposal_seconds",
                 "Time from the arrival of a unary write until it is applied.",
+            ),
+            consul_pacing: latency(
+                &registry,
+                "quorate_consul_pacing_seconds",
+                "Time for which a blocking Consul query yields to other requests.",
             ),
             fsync: latency(
                 &registry,
