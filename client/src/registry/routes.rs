@@ -36,11 +36,11 @@ impl Registry {
         self.set_policy_children(&service, &[routes::child(&service, routes)]).await
     }
 
-    /// Replaces the policy's options for keys, and keeps its other settings. Members and SDKs up to 0.3.0 ignore
-    /// these options, so set a fixed number of points only after all have been upgraded.
+    /// Replaces the policy's options for keys, and keeps its other settings. SDKs up to 0.3.0 ignore these options,
+    /// so set a fixed number of points only after all have been upgraded.
     ///
     /// # Errors
-    /// Same as [`Registry::set_routes`].
+    /// Same as [`Registry::set_routes`]. A fixed number of points fails with `BadArguments` below cluster version 4.
     ///
     /// # Cancel safety
     /// If the future is dropped, the write may or may not be applied.

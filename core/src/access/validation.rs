@@ -13,7 +13,7 @@ use crate::access::acl::{self, Identity};
 use crate::access::roles::{self, Line};
 use crate::cluster::version::ClusterVersion;
 use crate::error::Error;
-use crate::operations::command::{Create, MultiOperation, Operation};
+use crate::operations::command::Operation;
 use crate::registry::names::check_label;
 use crate::registry::{configuration, layout};
 use crate::state::State;
@@ -31,19 +31,7 @@ pub fn check_write(
     operation: &Operation,
     check_spelling: fn(&Identity) -> Result<(), String>,
 ) -> Result<(), Error> {
-    let check =
-        |path: &str, data: Option<&[u8]>| check_node(state, path, data.unwrap_or_default(), check_spelling);
-    match operation {
-        Operation::Create(Create { path, data, .. }) | Operation::SetData { path, data, .. } => {
-            check(path, data.as_deref())
-        }
-        Operation::Multi(parts) => parts.iter().try_for_each(|part| match part {
-            MultiOperation::Create(Create { path, data, .. })
-            | MultiOperation::SetData { path, data, .. } => check(path, data.as_deref()),
-            _ => Ok(()),
-        }),
-        _ => Ok(()),
-    }
+    operation.written_data().try_for_each(|(path, data)| check_node(state, path, data, check_spelling))
 }
 
 /// Checks that the cluster version is at least 3. `feature` names the feature that needs this version, and is

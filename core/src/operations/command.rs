@@ -231,6 +231,23 @@ impl Operation {
         let keys = keys.iter().filter(|part| part.action.is_write()).map(|part| part.path.as_str());
         own.into_iter().chain(parts.iter().filter_map(MultiOperation::written_path)).chain(keys)
     }
+
+    /// Returns each path that a create, `SetData` or multi stores data in, with that data. Null data is empty.
+    pub fn written_data(&self) -> impl Iterator<Item = (&str, &[u8])> {
+        let (own, parts): (_, &[MultiOperation]) = match self {
+            Operation::Create(Create { path, data, .. }) | Operation::SetData { path, data, .. } => {
+                (Some((path, data)), &[])
+            }
+            Operation::Multi(parts) => (None, parts),
+            _ => (None, &[]),
+        };
+        let parts = parts.iter().filter_map(|part| match part {
+            MultiOperation::Create(Create { path, data, .. })
+            | MultiOperation::SetData { path, data, .. } => Some((path, data)),
+            _ => None,
+        });
+        own.into_iter().chain(parts).map(|(path, data)| (path.as_str(), data.as_deref().unwrap_or_default()))
+    }
 }
 
 /// Why a session ends.

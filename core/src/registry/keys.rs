@@ -5,8 +5,10 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::layout::{self, RegistryPath};
 use super::names::check_range;
 use crate::error::Error;
+use crate::operations::command::Operation;
 
 /// The maximum of [`PointsPerWeight::Fixed`].
 pub const POINTS_PER_WEIGHT_MAX: u32 = 1 << 16;
@@ -77,4 +79,12 @@ impl KeyOptions {
             .filter(|keys: &KeyOptions| keys.validate().is_ok())
             .unwrap_or_default()
     }
+}
+
+/// Returns whether `operation` stores [`PointsPerWeight::Fixed`] for a service.
+pub fn sets_fixed_points(operation: &Operation) -> bool {
+    operation.written_data().any(|(path, data)| {
+        matches!(layout::classify(path), RegistryPath::Keys(_))
+            && KeyOptions::decode(data).points_per_weight.fixed().is_some()
+    })
 }

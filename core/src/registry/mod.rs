@@ -59,7 +59,7 @@ pub use filter::Filter;
 pub use health_check::{CheckState, HealthCheck};
 pub use import::{Import, Imported};
 pub use instance::{Check, CheckKind, Health, Instance, Locality, Mode, Status};
-pub use keys::{KeyOptions, PointsPerWeight};
+pub use keys::{KeyOptions, PointsPerWeight, sets_fixed_points};
 pub use layout::ServiceName;
 pub use policy::{Balancing, Policy};
 pub use probe::{HttpProbe, Probe, ProbeTls};

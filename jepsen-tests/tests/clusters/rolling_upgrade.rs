@@ -6,6 +6,8 @@ use jepsen_tests::run::{Plan, RunError, run};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::{Failure, mixed_snapshots, rolling_upgrade};
 use jepsen_tests::workloads::Protocol;
+use quorate::Client;
+use quorate::registry::{KeyOptions, PointsPerWeight};
 
 use crate::links::{run_json, wait};
 
@@ -66,9 +68,14 @@ fn a_ring_keeps_the_points_of_older_members_until_the_cluster_version_is_raised(
         run_json(&cluster, "service policy cache --balancing ring-hash").await?;
         let rejected = run_json(&cluster, "service policy cache --points-per-weight 10").await?;
         assert!(rejected["error"].to_string().contains("cluster version 4"), "{rejected}");
+        let registry = Client::builder().endpoints(cluster.endpoints()).connect().await?.registry();
+        let fixed = KeyOptions::default().with_points_per_weight(PointsPerWeight::Fixed(10));
+        let rejected = registry.set_key_options("cache", fixed).await.expect_err("version 3");
+        assert!(rejected.to_string().contains("cluster version 4"), "{rejected}");
         let policy = run_json(&cluster, "service policy cache").await?;
         assert!(policy["balancing"] == "ring-hash" && policy["points_per_weight"].is_null(), "{policy}");
         run_json(&cluster, "cluster upgrade").await?;
-        wait(&cluster, "service policy cache", |policy| policy["points_per_weight"].is_u64()).await.map(drop)
+        wait(&cluster, "service policy cache", |policy| policy["points_per_weight"].is_u64()).await?;
+        Ok(registry.set_key_options("cache", fixed).await?)
     })
 }

@@ -1,5 +1,5 @@
-//! Validates writes to the znodes that define roles and links to other clusters. In a newly created cluster,
-//! these writes wait until the cluster version (which enables features such as roles) has been set.
+//! Validates znode writes whose meaning depends on the cluster version: roles, links to other clusters and a ring's
+//! fixed points. In a newly created cluster, these writes wait until the version has been set.
 
 use quorate_core::access::acl::Identity;
 use quorate_core::access::validation;
@@ -29,13 +29,23 @@ impl Availability<'_> {
         identities: &[Identity],
     ) -> Result<(), Error> {
         self.wait_first_upgrade().await?;
-        if !self.0.shared.local.with_state(|state| state.cluster_version().supports_roles()) {
+        if !self.0.view().cluster_version().supports_roles() {
             self.0.writes().check_admin(identities, "role assignments and links to other clusters")?;
         }
         self.0
             .shared
             .local
             .with_state(|state| validation::check_write(state, operation, identity::check_exact))
+    }
+
+    /// Fails unless all members apply a ring's fixed points per weight. Otherwise they would disagree on owners.
+    pub(super) async fn require_fixed_points(self) -> Result<(), Error> {
+        self.wait_first_upgrade().await?;
+        if !self.0.view().cluster_version().supports_fixed_points() {
+            let detail = "fixed points per weight require cluster version 4; run: quorate cluster upgrade";
+            return Err(Error::bad_arguments(detail));
+        }
+        Ok(())
     }
 
     /// Waits until a new cluster has set its cluster version.
@@ -48,14 +58,13 @@ impl Availability<'_> {
         timeout(self.0.shared.replica.timing().of_quorum().new_leader(), upgraded).await.map_err(|_| {
             Error::new(
                 ErrorKind::Unavailable,
-                "cannot change roles or links until the new cluster has elected its first leader; try again",
+                "cannot make this change until the new cluster has elected its first leader; try again",
             )
         })
     }
 
     /// Returns whether this is a new cluster that has not set its cluster version yet.
     pub fn awaits_first_upgrade(self) -> bool {
-        self.0.shared.replica.has_own_id()
-            && self.0.shared.local.with_state(|state| state.cluster_version()) == ClusterVersion::FIRST
+        self.0.shared.replica.has_own_id() && self.0.view().cluster_version() == ClusterVersion::FIRST
     }
 }

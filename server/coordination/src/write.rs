@@ -20,6 +20,7 @@ use quorate_core::id::{AttachEpoch, SessionId, WriteNumber};
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_core::operations::bulk::{BulkOperation, BulkWrite};
 use quorate_core::operations::command::{Command, Operation, Origin, RequestId};
+use quorate_core::registry::sets_fixed_points;
 use quorate_runtime::traces::TARGET;
 use quorate_state::local_state::{AttachParams, CallResult};
 use tokio::time::{Instant, sleep, timeout};
@@ -55,7 +56,7 @@ impl Writes<'_> {
         self.call(self.0.next_ticket(), identities, operation, request, None).await
     }
 
-    /// Rejects a write that exceeds a limit or lacks a required role, before it reaches the log.
+    /// Rejects a write that exceeds a limit, or lacks a required role or cluster version, before it reaches the log.
     async fn admit(self, operation: &Operation, identities: &[Identity]) -> Result<(), Error> {
         self.0.shared.limits.check(operation)?;
         if let Operation::Bulk(write) = operation {
@@ -71,6 +72,9 @@ impl Writes<'_> {
         if roles::touches_admin_only(operation) {
             // Box this rarely used future, because it would otherwise enlarge the future of every write.
             Box::pin(self.0.availability().authorize_role_write(operation, identities)).await?;
+        }
+        if sets_fixed_points(operation) {
+            Box::pin(self.0.availability().require_fixed_points()).await?;
         }
         if roles::touches_quotas(operation) {
             self.check_admin(identities, "quotas")?;

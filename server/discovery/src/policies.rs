@@ -54,10 +54,6 @@ impl Discovery {
             self.wait_first_upgrade().await;
             if self.supports_fixed_points() {
                 keys = with_fixed_points(keys, &self.service(service)).unwrap_or(keys);
-            } else if keys.points_per_weight.fixed().is_some() {
-                let detail =
-                    "fixed points per weight require cluster version 4; run: quorate cluster upgrade";
-                return Err(Error::bad_arguments(detail));
             }
             children.push((service.keys_path(), keys.encode()));
         }
