@@ -106,20 +106,15 @@ impl Comparison {
     /// # Errors
     /// Fails if an executable is missing or a cluster does not start. Workload failures are recorded in the
     /// report instead.
-    pub async fn run(&self, command: String) -> Outcome<Report> {
+    pub async fn run(&self) -> Outcome<Report> {
         let programs = Programs::find()?;
         let (steady, disruptive) = self.workloads()?;
         let steps = (steady.len() * self.rounds + disruptive.len() * self.hard_rounds) * self.targets.len();
         let mut progress = Progress {
             bar: progress_bar(steps as u64),
             report: Report {
-                command,
-                machine: processes::machine(),
-                load_average_before: processes::load_average(),
                 conditions: format!("{}; {}", self.profile.description(), self.warm_up.description()),
-                value_bytes: self.value_bytes,
-                seconds: self.seconds,
-                ..Report::default()
+                ..Report::new(self.value_bytes, self.seconds)
             },
         };
         for target in &self.targets {

@@ -155,8 +155,7 @@ fn main() -> ExitCode {
 async fn run(command: Command) -> Outcome<ExitCode> {
     match command {
         Command::Compare { comparison, json, svg } => {
-            let words: Vec<String> = std::env::args().skip(1).collect();
-            let report = comparison.run(format!("quorate-bench {}", words.join(" "))).await?;
+            let report = comparison.run().await?;
             println!("{}", report::text(&report));
             if !report.floor.is_empty() {
                 println!("{}", report::baseline_text(&report.floor));
@@ -200,7 +199,7 @@ impl Load {
             endpoints: self.endpoints.clone(),
             pids: self.pids.clone(),
         };
-        let mut report = Report { value_bytes: self.value_bytes, seconds: self.seconds, ..Report::default() };
+        let mut report = Report::new(self.value_bytes, self.seconds);
         for workload in &self.workloads {
             let (connections, in_flight) = workload.default_concurrency();
             let params = Params {

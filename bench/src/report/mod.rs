@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+use crate::cluster::processes;
 use crate::targets::Protocol;
 use crate::warm_up::Warmed;
 use crate::workloads::Stats;
@@ -89,6 +90,19 @@ pub struct Report {
 pub type Selector = fn(&Stats) -> Option<f64>;
 
 impl Report {
+    /// Creates an empty report for this process's command line and machine.
+    pub fn new(value_bytes: usize, seconds: f64) -> Report {
+        let words: Vec<String> = std::env::args().skip(1).collect();
+        Report {
+            command: format!("quorate-bench {}", words.join(" ")),
+            machine: processes::machine(),
+            load_average_before: processes::load_average(),
+            value_bytes,
+            seconds,
+            ..Report::default()
+        }
+    }
+
     /// Returns the distinct row labels, in order of first appearance.
     pub fn labels(&self) -> Vec<&str> {
         let mut labels: Vec<&str> = Vec::new();
