@@ -291,6 +291,14 @@ def shared_ids_and_the_limit_on_blocking_queries():
         assert sorted(query.result(TIMEOUT).status for query in queries) == [200, 200, 200, 429]
 
 
+def a_starting_member_gives_lock_clients_a_status_that_they_retry():
+    cluster = Quorate(3)
+    del cluster.commands[1:], cluster.probes[:]
+    with cluster:
+        wait_for(503, lambda: cluster.apis[0].get("catalog/services").status)
+        assert [cluster.apis[0].get(path).status for path in ("kv/lock", "session/list")] == [500, 500]
+
+
 def tokens_and_roles():
     with Quorate(1) as cluster:
         (anonymous,) = cluster.apis
@@ -349,4 +357,9 @@ def tokens_and_roles():
 
 with Quorate(3, "--check-targets", "127.0.0.0/24", "--consul-proxies", "127.0.0.9", frontends=["console"]) as three:
     run_tests(globals(), three)
-run_tests({f"test_{test.__name__}": test for test in (shared_ids_and_the_limit_on_blocking_queries, tokens_and_roles)})
+for test in (
+    shared_ids_and_the_limit_on_blocking_queries,
+    a_starting_member_gives_lock_clients_a_status_that_they_retry,
+    tokens_and_roles,
+):
+    run_tests({f"test_{test.__name__}": test})

@@ -147,12 +147,17 @@ async fn handle(
         return (StatusCode::MOVED_PERMANENTLY, [(header::LOCATION, location)]).into_response();
     }
     let path = String::from_utf8_lossy(&bytes);
+    let matches = |route: &str| if route.ends_with('/') { path.starts_with(route) } else { path == route };
+    let matched = ROUTES.into_iter().find(|(route, _)| matches(route));
+    let for_endpoint = |failure: Failure| match matched {
+        Some((_, Endpoint::Store(_))) => failure.for_lock_clients(),
+        _ => failure,
+    };
     let Some(components) = shared.components.get() else {
         let message = format!("this member is not part of its cluster yet: {}", shared.switch.waits_for());
-        return Failure::new(StatusCode::SERVICE_UNAVAILABLE, message).into_response();
+        return for_endpoint(Failure::new(StatusCode::SERVICE_UNAVAILABLE, message)).into_response();
     };
-    let matches = |route: &str| if route.ends_with('/') { path.starts_with(route) } else { path == route };
-    let (route, result) = match ROUTES.into_iter().find(|(route, _)| matches(route)) {
+    let (route, result) = match matched {
         None => ("unknown", Err(unsupported(&path))),
         Some((route, endpoint)) => match check_request(&shared, route, endpoint, &path, &request) {
             Ok(()) => {
@@ -161,6 +166,7 @@ async fn handle(
             Err(failure) => (route, Err(failure)),
         },
     };
+    let result = result.map_err(for_endpoint);
     let outcome = result.as_ref().map_or_else(Failure::outcome, |_| "ok");
     let requests = &components.backend.coordinator.metrics().requests;
     requests.with_label_values(&["consul", route.trim_end_matches('/'), outcome]).inc();
@@ -268,9 +274,7 @@ async fn serve(
         }
         Endpoint::Store(endpoint) => {
             let body = call.body(body, kv::BYTES_MAX).await?;
-            retry_transient(|| store(&call, endpoint, &method, key, &body))
-                .await
-                .map_err(Failure::for_lock_clients)
+            retry_transient(|| store(&call, endpoint, &method, key, &body)).await
         }
     }
 }
