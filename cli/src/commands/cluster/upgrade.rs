@@ -90,7 +90,7 @@ fn render(style: &Style, document: &UpgradeJson, is_dry_run: bool) -> String {
         () if rules_now == rules_newest => {
             format!("Cluster version is {rules_now}, the latest that the members support.")
         }
-        () if is_dry_run => format!(
+        () if is_dry_run && document.members.iter().all(|member| member.problem.is_empty()) => format!(
             "Cluster version is {rules_now}. Run again without --dry-run to request version {rules_newest}."
         ),
         () => format!(
@@ -115,6 +115,7 @@ mod tests {
         let members = vec![member(1, ""), member(2, "member 2 does not respond: start it")];
         let document = UpgradeJson { rules_before: 1, rules_now: 1, rules_newest: 2, members };
         let text = render(&Style::plain(), &document, false);
+        assert_eq!(text, render(&Style::plain(), &document, true), "a dry run gives the same advice");
         assert!(text.contains("member 2 does not respond: start it\n"), "{text}");
         assert!(text.ends_with("is 1. Version 2 requires support from every member."), "{text}");
     }
