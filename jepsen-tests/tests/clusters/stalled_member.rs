@@ -331,6 +331,54 @@ async fn a_stopping_leader_hands_over_to_the_faster_follower_even_with_a_stalled
 }
 
 #[tokio::test(start_paused = true)]
+async fn writes_without_a_request_id_survive_a_planned_change_of_leader() {
+    for (round_trip, sync) in [(2, 5), (140, 1), (300, 500)] {
+        let mut cluster = Cluster::start().await;
+        cluster.set_round_trip(Duration::from_millis(round_trip));
+        cluster.hosts.iter().for_each(|host| host.set_sync_time(Duration::from_millis(sync)));
+        for _ in 0..10 {
+            write_through(&cluster.hosts[0]).await;
+            sleep(Duration::from_secs(2)).await;
+        }
+        for stops in [false, true] {
+            let old = cluster.leader().node as usize - 1;
+            let leader = cluster.leader().with_components(|member| member.replica.clone()).expect("it runs");
+            let remaining = cluster.hosts.iter().filter(|host| !(stops && host.leads()));
+            let coordinators: Vec<Coordinator> = remaining
+                .filter_map(|host| host.with_components(|member| member.backend.coordinator.clone()))
+                .collect();
+            let mut writes = JoinSet::new();
+            let load = async {
+                for coordinator in coordinators.iter().cycle().cloned() {
+                    let create = create(&format!("/{stops}-{}", writes.len()));
+                    writes.spawn(async move {
+                        coordinator.writes().write(Vec::new(), create, None).await?.result
+                    });
+                    sleep(Duration::from_millis(round_trip.div_ceil(10))).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                () = load => {}
+                () = leader.transfer_leadership_away(), if !stops => assert!(!cluster.hosts[old].leads()),
+                () = leader.retire(), if stops => cluster.hosts[old].crash(),
+            }
+            let errors: Vec<_> = writes.join_all().await.into_iter().filter_map(Result::err).collect();
+            assert_eq!(errors.len(), 0, "{round_trip} ms, stops: {stops}: {}", errors[0]);
+        }
+    }
+}
+
+fn create(path: &str) -> Operation {
+    Operation::Create(Create {
+        path: path.into(),
+        data: None,
+        acl: AclEntry::open(),
+        mode: CreateMode::Persistent,
+    })
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_deposed_leader_does_not_forward_the_writes_of_its_term() {
     let cluster = Cluster::start().await;
     let old = cluster.leader();
@@ -340,14 +388,7 @@ async fn a_deposed_leader_does_not_forward_the_writes_of_its_term() {
     let fenced = coordinator.system().as_leader().expect("the member leads");
     coordinator.replica().transfer_leadership_away().await;
     write_through(old).await;
-    let create = || {
-        Operation::Create(Create {
-            path: "/decision".into(),
-            data: None,
-            acl: AclEntry::open(),
-            mode: CreateMode::Persistent,
-        })
-    };
+    let create = || create("/decision");
     fenced.writes().write(Vec::new(), create(), None).await.expect_err("the term has ended");
     let forwarded =
         coordinator.writes().write(Vec::new(), create(), None).await.expect("other writes are forwarded");

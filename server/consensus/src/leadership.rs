@@ -65,7 +65,20 @@ impl Replica {
     /// Gives up the leadership and any further campaign, because this member is about to stop.
     pub async fn retire(&self) {
         self.inner.campaign.retire();
+        let term = self.inner.leadership.borrow().term;
         self.transfer_leadership_away().await;
+        if self.inner.leadership.borrow().term > term {
+            let _ = timeout(self.timing().of_quorum().stall(), self.drain_proposals()).await;
+        }
+    }
+
+    /// Waits until the queued commands, which include other members', have had time to reach the leader.
+    async fn drain_proposals(&self) -> Result<(), Error> {
+        let mut backoff = Backoff::default();
+        while self.proposal_queue_depth() > 0 {
+            backoff.wait().await;
+        }
+        self.read_barrier().await
     }
 
     /// If this member is the leader, transfers leadership to its best successor.
@@ -88,11 +101,18 @@ impl Inner {
     pub(crate) async fn transfer_leadership(&self, to: u64) -> Result<(), Error> {
         self.check_transfer_target(to).await?;
         let term = self.leadership.borrow().term;
-        self.raft
-            .trigger()
-            .transfer_leader(to)
-            .await
-            .map_err(|error| Error::new(ErrorKind::Unavailable, error.to_string()))?;
+        // Pause the proposer before Raft starts to reject its entries. They share a thread, so none is half submitted.
+        let lease = self.lease.clone();
+        let paused = self.raft.with_raft_state(move |state| {
+            if state.server_state.is_leader() {
+                lease.begin_transfer(*state.vote_ref());
+            }
+        });
+        let triggered = async {
+            paused.await?;
+            self.raft.trigger().transfer_leader(to).await
+        };
+        triggered.await.map_err(|error| Error::new(ErrorKind::Unavailable, error.to_string()))?;
         let elected = async {
             let mut backoff = Backoff::default();
             loop {

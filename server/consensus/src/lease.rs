@@ -120,6 +120,14 @@ impl Lease {
         self.update(vote, |holder| _ = holder.electing_since.get_or_insert_with(Instant::now));
     }
 
+    /// Returns the rest of the lease if the leader with `vote` is handing over to a successor.
+    pub(crate) fn remaining_handover(&self, vote: Vote) -> Option<Duration> {
+        let hands_over =
+            |holder: &Holder| holder.vote > vote || holder.vote == vote && holder.electing_since.is_some();
+        let hands_over = self.lock().as_ref().is_some_and(hands_over);
+        hands_over.then(|| self.remaining())?
+    }
+
     /// Returns whether a leadership transfer should have completed by now.
     pub(crate) fn is_transfer_overdue(&self) -> bool {
         let is_transferring = |holder: &Holder| holder.vote.is_committed() && holder.electing_since.is_some();

@@ -7,10 +7,13 @@
 //!
 //! Callers get their results when the entry is applied, not from Raft's response. Commands may be lost when a
 //! stream breaks or a leader steps down. The proposer then increments its `lost` counter, which makes the
-//! request-handling layer propose its unapplied commands again.
+//! request-handling layer propose its unapplied commands again. Writes without a request id cannot be repeated, so
+//! during a planned transfer all commands stay in the queue, and go to the next leader.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::Poll;
 
 use bytes::Bytes;
 use futures_util::stream::FuturesOrdered;
@@ -27,7 +30,7 @@ use quorate_core::operations::reserve::Source;
 use quorate_runtime::backoff::Backoff;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
-use quorate_storage::types::{CommittedLeaderId, MemberAddress, Payload, TypeConfig};
+use quorate_storage::types::{CommittedLeaderId, MemberAddress, Payload, TypeConfig, Vote};
 use quorate_transport::peer::{PeerError, PeerTransport, StreamKind};
 use quorate_transport::rejection::Rejection;
 use tokio::sync::{mpsc, watch};
@@ -35,6 +38,7 @@ use tokio::time::{Duration, Instant, sleep, sleep_until, timeout};
 
 use crate::admission::admit;
 use crate::cluster_clock::ClusterClock;
+use crate::lease::Lease;
 use crate::messages::{Envelope, encode};
 use crate::peer_table::PeerTable;
 use crate::proposal_queue::{LeaderCommand, ProposalReceiver};
@@ -82,6 +86,7 @@ pub struct Proposer {
     pub(super) environment: Environment,
     pub(super) clock: Arc<ClusterClock>,
     pub(super) timing: Arc<TimingModel>,
+    pub(super) lease: Arc<Lease>,
     pub(super) metrics: Metrics,
     pub(super) lost: watch::Sender<u64>,
     pub(super) capacity: watch::Receiver<Capacity>,
@@ -115,7 +120,7 @@ impl Proposer {
             let exit = match leadership.leader {
                 Some(MemberId(leader)) if leader == self.envelope.from => self.lead(leadership).await,
                 Some(MemberId(leader)) => match self.address_of(leader) {
-                    Some(address) => self.forward(leader, &address).await,
+                    Some(address) => self.forward(leadership.term, leader, &address).await,
                     None if is_injected(InjectedBug::ForgetsNewLeader) => self.wait_for_change().await,
                     None => self.wait_for_address(leader).await,
                 },
@@ -127,9 +132,14 @@ impl Proposer {
         }
     }
 
-    /// Pauses before a retry, but not beyond a change of leader.
     async fn back_off(&mut self) {
-        if timeout(self.backoff.next_delay(), self.leadership.clone().changed()).await.is_ok() {
+        let delay = self.backoff.next_delay();
+        self.pause(delay).await;
+    }
+
+    /// Pauses, but not beyond a change of leader.
+    async fn pause(&mut self, duration: Duration) {
+        if timeout(duration, self.leadership.clone().changed()).await.is_ok() {
             self.backoff.reset();
         }
     }
@@ -198,6 +208,7 @@ impl Proposer {
                         self.note_lost();
                     }
                 }
+                remaining = handover(&self.lease, leadership.term, self.envelope.from) => self.pause(remaining).await,
                 Ok(()) = self.capacity.changed() => {}
                 () = async { sleep(self.timing.of_quorum().batch()).await }, if window.can_grow(in_flight.len()) => {
                     window.grow(in_flight.len());
@@ -307,7 +318,7 @@ impl Proposer {
         Some(again)
     }
 
-    async fn forward(&mut self, leader: u64, address: &MemberAddress) -> Exit {
+    async fn forward(&mut self, term: u64, leader: u64, address: &MemberAddress) -> Exit {
         let (sender, receiver) = mpsc::channel::<Bytes>(FORWARD_DEPTH);
         let outbound = tokio_stream::wrappers::ReceiverStream::new(receiver);
         let address = self.peer_table.address_of(leader, &address.peer);
@@ -346,6 +357,7 @@ impl Proposer {
                     }
                     break;
                 }
+                remaining = handover(&self.lease, term, leader) => self.pause(remaining).await,
                 () = sleep_until(accepted_at), if self.write_rejection.borrow().is_some() => self.set_write_rejection(None),
                 is_open = self.queue.groups.next(&mut taken) => {
                     if !is_open {
@@ -391,6 +403,13 @@ impl Proposer {
     fn note_lost(&self) {
         self.lost.send_modify(|count| *count += 1);
     }
+}
+
+/// Returns how long to wait for the successor of `leader`, if it is handing over. Registers no waker: the result
+/// matters only when the queue wakes the task, so a biased `select!` polls this future before the queue.
+async fn handover(lease: &Lease, term: u64, leader: u64) -> Duration {
+    let vote = Vote::new_committed(term, leader);
+    poll_fn(|_| lease.remaining_handover(vote).map_or(Poll::Pending, Poll::Ready)).await
 }
 
 /// Returns the error with which `leader` rejects proposals when its disk is almost full.

@@ -159,6 +159,7 @@ impl Replica {
             peer_table: network.peer_table.clone(),
             environment: wiring.environment.clone(),
             timing: network.timing.clone(),
+            lease: network.lease.clone(),
             clock: clock.clone(),
             metrics: wiring.metrics,
             lost: lost.clone(),

@@ -5,7 +5,7 @@
 //! [`Writes::run_resends`] proposes the pending writes again, in order, after a leader change, a gap in
 //! the sequence numbers or a period without progress. This is safe because the state machine deduplicates by
 //! sequence number. A write without a session is proposed again only if it has a request id; otherwise a
-//! leader change fails it with `OutcomeUnknown`. A write that is tied to one leader's term (see the `leader`
+//! lost one fails with `OutcomeUnknown`. A write that is tied to one leader's term (see the `leader`
 //! module) is neither forwarded nor resent.
 //!
 //! The proposer in [`quorate_consensus`] sends the commands to the leader.
@@ -225,8 +225,9 @@ impl Writes<'_> {
         let (mut moved, mut stalled_since) = (Instant::now(), None);
         let mut calls_lost: VecDeque<(Instant, u64)> = VecDeque::new();
         loop {
-            // A write that shows no progress for this long is resent, or fails if it has no request id.
-            let stall = self.0.shared.replica.timing().of_quorum().stall();
+            let timeouts = self.0.shared.replica.timing().of_quorum();
+            // A write that shows no progress for this long is resent.
+            let stall = timeouts.stall();
             let is_quiet = moved.elapsed() > stall && calls_lost.is_empty() && stalled_since.is_none();
             let pause = if is_quiet { stall } else { RESEND_TICK };
             let (changed, broken) = tokio::select! {
@@ -267,8 +268,9 @@ impl Writes<'_> {
             } else if now.duration_since(*stalled_since.get_or_insert(now)) > stall {
                 (stalled_since, resend) = (Some(now), true);
             }
+            // A call without a request id may have committed, so let a new leader deliver its entry before failing it.
             while let Some((lost_at, ticket)) = calls_lost.front().copied()
-                && now >= lost_at + stall
+                && now >= lost_at + timeouts.stale()
             {
                 self.0.shared.local.fail_calls_before(ticket);
                 calls_lost.pop_front();
