@@ -222,8 +222,9 @@ impl Client<'_> {
             match head.split(' ').nth(1)? {
                 "200" | "409" => serde_json::from_str(body).ok().map(Ok),
                 "404" => Some(Ok(Value::Null)),
-                // This error promises that the request had no effect.
-                _ => body.starts_with("Unavailable").then_some(Err(Error::Closed)),
+                // These errors promise that the request had no effect.
+                _ => (body.starts_with("Unavailable") || body.starts_with("Overloaded"))
+                    .then_some(Err(Error::Closed)),
             }
         };
         timeout(REQUEST_TIMEOUT, exchange).await.ok().flatten().unwrap_or(Err(Error::OutcomeUnknown))
