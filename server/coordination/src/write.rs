@@ -225,9 +225,8 @@ impl Writes<'_> {
         let (mut moved, mut stalled_since) = (Instant::now(), None);
         let mut calls_lost: VecDeque<(Instant, u64)> = VecDeque::new();
         loop {
-            let timeouts = self.0.shared.replica.timing().of_quorum();
-            // A write that shows no progress for this long is resent.
-            let stall = timeouts.stall();
+            // A write that shows no progress for this long is resent, or fails if it has no request id.
+            let stall = self.0.shared.replica.timing().of_quorum().stall();
             let is_quiet = moved.elapsed() > stall && calls_lost.is_empty() && stalled_since.is_none();
             let pause = if is_quiet { stall } else { RESEND_TICK };
             let (changed, broken) = tokio::select! {
@@ -252,6 +251,8 @@ impl Writes<'_> {
                     known = current;
                     resend = true;
                     may_be_lost = true;
+                    // Restart the timeout: the new leader may still commit calls that were queued or replicated.
+                    calls_lost.clear();
                 }
             }
             if may_be_lost {
@@ -268,9 +269,8 @@ impl Writes<'_> {
             } else if now.duration_since(*stalled_since.get_or_insert(now)) > stall {
                 (stalled_since, resend) = (Some(now), true);
             }
-            // A call without a request id may have committed, so let a new leader deliver its entry before failing it.
             while let Some((lost_at, ticket)) = calls_lost.front().copied()
-                && now >= lost_at + timeouts.stale()
+                && now >= lost_at + stall
             {
                 self.0.shared.local.fail_calls_before(ticket);
                 calls_lost.pop_front();
