@@ -369,6 +369,33 @@ async fn writes_without_a_request_id_survive_a_planned_change_of_leader() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_successor_keeps_the_leadership_that_it_won_on_busy_slow_disks() {
+    for sync in [100, 200, 500].map(Duration::from_millis) {
+        let cluster = Cluster::start().await;
+        cluster.hosts.iter().for_each(|host| host.set_sync_time(sync));
+        let mut writers = JoinSet::new();
+        for host in &cluster.hosts {
+            let coordinator =
+                host.with_components(|member| member.backend.coordinator.clone()).expect("it runs");
+            writers.spawn(async move {
+                loop {
+                    probe(coordinator.clone()).await;
+                    sleep(sync / 2).await;
+                }
+            });
+        }
+        let replica = || cluster.leader().with_components(|member| member.replica.clone()).expect("it runs");
+        sleep(Duration::from_secs(10)).await;
+        for _ in 0..4 {
+            let term = replica().own_status().term;
+            replica().transfer_leadership_away().await;
+            sleep(Duration::from_secs(10)).await;
+            assert_eq!(replica().own_status().term, term + 1, "syncs of {sync:?}");
+        }
+    }
+}
+
 fn create(path: &str) -> Operation {
     Operation::Create(Create {
         path: path.into(),

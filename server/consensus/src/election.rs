@@ -76,6 +76,8 @@ pub(super) async fn run(inner: Arc<Inner>, environment: Environment) {
 
 async fn lead(inner: &Inner) -> RaftResult<()> {
     let vote = inner.ballot().await?.vote;
+    // After a slow election, the predecessor's transfer would otherwise count as this leader's, and as overdue.
+    inner.lease.renew(vote);
     loop {
         if inner.has_resigned() {
             // A leader that was removed from the cluster steps down here. This does not affect any other.
