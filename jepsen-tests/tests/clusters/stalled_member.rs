@@ -331,6 +331,18 @@ async fn a_stopping_leader_hands_over_to_the_faster_follower_even_with_a_stalled
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_leader_with_a_stalled_disk_reports_the_term_of_its_successor() {
+    let cluster = Cluster::start().await;
+    write_through(cluster.leader()).await;
+    cluster.leader().set_sync_time(PROGRESS_TIMEOUT);
+    write_through(cluster.leader()).await;
+    let admin = cluster.leader().with_components(|member| member.backend.admin.clone()).expect("it runs");
+    let (to, term) = admin.transfer(None).await.expect("the transfer succeeds");
+    let status = cluster.hosts[to as usize - 1].with_components(|member| member.replica.own_status());
+    assert_eq!(status.map(|status| (status.leader, status.term)), Some((Some(to), term)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn writes_without_a_request_id_survive_a_planned_change_of_leader() {
     for (round_trip, sync) in [(2, 5), (140, 1), (300, 500)] {
         let mut cluster = Cluster::start().await;

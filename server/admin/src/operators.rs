@@ -7,7 +7,6 @@ use quorate_core::access::acl::Identity;
 use quorate_core::error::Error;
 use quorate_core::id::{MemberId, SessionId, Zxid};
 use quorate_core::operations::command::{CloseReason, Operation};
-use tokio::time::timeout;
 
 use crate::ClusterAdmin;
 pub use quorate_consensus::session_details::SessionDetails;
@@ -25,12 +24,7 @@ impl ClusterAdmin {
             None => replica.best_successor().await?.0,
         };
         replica.change_membership(MembershipChange::Transfer { to }).await?;
-        let mut leadership = replica.leadership();
-        let moved = leadership.wait_for(|now| now.leader == Some(MemberId(to)));
-        let term = match timeout(replica.timing().of_quorum().new_leader(), moved).await {
-            Ok(Ok(now)) => now.term,
-            _ => replica.own_status().term,
-        };
+        let term = replica.wait_for_leader(MemberId(to)).await.unwrap_or_else(|| replica.own_status().term);
         Ok((to, term))
     }
 

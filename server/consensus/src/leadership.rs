@@ -62,6 +62,12 @@ impl Replica {
         })
     }
 
+    /// Waits until `member` is known to lead, and returns its term. Returns `None` after a timeout.
+    pub async fn wait_for_leader(&self, member: MemberId) -> Option<u64> {
+        let known = self.inner.wait_for_successor(member.0, |known| known.leader == Some(member)).await;
+        known.map(|known| known.term)
+    }
+
     /// Gives up the leadership and any further campaign, because this member is about to stop.
     pub async fn retire(&self) {
         self.inner.campaign.retire();
@@ -113,10 +119,24 @@ impl Inner {
             self.raft.trigger().transfer_leader(to).await
         };
         triggered.await.map_err(|error| Error::new(ErrorKind::Unavailable, error.to_string()))?;
+        let elected = self.wait_for_successor(to, |known| known.term > term).await;
+        let detail = match elected.and_then(|known| known.leader) {
+            Some(MemberId(leader)) if leader == to => return Ok(()),
+            Some(MemberId(leader)) => format!("member {leader} won the election instead of member {to}"),
+            None => format!("member {to} did not become the leader in time"),
+        };
+        Err(Error::new(ErrorKind::OutcomeUnknown, format!("{detail}; run: quorate cluster status")))
+    }
+
+    /// Waits for a leader that `is_awaited` accepts, during a transfer to `to`. Returns `None` after a timeout.
+    async fn wait_for_successor(
+        &self,
+        to: u64,
+        is_awaited: impl Fn(Leadership) -> bool,
+    ) -> Option<Leadership> {
         let elected = async {
             let mut backoff = Backoff::default();
             loop {
-                backoff.wait().await;
                 let mut known = *self.leadership.borrow();
                 // This member learns of a new term only after storing it, so with a stalled disk it must ask.
                 if self.timing.disk_stall().is_some()
@@ -125,17 +145,13 @@ impl Inner {
                 {
                     known = Leadership { leader: status.leader.map(MemberId), term: status.term };
                 }
-                if let Some(leader) = known.leader.filter(|_| known.term > term) {
-                    return leader.0;
+                if known.leader.is_some() && is_awaited(known) {
+                    return known;
                 }
+                backoff.wait().await;
             }
         };
-        let detail = match timeout(self.timing.of_quorum().new_leader(), elected).await {
-            Ok(leader) if leader == to => return Ok(()),
-            Ok(leader) => format!("member {leader} won the election instead of member {to}"),
-            Err(_) => format!("member {to} did not become the leader in time"),
-        };
-        Err(Error::new(ErrorKind::OutcomeUnknown, format!("{detail}; run: quorate cluster status")))
+        timeout(self.timing.of_quorum().new_leader(), elected).await.ok()
     }
 }
 
