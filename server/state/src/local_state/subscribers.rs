@@ -25,6 +25,10 @@ use super::{Inner, LocalState};
 use crate::sessions::in_flight::InFlight;
 use crate::sessions::outbox::{Outbox, Outgoing, Pushed};
 
+/// Ends an `OutcomeUnknown` message that a client without request ids, such as Consul's, may get.
+const RETRY_ADVICE: &str =
+    "the write may have taken effect, so retry only if it is idempotent or has a request_id";
+
 /// The result of a unary call, or of attaching a session.
 pub type CallResult = Result<WriteReply, Error>;
 
@@ -199,7 +203,7 @@ impl LocalState {
     pub fn fail_calls_before(&self, ticket: u64) {
         let error = Error::new(
             ErrorKind::OutcomeUnknown,
-            "lost the connection to the leader while the write was in flight; with a request_id a retry is safe",
+            format!("lost the connection to the leader while the write was in flight; {RETRY_ADVICE}"),
         );
         self.lock().fail_calls(&error, |number, call| number < ticket && call.command.is_none());
     }
@@ -410,7 +414,7 @@ impl Inner {
         // A failed connection attempt can always be retried, even if it took effect, so it gets `reason`
         // unchanged. All other calls get `OutcomeUnknown`.
         self.fail_calls(reason, |_, call| call.attaching.is_some());
-        let detail = format!("{}; retry with the same request_id", reason.detail);
+        let detail = format!("{}; {RETRY_ADVICE}", reason.detail);
         self.fail_calls(&Error::new(ErrorKind::OutcomeUnknown, detail), |_, _| true);
     }
 
