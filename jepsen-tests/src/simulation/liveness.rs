@@ -1,9 +1,10 @@
 //! The liveness checker: while a quorum is connected, a write commits within a multiple of the round trip
-//! plus the sync time.
+//! plus the sync time, and no needless election takes place.
 
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
 
 use super::chaos::Chaos;
 use super::host::{Host, Setup};
@@ -30,6 +31,38 @@ pub async fn check_after_idleness(chaos: &mut Chaos, setup: &Setup) -> Result<()
     match term(chaos) {
         after if after == before => Ok(()),
         after => Err(format!("the term rose from {before} to {after} without a fault")),
+    }
+}
+
+/// Transfers the leadership of a healthy cluster while each member writes.
+///
+/// # Errors
+/// The transfer failed, or another election followed it.
+pub async fn check_transfer(chaos: &mut Chaos, setup: &Setup) -> Result<(), String> {
+    let leader = chaos.hosts.iter().find(|host| host.leads());
+    let admin = leader.and_then(|host| host.with_components(|member| member.backend.admin.clone()));
+    let admin = admin.ok_or("a healthy cluster has no leader")?;
+    let mut writers = JoinSet::new();
+    for host in &chaos.hosts {
+        let Some(coordinator) = host.with_components(|member| member.backend.coordinator.clone()) else {
+            continue;
+        };
+        let pause = unit(setup) / 2;
+        writers.spawn(async move {
+            loop {
+                probe(coordinator.clone()).await;
+                sleep(pause).await;
+            }
+        });
+    }
+    chaos.run(WRITE_MULTIPLE * unit(setup), false).await;
+    let before = term(chaos);
+    admin.transfer(None).await.map_err(|error| format!("a transfer failed: {error}"))?;
+    writers.shutdown().await;
+    chaos.run(DETECTION + FAILOVER_MULTIPLE * unit(setup), false).await;
+    match term(chaos) {
+        after if after == before + 1 => Ok(()),
+        after => Err(format!("the term rose from {before} to {after} with one transfer")),
     }
 }
 

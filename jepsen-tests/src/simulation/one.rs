@@ -325,6 +325,9 @@ async fn run_scenario(
         violations.violated("healing", "imports from the linked cluster do not resume");
         return;
     }
+    if let Err(failure) = liveness::check_transfer(chaos, setup).await {
+        return violations.violated("liveness", failure);
+    }
     // Drop a connection while the cluster is otherwise healthy. During the faults, a leader change would
     // replace it; now the members must detect the loss through a timeout.
     chaos.drop_connection();
