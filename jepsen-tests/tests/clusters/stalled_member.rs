@@ -361,7 +361,7 @@ async fn writes_without_a_request_id_survive_a_planned_change_of_leader() {
                 .collect();
             let mut writes = JoinSet::new();
             let load = async {
-                for coordinator in coordinators.iter().cycle().cloned() {
+                for coordinator in coordinators.into_iter().cycle() {
                     let create = create(&format!("/{stops}-{}", writes.len()));
                     writes.spawn(async move {
                         coordinator.writes().write(Vec::new(), create, None).await?.result
