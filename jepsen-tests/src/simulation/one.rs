@@ -325,6 +325,10 @@ async fn run_scenario(
         violations.violated("healing", "imports from the linked cluster do not resume");
         return;
     }
+    // A new leader would release a stuck member, so look for one before the transfer.
+    if !each_member_serves(chaos, violations).await {
+        return;
+    }
     if let Err(failure) = liveness::check_transfer(chaos, setup).await {
         return violations.violated("liveness", failure);
     }
