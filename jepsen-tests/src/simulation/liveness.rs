@@ -3,13 +3,12 @@
 
 use std::time::Duration;
 
-use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::chaos::Chaos;
 use super::host::{Host, Setup};
 use super::network::Conditions;
-use super::workload::probe;
+use super::workload::{probe, spawn_writers};
 
 /// A write through any member of a settled cluster takes at most this many round trips and syncs.
 const WRITE_MULTIPLE: u32 = 4;
@@ -42,19 +41,7 @@ pub async fn check_transfer(chaos: &mut Chaos, setup: &Setup) -> Result<(), Stri
     let leader = chaos.hosts.iter().find(|host| host.leads());
     let admin = leader.and_then(|host| host.with_components(|member| member.backend.admin.clone()));
     let admin = admin.ok_or("a healthy cluster has no leader")?;
-    let mut writers = JoinSet::new();
-    for host in &chaos.hosts {
-        let Some(coordinator) = host.with_components(|member| member.backend.coordinator.clone()) else {
-            continue;
-        };
-        let pause = unit(setup) / 2;
-        writers.spawn(async move {
-            loop {
-                probe(coordinator.clone()).await;
-                sleep(pause).await;
-            }
-        });
-    }
+    let mut writers = spawn_writers(&chaos.hosts, unit(setup) / 2);
     chaos.run(WRITE_MULTIPLE * unit(setup), false).await;
     let before = term(chaos);
     admin.transfer(None).await.map_err(|error| format!("a transfer failed: {error}"))?;

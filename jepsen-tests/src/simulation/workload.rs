@@ -19,9 +19,11 @@ use quorate_core::operations::reply::{ReadReply, ReadResult, WriteReply, WriteRe
 use quorate_core::operations::request::{Consistency, ReadRequest};
 use quorate_core::tree::znode::CreateMode;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::client::{ClientHandle, NoReply};
+use super::host::Host;
 use super::violations::{Recorder, Violations};
 use super::watcher::WATCHED;
 use crate::history::{Kind, Operation, Process};
@@ -134,6 +136,19 @@ pub async fn probe(coordinator: Coordinator) {
     while coordinator.writes().write(Vec::new(), set(PROBE, "", -1), None).await.is_err() {
         sleep(Duration::from_millis(100)).await;
     }
+}
+
+/// Probes each running member in a loop, with `pause` between writes, until the returned tasks are dropped.
+pub fn spawn_writers(hosts: &[Host], pause: Duration) -> JoinSet<()> {
+    let coordinators =
+        hosts.iter().filter_map(|host| host.with_components(|member| member.backend.coordinator.clone()));
+    let write = |coordinator: Coordinator| async move {
+        loop {
+            probe(coordinator.clone()).await;
+            sleep(pause).await;
+        }
+    };
+    coordinators.map(write).collect()
 }
 
 /// Performs a linearizable read of each register node on one member. `coordinator` is that member's request

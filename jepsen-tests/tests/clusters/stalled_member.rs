@@ -11,7 +11,7 @@ use jepsen_tests::simulation::invariants::Inspector;
 use jepsen_tests::simulation::network::Network;
 use jepsen_tests::simulation::trace::Trace;
 use jepsen_tests::simulation::violations::Violations;
-use jepsen_tests::simulation::workload::probe;
+use jepsen_tests::simulation::workload::{probe, spawn_writers};
 use quorate_consensus::Replica;
 use quorate_consensus::startup::SegmentSizes;
 use quorate_coordination::Coordinator;
@@ -386,17 +386,8 @@ async fn a_successor_keeps_the_leadership_that_it_won_on_busy_slow_disks() {
     for sync in [100, 200, 500].map(Duration::from_millis) {
         let cluster = Cluster::start().await;
         cluster.hosts.iter().for_each(|host| host.set_sync_time(sync));
-        let mut writers = JoinSet::new();
-        for host in &cluster.hosts {
-            let coordinator =
-                host.with_components(|member| member.backend.coordinator.clone()).expect("it runs");
-            writers.spawn(async move {
-                loop {
-                    probe(coordinator.clone()).await;
-                    sleep(sync / 2).await;
-                }
-            });
-        }
+        let writers = spawn_writers(&cluster.hosts, sync / 2);
+        assert_eq!(writers.len(), cluster.hosts.len(), "every member runs");
         let replica = || cluster.leader().with_components(|member| member.replica.clone()).expect("it runs");
         sleep(Duration::from_secs(10)).await;
         for _ in 0..4 {
