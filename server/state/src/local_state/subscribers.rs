@@ -27,7 +27,7 @@ use crate::sessions::outbox::{Outbox, Outgoing, Pushed};
 
 /// Ends an `OutcomeUnknown` message that a client without request ids, such as Consul's, may get.
 const RETRY_ADVICE: &str =
-    "the write may have taken effect, so retry only if it is idempotent or has a request_id";
+    "the write may have taken effect, so retry only if it is idempotent, or with the same request_id";
 
 /// The result of a unary call, or of attaching a session.
 pub type CallResult = Result<WriteReply, Error>;
