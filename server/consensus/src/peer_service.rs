@@ -267,8 +267,14 @@ impl PeerService {
             let mut lost = service.inner.lost.subscribe();
             let mut leadership = service.inner.leadership.clone();
             let mut capacity = service.inner.capacity.subscribe();
+            let (member, opened) = (service.inner.member, *leadership.borrow());
+            // Commands are still in flight when a leader steps down. It forwards them to its successor.
+            let is_handing_over = || {
+                let vote = Vote::new_committed(opened.term, member.0);
+                opened.leader == Some(member) && service.inner.lease.remaining_handover(vote).is_some()
+            };
             loop {
-                if leadership.borrow_and_update().leader != Some(service.inner.member) {
+                if leadership.borrow_and_update().leader != Some(member) && !is_handing_over() {
                     let error =
                         PeerError::rejected(format!("member {} is not the leader", service.inner.member));
                     let _ = responses.send(Err(error)).await;
@@ -284,7 +290,7 @@ impl PeerService {
                     biased;
                     _ = capacity.changed() => {}
                     // Commands may have been lost: ending the stream makes the sender propose again.
-                    _ = lost.changed() => return,
+                    changed = lost.changed() => if changed.is_err() || !is_handing_over() { return },
                     changed = leadership.changed() => if changed.is_err() { return },
                     message = input.next() => {
                         let Some(Ok(bytes)) = message else { return };
