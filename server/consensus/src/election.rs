@@ -140,7 +140,7 @@ async fn campaign(inner: &Inner) -> RaftResult<bool> {
 }
 
 /// Polls the voters until the latest responses of a quorum are grants. Returns false if the campaign has become
-/// needless, or this member unfit to lead.
+/// needless or outdated, or this member unfit to lead.
 async fn win_pre_vote(inner: &Inner, ballot: &Ballot) -> bool {
     let poll = |voter, term, mut backoff: Backoff, is_retry| async move {
         if is_retry {
@@ -171,6 +171,10 @@ async fn win_pre_vote(inner: &Inner, ballot: &Ballot) -> bool {
             polls.extend(others.into_iter().map(|voter| poll(voter, term, Backoff::default(), false)));
         }
         let Some((voter, backoff, response)) = polls.next().await else { break };
+        // The voters would reject an outdated log forever, so start again with the current one.
+        if !inner.ballot().await.is_ok_and(|current| current.last_log_id == ballot.last_log_id) {
+            break;
+        }
         granted.remove(&voter);
         if let Some(response) = response {
             granted.extend(response.vote_granted.then_some(voter));
