@@ -38,14 +38,9 @@ injected_bugs! {
     /// A member that learns of a leader before it knows the leader's address never looks the address up
     /// again.
     ForgetsNewLeader = "forgets_new_leader",
-    /// A leader that restarts within its term continues to lead in that term.
-    RestartedLeaderKeepsTerm = "restarted_leader_keeps_term",
     /// If a leader change interrupts a membership change, the membership change is never completed, so the
     /// old voters still count towards the quorum.
     InterruptedChangeNotResumed = "interrupted_change_not_resumed",
-    /// A leader confirms its leadership with openraft's read index check, which is not sufficient for
-    /// linearizable reads, instead of with Quorate's own quorum check.
-    TrustsOpenraftsReadIndex = "trusts_openrafts_read_index",
     /// A write that is conditional on holding a lock succeeds with any fencing token.
     GuardsIgnoreToken = "guards_ignore_token",
     /// A write takes effect even if the expected version does not match.
@@ -107,6 +102,12 @@ injected_bugs! {
     UnfencedLeaderWrites = "unfenced_leader_writes",
     /// A peer connection that receives nothing stays open forever.
     NoPeerIdleTimeout = "no_peer_idle_timeout",
+    /// A leader never resumes after a failed transfer, and a campaign keeps the log position that it began with.
+    FailedTransferStalls = "failed_transfer_stalls",
+    /// A leader keeps its leadership however slow its links become.
+    SlowLeaderIsKept = "slow_leader_is_kept",
+    /// A write without a session is still appended after its caller was told of a failure.
+    FailedWritesStayQueued = "failed_writes_stay_queued",
 }
 
 /// Whether this build contains the injected bugs.

@@ -2,8 +2,8 @@
 //! remote Quorate clusters.
 
 use bytes::Bytes;
-use quorate_consensus::handshake;
-use quorate_consensus::messages::{self, Envelope, PeerRequest};
+use quorate_consensus::peers::handshake;
+use quorate_consensus::peers::messages::{self, Envelope, PeerRequest};
 use quorate_core::access::acl::{self, AclEntry, Identity, Permissions};
 use quorate_core::access::roles;
 use quorate_core::access::tenants::Limits;

@@ -4,10 +4,10 @@
 
 use std::sync::Arc;
 
-use quorate_consensus::bootstrap::{self, Bootstrapped};
-use quorate_consensus::peer_table::{LocalMember, PeerTable};
+use quorate_consensus::bootstrap::{self, Bootstrapped, cluster_id};
+use quorate_consensus::peers::table::{LocalMember, PeerTable};
 use quorate_consensus::startup::{self, Disk};
-use quorate_consensus::{MemberVersion, Replica, Wiring, cluster_id};
+use quorate_consensus::{MemberVersion, Replica, Wiring};
 use quorate_coordination::Coordinator;
 use quorate_coordination::deadlines::Deadlines;
 use quorate_frontends::Backend;
@@ -101,7 +101,7 @@ impl Member {
             &metrics,
         )
         .await?;
-        let (replica, mut tasks) = Replica::start(Wiring {
+        let wiring = Wiring {
             started,
             touches: deadlines.clone(),
             local: local.clone(),
@@ -111,8 +111,9 @@ impl Member {
             boot_counter_file,
             environment: environment.clone(),
             metrics: metrics.clone(),
-        });
-        switch.set(Arc::new(replica.peer_service()));
+        };
+        let (replica, mut tasks) = wiring.start();
+        switch.set(replica.peer_service());
         replica.handshake_with_all().await?;
         let coordinator = Coordinator::new(
             config.member,
@@ -139,7 +140,7 @@ fn spawn_tasks(
     local: &Arc<LocalState>,
     threads: &Threads,
     peer_versions: Vec<MemberVersion>,
-) -> [TaskGuard; 11] {
+) -> [TaskGuard; 12] {
     let Backend { coordinator, discovery, admin, .. } = backend;
     let Threads { state, workers, .. } = threads;
     let [heartbeats, serving, resends, expiry] = std::array::from_fn(|_| coordinator.clone());
@@ -149,6 +150,7 @@ fn spawn_tasks(
         state.spawn("serving", async move { serving.availability().run_serving().await }),
         state.spawn("resends", async move { resends.writes().run_resends().await }),
         state.spawn("expiry", async move { expiry.sessions().run_expiry().await }),
+        workers.spawn("admin requests", admin.clone().serve_peers()),
         workers.spawn("digests", admin.clone().run_digest_comparisons()),
         workers.spawn("directory", discovery.clone().run_directory()),
         workers.spawn("first upgrade", admin.clone().run_first_upgrade(peer_versions)),

@@ -3,8 +3,8 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate_consensus::recover::{LogEnd, survivor};
-use quorate_consensus::restore;
+use quorate_consensus::snapshots::recover::{LogEnd, survivor};
+use quorate_consensus::snapshots::restore;
 use quorate_core::id::MemberId;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::logging;

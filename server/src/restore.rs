@@ -19,7 +19,8 @@ pub fn run(
     let (settings, _) = settings.with_file(config_path.as_deref(), None)?;
     logging::install(settings.log_json.unwrap_or(false), "warn");
     let config = settings.into_config()?;
-    let restored = quorate_consensus::restore::restore(&config.replica, snapshot, &Environment::system())?;
+    let restored =
+        quorate_consensus::snapshots::restore::restore(&config.replica, snapshot, &Environment::system())?;
     let (member, data_dir) = (config.replica.member, config.replica.data_dir.display());
     if json {
         let document = serde_json::json!({

@@ -215,7 +215,7 @@ async fn release_memory(local: Arc<LocalState>, threads: Threads) {
 async fn failure(replica: &Replica, config: &Config) -> ServerError {
     let reason = tokio::select! {
         reason = replica.failed() => reason,
-        () = replica.until_obsolete(&config.replica), if !config.replica.peers.is_empty() => return ServerError::Removed,
+        () = assignment::until_obsolete(replica, &config.replica), if !config.replica.peers.is_empty() => return ServerError::Removed,
     };
     if replica.needs_restart() { ServerError::NeedsRestart } else { ServerError::Stopped(reason) }
 }

@@ -359,7 +359,7 @@ impl Chaos {
         if let Some(replica) = through {
             let trace = self.network.trace.clone();
             self.network.spawn_detached(async move {
-                let outcome = replica.change_membership(change).await;
+                let outcome = replica.membership().change(change).await;
                 trace.note(format_args!("replace: {outcome:?}"));
                 is_done.fetch_or(outcome.is_ok(), Ordering::Relaxed);
             });

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
-use quorate_consensus::messages::{decode, encode};
+use quorate_consensus::peers::messages::{decode, encode};
 use quorate_storage::types::TypeConfig;
 use quorate_transport::peer::{Inbound, Outbound, PeerError, PeerTransport, StreamKind, StreamProgress};
 

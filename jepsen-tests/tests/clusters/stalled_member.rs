@@ -13,6 +13,7 @@ use jepsen_tests::simulation::trace::Trace;
 use jepsen_tests::simulation::violations::Violations;
 use jepsen_tests::simulation::workload::{probe, spawn_writers};
 use quorate_consensus::Replica;
+use quorate_consensus::leadership::Reason;
 use quorate_consensus::startup::SegmentSizes;
 use quorate_coordination::Coordinator;
 use quorate_core::access::acl::AclEntry;
@@ -372,7 +373,7 @@ async fn writes_without_a_request_id_survive_a_planned_change_of_leader() {
             tokio::select! {
                 biased;
                 () = load => {}
-                () = leader.transfer_leadership_away(), if !stops => assert!(!cluster.hosts[old].leads()),
+                () = leader.membership().hand_over(Reason::Requested), if !stops => assert!(!cluster.hosts[old].leads()),
                 () = leader.retire(), if stops => cluster.hosts[old].crash(),
             }
             let errors: Vec<_> = writes.join_all().await.into_iter().filter_map(Result::err).collect();
@@ -392,7 +393,7 @@ async fn a_successor_keeps_the_leadership_that_it_won_on_busy_slow_disks() {
         sleep(Duration::from_secs(10)).await;
         for _ in 0..4 {
             let term = replica().own_status().term;
-            replica().transfer_leadership_away().await;
+            replica().membership().hand_over(Reason::Requested).await;
             sleep(Duration::from_secs(10)).await;
             assert_eq!(replica().own_status().term, term + 1, "syncs of {sync:?}");
         }
@@ -416,7 +417,7 @@ async fn a_deposed_leader_does_not_forward_the_writes_of_its_term() {
     let coordinator =
         old.with_components(|member| member.backend.coordinator.clone()).expect("the leader runs");
     let fenced = coordinator.system().as_leader().expect("the member leads");
-    coordinator.replica().transfer_leadership_away().await;
+    coordinator.replica().membership().hand_over(Reason::Requested).await;
     write_through(old).await;
     let create = || create("/decision");
     fenced.writes().write(Vec::new(), create(), None).await.expect_err("the term has ended");

@@ -126,7 +126,7 @@ impl Backups {
     /// Fails with `Unavailable` if the member cannot write its current state to disk in time, or has no disk
     /// space for the snapshot file.
     pub async fn snapshot(&self) -> Result<quorate_consensus::snapshots::Export, Error> {
-        self.coordinator.replica().snapshot().await
+        self.coordinator.replica().exporter().snapshot().await
     }
 
     /// Returns a batch of log entries starting at index `first`. Waits until this member has applied `first`.
@@ -149,7 +149,7 @@ impl Backups {
                 LogMark { zxid, time, digest: state.digest().0, cluster_version: state.cluster_version() },
             )
         });
-        let (entries, through) = self.coordinator.replica().log_entries(first, applied)?;
+        let (entries, through) = self.coordinator.replica().exporter().log_entries(first, applied)?;
         let mark = (through == applied).then_some(mark);
         Ok(LogPart { entries, through, mark, cluster: self.cluster_ids() })
     }

@@ -13,7 +13,7 @@ use quorate_core::operations::command::Operation;
 use tokio::time::sleep;
 
 use crate::ClusterAdmin;
-pub use quorate_consensus::MemberDigest;
+pub use crate::member_digests::MemberDigest;
 use quorate_runtime::metrics::Metrics;
 
 /// The state digests that all members recorded when they applied one `DigestMark` command.
@@ -133,7 +133,7 @@ impl ClusterAdmin {
         if let Some((majority, others)) = compared.minority()
             && !others.is_empty()
         {
-            self.coordinator.replica().stop_diverged(compared.mark, majority, &others).await;
+            self.stop_diverged(compared.mark, majority, &others).await;
         }
         Ok(())
     }
@@ -145,7 +145,7 @@ impl ClusterAdmin {
         let reply =
             self.coordinator.writes().call(ticket, Vec::new(), Operation::DigestMark, None, None).await?;
         reply.result?;
-        let members = self.coordinator.replica().digests_at(ticket, recompute, timeout).await;
+        let members = self.digests_at(ticket, recompute, timeout).await;
         let applied_index = self.coordinator.local().progress_now().index;
         let compared = Comparison { applied_index, zxid: reply.zxid, mark: ticket, members };
         self.comparisons.record(&compared, self.coordinator.view().cluster_time());

@@ -11,15 +11,20 @@ pub mod backup;
 pub mod digests;
 pub mod health;
 pub mod initial_access;
+mod member_digests;
 pub mod membership;
 pub mod operators;
 pub mod publication;
 pub mod resource_guard;
+mod session_details;
 pub mod upgrade;
 
 use std::sync::Arc;
 
+use quorate_consensus::peers::messages::{PeerRequest, PeerResponse, rejected};
+use quorate_consensus::peers::routes::Topic;
 use quorate_coordination::Coordinator;
+use quorate_transport::peer::PeerError;
 
 pub use self::backup::Backups;
 pub use self::health::Monitor;
@@ -39,6 +44,29 @@ impl ClusterAdmin {
         ClusterAdmin {
             comparisons: Arc::new(digests::ComparisonMetrics::new(coordinator.metrics())),
             coordinator,
+        }
+    }
+
+    /// Serves the other members' requests for digests and session details, until the future is dropped.
+    pub fn serve_peers(self) -> impl Future<Output = ()> {
+        let replica = self.coordinator.replica().clone();
+        replica.serve(Topic::Admin, move |_, request| self.clone().handle_peer(request)).hold()
+    }
+
+    async fn handle_peer(self, request: PeerRequest) -> Result<PeerResponse, PeerError> {
+        match request {
+            PeerRequest::Sessions(sessions) => {
+                Ok(PeerResponse::Sessions(self.own_session_details(&sessions)))
+            }
+            PeerRequest::Digest { mark, recompute } => {
+                let (digest, again) = self.digest_at(mark, recompute).await.map_err(rejected)?;
+                Ok(PeerResponse::Digest(digest, again))
+            }
+            PeerRequest::StopIfDiverged { mark, majority } => {
+                self.stop_if_diverged(mark, majority);
+                Ok(PeerResponse::Done)
+            }
+            _ => Err(rejected("not an administrative request")),
         }
     }
 

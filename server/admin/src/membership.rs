@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+pub use quorate_consensus::membership::quorum_check::check_quorum;
 pub use quorate_consensus::membership::{Member, MembershipChange, PUBLISHED};
-pub use quorate_consensus::quorum_check::check_quorum;
 use quorate_core::error::Error;
 use quorate_core::id::MemberId;
 use quorate_proto::v1;
@@ -34,15 +34,10 @@ impl ClusterAdmin {
         self.coordinator.replica().healthy_followers()
     }
 
-    /// Returns the ids of the members that do not respond.
-    pub async fn unreachable_members(&self) -> BTreeSet<u64> {
-        self.coordinator.replica().unreachable_members().await
-    }
-
     /// Returns whether a server with id `member` responds at the peer `address`. It need not have been added
     /// to the cluster yet.
     pub async fn responds_at(&self, member: u64, address: &str) -> bool {
-        self.coordinator.replica().responds_at(member, address).await
+        self.coordinator.replica().peers().responds_at(member, address).await
     }
 
     /// Changes the membership, through the leader.
@@ -50,7 +45,7 @@ impl ClusterAdmin {
     /// # Errors
     /// The leader's reason for rejecting the change, or `OutcomeUnknown`.
     pub async fn change_membership(&self, change: MembershipChange) -> Result<(), Error> {
-        self.coordinator.replica().change_membership(change).await
+        self.coordinator.replica().membership().change(change).await
     }
 
     /// Takes at most one step towards the requested membership, and returns what remains.
@@ -58,7 +53,7 @@ impl ClusterAdmin {
     /// # Errors
     /// The same as [`ClusterAdmin::change_membership`].
     pub async fn reconcile(&self, request: &v1::ReconcileRequest) -> Result<v1::ReconcileResponse, Error> {
-        self.coordinator.replica().reconcile(request).await
+        self.coordinator.replica().membership().reconcile(request).await
     }
 
     /// Replaces member `old` with member `new`, even if `old` is healthy.
@@ -66,7 +61,7 @@ impl ClusterAdmin {
     /// # Errors
     /// The same as [`ClusterAdmin::change_membership`].
     pub async fn replace_healthy(&self, old: u64, new: u64, address: MemberAddress) -> Result<(), Error> {
-        self.coordinator.replica().replace_healthy(old, new, address).await
+        self.coordinator.replica().membership().replace_healthy(old, new, address).await
     }
 
     /// Waits until `condition` returns true for the set of member ids in the committed membership.

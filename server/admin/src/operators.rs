@@ -1,6 +1,4 @@
-//! Operator commands for a running cluster: transferring leadership, and inspecting and closing sessions.
-
-use std::collections::BTreeMap;
+//! Operator commands for a running cluster: transferring leadership, and closing sessions.
 
 use quorate_consensus::membership::MembershipChange;
 use quorate_core::access::acl::Identity;
@@ -9,7 +7,7 @@ use quorate_core::id::{MemberId, SessionId, Zxid};
 use quorate_core::operations::command::{CloseReason, Operation};
 
 use crate::ClusterAdmin;
-pub use quorate_consensus::session_details::SessionDetails;
+pub use quorate_consensus::peers::messages::SessionDetails;
 
 impl ClusterAdmin {
     /// Transfers leadership to member `to`, or by default to the best successor. Returns the
@@ -21,17 +19,15 @@ impl ClusterAdmin {
         let replica = self.coordinator.replica();
         let to = match to {
             Some(to) => to,
-            None => replica.best_successor().await?.0,
+            None => replica.membership().best_successor().await?.0,
         };
-        replica.change_membership(MembershipChange::Transfer { to }).await?;
-        let term = replica.wait_for_leader(MemberId(to)).await.unwrap_or_else(|| replica.own_status().term);
+        replica.membership().change(MembershipChange::Transfer { to }).await?;
+        let term = replica
+            .membership()
+            .wait_for_leader(MemberId(to))
+            .await
+            .unwrap_or_else(|| replica.own_status().term);
         Ok((to, term))
-    }
-
-    /// Asks all members for the details of `sessions` that are not in the replicated state: each client's
-    /// identities and the time since its last heartbeat.
-    pub async fn session_details(&self, sessions: Vec<SessionId>) -> BTreeMap<SessionId, SessionDetails> {
-        self.coordinator.replica().fetch_session_details(sessions).await
     }
 
     /// Closes any client's session without its password, and returns the zxid of the close.

@@ -73,7 +73,7 @@ impl ClusterAdmin {
     }
 
     fn desired_config(&self, published: &str, clients: &BTreeMap<u64, String>) -> String {
-        let reported = self.coordinator.replica().zookeeper_addresses();
+        let reported = self.coordinator.replica().peers().zookeeper_addresses();
         // Publish only the committed membership: an uncommitted one may be rolled back, but a published id
         // stays used forever.
         let (members, version) = self.coordinator.replica().committed_members();

@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate_consensus::Capacity;
+use quorate_consensus::leadership::Reason;
 use quorate_runtime::memory::{self, Memory};
 use quorate_runtime::threads::blocking_io;
 use tokio::time::Instant;
@@ -83,7 +84,7 @@ impl ClusterAdmin {
                 && handed_over.is_none_or(|at| at.elapsed() >= TRANSFER_INTERVAL)
             {
                 handed_over = Some(Instant::now());
-                self.coordinator.replica().transfer_leadership_away().await;
+                self.coordinator.replica().membership().hand_over(Reason::Shortage).await;
             }
             before = capacity;
             let ticker = self.coordinator.replica().ticker();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_core::id::MemberId;
 use quorate_storage::types::MemberAddress;
 
-use crate::peer_table::AdvertisedAddress;
+use crate::peers::table::AdvertisedAddress;
 
 /// A replica's identity, initial membership and timing.
 #[derive(Clone, Debug)]
@@ -39,8 +39,8 @@ pub struct ReplicaConfig {
     pub disk_reserve_bytes: u64,
 }
 
-/// Raft's heartbeat interval, and the floors of the election timeouts that [`crate::timing`] derives.
-#[derive(Clone, Copy, Debug)]
+/// Raft's heartbeat interval, and the floors of the election timeouts that [`crate::leadership::timing`] derives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Timing {
     /// The interval between a leader's heartbeats.
     pub heartbeat: Duration,

@@ -12,14 +12,14 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use openraft::SnapshotPolicy;
 use openraft::storage::RaftLogReader;
+use openraft::{SnapshotPolicy, StepDownPolicy};
 use quorate_core::cluster::Boot;
-use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_core::operations::batch::Batch;
 use quorate_core::operations::command::Operation;
 use quorate_core::state::State;
 use quorate_runtime::metrics::Metrics;
+use quorate_runtime::ticker::Ticker;
 use quorate_state::local_state::LocalState;
 use quorate_storage::checkpoint::{CheckpointError, CheckpointMeta, Checkpointer, SledCheckpoints, WorkMode};
 use quorate_storage::data_dir::DataDirError;
@@ -29,15 +29,15 @@ use quorate_storage::snapshot_store::{OpenCheckpoints, OpenedCheckpoint, Snapsho
 use quorate_storage::types::{EntryPayload, StoredMembership};
 use quorate_transport::peer::PeerTransport;
 
-use crate::QuorateRaft;
 use crate::bootstrap::{self, BootstrapError};
 use crate::config::ReplicaConfig;
-use crate::lease::Lease;
-use crate::network::PeerNetworkFactory;
-use crate::peer_table::PeerTable;
+use crate::leadership::elector::Elector;
+use crate::leadership::timing::TimingModel;
+use crate::peers::table::PeerTable;
+use crate::raft::QuorateRaft;
+use crate::raft::network::PeerNetworkFactory;
+use crate::raft::state_machine::StateMachine;
 use crate::snapshots::Snapshots;
-use crate::state_machine::StateMachine;
-use crate::timing::TimingModel;
 
 /// An error while opening the data directory or starting Raft.
 #[derive(Debug, thiserror::Error)]
@@ -133,15 +133,13 @@ pub struct Stores {
 
 /// The result of [`start_raft`].
 pub struct Started {
-    /// The running Raft node.
-    pub raft: QuorateRaft,
+    pub(crate) raft: QuorateRaft,
     /// The components that Raft's network shares with the replica.
-    pub network: PeerNetworkFactory,
-    /// Each member's latest boot (process start), by member id. The boots are read at startup from the log
-    /// entries that are not yet applied. They are used to detect a member whose disk was rolled back.
-    pub boots_in_log: BTreeMap<u64, Boot>,
-    /// A reader of Raft's log.
-    pub log: LogReader,
+    pub(crate) network: PeerNetworkFactory,
+    /// Each member's latest boot (process start) in the log entries that are not yet applied.
+    pub(crate) boots_in_log: BTreeMap<u64, Boot>,
+    pub(crate) log: LogReader,
+    pub(crate) ticker: Ticker,
 }
 
 /// Opens the log and loads the checkpoint.
@@ -215,15 +213,18 @@ pub async fn start_raft(
         config.disk_reserve_bytes,
         durable,
     ));
-    let timing = Arc::new(TimingModel::new(config.timing, log.reader()));
+    let timing = Arc::new(TimingModel::new(config.member.0, config.timing, log.reader()));
+    let vote = log.reader().read_vote().await.map_err(|error| StorageError::Raft(error.to_string()))?;
+    let ticker = Ticker::start();
+    let elector =
+        Arc::new(Elector::new(config.member.0, vote, timing.clone(), peer_table.boot_mark(), ticker));
     let network = PeerNetworkFactory {
         transport,
         snapshots: snapshots.clone(),
         cluster: bootstrapped.cluster,
         member: config.member.0,
         peer_table,
-        suspension: Default::default(),
-        lease: Arc::new(Lease::new(timing.clone())),
+        elector,
         timing,
     };
     let mut tail = log.reader();
@@ -245,7 +246,7 @@ pub async fn start_raft(
         bootstrap::mark_as_member(disk.as_ref(), &config.data_dir, bootstrapped)?;
     }
     let boots_in_log = read_boots(&mut tail, local.progress_now().index).await?;
-    Ok(Started { raft, network, boots_in_log, log: tail })
+    Ok(Started { raft, network, boots_in_log, log: tail, ticker })
 }
 
 /// Returns each member's latest boot (process start) that the log records after index `applied`. A member
@@ -277,26 +278,24 @@ fn raft_config(config: &ReplicaConfig) -> Result<openraft::Config, StorageError>
     const HOUR_MS: u64 = 3_600_000;
     let raft_config = openraft::Config {
         cluster_name: config.cluster_name.clone(),
-        // election.rs triggers heartbeats and elections. openraft also uses these durations as timeouts of
-        // requests and as the leader's lease for writes, so they are longer than any delay.
+        // The leadership state machine triggers heartbeats, elections and hand-overs. openraft also uses these
+        // durations as the leader's lease for writes, so they are longer than any delay.
         enable_tick: false,
+        enable_elect: false,
+        enable_leader_restore: Some(false),
+        removed_leader_step_down: StepDownPolicy::Never,
         heartbeat_interval: HOUR_MS,
         election_timeout_min: 2 * HOUR_MS,
         election_timeout_max: 3 * HOUR_MS,
-        // openraft does not know which state is durable, so its snapshot policy is disabled. snapshots.rs
+        // openraft does not know which state is durable, so its snapshot policy is disabled. `snapshots`
         // triggers checkpoints and log purges instead.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
-        install_snapshot_timeout: 600_000,
         max_payload_entries: 256,
         // Raft queues one small command for apply per commit, and stops responding while that queue is full.
         // Make it long enough for any wait for the state lock. It takes memory only as it fills.
         state_machine_channel_size: Some(1 << 20),
-        // A leader sends entries before its own write is durable, so after a crash it may lack entries that
-        // followers have. If it resumed its term, it would write different entries under the same log ids. A
-        // restarted leader must therefore win a new election.
-        enable_leader_restore: Some(is_injected(InjectedBug::RestartedLeaderKeepsTerm)),
-        backoff: "20ms 40ms 80ms ..500ms".into(),
+        backoff: Some("20ms 40ms 80ms ..500ms".into()),
         ..openraft::Config::default()
     };
     raft_config.validate().map_err(|error| StorageError::RaftConfig(error.to_string()))

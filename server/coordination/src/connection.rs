@@ -14,7 +14,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_consensus::serving::Serving;
+use quorate_consensus::reads::serving::Serving;
 use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, SessionId, WriteNumber, Zxid};

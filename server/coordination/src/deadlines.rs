@@ -71,13 +71,14 @@ impl SessionTouches for Deadlines {
         }
         ending
     }
-
-    fn idle_time(&self, session: SessionId) -> Option<Duration> {
-        self.lock().by_session.get(&session).map(|timer| timer.since.elapsed())
-    }
 }
 
 impl Deadlines {
+    /// Returns the time since the session's last heartbeat.
+    pub(super) fn idle_time(&self, session: SessionId) -> Option<Duration> {
+        self.lock().by_session.get(&session).map(|timer| timer.since.elapsed())
+    }
+
     /// Returns whether any session has timed out. `sessions` must be all sessions at log index `index`, in id
     /// order.
     pub(super) fn any_timed_out(&self, index: u64, sessions: impl Iterator<Item = SessionView>) -> bool {

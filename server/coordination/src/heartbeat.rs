@@ -63,6 +63,12 @@ impl Heartbeats {
 }
 
 impl Sessions<'_> {
+    /// Returns the time since the session's last heartbeat. Only the leader knows it.
+    pub fn idle_time(self, session: SessionId) -> Option<Duration> {
+        let leads = self.0.shared.replica.leadership().borrow().leader == Some(self.0.shared.member);
+        self.0.shared.deadlines.idle_time(session).filter(|_| leads)
+    }
+
     /// Forwards batches of heartbeats to the leader until the member stops.
     pub async fn run_heartbeats(self) {
         let mut backoff = Backoff::default();
@@ -76,11 +82,6 @@ impl Sessions<'_> {
             match self.0.shared.replica.touch(sessions.clone()).await {
                 Ok(touched) => {
                     backoff.reset();
-                    // Catch up with the leader first, so that any session it has already closed is detached
-                    // here too.
-                    if self.0.shared.local.wait_applied(touched.index).await.is_err() {
-                        return;
-                    }
                     // Another system now decides when these sessions expire.
                     if let Err(retired) = self.0.shared.local.cluster().check_active() {
                         self.0.shared.local.disconnect_all(&retired);

@@ -1,4 +1,4 @@
-//! Applies the [serving state](quorate_consensus::serving) to clients. A stale member fails their pending
+//! Applies the [serving state](quorate_consensus::reads::serving) to clients. A stale member fails their pending
 //! requests and watches with a retryable error, so that they move to another member.
 
 use std::time::Duration;
@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::Availability;
-pub use quorate_consensus::serving::{Serving, StaleReason};
+pub use quorate_consensus::reads::serving::{Serving, StaleReason};
 use quorate_runtime::log_throttle::StateLog;
 
 /// How long a stale member (one that cannot confirm that it is up to date) waits to recover before it rejects

@@ -23,13 +23,16 @@ use quorate_core::operations::command::{Command, Operation, Origin, RequestId};
 use quorate_core::registry::sets_fixed_points;
 use quorate_runtime::traces::TARGET;
 use quorate_state::local_state::{AttachParams, CallResult};
-use tokio::time::{Instant, sleep, timeout};
+use quorate_state::proposal::Proposal;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{Instrument, trace_span};
 
 use crate::{Coordinator, Writes};
 
-/// How long a write without a session waits for space in the proposal queue, and then for its result.
+/// How long a write without a session waits for its result. Afterwards, a linearizable read settles its outcome.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long such a write may take to reach the leader's log. The margin allows for clocks of different rates.
+const APPEND_TIMEOUT: Duration = Duration::from_secs(28);
 /// How often the member checks whether pending writes must be proposed again. It checks less often once
 /// nothing has been applied for a while.
 const RESEND_TICK: Duration = Duration::from_millis(100);
@@ -131,10 +134,14 @@ impl Writes<'_> {
             return Err(Error::new(ErrorKind::Overloaded, why));
         }
         let _started = self.0.shared.metrics.proposal.start_timer();
-        let response = self.0.shared.local.expect_call(ticket, attaching, is_resent.then(|| command.clone()));
+        let submitted = Instant::now();
+        // However this call ends, the guard withdraws the copies that still wait on this member.
+        let (proposal, _guard) = Proposal::guarded(command, submitted + APPEND_TIMEOUT);
+        let response =
+            self.0.shared.local.expect_call(ticket, attaching, is_resent.then(|| proposal.clone()));
         let _forget = ForgetCall { coordinator: self.0, ticket };
         if let Some(term) = fence {
-            self.0.shared.replica.try_propose_as_leader(term, command)?;
+            self.0.shared.replica.try_propose_as_leader(term, proposal.command)?;
             // No timeout: the write may commit as long as the term lasts, and the caller's next write must
             // not overtake it.
             return tokio::select! {
@@ -143,17 +150,17 @@ impl Writes<'_> {
                 error = self.0.system().term_ended(term) => Err(error),
             };
         }
-        let queued = match self.0.shared.replica.try_propose(command.clone()) {
+        let queued = match self.0.shared.replica.try_propose(proposal.clone()) {
             // Most gRPC libraries do not retry `Overloaded`. The request budget limits the calls that wait here.
             Err(full) => {
-                let queued = Box::pin(timeout(CALL_TIMEOUT, self.0.shared.replica.propose(vec![command])));
+                let queued = Box::pin(timeout(APPEND_TIMEOUT, self.0.shared.replica.propose(vec![proposal])));
                 queued.await.unwrap_or(Err(full))
             }
             queued => queued,
         };
         queued.map_err(|rejection| self.0.shared.local.withdraw_call(ticket, rejection))?;
-        let committed =
-            timeout(CALL_TIMEOUT, response).instrument(trace_span!(target: TARGET, "commit and apply"));
+        let committed = timeout_at(submitted + CALL_TIMEOUT, response)
+            .instrument(trace_span!(target: TARGET, "commit and apply"));
         match committed.await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) | Err(_) => Err(Error::new(
@@ -211,7 +218,7 @@ impl Writes<'_> {
             encoded = command.encoded();
         }
         self.0.shared.local.expect_write(&command, encoded.clone())
-            && self.0.shared.replica.propose(vec![encoded]).await.is_ok()
+            && self.0.shared.replica.propose(vec![encoded.into()]).await.is_ok()
     }
 
     /// Runs the background task that resends pending writes when they may have been lost, for example after a

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// A delay that doubles after each failure, up to a limit.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Backoff {
     min: Duration,
     max: Duration,

@@ -19,6 +19,11 @@ impl Ticker {
         Ticker { origin: Instant::now() }
     }
 
+    /// Returns the time from which ticks are counted.
+    pub fn origin(self) -> Instant {
+        self.origin
+    }
+
     /// Sleeps until the time since the ticker's origin is the next multiple of `period`. The sleep lasts at
     /// most `period`. Missed ticks are skipped.
     pub fn next(self, period: Duration) -> Sleep {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use quorate_consensus::peer_table::AdvertisedAddress;
+use quorate_consensus::peers::table::AdvertisedAddress;
 use quorate_storage::types::MemberAddress;
 
 use super::ConfigError;

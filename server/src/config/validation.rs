@@ -6,7 +6,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use quorate_consensus::config::{Checkpoints, ReplicaConfig, Timing};
-use quorate_consensus::peer_table::AdvertisedAddress;
+use quorate_consensus::peers::table::AdvertisedAddress;
 use quorate_coordination::auth::{Authenticator, SecretDigest};
 use quorate_coordination::check_targets::CheckTargets;
 use quorate_coordination::limits::Limits;

@@ -5,4 +5,5 @@
 
 pub mod client_memory;
 pub mod local_state;
+pub mod proposal;
 pub mod sessions;

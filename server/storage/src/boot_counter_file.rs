@@ -2,7 +2,7 @@
 //!
 //! A data directory that was restored from an older copy has lost votes and acknowledged entries. Its boot
 //! counter is also lower than the value that the other members remember, which is how they detect the
-//! rollback (see `quorate_consensus::peer_table`).
+//! rollback (see `quorate_consensus::peers::table`).
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use quorate_consensus::restore::{begin, restore};
+use quorate_consensus::snapshots::restore::{begin, restore};
 use quorate_consensus::startup::{self, Disk, Opened, SegmentSizes, StorageError};
 use quorate_core::state::State;
 use quorate_runtime::environment::Environment;

@@ -24,14 +24,14 @@ impl Monitor {
         }
         let replica = self.coordinator().replica();
         let foreign = self.observed().foreign_members.clone();
-        let unknown = replica.unknown_configured_members().into_iter();
+        let unknown = replica.membership().unknown_configured_members().into_iter();
         let foreign: Vec<String> = unknown
             .filter(|(id, _)| foreign.contains(id))
             .map(|(id, address)| format!("{id} ({address})"))
             .collect();
         let conflict = if !foreign.is_empty() {
             format!("initial_cluster lists members that belong to another cluster: {}", foreign.join(", "))
-        } else if replica.is_alone_by_accident() {
+        } else if replica.membership().is_alone_by_accident() {
             "this member bootstrapped a cluster of one member, but initial_cluster or join describes a \
              different cluster"
                 .to_owned()
@@ -56,7 +56,7 @@ impl Monitor {
         let log = LogThrottle::default();
         self.coordinator().availability().until_current().await;
         loop {
-            let foreign = self.coordinator().replica().foreign_configured_members().await;
+            let foreign = self.coordinator().replica().membership().foreign_configured_members().await;
             self.observed().foreign_members = foreign;
             if let Some(conflict) = self.configuration_conflict()
                 && log.admit()

@@ -3,6 +3,7 @@
 //! metrics.
 //!
 //! - `status`: this member's report;
+//! - `peers`: the exchange of reports and test messages;
 //! - `progress`: how long commits, replication and writes have stalled;
 //! - `probes`: test writes and test messages, which find faults that an idle cluster does not show;
 //! - `configuration`: whether this member's configuration contradicts its stored membership;
@@ -15,17 +16,18 @@
 mod configuration;
 mod gauges;
 mod metrics;
+mod peers;
 mod probes;
 mod progress;
 mod status;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_consensus::health_report::{HealthReporter, PeerReport};
-use quorate_consensus::timing::TimingModel;
+use quorate_consensus::leadership::timing::TimingModel;
+use quorate_consensus::peers::routes::Topic;
 use quorate_coordination::Coordinator;
 use quorate_core::health::Evaluation;
 use quorate_core::id::MemberId;
@@ -40,6 +42,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use self::metrics::{HealthMetrics, PeerMetrics};
+use self::peers::PeerReport;
 use self::probes::ProbeRounds;
 use self::progress::ProgressTracker;
 use crate::{Backups, ClusterAdmin};
@@ -118,10 +121,13 @@ impl Monitor {
         if let Some(certificates) = certificates {
             self.shared.certificates.get_or_init(|| certificates);
         }
-        let reporter: Arc<dyn HealthReporter> = Arc::new(self.clone());
-        self.coordinator().replica().set_health_reporter(Arc::downgrade(&reporter));
+        let monitor = self.clone();
+        let route = self
+            .coordinator()
+            .replica()
+            .serve(Topic::Health, move |from, request| monitor.clone().handle_peer(from, request));
         async move {
-            let _reporter = reporter;
+            let _route = route;
             let metrics = PeerMetrics::new(self.coordinator().metrics());
             tokio::join!(
                 metrics.count_leader_changes(self.coordinator().replica().leadership()),
@@ -207,7 +213,7 @@ impl Monitor {
             let reports = join_all(members.iter().map(|member| self.collect_report(*member)));
             let link_lags = async {
                 match self.links.local_links() {
-                    Ok(links) if !links.is_empty() => self.coordinator().replica().fetch_link_lags().await,
+                    Ok(links) if !links.is_empty() => self.links.fetch_lags().await,
                     _ => BTreeMap::new(),
                 }
             };
@@ -252,11 +258,7 @@ impl Monitor {
         let probed = async {
             self.collect_report(member).await?;
             // Ignore this response: the caller requests a new report after all probes have finished.
-            let _ = self
-                .coordinator()
-                .replica()
-                .request_report(member, self.report_request(true), PROBE_TIMEOUT)
-                .await;
+            let _ = self.admin.request_report(member, self.report_request(true), PROBE_TIMEOUT).await;
             Some(member)
         };
         timeout(PROBE_TIMEOUT, probed).await.unwrap_or(Some(member))
@@ -269,11 +271,8 @@ impl Monitor {
     /// Requests a member's report and stores the outcome. Returns the round-trip time if it responded.
     async fn collect_report(&self, member: MemberId) -> Option<Duration> {
         let sent = Instant::now();
-        let response = self
-            .coordinator()
-            .replica()
-            .request_report(member, self.report_request(false), self.report_timeout(member))
-            .await;
+        let response =
+            self.admin.request_report(member, self.report_request(false), self.report_timeout(member)).await;
         let round_trip = response.is_ok().then(|| sent.elapsed());
         let mut observed = self.observed();
         let peer = observed.peers.entry(member.0).or_default();

@@ -141,8 +141,7 @@ impl Monitor {
     }
 
     async fn probe_path(&self, member: MemberId, is_check: bool) {
-        let is_reachable =
-            self.coordinator().replica().echo(member, 0, self.report_timeout(member)).await.is_ok();
+        let is_reachable = self.admin.echo(member, 0, self.report_timeout(member)).await.is_ok();
         let limit = self.timing().of_peer(member.0).transfer();
         let had_fault = {
             let mut observed = self.observed();
@@ -157,7 +156,7 @@ impl Monitor {
         let mut found = None;
         for (size, fault) in steps.into_iter().take(if is_check || had_fault { 2 } else { 1 }) {
             let sent = Instant::now();
-            if self.coordinator().replica().echo(member, size, limit).await.is_err() {
+            if self.admin.echo(member, size, limit).await.is_err() {
                 if sent.elapsed() < limit / 2 {
                     // A failure long before the timeout means that the connection broke. That is unrelated to
                     // the message size, so record no fault.

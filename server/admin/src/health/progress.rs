@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use quorate_consensus::health_report::LeaderProgress;
+use quorate_consensus::LeaderProgress;
 use tokio::time::{Instant, timeout};
 
 use super::Monitor;
@@ -190,7 +190,7 @@ impl<C: PartialEq> Stall<C> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_consensus::health_report::MemberProgress;
+    use quorate_consensus::MemberProgress;
 
     /// Returns the stalls after samples at seconds 0 to 9.
     fn after_nine_seconds(sample: impl Fn(u64) -> Sample) -> Stalls {

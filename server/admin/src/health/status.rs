@@ -3,11 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
-use quorate_consensus::health_report::HealthReporter;
-use quorate_consensus::messages::MemberStatus;
-use quorate_consensus::serving::{Serving, StaleReason};
+use quorate_consensus::peers::messages::MemberStatus;
+use quorate_consensus::reads::serving::{Serving, StaleReason};
 use quorate_core::cluster::version as cluster_version;
 use quorate_core::id::MemberId;
 use quorate_proto::quorate::peer::v1::ReportRequest;
@@ -155,17 +152,15 @@ impl Monitor {
     }
 }
 
-impl HealthReporter for Monitor {
-    fn report(&self, from: u64, request: ReportRequest) -> BoxFuture<'_, v1::StatusResponse> {
-        async move {
-            self.record_if_removed(from, request.membership_index);
-            if request.probe {
-                self.refresh_file_gauges();
-                self.probe().await;
-            }
-            into_report(self.status_without_backups())
+impl Monitor {
+    /// Returns the report that member `from` has requested. Completes within a few seconds under any fault.
+    pub(super) async fn report(&self, from: u64, request: ReportRequest) -> v1::StatusResponse {
+        self.record_if_removed(from, request.membership_index);
+        if request.probe {
+            self.refresh_file_gauges();
+            self.probe().await;
         }
-        .boxed()
+        into_report(self.status_without_backups())
     }
 }
 

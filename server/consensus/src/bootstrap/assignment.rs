@@ -27,12 +27,13 @@ use quorate_storage::files::{DiskFiles, temporary_name};
 use quorate_storage::types::MemberAddress;
 use quorate_transport::peer::{PeerError, PeerSwitch, PeerTransport};
 
+use super::cluster_id;
 use super::{BootstrapError, Bootstrapped, bootstrap_or_join, check_empty, is_ignorable};
+use crate::Replica;
 use crate::config::ReplicaConfig;
-use crate::occupant::{self, KnownCluster, Occupant, Survey};
-use crate::serving::Serving;
-use crate::timing::{RESPONSE_WAIT_MAX, Timeouts};
-use crate::{Replica, cluster_id};
+use crate::leadership::timeouts::{RESPONSE_WAIT_MAX, Timeouts};
+use crate::peers::occupant::{self, KnownCluster, Occupant, Survey};
+use crate::reads::serving::Serving;
 
 /// The subdirectory that keeps the data of the last removed member.
 pub(super) const REMOVED: &str = "removed";
@@ -93,18 +94,16 @@ pub async fn assign(
     }
 }
 
-impl Replica {
-    /// Resolves when one of the configured `peers` confirms that this member's data is obsolete.
-    pub async fn until_obsolete(&self, config: &ReplicaConfig) {
-        let mut peers = Peers::new(config, self.inner.transport.as_ref());
-        let (mut serving, mut backoff) = (self.serving(), Backoff::BACKGROUND);
-        loop {
-            // The sender lives as long as `self`.
-            let _ = serving.wait_for(|serving| *serving != Serving::Current).await;
-            backoff.wait().await;
-            if is_obsolete(&peers.survey().await, self.inner.cluster, self.inner.member.0) {
-                return;
-            }
+/// Resolves when one of the configured `peers` confirms that this member's data is obsolete.
+pub async fn until_obsolete(replica: &Replica, config: &ReplicaConfig) {
+    let mut peers = Peers::new(config, replica.peers().transport.as_ref());
+    let (mut serving, mut backoff) = (replica.serving(), Backoff::BACKGROUND);
+    loop {
+        // The sender lives as long as the replica.
+        let _ = serving.wait_for(|serving| *serving != Serving::Current).await;
+        backoff.wait().await;
+        if is_obsolete(&peers.survey().await, replica.cluster(), replica.peers().node.member.0) {
+            return;
         }
     }
 }

@@ -24,12 +24,13 @@ use quorate_transport::rejection::Rejection;
 use serde::{Deserialize, Serialize};
 
 use super::BootstrapError;
+use super::cluster_id;
+use crate::MemberVersion;
 use crate::config::ReplicaConfig;
-use crate::handshake::{self, Greeting};
-use crate::messages::{Envelope, PeerRequest, PeerResponse, decode, encode};
-use crate::occupant::Occupant;
-use crate::timing::{RESPONSE_WAIT_MAX, Timeouts};
-use crate::{MemberVersion, cluster_id};
+use crate::leadership::timeouts::{RESPONSE_WAIT_MAX, Timeouts};
+use crate::peers::handshake::{self, Greeting};
+use crate::peers::messages::{Envelope, PeerRequest, PeerResponse, decode, encode};
+use crate::peers::occupant::Occupant;
 
 /// A member that is waiting for its peers logs the reason once per this many rounds of `Hello` requests.
 const ROUNDS_PER_LOG_LINE: u32 = 50;

@@ -25,9 +25,10 @@
 //! could later bootstrap a new cluster together.
 //!
 //! A copy of a directory has the same incarnation id as the original, so bootstrap cannot distinguish them.
-//! [`crate::peer_table`] detects and rejects an outdated copy.
+//! [`crate::peers::table`] detects and rejects an outdated copy.
 
 pub mod assignment;
+pub mod cluster_id;
 mod error;
 mod hello;
 
@@ -46,9 +47,9 @@ use quorate_transport::peer::{PeerSwitch, PeerTransport};
 pub use error::BootstrapError;
 pub use hello::Hello;
 
+use crate::MemberVersion;
 use crate::config::ReplicaConfig;
-use crate::occupant::Occupant;
-use crate::{MemberVersion, cluster_id};
+use crate::peers::occupant::Occupant;
 use hello::Bootstrap;
 
 /// The result of a successful bootstrap or join: what the member needs to start Raft.

@@ -5,10 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::join_all;
+use quorate_consensus::peers::messages::{self, PeerResponse, rejected};
+use quorate_consensus::peers::routes::{Route, Topic};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::MemberId;
+use quorate_transport::peer::PeerError;
+use quorate_transport::rejection::Rejection;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -32,18 +35,23 @@ pub(super) enum PeerRequest {
     Results { service: String, instance: Option<String> },
 }
 
-type Handler = dyn Fn(Bytes) -> BoxFuture<'static, Result<Bytes, String>> + Send + Sync;
-
 impl Discovery {
-    /// Serves other members' requests until the returned handler is dropped.
-    pub(super) fn serve_peers(&self, prober: Arc<dyn Prober>) -> Arc<Handler> {
+    /// Serves other members' requests until the route is dropped.
+    pub(super) fn serve_peers(&self, prober: Arc<dyn Prober>) -> Route {
         let discovery = self.clone();
-        let handler: Arc<Handler> = Arc::new(move |request| {
+        self.coordinator.replica().serve(Topic::Checks, move |_, request| {
             let (discovery, prober) = (discovery.clone(), prober.clone());
-            async move { discovery.handle_peer(&request, prober.as_ref()).await }.boxed()
-        });
-        self.coordinator.replica().set_discovery_handler(Arc::downgrade(&handler));
-        handler
+            async move {
+                let messages::PeerRequest::Discovery(request) = request else {
+                    return Err(rejected("not a discovery request"));
+                };
+                discovery
+                    .handle_peer(&request, prober.as_ref())
+                    .await
+                    .map(PeerResponse::Discovery)
+                    .map_err(rejected)
+            }
+        })
     }
 
     async fn handle_peer(&self, request: &[u8], prober: &dyn Prober) -> Result<Bytes, String> {
@@ -73,10 +81,17 @@ impl Discovery {
         timeout: Duration,
     ) -> Result<Option<T>, Error> {
         let unavailable = |reason: String| Error::new(ErrorKind::Unavailable, reason);
-        let response = self.coordinator.replica().call_discovery(member, encode(request), timeout).await;
-        let response = response.map_err(|error| unavailable(error.to_string()))?;
-        let response = response.map(|response| serde_json::from_slice(&response)).transpose();
-        response.map_err(|error| unavailable(format!("invalid response from member {member}: {error}")))
+        let (replica, request) =
+            (self.coordinator.replica(), messages::PeerRequest::Discovery(encode(request)));
+        let timeout = timeout + replica.timing().of_peer(member.0).network_delay();
+        match replica.peers().call(member.0, &request, timeout).await {
+            Ok(PeerResponse::Discovery(response)) => serde_json::from_slice(&response)
+                .map(Some)
+                .map_err(|error| unavailable(format!("invalid response from member {member}: {error}"))),
+            Ok(other) => Err(unavailable(format!("unexpected response {other:?}"))),
+            Err(PeerError::Rejected(Rejection::Malformed(_))) => Ok(None),
+            Err(error) => Err(unavailable(error.to_string())),
+        }
     }
 
     /// Returns the leader, if one is known and it is not this member.

@@ -83,11 +83,7 @@ impl ImportTask {
             };
             let reached = Duration::from_millis(down_ms.max(0).unsigned_abs());
             let reached = Instant::now().checked_sub(reached);
-            links
-                .coordinator()
-                .replica()
-                .link_lags()
-                .reached(&link.name, reached.unwrap_or_else(Instant::now));
+            links.lags.reached(&link.name, reached.unwrap_or_else(Instant::now));
         }
         let (acceptance, services, values, failures) = Default::default();
         ImportTask {
@@ -275,7 +271,7 @@ impl ImportTask {
         // During the initial sync the data keeps its age. That of a new link counts from the start of the stream.
         let reached = written.filter(|_| is_synced && !self.services.needs_resync);
         if let Some(reached) = reached.or(self.status.cluster.is_empty().then_some(current_at)) {
-            links.coordinator().replica().link_lags().reached(&link.name, reached);
+            links.lags.reached(&link.name, reached);
         }
         let delay = delay_cause(began.duration_since(current_at), writing_since.elapsed());
         let is_missing_offers = self.acceptance.review(links, link).await.map_err(write_error)?;

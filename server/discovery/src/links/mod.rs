@@ -27,6 +27,7 @@ pub mod exports;
 pub mod import_task;
 pub mod imports;
 mod inbox;
+mod lags;
 mod parts;
 pub mod record;
 mod send_queue;
@@ -50,6 +51,7 @@ use quorate_core::tree::znode::CreateMode;
 use quorate_runtime::tasks::TaskGuard;
 
 use self::import_task::ImportTask;
+use self::lags::LinkLags;
 use self::record::{Link, StoredStatus};
 use self::stream::LinkConnector;
 use crate::Discovery;
@@ -62,18 +64,13 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub struct Links {
     discovery: Discovery,
+    lags: Arc<LinkLags>,
 }
 
 impl Links {
     /// Creates the handle. The caller spawns [`Links::run`].
     pub fn new(discovery: Discovery) -> Links {
-        Links { discovery }
-    }
-
-    /// Asks the leader how far the data imported from each linked cluster lags behind. Returns the lags in
-    /// milliseconds by link name, or an empty map if the leader does not respond.
-    pub async fn fetch_lags(&self) -> BTreeMap<String, u64> {
-        self.coordinator().replica().fetch_link_lags().await
+        Links { discovery, lags: Arc::default() }
     }
 
     /// Creates a link to another cluster. With `replace`, overwrites an existing link of the same name.
@@ -204,7 +201,8 @@ impl Links {
     /// Imports from all linked clusters whenever this member is the leader.
     pub async fn run(self, connector: impl LinkConnector) {
         let connector: Arc<dyn LinkConnector> = Arc::new(connector);
-        let fenced = |leader| Links::new(self.discovery.fenced(leader));
+        let _route = self.serve_lags();
+        let fenced = |leader| Links { discovery: self.discovery.fenced(leader), lags: self.lags.clone() };
         self.coordinator()
             .system()
             .while_leader(|leader| fenced(leader).follow_links(connector.clone()))
@@ -227,7 +225,7 @@ impl Links {
                     }
                 }
                 let names: Vec<&str> = links.iter().map(|(link, _)| link.name.as_str()).collect();
-                self.coordinator().replica().link_lags().keep(&names);
+                self.lags.keep(&names);
                 self.remove_expired_imports(&names).await;
             }
             self.coordinator().replica().ticker().next(POLL_INTERVAL).await;

@@ -22,6 +22,7 @@ use tokio::time::Instant;
 
 use super::wakes::Wake;
 use super::{Inner, LocalState};
+use crate::proposal::Proposal;
 use crate::sessions::in_flight::InFlight;
 use crate::sessions::outbox::{Outbox, Outgoing, Pushed};
 
@@ -75,7 +76,7 @@ pub(super) struct PendingCall {
     pub(super) responder: oneshot::Sender<CallResult>,
     pub(super) attaching: Option<AttachParams>,
     /// The encoded command, kept so that it can be proposed again. Only set for calls with a request id.
-    pub(super) command: Option<Bytes>,
+    pub(super) command: Option<Proposal>,
     /// Whether more than one copy of the command may reach the log.
     pub(super) was_resent: bool,
 }
@@ -92,7 +93,7 @@ impl LocalState {
         &self,
         ticket: u64,
         attaching: Option<AttachParams>,
-        resend: Option<Bytes>,
+        resend: Option<Proposal>,
     ) -> oneshot::Receiver<CallResult> {
         let (responder, receiver) = oneshot::channel();
         self.lock()
@@ -169,7 +170,7 @@ impl LocalState {
 
     /// Returns the unapplied commands that are safe to propose again, in case they were lost on the way to
     /// the leader. Each session's writes are in order.
-    pub fn unapplied(&self) -> Vec<Bytes> {
+    pub fn unapplied(&self) -> Vec<Proposal> {
         let mut inner = self.lock();
         inner.gap_seen = false;
         inner.calls.values_mut().for_each(|call| call.was_resent = call.command.is_some());
@@ -178,7 +179,7 @@ impl LocalState {
         sessions.sort_by_key(|(session, _)| **session);
         let writes = sessions.into_iter().flat_map(|(_, attached)| attached.in_flight.commands());
         let calls = inner.calls.values().filter_map(|call| call.command.clone());
-        writes.chain(calls).collect()
+        writes.map(Proposal::from).chain(calls).collect()
     }
 
     /// Returns whether a session's write has reached the log before its predecessor, which means that the
@@ -445,10 +446,12 @@ mod tests {
     fn a_withdrawn_call_is_never_resent_and_a_resent_one_has_an_unknown_outcome() {
         let local = LocalState::new(MemberId(1), State::new(), 0);
         let withdraw = |ticket| local.withdraw_call(ticket, Error::from(ErrorKind::Overloaded)).kind;
-        let _responses = [(1, Some("first")), (2, Some("second")), (3, None)]
-            .map(|(ticket, command)| local.expect_call(ticket, None, command.map(Bytes::from)));
+        let _responses = [(1, Some("first")), (2, Some("second")), (3, None)].map(|(ticket, command)| {
+            local.expect_call(ticket, None, command.map(Bytes::from).map(Proposal::from))
+        });
         assert_eq!(withdraw(1), ErrorKind::Overloaded);
-        assert_eq!(local.unapplied(), [Bytes::from("second")]);
+        let resent: Vec<_> = local.unapplied().into_iter().map(|proposal| proposal.command).collect();
+        assert_eq!(resent, [Bytes::from("second")]);
         assert_eq!(withdraw(2), ErrorKind::OutcomeUnknown);
         assert_eq!(withdraw(3), ErrorKind::Overloaded, "a call without a request id is not resent");
     }

@@ -20,6 +20,7 @@ mod reader;
 mod recovery;
 mod segment;
 mod state;
+mod sync_times;
 mod tail;
 mod view;
 mod window;

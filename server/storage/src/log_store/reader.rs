@@ -76,9 +76,12 @@ impl LogReader {
 
     /// Returns the median duration of the latest synced writes, which a single stall does not affect.
     pub fn sync_time(&self) -> Option<Duration> {
-        let mut times = lock(&self.view).write_times;
-        times.sort_unstable();
-        times[1].or(times[2])
+        lock(&self.view).sync_times.median()
+    }
+
+    /// Returns how long the next synced write is expected to take. A stall that is over soon stops counting.
+    pub fn expected_sync_time(&self) -> Duration {
+        lock(&self.view).sync_times.expected(tokio::time::Instant::now())
     }
 
     /// Returns whether the entries that wait for the disk exceed the cache's size limit.

@@ -14,11 +14,11 @@ use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::locations::{Location, Locations};
 use super::segment::Segment;
 use super::state::State;
+use super::sync_times::SyncTimes;
 use crate::types::{Entry, EntryPayload, LogId};
 
 /// Estimated memory in bytes of a cached entry, excluding its payload.
@@ -39,8 +39,8 @@ pub struct View {
     pub bytes_written: u64,
     /// When the writer began the batch that it is working on.
     pub writing: Option<Instant>,
-    /// How long the latest batches took to write and sync, newest first.
-    pub write_times: [Option<Duration>; 3],
+    /// How long the latest batches took to write and sync.
+    pub sync_times: SyncTimes,
     cache: VecDeque<Entry>,
     cache_bytes: usize,
     cache_bytes_max: usize,
@@ -74,7 +74,7 @@ impl View {
             failure: None,
             bytes_written: 0,
             writing: None,
-            write_times: [None; 3],
+            sync_times: SyncTimes::default(),
             cache: VecDeque::new(),
             cache_bytes: 0,
             cache_bytes_max,

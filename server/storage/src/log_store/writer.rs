@@ -215,9 +215,8 @@ impl Writer {
         if let Some(last) = view.segments.back_mut() {
             *last = self.active.segment.clone();
         }
-        if !self.batch.is_empty() {
-            view.write_times.rotate_right(1);
-            view.write_times[0] = view.writing.map(|since| since.elapsed());
+        if let Some(since) = view.writing.filter(|_| !self.batch.is_empty()) {
+            view.sync_times.record(since..Instant::now());
         }
         view.bytes_written += self.batch.length() as u64;
         view.trim();

@@ -3,7 +3,7 @@
 //! A snapshot file holds the sorted records of a checkpoint (the state stored on disk) in checksummed chunks;
 //! see [`quorate_core::record::file`]. The thread that writes checkpoints builds the file
 //! ([`SnapshotStore::build`]). The sender reads its header, chunks and footer one piece at a time
-//! ([`SnapshotReader`]), and `quorate_consensus::network` transfers these pieces. The receiver writes them to
+//! ([`SnapshotReader`]), and `quorate_consensus::raft::network` transfers these pieces. The receiver writes them to
 //! a new checkpoint ([`SnapshotReceiver`]), which atomically replaces its current one.
 //!
 //! # Invariants

@@ -9,8 +9,9 @@ use std::fs;
 
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use quorate_consensus::bootstrap::Hello;
-use quorate_consensus::messages::{Envelope, PeerRequest, PeerResponse, SnapshotOffer, decode, encode};
-use quorate_consensus::proposer::Group;
+use quorate_consensus::peers::messages::{
+    Envelope, PeerRequest, PeerResponse, SnapshotOffer, decode, encode,
+};
 use quorate_storage::types::{TypeConfig, Vote};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -49,7 +50,7 @@ fn read(message: &Message) -> (String, Vec<u8>) {
         ("Call", _) => read_as::<PeerResponse>(bytes),
         ("Append", "request") => read_as::<AppendEntriesRequest<TypeConfig>>(bytes),
         ("Append", _) => read_as::<StreamAppendResult<TypeConfig>>(bytes),
-        ("Propose", _) => read_as::<Group>(bytes),
+        ("Propose", _) => read_as::<Vec<bytes::Bytes>>(bytes),
         ("Snapshot", "request") => read_as::<SnapshotOffer>(bytes),
         ("Snapshot", _) => read_as::<Vote>(bytes),
         (method, way) => panic!("unknown message type: {method} {way}"),

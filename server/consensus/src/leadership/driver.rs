@@ -1,0 +1,157 @@
+//! The task that drives the leadership [state machine](super::machine). It executes the actions and reports their
+//! results, and decides nothing.
+
+use std::sync::Arc;
+
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use openraft::errors::Fatal;
+use openraft::raft::TransferLeaderRequest;
+use quorate_core::id::MemberId;
+use quorate_storage::types::{CommittedLeaderId, LogId, TypeConfig};
+use tokio::sync::watch;
+use tokio::time::{sleep_until, timeout};
+
+use super::elector::Elector;
+use super::machine::{Action, Ballot, Event, Machine, PreVote, PreVoteResponse, Transfer};
+use super::timeouts::RESPONSE_WAIT_MAX;
+use super::{Leadership, watchdog};
+use crate::peers::Peers;
+use crate::peers::messages::{PeerRequest, PeerResponse};
+use crate::peers::raft_messages::VoteRequest;
+use crate::raft::Node;
+use crate::reads::Reads;
+
+type RaftResult = Result<(), Fatal<TypeConfig>>;
+
+/// Connects the state machine to Raft and the peers.
+pub(crate) struct Driver {
+    pub elector: Arc<Elector>,
+    pub node: Node,
+    pub peers: Arc<Peers>,
+    pub reads: Arc<Reads>,
+    pub published: watch::Sender<Leadership>,
+}
+
+impl Driver {
+    /// Runs until Raft stops.
+    pub async fn run(self) {
+        tokio::select! {
+            biased;
+            _stopped = self.follow_votes() => {}
+            _stopped = self.follow_deadlines() => {}
+        }
+    }
+
+    /// Reports each vote that Raft stores, and publishes the leader.
+    async fn follow_votes(&self) -> RaftResult {
+        let (mut stored, member) = (self.node.raft.watch_vote_progress(), self.node.member.0);
+        loop {
+            let current = self.node.raft.with_raft_state(move |state| {
+                let ballot = Ballot::from(*state.vote_ref());
+                // Bootstrap stores a committed vote for this member without making it the leader.
+                let leads = ballot.member != member || state.server_state.is_leader();
+                Ballot { is_won: ballot.is_won && leads, ..ballot }
+            });
+            let ballot = current.await?;
+            if ballot > self.elector.read(Machine::ballot) {
+                self.elector.report(Event::Observed(ballot));
+            }
+            self.publish(Leadership {
+                leader: ballot.is_won.then_some(MemberId(ballot.member)),
+                term: ballot.term,
+            });
+            stored.changed().await.map_err(|_| Fatal::Stopped)?;
+        }
+    }
+
+    async fn follow_deadlines(&self) -> RaftResult {
+        // Each action has a timeout, or waits for Raft, whose queue is bounded.
+        let mut running = FuturesUnordered::new();
+        loop {
+            let (actions, deadline) = self.elector.poll(&self.node);
+            for action in actions {
+                match action {
+                    Action::SendHeartbeats => self.execute(action).await?,
+                    _ => running.push(self.execute(action)),
+                }
+            }
+            tokio::select! {
+                biased;
+                Some(result) = running.next() => result?,
+                () = self.elector.changed.notified() => {}
+                () = sleep_until(deadline) => {}
+            }
+        }
+    }
+
+    async fn execute(&self, action: Action) -> RaftResult {
+        let (raft, timing) = (&self.node.raft, &self.peers.timing);
+        match action {
+            Action::SendHeartbeats => raft.trigger().heartbeat().await?,
+            Action::CheckLeader => _ = timeout(timing.of_quorum().request(), self.reads.index()).await,
+            Action::RequestPreVote { voter, request, sent_at } => {
+                let response = self.request_pre_vote(voter, request).await;
+                self.elector.report(Event::Polled { voter, sent_at, response });
+            }
+            Action::Elect(reason) => {
+                tracing::info!(%reason, "no leader responds; starting an election");
+                raft.trigger().elect(false).await?;
+                self.node.vote_and_log().await?;
+                self.elector.report(Event::VoteFinished);
+            }
+            Action::Transfer(transfer) => self.transfer(transfer).await?,
+            Action::StepDown(ballot) => {
+                self.publish(Leadership { leader: None, term: ballot.term });
+                raft.trigger().refresh_server_state(Some(ballot.into()), None).await?;
+            }
+            Action::Probe => {
+                if watchdog::quorum_receives_probe(&self.peers, timing.of_quorum().stall()).await {
+                    self.elector.report(Event::Recovered);
+                }
+            }
+            Action::Announce(Ballot { term, member, .. }, reason) => {
+                tracing::info!(leader = %MemberId(member), term, %reason, "a leader was elected");
+            }
+        }
+        Ok(())
+    }
+
+    async fn request_pre_vote(&self, voter: u64, request: PreVote) -> Option<PreVoteResponse> {
+        self.peers.table.check(voter).await.ok()?;
+        let log_id = |(term, node_id, index)| LogId::new(CommittedLeaderId { term, node_id }, index);
+        let (vote, last_log_id) = (request.ballot.into(), request.last_log.map(log_id));
+        let request = PeerRequest::PreVote(VoteRequest { vote, last_log_id, leadership_transfer: false });
+        match self.peers.call(voter, &request, RESPONSE_WAIT_MAX).await {
+            Ok(PeerResponse::Vote(response)) => Some(PreVoteResponse {
+                is_granted: response.vote_granted,
+                term: response.vote.leader_id.term,
+            }),
+            Ok(_) | Err(_) => None,
+        }
+    }
+
+    /// Asks the successor to campaign, and the other voters to hold their writes for it.
+    ///
+    /// This bypasses openraft's trigger, after which a leader rejects all writes until the next election.
+    async fn transfer(&self, transfer: Transfer) -> RaftResult {
+        let Transfer { from, to, reason } = transfer;
+        tracing::info!(to, %reason, "transferring the leadership");
+        // The proposer has paused, so this is the end of the log.
+        let (_, last_log_id) = self.node.vote_and_log().await?;
+        let request = &PeerRequest::TransferLeader(TransferLeaderRequest::new(from.into(), to, last_log_id));
+        let notify = |voter| async move {
+            let response = self.peers.call_extended(voter, &(request, reason), RESPONSE_WAIT_MAX).await;
+            if voter == to && !matches!(response, Ok((PeerResponse::TransferLeader(Ok(())), _))) {
+                self.elector.report(Event::TransferFailed(transfer));
+            }
+        };
+        join_all(self.node.voters().except(from.member).into_iter().map(notify)).await;
+        Ok(())
+    }
+
+    fn publish(&self, leadership: Leadership) {
+        self.published.send_if_modified(|known| std::mem::replace(known, leadership) != leadership);
+    }
+}

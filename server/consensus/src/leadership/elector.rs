@@ -1,0 +1,158 @@
+//! Shares the leadership [state machine](super::machine) with the tasks that report events to it, and gives it the
+//! clock and Raft's state.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use quorate_runtime::ticker::Ticker;
+use quorate_storage::types::LogId;
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+
+use super::machine::{Action, Ballot, Event, LogPosition, Machine, PreVote, Time, View};
+use super::timing::TimingModel;
+use crate::peers::raft_messages::VoteRequest;
+use crate::raft::Node;
+use crate::reads::serving::StaleReason;
+
+/// Raft's vote. The compiler accepts no `From` implementation for storage's alias, which is a projection.
+type Vote = openraft::Vote<openraft::vote::leader_id_adv::LeaderId<u64, u64>>;
+
+/// This member's leadership state machine.
+pub(crate) struct Elector {
+    machine: Mutex<Machine>,
+    /// Wakes the driver.
+    pub(super) changed: Notify,
+    suspension: watch::Sender<Option<StaleReason>>,
+    timing: Arc<TimingModel>,
+    origin: Instant,
+}
+
+/// Reports an event when it is dropped, also if its task is cancelled.
+pub(crate) struct EventGuard<'a>(&'a Elector, Event);
+
+impl Elector {
+    /// Creates the state machine from the stored vote. A leader does not resume its term after a restart.
+    pub fn new(
+        member: u64,
+        vote: Option<Vote>,
+        timing: Arc<TimingModel>,
+        seed: u64,
+        ticker: Ticker,
+    ) -> Elector {
+        let stored = Ballot::from(vote.unwrap_or(Vote::new(0, member)));
+        let ballot = Ballot { is_won: stored.is_won && stored.member != member, ..stored };
+        Elector {
+            machine: Mutex::new(Machine::new(member, timing.floors(), ballot, seed)),
+            changed: Notify::new(),
+            suspension: watch::Sender::new(None),
+            timing,
+            origin: ticker.origin(),
+        }
+    }
+
+    pub fn report(&self, event: Event) {
+        if self.lock().handle(self.now(), event) {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Reports `start` now, and `end` when the guard is dropped.
+    pub fn report_span(&self, start: Event, end: Event) -> EventGuard<'_> {
+        self.report(start);
+        EventGuard(self, end)
+    }
+
+    /// Queries the state machine.
+    pub fn read<T>(&self, query: impl FnOnce(&Machine) -> T) -> T {
+        query(&self.lock())
+    }
+
+    /// Returns whether writes should wait for the successor of the leader `member` of `term`.
+    pub fn is_handing_over(&self, term: u64, member: u64) -> bool {
+        self.lock().is_handing_over(Ballot { term, member, is_won: true })
+    }
+
+    /// Subscribes to the reason for which this member is suspended.
+    pub fn suspension(&self) -> watch::Receiver<Option<StaleReason>> {
+        self.suspension.subscribe()
+    }
+
+    /// Returns why this member must not become the leader, if it must not.
+    pub fn unfitness(&self) -> Option<StaleReason> {
+        let is_disk_stalled = self.timing.disk_stall().is_some();
+        self.lock().unfitness(is_disk_stalled)
+    }
+
+    /// Returns the round trip that this member would have to its quorum, if it could replace `leader`.
+    pub fn alternative(&self, leader: u64) -> Option<Duration> {
+        self.timing.alternative(leader).filter(|_| self.unfitness().is_none())
+    }
+
+    /// Decides whether this member would vote for the sender.
+    pub fn pre_vote(&self, node: &Node, request: VoteRequest) -> bool {
+        let request = PreVote { ballot: request.vote.into(), last_log: position(request.last_log_id) };
+        let view = self.view(node);
+        let is_granted = self.lock().pre_vote(self.now(), &view, request);
+        self.changed.notify_one();
+        is_granted
+    }
+
+    /// Returns the actions that are due, and the next deadline.
+    pub(super) fn poll(&self, node: &Node) -> (Vec<Action>, Instant) {
+        let (view, mut machine) = (self.view(node), self.lock());
+        let (actions, deadline) = machine.poll(self.now(), &view);
+        self.timing.set_leader((!machine.is_campaigning()).then_some(machine.ballot().member));
+        let suspension = machine.suspension();
+        if self.suspension.send_if_modified(|known| std::mem::replace(known, suspension) != suspension) {
+            match suspension {
+                Some(reason) => tracing::warn!("this member will not lead until it recovers: {reason}"),
+                None => tracing::info!("this member has recovered and may lead again"),
+            }
+        }
+        (actions, self.origin + deadline)
+    }
+
+    fn now(&self) -> Time {
+        self.origin.elapsed()
+    }
+
+    fn view(&self, node: &Node) -> View {
+        let (leader, voters, member) = (self.read(Machine::ballot).member, node.voters(), node.member.0);
+        View {
+            last_log: position(node.last_log_id()),
+            is_voter: voters.contains(member)
+                || node.committed_membership().voter_ids().any(|id| id == member),
+            voters,
+            is_disk_stalled: self.timing.disk_stall().is_some(),
+            with_leader: self.timing.of_leader(leader),
+            without_leader: self.timing.without(leader),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Machine> {
+        self.machine.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for EventGuard<'_> {
+    fn drop(&mut self) {
+        self.0.report(self.1);
+    }
+}
+
+impl From<Vote> for Ballot {
+    fn from(vote: Vote) -> Ballot {
+        Ballot { term: vote.leader_id.term, member: vote.leader_id.node_id, is_won: vote.committed }
+    }
+}
+
+impl From<Ballot> for Vote {
+    fn from(ballot: Ballot) -> Vote {
+        Vote { committed: ballot.is_won, ..Vote::new(ballot.term, ballot.member) }
+    }
+}
+
+fn position(log_id: Option<LogId>) -> LogPosition {
+    log_id.map(|id| (id.leader_id.term, id.leader_id.node_id, id.index))
+}

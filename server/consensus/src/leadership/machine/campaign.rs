@@ -1,0 +1,117 @@
+//! A campaign: a member without a leader waits for its turn, and then polls the voters with pre-votes.
+//!
+//! A pre-vote changes no state, so a member that cannot win never raises the term.
+
+use std::collections::BTreeMap;
+
+use quorate_core::injected_bugs::{InjectedBug, is_injected};
+use quorate_runtime::backoff::Backoff;
+
+use super::types::{Action, Ballot, LogPosition, PreVote, PreVoteResponse, Time, View};
+use crate::leadership::Reason;
+
+/// The state of a member from the expiry of a lease until the next one.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Campaign {
+    pub began_at: Time,
+    pub reason: Reason,
+    /// When polling begins. Responses to earlier requests are ignored.
+    turn_at: Time,
+    /// Whether this member has let a rival go first. It does so only once, since the rival may never win.
+    has_yielded: bool,
+    /// The highest term that a voter has reported. It is no reason to lose: Raft learns it from the real vote.
+    term: u64,
+    polls: BTreeMap<u64, Poll>,
+    /// Set only by an injected bug.
+    frozen_log: LogPosition,
+}
+
+/// The requests to one voter.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct Poll {
+    /// When the next request is due.
+    due: Time,
+    /// When the latest request was sent, while it is in flight.
+    sent_at: Option<Time>,
+    backoff: Backoff,
+    is_granted: bool,
+}
+
+impl Campaign {
+    pub fn new(now: Time, turn_at: Time, reason: Reason) -> Campaign {
+        Campaign {
+            began_at: now,
+            reason,
+            turn_at,
+            has_yielded: false,
+            term: 0,
+            polls: BTreeMap::new(),
+            frozen_log: None,
+        }
+    }
+
+    /// Discards the grants so far, and does not poll before `until`.
+    pub fn postpone(&mut self, until: Time) -> Time {
+        self.polls.clear();
+        self.turn_at = self.turn_at.max(until);
+        self.turn_at
+    }
+
+    /// Lets a rival go first. Of two members that are both polling, only one is preferred by the other.
+    pub fn yield_to_rival(&mut self, is_preferred: bool, until: Time) {
+        if !self.has_yielded && (is_preferred || self.polls.is_empty()) {
+            self.has_yielded = true;
+            self.postpone(until);
+        }
+    }
+
+    /// Records the result of a request. A response counts however late it is.
+    pub fn record(&mut self, now: Time, voter: u64, sent_at: Time, response: Option<PreVoteResponse>) {
+        let Some(poll) = self.polls.get_mut(&voter).filter(|_| sent_at >= self.turn_at) else { return };
+        if poll.sent_at == Some(sent_at) {
+            (poll.sent_at, poll.due, poll.is_granted) = (None, now + poll.backoff.next_delay(), false);
+        }
+        if let Some(response) = response {
+            poll.is_granted = response.is_granted;
+            self.term = self.term.max(response.term);
+        }
+    }
+
+    /// Returns whether a quorum would vote for `member`.
+    pub fn is_won(&self, now: Time, member: u64, view: &View) -> bool {
+        let grants = |voter| voter == member || self.polls.get(&voter).is_some_and(|poll| poll.is_granted);
+        now >= self.turn_at && view.voters.has_quorum(grants)
+    }
+
+    /// Sends the requests that are due, and returns the next deadline. `term` is this member's current term.
+    pub fn poll(
+        &mut self,
+        now: Time,
+        member: u64,
+        term: u64,
+        view: &View,
+        actions: &mut Vec<Action>,
+    ) -> Time {
+        if now < self.turn_at {
+            return self.turn_at;
+        }
+        if is_injected(InjectedBug::FailedTransferStalls) {
+            self.frozen_log = self.frozen_log.or(view.last_log);
+        }
+        let ballot = Ballot { term: self.term.max(term) + 1, member, is_won: false };
+        let request = PreVote { ballot, last_log: self.frozen_log.or(view.last_log) };
+        let overdue = now + view.without_leader.request();
+        let mut deadline = overdue;
+        for voter in view.voters.except(member) {
+            let poll = self.polls.entry(voter).or_default();
+            if now >= poll.due {
+                // A voter that has stopped responding could not grant the real vote.
+                poll.is_granted &= poll.sent_at.is_none();
+                (poll.sent_at, poll.due) = (Some(now), overdue);
+                actions.push(Action::RequestPreVote { voter, request, sent_at: now });
+            }
+            deadline = deadline.min(poll.due);
+        }
+        deadline
+    }
+}

@@ -1,0 +1,390 @@
+//! The leadership state machine. It decides when to send heartbeats, campaign, grant a pre-vote, hand over and
+//! resign. It has no clock, locks, I/O or async: it takes events and the time, and returns actions and a deadline.
+//!
+//! ```text
+//!                 the lease expires
+//!    Following ───────────────────────▶ Campaigning: waits for its turn, polls the voters,
+//!      │   ▲   ◀───────────────────────              and starts Raft's election
+//!      │   │      a new lease: a leader, or a vote for a candidate (also for itself)
+//!  won │   │ a higher vote
+//!      ▼   │
+//!     Leading: sends heartbeats. A hand-over or a suspension pauses it, and it resumes unless it was replaced.
+//! ```
+//!
+//! Raft grants, stores and counts the real votes, so a wrong decision here can only cause or delay an election.
+//!
+//! - [`Machine::poll`] returns a deadline in every state.
+//! - The log position, the voters and the timeouts come from the caller's [`View`] each time.
+//! - No other member can postpone a campaign for ever, except by leading successfully.
+
+mod campaign;
+mod leader;
+mod lease;
+#[cfg(test)]
+mod tests;
+mod types;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_core::injected_bugs::{InjectedBug, is_injected};
+
+use self::campaign::Campaign;
+use self::leader::Leader;
+use self::lease::Lease;
+pub(crate) use self::types::*;
+use super::Reason;
+use crate::config::Timing;
+use crate::reads::serving::StaleReason;
+
+/// One member's leadership state.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Machine {
+    member: u64,
+    floors: Timing,
+    /// Spreads the members' campaigns.
+    seed: u64,
+    role: Role,
+    /// The highest claim that this member has seen. Messages with a lower one come from a deposed leader.
+    ballot: Ballot,
+    /// The lease of `ballot`. `None` until its member has contacted this process.
+    lease: Option<Lease>,
+    /// The number of failed elections since a leader last worked.
+    failures: u32,
+    /// The members whose lease has expired since then. The others get the first turn.
+    suspects: BTreeSet<u64>,
+    /// The hand-over of `ballot`, and its deadline.
+    handover: Option<(Transfer, Time)>,
+    /// Why this member must not lead, and when to test that again.
+    suspension: Option<(StaleReason, Time)>,
+    is_retired: bool,
+    /// The votes that wait for this member's disk. That delay is its own, and no reason to suspect another member.
+    pending_votes: u32,
+    /// The reason for this member's latest or next candidacy.
+    reason: Reason,
+    announced: Ballot,
+    actions: Vec<Action>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+enum Role {
+    Following,
+    Campaigning(Campaign),
+    Leading(Leader),
+}
+
+impl Machine {
+    /// Creates the state of a member that has just started, with its stored vote and a random `seed`.
+    pub fn new(member: u64, floors: Timing, ballot: Ballot, seed: u64) -> Machine {
+        Machine {
+            member,
+            floors,
+            seed,
+            role: Role::Following,
+            ballot,
+            lease: None,
+            failures: 0,
+            suspects: BTreeSet::new(),
+            handover: None,
+            suspension: None,
+            is_retired: false,
+            pending_votes: 0,
+            reason: Reason::Startup,
+            announced: Ballot::default(),
+            actions: Vec::new(),
+        }
+    }
+
+    /// Records an event. Returns whether [`Machine::poll`] must be called before its deadline.
+    pub fn handle(&mut self, now: Time, event: Event) -> bool {
+        let before = (self.ballot, self.suspension());
+        match event {
+            Event::Observed(ballot) => _ = self.observe(now, ballot),
+            Event::Heartbeat(ballot, status) => {
+                if let Some(lease) = self.observe(now, ballot) {
+                    lease.heartbeats += 1;
+                    lease.stalled_since = status.is_stalled.then(|| lease.stalled_since.unwrap_or(now));
+                    self.announce(status.reason);
+                }
+            }
+            Event::HeartbeatHandled(ballot) => {
+                if let Some(lease) = self.lease.as_mut().filter(|_| ballot == self.ballot) {
+                    lease.finish_heartbeat(now);
+                }
+            }
+            Event::VoteStarted => self.pending_votes += 1,
+            Event::VoteFinished => self.pending_votes -= 1,
+            Event::Receiving(is_receiving) => {
+                if let Some(lease) = &mut self.lease {
+                    lease.receiving_at = is_receiving.then_some(now);
+                }
+            }
+            Event::Disconnected(ballot) => {
+                if let Some(lease) = self.lease.as_mut().filter(|_| ballot == self.ballot) {
+                    lease.is_disconnected = true;
+                    return true;
+                }
+            }
+            Event::Confirmed { leader } => {
+                if self.ballot.is_won && self.ballot.member == leader {
+                    self.lease.get_or_insert(Lease::new(now, 0)).confirmed_at = Some(now);
+                    (self.failures, self.suspects) = Default::default();
+                }
+            }
+            Event::Polled { voter, sent_at, response } => {
+                if let Role::Campaigning(campaign) = &mut self.role {
+                    campaign.record(now, voter, sent_at, response);
+                }
+            }
+            Event::Measured { voter, round_trip, alternative } => {
+                if let Role::Leading(leader) = &mut self.role {
+                    leader.record(now, voter, round_trip, alternative);
+                }
+            }
+            Event::HandOver(transfer, timeout) => self.hand_over(now, transfer, timeout),
+            Event::TransferFailed(failed) => {
+                if let Some((_, deadline)) =
+                    self.handover.as_mut().filter(|(transfer, _)| *transfer == failed)
+                {
+                    *deadline = now;
+                }
+            }
+            Event::Stalled(is_stalled) => {
+                if let Role::Leading(leader) = &mut self.role {
+                    leader.status.is_stalled = is_stalled;
+                }
+            }
+            Event::Fault(reason, duration) => _ = self.suspension.get_or_insert((reason, now + duration)),
+            Event::Recovered => self.suspension = None,
+            Event::Retire => self.is_retired = true,
+        }
+        (self.ballot, self.suspension()) != before || !self.actions.is_empty() || self.is_campaigning()
+    }
+
+    /// Returns the actions that are due, and the time of the next call.
+    pub fn poll(&mut self, now: Time, view: &View) -> (Vec<Action>, Time) {
+        if let Some((_, probe_at)) = &mut self.suspension
+            && now >= *probe_at
+            && !view.is_disk_stalled
+        {
+            *probe_at = now + view.without_leader.request();
+            self.actions.push(Action::Probe);
+        }
+        let never_resumes = is_injected(InjectedBug::FailedTransferStalls) && self.leads();
+        if self.pending_votes == 0 && !never_resumes {
+            // After a failed hand-over, the leader takes writes again.
+            self.handover.take_if(|(_, deadline)| now >= *deadline);
+        }
+        let deadline = match self.role {
+            Role::Leading(_) => self.lead(now, view),
+            Role::Following | Role::Campaigning(_) => self.follow(now, view),
+        };
+        // The view changes without an event, and may shorten any timeout.
+        (std::mem::take(&mut self.actions), deadline.min(now + self.floors.election_max))
+    }
+
+    /// Decides whether this member would vote for another.
+    pub fn pre_vote(&mut self, now: Time, view: &View, request: PreVote) -> bool {
+        if !self.leads() {
+            self.follow(now, view);
+        }
+        let rival = request.ballot.member;
+        if view.is_disk_stalled
+            || self.pending_votes > 0
+            || request.last_log < view.last_log
+            || request.ballot < self.ballot
+        {
+            return false;
+        }
+        match &mut self.role {
+            Role::Following => false,
+            Role::Leading(_) => self.has_resigned() || now >= self.expiry(now, view).0,
+            Role::Campaigning(campaign) => {
+                // A member that can win elections but cannot lead would otherwise win every one.
+                if self.suspects.contains(&rival)
+                    && now < campaign.began_at + view.without_leader.first_turn()
+                {
+                    return false;
+                }
+                let is_preferred = request.last_log > view.last_log || rival < self.member;
+                campaign.yield_to_rival(is_preferred, now + view.without_leader.election(0));
+                true
+            }
+        }
+    }
+
+    /// Returns the claim of the current leader or candidate.
+    pub fn ballot(&self) -> Ballot {
+        self.ballot
+    }
+
+    /// Returns whether the lease has expired.
+    pub fn is_campaigning(&self) -> bool {
+        matches!(self.role, Role::Campaigning(_))
+    }
+
+    /// Returns what to send with a heartbeat. Raft may send the first one before its victory is reported here.
+    pub fn leader_status(&self) -> LeaderStatus {
+        match &self.role {
+            Role::Leading(leader) => leader.status,
+            Role::Following | Role::Campaigning(_) => LeaderStatus { is_stalled: false, reason: self.reason },
+        }
+    }
+
+    /// Returns whether writes should wait for the successor of `leader`.
+    pub fn is_handing_over(&self, leader: Ballot) -> bool {
+        !self.is_campaigning() && (self.ballot > leader || self.ballot == leader && self.handover.is_some())
+    }
+
+    /// Returns whether an append has arrived in part.
+    pub fn is_receiving(&self) -> bool {
+        self.lease.as_ref().is_some_and(|lease| lease.receiving_at.is_some())
+    }
+
+    /// Returns why this member is suspended, if it is.
+    pub fn suspension(&self) -> Option<StaleReason> {
+        self.suspension.map(|(reason, _)| reason)
+    }
+
+    /// Returns whether this member wants to be replaced as the leader. It then sends no heartbeats and confirms no
+    /// reads, so that its leases expire.
+    pub fn has_resigned(&self) -> bool {
+        self.suspension.is_some() || self.handover.is_some() && is_injected(InjectedBug::FailedTransferStalls)
+    }
+
+    /// Returns why this member must not become the leader, if it must not.
+    pub fn unfitness(&self, is_disk_stalled: bool) -> Option<StaleReason> {
+        (self.suspension())
+            .or(self.is_retired.then_some(StaleReason::Stopping))
+            .or(is_disk_stalled.then_some(StaleReason::DiskStalled))
+    }
+
+    fn leads(&self) -> bool {
+        matches!(self.role, Role::Leading(_))
+    }
+
+    /// Grants or renews the lease of `ballot`. Returns `None` if a higher claim is known.
+    fn observe(&mut self, now: Time, ballot: Ballot) -> Option<&mut Lease> {
+        if ballot < self.ballot {
+            return None;
+        }
+        if ballot > self.ballot {
+            (self.ballot, self.role, self.lease, self.handover) = (ballot, Role::Following, None, None);
+            if ballot.is_won && ballot.member == self.member {
+                self.role = Role::Leading(Leader::new(now, self.reason));
+                self.announce(self.reason);
+            }
+        }
+        let lease = self.lease.get_or_insert(Lease::new(now, self.failures));
+        lease.renew(now);
+        Some(lease)
+    }
+
+    fn announce(&mut self, reason: Reason) {
+        if std::mem::replace(&mut self.announced, self.ballot) != self.ballot {
+            self.actions.push(Action::Announce(self.ballot, reason));
+        }
+    }
+
+    fn hand_over(&mut self, now: Time, transfer: Transfer, timeout: Duration) {
+        let is_own = transfer.from.member == self.member;
+        let is_valid = match is_own {
+            true => self.leads() && transfer.from == self.ballot && self.handover.is_none(),
+            false => self.observe(now, transfer.from).is_some(),
+        };
+        if !is_valid {
+            return;
+        }
+        (self.handover, self.reason) = (Some((transfer, now + timeout)), transfer.reason);
+        if is_own {
+            self.actions.push(Action::Transfer(transfer));
+        }
+    }
+
+    fn expiry(&self, now: Time, view: &View) -> (Time, Reason) {
+        self.lease
+            .as_ref()
+            .map_or((now, Reason::Startup), |lease| lease.expiry(now, self.ballot, view.with_leader))
+    }
+
+    fn lead(&mut self, now: Time, view: &View) -> Time {
+        self.observe(now, self.ballot);
+        let has_resigned = self.has_resigned();
+        let Role::Leading(leader) = &mut self.role else { return now };
+        if now >= leader.heartbeat_at {
+            // A multiple of the interval shares its wakeup with the member's other periodic tasks.
+            let interval = self.floors.heartbeat.max(Duration::from_millis(1));
+            leader.heartbeat_at =
+                now + interval - Duration::from_nanos_u128(now.as_nanos() % interval.as_nanos());
+            self.actions.extend((!has_resigned).then_some(Action::SendHeartbeats));
+        }
+        leader.age(now, view);
+        let deadline = leader.heartbeat_at;
+        let (successor, reason) = if self.handover.is_some() {
+            return deadline;
+        } else if view.is_voter {
+            (leader.choose_faster_voter(now, self.member, view), Reason::SlowNetwork)
+        } else if !std::mem::replace(&mut leader.is_leaving, true) {
+            (leader.nearest_voter(), Reason::Removal)
+        } else {
+            (self.role, self.lease) = (Role::Following, None);
+            self.actions.push(Action::StepDown(self.ballot));
+            return deadline;
+        };
+        if let Some((to, round_trip)) = successor {
+            let timeout = view.without_leader.at_least(round_trip).handover();
+            self.hand_over(now, Transfer { from: self.ballot, to, reason }, timeout);
+        }
+        deadline
+    }
+
+    fn follow(&mut self, now: Time, view: &View) -> Time {
+        if let Some(lease) = self.lease.as_mut().filter(|_| view.is_disk_stalled) {
+            // This member may be what stalls the leader's commits.
+            lease.stalled_since = None;
+        }
+        let (expiry, reason) = self.expiry(now, view);
+        if now < expiry {
+            self.role = Role::Following;
+            return expiry;
+        }
+        if self.pending_votes > 0 {
+            return now + self.floors.heartbeat;
+        }
+        if let Some(lease) = &self.lease {
+            self.failures = lease.failures_at_expiry();
+            self.suspects.insert(self.ballot.member);
+        }
+        let may_campaign = view.is_voter && self.unfitness(view.is_disk_stalled).is_none();
+        let Role::Campaigning(campaign) = &mut self.role else {
+            let turn_at = now + self.campaign_delay(view, reason);
+            self.role = Role::Campaigning(Campaign::new(now, turn_at, reason));
+            self.actions.push(Action::CheckLeader);
+            return turn_at;
+        };
+        if !may_campaign {
+            campaign.postpone(now + self.floors.election_min)
+        } else if campaign.is_won(now, self.member, view) {
+            (self.reason, self.pending_votes) = (campaign.reason, self.pending_votes + 1);
+            self.actions.push(Action::Elect(self.reason));
+            campaign.postpone(now + self.floors.election_min)
+        } else {
+            campaign.poll(now, self.member, self.ballot.term, view, &mut self.actions)
+        }
+    }
+
+    /// Returns the time between the lease's expiry and this member's turn.
+    fn campaign_delay(&self, view: &View, reason: Reason) -> Duration {
+        let stagger = view.without_leader.campaign_stagger();
+        if view.voters.except(self.member).is_empty() {
+            Duration::ZERO
+        } else if reason == Reason::Disconnected {
+            // All followers notice a crash at the same time, so they can take turns by id.
+            stagger * view.voters.except(self.ballot.member).range(..self.member).count() as u32
+        } else {
+            let spread = (self.floors.election_max - self.floors.election_min).max(stagger);
+            self.floors.election_min
+                + spread * fastrand::Rng::with_seed(self.seed ^ self.ballot.term).u32(..1000) / 1000
+        }
+    }
+}

@@ -1,0 +1,5 @@
+//! Tests of the state machine on a [`cluster`] of three: scripted [`scenarios`], and an exhaustive [`model`] check.
+
+mod cluster;
+mod model;
+mod scenarios;

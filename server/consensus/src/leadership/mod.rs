@@ -1,0 +1,28 @@
+//! Leadership: heartbeats, elections and hand-overs.
+//!
+//! openraft's timers are fixed at startup, so they are switched off. A pure state `machine` takes their place.
+//! The other parts report events to it through the `elector`, and one task, the `driver`, executes its actions.
+//! The `watchdog` reports faults that heartbeats do not show. [`timing`] turns the measured `delays` into
+//! [`timeouts`].
+
+mod delays;
+pub(crate) mod driver;
+pub(crate) mod elector;
+pub(crate) mod machine;
+mod reason;
+pub mod timeouts;
+pub mod timing;
+pub(crate) mod watchdog;
+
+use quorate_core::id::MemberId;
+
+pub use self::reason::Reason;
+
+/// The current leader and term, as known to this member.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Leadership {
+    /// The leader, if one is known.
+    pub leader: Option<MemberId>,
+    /// The current term.
+    pub term: u64,
+}

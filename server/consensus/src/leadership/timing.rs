@@ -1,0 +1,141 @@
+//! The timing model: shares the measured [delays](super::delays) among this member's tasks, as [`Timeouts`].
+//!
+//! Handshakes measure the round trip to each peer, and carry the peer's sync time. The estimates affect only
+//! speed: reads and session heartbeats rely on a real quorum round.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use quorate_storage::log_store::LogReader;
+use tokio::time::Instant;
+
+use super::delays::{Delay, Delays};
+use super::timeouts::{RESPONSE_WAIT_MAX, SYNC_SLOW, Timeouts};
+use crate::config::Timing;
+use crate::membership::voters::Voters;
+
+/// The delays that this member has measured.
+pub struct TimingModel {
+    member: u64,
+    floors: Timing,
+    log: LogReader,
+    origin: Instant,
+    measured: Mutex<Measured>,
+}
+
+struct Measured {
+    delays: Delays,
+    /// The leader or candidate that has this member's lease.
+    leader: Option<u64>,
+    /// The delay of a quorum with `leader`. Requests read it often, so it is computed at each update.
+    quorum: Delay,
+}
+
+impl TimingModel {
+    pub(crate) fn new(member: u64, floors: Timing, log: LogReader) -> TimingModel {
+        let measured = Measured { delays: Delays::new(member), leader: None, quorum: Delay::default() };
+        TimingModel { member, floors, log, origin: Instant::now(), measured: Mutex::new(measured) }
+    }
+
+    /// Returns the timeouts for an exchange with one peer.
+    pub fn of_peer(&self, member: u64) -> Timeouts {
+        let Delay { round_trip, sync } = self.lock().delays.of_peer(self.origin.elapsed(), member);
+        Timeouts { floors: self.floors, round_trip, sync }
+    }
+
+    /// Returns the timeouts for work that needs the leader and a quorum.
+    pub fn of_quorum(&self) -> Timeouts {
+        self.with_own_disk(|measured| measured.quorum)
+    }
+
+    /// Returns the round trip to a peer, if it has responded.
+    pub fn round_trip(&self, member: u64) -> Option<Duration> {
+        self.lock().delays.round_trip(member)
+    }
+
+    /// Returns the usual duration of a synced write to this member's log, if it has written.
+    pub fn own_sync(&self) -> Option<Duration> {
+        self.log.sync_time()
+    }
+
+    /// Returns how long the current write to the log has taken, if that is far longer than usual.
+    pub fn disk_stall(&self) -> Option<Duration> {
+        Some(self.log.write_in_progress()).filter(|taken| *taken >= SYNC_SLOW + 2 * self.expected_sync())
+    }
+
+    /// Returns how long this member's next synced write is expected to take.
+    pub(crate) fn expected_sync(&self) -> Duration {
+        self.log.expected_sync_time().min(RESPONSE_WAIT_MAX)
+    }
+
+    /// Returns the timeouts for work that needs `member` and a quorum.
+    pub(crate) fn with(&self, member: u64) -> Timeouts {
+        self.with_own_disk(|measured| measured.delays.with(self.origin.elapsed(), member))
+    }
+
+    /// Returns the timeouts for an election without `leader`.
+    pub(super) fn without(&self, leader: u64) -> Timeouts {
+        self.with_own_disk(|measured| measured.delays.without(self.origin.elapsed(), leader))
+    }
+
+    /// Returns the timeouts after which `leader` is suspected.
+    pub(super) fn of_leader(&self, leader: u64) -> Timeouts {
+        self.with_own_disk(|measured| measured.delays.of_leader(self.origin.elapsed(), leader))
+    }
+
+    /// Returns the round trip that this member would have to its quorum if it replaced `leader`.
+    pub(super) fn alternative(&self, leader: u64) -> Option<Duration> {
+        self.lock().delays.alternative(self.origin.elapsed(), leader)
+    }
+
+    pub(crate) fn floors(&self) -> Timing {
+        self.floors
+    }
+
+    /// Records the duration of a handshake, and the sync time that the peer reported in it.
+    pub(crate) fn record(&self, member: u64, round_trip: Duration, sync: Duration) {
+        self.update(|measured| {
+            measured.delays.record(self.origin.elapsed(), member, Delay { round_trip, sync })
+        });
+    }
+
+    /// Records that a handshake with `member` has failed or is overdue.
+    pub(crate) fn suspect(&self, member: u64) {
+        self.update(|measured| measured.delays.suspect(member));
+    }
+
+    /// Forgets the peers that were removed, and records which ones vote.
+    pub(crate) fn set_peers(&self, is_peer: impl Fn(u64) -> bool, voters: Voters) {
+        self.update(|measured| measured.delays.set_peers(is_peer, voters));
+    }
+
+    /// Records who has this member's lease. `None` means that it has expired.
+    pub(super) fn set_leader(&self, leader: Option<u64>) {
+        self.update(|measured| {
+            if let (Some(previous), None) = (std::mem::replace(&mut measured.leader, leader), leader) {
+                measured.delays.suspect(previous);
+            }
+        });
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Measured)) {
+        let mut measured = self.lock();
+        change(&mut measured);
+        measured.quorum = measured.delays.with(self.origin.elapsed(), measured.leader.unwrap_or(self.member));
+    }
+
+    fn with_own_disk(&self, select: impl FnOnce(&Measured) -> Delay) -> Timeouts {
+        let Delay { round_trip, sync } = select(&self.lock());
+        Timeouts { floors: self.floors, round_trip, sync: sync.max(self.expected_sync()) }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Measured> {
+        self.measured.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl std::fmt::Debug for TimingModel {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("TimingModel").field("floors", &self.floors).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,31 @@
+//! Keeps the addresses in the Raft membership up to date, while this member leads.
+
+use std::sync::Arc;
+
+use quorate_runtime::ticker::Ticker;
+
+use super::reconfiguration::{Change, Steps};
+use crate::leadership::timeouts::MEASURING_INTERVAL;
+use crate::peers::Peers;
+
+/// Stores the new address of each member that has moved, until shutdown.
+pub(crate) async fn run(peers: Arc<Peers>, steps: Steps, ticker: Ticker) {
+    let (mut leadership, mut handshakes) = (peers.node.leadership.clone(), peers.table.changes());
+    loop {
+        tokio::select! {
+            biased;
+            Ok(()) = leadership.changed() => {}
+            Ok(()) = handshakes.changed() => {}
+            () = ticker.next(MEASURING_INTERVAL) => {}
+        }
+        let term = leadership.borrow().term;
+        let moved = peers.node.leads().then(|| peers.moved_members());
+        let Some(moved) = moved.filter(|moved| !moved.is_empty()) else { continue };
+        for (member, address) in &moved {
+            tracing::info!(member, %address, "a member's address has changed");
+        }
+        if let Err(error) = steps.take(Change::Addresses { term, moved }).await {
+            tracing::debug!(%error, "failed to update member addresses; will retry");
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! Enforces write rate quotas with token buckets. The leader applies them, so each limit holds for the whole
+//! cluster.
+//!
+//! A write that appears unauthorized must not use up a path's quota. But the leader cannot simply reject it,
+//! because an earlier write that is still in flight may grant the missing permission. Each quota therefore
+//! has a second bucket of the same size for writes that appear unauthorized. The leader proposes these writes
+//! while that bucket has tokens. Once the bucket is empty, the leader rejects them with an authorization
+//! error.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_core::access::acl::Identity;
+use quorate_core::access::tenants::{Tenants, covering, is_exempt_at_root};
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::operations::command::{Command, Origin};
+use quorate_core::registry::layout;
+use quorate_core::tree::path::is_within;
+use quorate_runtime::rate_limit::{Rate, RateLimiter};
+use quorate_state::local_state::LocalState;
+use tokio::sync::watch;
+
+/// Token buckets for the paths with a write quota. The burst size is one second's worth of writes.
+#[derive(Debug)]
+pub(crate) struct Throttle {
+    local: Arc<LocalState>,
+    tenants: watch::Receiver<Arc<Tenants>>,
+    /// The buckets, by path and by whether the writes are authorized.
+    buckets: RateLimiter<(String, bool)>,
+}
+
+impl Throttle {
+    pub fn new(local: Arc<LocalState>) -> Throttle {
+        Throttle { tenants: local.tenants(), local, buckets: RateLimiter::default() }
+    }
+
+    pub fn local(&self) -> &Arc<LocalState> {
+        &self.local
+    }
+
+    /// Returns the current quotas by path, or `None` if none of them limits the write rate.
+    pub fn reload(&mut self) -> Option<Arc<Tenants>> {
+        let tenants = self.tenants.borrow_and_update().clone();
+        tenants.values().any(|limits| limits.writes.is_some()).then_some(tenants)
+    }
+
+    /// Takes a token from each quota that covers the command, or returns the error to reject it with. Locks the
+    /// state.
+    pub fn check(&mut self, tenants: &Tenants, command: &Command) -> Result<(), Error> {
+        if command.origin == Origin::Internal {
+            return Ok(());
+        }
+        let Command { operation, identities, .. } = command;
+        if !operation.paths().any(|path| covering(tenants, path, |limits| limits.writes).next().is_some()) {
+            return Ok(());
+        }
+        // The cluster writes check results and imports as the superuser. A client that uses up a namespace's
+        // quota must not delay them, or traffic would stay on dead instances.
+        let is_superuser = identities.iter().any(|identity| identity.scheme == Identity::SUPER);
+        if is_superuser && operation.paths().all(|path| is_within(path, layout::ROOT)) {
+            return Ok(());
+        }
+        let (levels, authorized) = self
+            .local
+            .with_state(|state| (state.quota_levels(), state.authorize_write(operation, identities)));
+        let key = |path: &str| (path.to_owned(), authorized.is_ok());
+        // A transaction takes one token from the bucket of each quota that covers one of its paths. If any of
+        // those buckets is empty, it is rejected and takes no tokens.
+        let mut limited = BTreeMap::new();
+        for path in operation.paths() {
+            let quotas = covering(tenants, path, |limits| limits.writes).take(levels);
+            limited
+                .extend(quotas.filter(|(tenant, _)| *tenant != "/" || !is_exempt_at_root(path, identities)));
+        }
+        let Some((path, limit)) =
+            limited.iter().find(|(path, limit)| !self.buckets.allows(&key(path), Rate::per_second(**limit)))
+        else {
+            for (path, limit) in limited {
+                self.buckets.take(key(path), Rate::per_second(limit));
+            }
+            return Ok(());
+        };
+        let detail = format!("the quota of {path} allows {limit} writes a second; retry with backoff");
+        Err(authorized.err().unwrap_or(Error::new(ErrorKind::Overloaded, detail)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use quorate_core::access::acl::AclEntry;
+    use quorate_core::id::MemberId;
+    use quorate_core::operations::command::{Create, EntryHeader, MultiOperation, Operation};
+    use quorate_core::state::State;
+    use quorate_core::tree::znode::CreateMode;
+
+    use super::*;
+
+    fn command(identities: &[Identity], operation: Operation) -> Command {
+        let origin = Origin::Call { member: MemberId(1), ticket: 1, request: None };
+        Command { origin, identities: identities.to_vec(), operation }
+    }
+
+    /// Returns a throttle for 10 writes a second at `/a`, 100 at `/a/wide`, and 10 at `/closed`, which only the
+    /// superuser may write.
+    fn throttle() -> Throttle {
+        let mut state = State::new();
+        let mut apply = |operation| state.apply(&EntryHeader::default(), &command(&[], operation));
+        apply(Operation::Upgrade { cluster_version: 3, release: String::new(), cluster: 7 });
+        let create = |path: String, data: &str, acl| {
+            Operation::Create(Create {
+                path,
+                data: Some(data.to_owned().into()),
+                acl,
+                mode: CreateMode::Persistent,
+            })
+        };
+        apply(create("/closed".into(), "", AclEntry::readable()));
+        for (path, limits) in [
+            ("/a", "writes=10"),
+            ("/a/wide", "writes=100"),
+            ("/closed", "writes=10"),
+            ("/quorate", "writes=10"),
+        ] {
+            apply(create(format!("/zookeeper/quota{path}"), "", AclEntry::open()));
+            apply(create(format!("/zookeeper/quota{path}/quorate_limits"), limits, AclEntry::open()));
+        }
+        Throttle::new(Arc::new(LocalState::new(MemberId(1), state, 1)))
+    }
+
+    /// Passes the same transaction through `throttle` 100 times, and returns the error of each rejection. The
+    /// transaction writes to each of the space-separated `paths`.
+    fn rejections(throttle: &mut Throttle, identities: &[Identity], paths: &str) -> Vec<ErrorKind> {
+        let set = |path: &str| MultiOperation::SetData { path: path.into(), data: None, version: -1 };
+        let operation = Operation::Multi(paths.split(' ').map(set).collect());
+        let (command, tenants) =
+            (command(identities, operation), throttle.reload().expect("there are quotas"));
+        (0..100).filter_map(|_| throttle.check(&tenants, &command).err()).map(|error| error.kind).collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn writes_per_second_are_limited_per_path() {
+        let mut throttle = throttle();
+        let mut passed = |paths: &str| 100 - rejections(&mut throttle, &[], paths).len();
+        assert_eq!((passed("/a/b"), passed("/other")), (10, 100));
+        tokio::time::advance(Duration::from_millis(500)).await;
+        assert_eq!(passed("/a"), 5);
+        tokio::time::advance(Duration::from_secs(60)).await;
+        assert_eq!(passed("/a"), 10);
+        tokio::time::advance(Duration::from_secs(1)).await;
+        assert_eq!(passed("/other /a/b /a/c"), 10, "a transaction counts once, whichever path comes first");
+        tokio::time::advance(Duration::from_secs(1)).await;
+        assert_eq!(passed("/a/wide/b"), 10, "a deeper quota does not lift its parent's");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_clusters_own_registry_writes_are_not_limited() {
+        let (mut throttle, path) = (throttle(), "/quorate/registry/shop/web/instances/a");
+        assert_eq!(rejections(&mut throttle, &[], path).len(), 90);
+        assert_eq!(rejections(&mut throttle, &[Identity::superuser()], path).len(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn unauthorized_writes_do_not_use_the_quota() {
+        let mut throttle = throttle();
+        assert_eq!(rejections(&mut throttle, &[], "/closed"), [ErrorKind::NoAuth; 90]);
+        assert_eq!(rejections(&mut throttle, &[], "/closed/missing"), [ErrorKind::NoNode; 100]);
+        assert_eq!(
+            rejections(&mut throttle, &[Identity::superuser()], "/closed"),
+            [ErrorKind::Overloaded; 90]
+        );
+    }
+}

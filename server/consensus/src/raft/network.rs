@@ -1,0 +1,294 @@
+//! Implements openraft's network traits over a [`PeerTransport`].
+//!
+//! Log entries are pipelined on one stream per peer, and the responses arrive in order. A request that only
+//! advances the commit index gets no response.
+//!
+//! The transport detects lost connections. In addition, this module closes a stream if the peer is still
+//! connected but has stopped reading. Every failure is reported to openraft as `Unreachable`, because
+//! openraft then backs off instead of retrying at once.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{FutureExt, Stream, StreamExt};
+use openraft::base::{BoxFuture, BoxStream};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{RPCOption, RaftNetworkFactory, v2::RaftNetworkV2};
+use openraft::raft::{AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse};
+use openraft::{AnyError, OptionalSend};
+use quorate_storage::types::{MemberAddress, TypeConfig, Vote};
+use quorate_transport::peer::{Inbound, PeerError, PeerTransport, StreamKind};
+
+use crate::leadership::elector::Elector;
+use crate::leadership::machine::Machine;
+use crate::leadership::timeouts::{RESPONSE_WAIT_MAX, Timeouts};
+use crate::leadership::timing::TimingModel;
+use crate::peers::messages::{
+    Envelope, Extension, PeerRequest, PeerResponse, SnapshotOffer, decode, decode_extended, encode,
+};
+use crate::peers::raft_messages::{self, join_hint};
+use crate::peers::table::PeerTable;
+use crate::snapshots::{SnapshotHandle, Snapshots};
+
+/// A larger append needs a stream, because a call does not report its progress.
+const CALL_BYTES_MAX: usize = 8 << 10;
+
+/// Makes a [`PeerNetwork`] for each peer.
+#[derive(Clone)]
+pub(crate) struct PeerNetworkFactory {
+    /// Carries the messages.
+    pub transport: Arc<dyn PeerTransport>,
+    /// Builds the snapshot files for lagging peers.
+    pub snapshots: Arc<Snapshots>,
+    /// The cluster's id.
+    pub cluster: u128,
+    /// This member's id.
+    pub member: u64,
+    /// Provides each peer's handshake state and current address.
+    pub peer_table: Arc<PeerTable>,
+    /// Provides the timeouts, instead of those that openraft passes.
+    pub timing: Arc<TimingModel>,
+    /// Blocks outgoing Raft messages while this member is suspended, so that the others elect a new leader.
+    pub elector: Arc<Elector>,
+}
+
+/// openraft's client for one peer.
+pub(crate) struct PeerNetwork {
+    shared: PeerNetworkFactory,
+    envelope: Envelope,
+    stored_address: String,
+}
+
+impl RaftNetworkFactory<TypeConfig> for PeerNetworkFactory {
+    type Network = PeerNetwork;
+
+    async fn new_client(&mut self, target: u64, node: &MemberAddress) -> PeerNetwork {
+        let envelope = Envelope { cluster: self.cluster, from: self.member, to: target };
+        PeerNetwork { shared: self.clone(), envelope, stored_address: node.peer.clone() }
+    }
+}
+
+impl PeerNetwork {
+    fn timeouts(&self) -> Timeouts {
+        self.shared.timing.of_peer(self.envelope.to)
+    }
+
+    /// Returns the peer's current address. Fails if the handshake with the peer is incomplete, or if this
+    /// member has suspended its outgoing Raft messages because of a fault.
+    async fn address(&self) -> Result<String, PeerError> {
+        if let Some(reason) = self.shared.elector.read(Machine::suspension) {
+            return Err(PeerError::Unreachable(format!("this member is suspended: {reason}")));
+        }
+        self.shared.peer_table.check(self.envelope.to).await?;
+        Ok(self.shared.peer_table.address_of(self.envelope.to, &self.stored_address))
+    }
+
+    async fn call(
+        &self,
+        request: Bytes,
+        timeout: Duration,
+    ) -> Result<(PeerResponse, Extension), RPCError<TypeConfig>> {
+        let address = self.address().await.map_err(unreachable)?;
+        let response = self.shared.transport.call(&address, request, timeout).await.map_err(unreachable)?;
+        decode_extended(&response).map(|(_, response, extension)| (response, extension)).map_err(unreachable)
+    }
+}
+
+impl RaftNetworkV2<TypeConfig> for PeerNetwork {
+    type SnapshotData = SnapshotHandle;
+
+    async fn append_entries(
+        &mut self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+        _option: RPCOption,
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        let (previous, last) = (rpc.prev_log_id, rpc.last_log_id());
+        let status = self.shared.elector.read(Machine::leader_status);
+        let request = encode(&self.envelope, &(PeerRequest::Append(rpc), status));
+        let (response, hint) = self.call(request, self.timeouts().stall()).await?;
+        let PeerResponse::Append(appended) = response else { return Err(unexpected(&response)) };
+        Ok(join_hint(appended.result(previous, last).ok_or_else(|| unexpected(&response))?, hint.read()))
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        mut input: S,
+        option: RPCOption,
+    ) -> BoxFuture<
+        's,
+        Result<BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>,
+    >
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+    {
+        Box::pin(async move {
+            let Some(first) = input.next().await else {
+                let nothing: BoxStream<'s, _> = Box::pin(futures_util::stream::empty());
+                return Ok(nothing);
+            };
+            // A single small request, such as a heartbeat or a new leader's first entry, goes over a pooled
+            // connection. A new stream would take four round trips instead of one.
+            let mut input = input.peekable();
+            let is_single = matches!(Pin::new(&mut input).peek().now_or_never(), Some(None));
+            if is_single
+                && (first.entries.is_empty() || encode(&self.envelope, &first).len() <= CALL_BYTES_MAX)
+            {
+                let result = self.append_entries(first, option).await?;
+                return Ok(Box::pin(futures_util::stream::iter([Ok(result)])));
+            }
+            let input = futures_util::stream::once(std::future::ready(first)).chain(input);
+            let address = self.address().await.map_err(unreachable)?;
+            let envelope = self.envelope;
+            let sent = Arc::new(AtomicU64::new(0));
+            let counter = sent.clone();
+            let mut before = None;
+            let outbound = input.map(move |request| {
+                let last = request.last_log_id();
+                // A request that only advances the commit index gets no response, so it is not counted.
+                if before.replace(last) != Some(last) {
+                    counter.fetch_add(1, Ordering::Relaxed);
+                }
+                encode(&envelope, &request)
+            });
+            let inbound = self
+                .shared
+                .transport
+                .stream(&address, StreamKind::Append, Box::pin(outbound), self.timeouts().quorum_round())
+                .await
+                .map_err(unreachable)?;
+            let (PeerNetworkFactory { transport, timing, .. }, peer) =
+                (&self.shared, Arc::<str>::from(address));
+            let responses = futures_util::stream::unfold(Some((inbound, 0_u64)), move |state| {
+                let (sent, peer) = (sent.clone(), peer.clone());
+                async move {
+                    let (mut inbound, received) = state?;
+                    let position = || {
+                        let is_waiting = sent.load(Ordering::Relaxed) > received;
+                        is_waiting.then(|| transport.progress(&peer, StreamKind::Append).acknowledged)
+                    };
+                    match next_response(&mut inbound, timing.of_peer(envelope.to).append_stream(), position)
+                        .await
+                    {
+                        None => None,
+                        Some(Ok(bytes)) => match decode_extended(&bytes) {
+                            Ok((_, result, hint)) => {
+                                let result = join_hint(result, hint.read());
+                                let next = result.is_ok().then_some((inbound, received + 1));
+                                Some((Ok(result), next))
+                            }
+                            Err(error) => Some((Err(unreachable(error)), None)),
+                        },
+                        Some(Err(error)) => Some((Err(unreachable(error)), None)),
+                    }
+                }
+            });
+            // End the stream when this member is suspended. Further entries would renew this leader's lease
+            // on the follower, whereas a closed stream triggers an early election.
+            let mut suspension = self.shared.elector.suspension();
+            let suspended = async move { _ = suspension.wait_for(Option::is_some).await };
+            let responses: BoxStream<'s, _> = Box::pin(responses.take_until(suspended));
+            Ok(responses)
+        })
+    }
+
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<TypeConfig>,
+        _option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let request = PeerRequest::Vote(raft_messages::VoteRequest {
+            vote: rpc.vote,
+            last_log_id: rpc.last_log_id,
+            leadership_transfer: rpc.leadership_transfer_from.is_some(),
+        });
+        match self.call(encode(&self.envelope, &request), RESPONSE_WAIT_MAX).await?.0 {
+            PeerResponse::Vote(response) => Ok(response),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotHandle>,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _option: RPCOption,
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        drop(snapshot); // openraft's handle holds no data; the latest checkpoint is sent, which may be newer
+        let send = async {
+            let address = self.address().await?;
+            let opened = self.shared.snapshots.open_for_peer(self.envelope.to).await;
+            let (meta, chunks, transfer) = opened.map_err(PeerError::rejected)?;
+            let offer = encode(&self.envelope, &SnapshotOffer { vote, meta });
+            // A read error truncates the stream. The receiver then finds no footer and rejects the snapshot.
+            let chunks = chunks.scan((), |(), chunk| std::future::ready(chunk.ok()));
+            let chunks_sent = Arc::new(AtomicU64::new(0));
+            let counter = chunks_sent.clone();
+            let chunks = chunks.inspect(move |_| _ = counter.fetch_add(1, Ordering::Relaxed));
+            let outbound = futures_util::stream::once(async move { offer }).chain(chunks);
+            let mut inbound = self
+                .shared
+                .transport
+                .stream(&address, StreamKind::Snapshot, Box::pin(outbound), self.timeouts().quorum_round())
+                .await?;
+            // Older releases do not acknowledge bytes, so chunks that the transport has taken also count as
+            // progress.
+            let position = || {
+                let acknowledged =
+                    self.shared.transport.progress(&address, StreamKind::Snapshot).acknowledged;
+                Some(acknowledged + chunks_sent.load(Ordering::Relaxed))
+            };
+            let response: Bytes = match next_response(&mut inbound, self.timeouts().snapshot(), position)
+                .await
+            {
+                Some(response) => response?,
+                None => {
+                    return Err(PeerError::Unreachable("snapshot stream ended without a response".into()));
+                }
+            };
+            let (_, vote) = decode::<Vote>(&response)?;
+            transfer.arrived();
+            Ok(SnapshotResponse::new(vote))
+        };
+        tokio::select! {
+            closed = cancel => Err(StreamingError::Closed(closed)),
+            sent = send => sent.map_err(|error: PeerError| {
+                tracing::warn!(%error, peer = self.envelope.to, "failed to send a snapshot");
+                StreamingError::Unreachable(Unreachable::new(&error))
+            }),
+        }
+    }
+}
+
+/// Returns the next response from `inbound`, or a timeout error if the peer has stalled. The peer has stalled
+/// if the counter that `position` returns does not change for a whole `stall` period. `position` returns
+/// `None` while no response is expected, which disables the timeout.
+async fn next_response(
+    inbound: &mut Inbound,
+    stall: Duration,
+    position: impl Fn() -> Option<u64>,
+) -> Option<Result<Bytes, PeerError>> {
+    let mut previous = None;
+    loop {
+        if let Ok(response) = tokio::time::timeout(stall, inbound.next()).await {
+            return response;
+        }
+        let current = position();
+        if current.is_some() && current == previous {
+            return Some(Err(PeerError::Timeout(stall)));
+        }
+        previous = current;
+    }
+}
+
+fn unreachable(error: PeerError) -> RPCError<TypeConfig> {
+    RPCError::Unreachable(Unreachable::new(&error))
+}
+
+fn unexpected(response: &PeerResponse) -> RPCError<TypeConfig> {
+    RPCError::Unreachable(Unreachable::new(&AnyError::error(format!("unexpected response {response:?}"))))
+}

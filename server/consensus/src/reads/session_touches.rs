@@ -1,0 +1,100 @@
+//! Forwards session heartbeats (*touches*) to the leader, which acknowledges them after a quorum round.
+
+use std::fmt;
+use std::sync::Arc;
+
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::id::{AttachEpoch, MemberId, SessionId};
+use quorate_core::injected_bugs::{InjectedBug, is_injected};
+
+use super::Reads;
+use crate::peers::Peers;
+use crate::peers::messages::{PeerRequest, PeerResponse, TouchResponse};
+
+/// Receives session heartbeats on the leader. Implementations must not block.
+pub trait SessionTouches: Send + Sync + fmt::Debug + 'static {
+    /// Records a heartbeat for each session. Returns the sessions that are already being expired: their
+    /// heartbeats must not be acknowledged, because the expiry may still commit.
+    fn touch(&self, sessions: &[(SessionId, AttachEpoch)]) -> Vec<(SessionId, AttachEpoch)>;
+}
+
+/// Sends session heartbeats to the leader, and receives them there.
+pub(crate) struct Touches {
+    pub peers: Arc<Peers>,
+    pub reads: Arc<Reads>,
+    pub receiver: Arc<dyn SessionTouches>,
+}
+
+impl Touches {
+    /// Implements [`crate::Replica::touch`].
+    pub async fn touch(&self, sessions: Vec<(SessionId, AttachEpoch)>) -> Result<TouchResponse, Error> {
+        let mut leadership = self.peers.node.leadership.clone();
+        let leader = leadership.borrow_and_update().leader;
+        let touched = async {
+            let touched = self.touch_at(leader, sessions).await?;
+            self.reads.local.wait_applied(touched.index).await?;
+            Ok(touched)
+        };
+        tokio::select! {
+            biased;
+            // A deposed leader may never respond, so fail as soon as the leader changes.
+            Ok(()) = leadership.changed() => {
+                Err(Error::new(ErrorKind::Unavailable, "the leader changed during the request; retry"))
+            }
+            touched = touched => touched,
+        }
+    }
+
+    async fn touch_at(
+        &self,
+        leader: Option<MemberId>,
+        sessions: Vec<(SessionId, AttachEpoch)>,
+    ) -> Result<TouchResponse, Error> {
+        let timeout = self.peers.timing.of_quorum().quorum_round();
+        match leader {
+            None => {
+                Err(Error::new(ErrorKind::Unavailable, "cannot renew sessions: no leader is known; retry"))
+            }
+            Some(leader) if leader == self.peers.node.member => {
+                let touched = tokio::time::timeout(timeout, self.touch_on_leader(&sessions)).await;
+                touched
+                    .map_err(|_| Error::new(ErrorKind::Unavailable, "no quorum responded in time; retry"))?
+            }
+            Some(MemberId(leader)) => self
+                .peers
+                .call(leader, &PeerRequest::Touch(sessions), timeout)
+                .await
+                .map_err(|error| Error::new(ErrorKind::Unavailable, error.to_string()))
+                .and_then(|response| match response {
+                    PeerResponse::Touch(touched) => Ok(touched),
+                    other => {
+                        Err(Error::new(ErrorKind::Unavailable, format!("unexpected response {other:?}")))
+                    }
+                }),
+        }
+    }
+
+    /// Records session heartbeats on the leader, then confirms its leadership with a quorum.
+    pub(crate) async fn touch_on_leader(
+        &self,
+        sessions: &[(SessionId, AttachEpoch)],
+    ) -> Result<TouchResponse, Error> {
+        let unavailable = |why| Error::new(ErrorKind::Unavailable, why);
+        let leading = *self.peers.node.leadership.borrow();
+        if leading.leader != Some(self.peers.node.member) {
+            return Err(unavailable("this member is not the leader"));
+        }
+        let ending = self.receiver.touch(sessions);
+        if is_injected(InjectedBug::HeartbeatWithoutQuorum) {
+            return Ok(TouchResponse::default());
+        }
+        // The heartbeats count only if this member is still the leader *after* recording them.
+        let index = self.reads.index().await?;
+        // If leadership changed meanwhile, the new leader may have confirmed the read index without having
+        // seen these heartbeats.
+        if *self.peers.node.leadership.borrow() != leading {
+            return Err(unavailable("the leader changed during the request; retry"));
+        }
+        Ok(TouchResponse { index, ending })
+    }
+}

@@ -1,0 +1,426 @@
+//! Manages checkpoints, the durable copies of the state that serve as Raft's snapshots.
+//!
+//! A checkpoint is written in three steps:
+//!
+//! 1. The state machine freezes a point-in-time view of the state at one log index. Writes continue
+//!    meanwhile.
+//! 2. The checkpoint thread copies that view to the checkpoint store, one chunk at a time, and syncs it.
+//! 3. The log is purged up to the *previous* checkpoint, except for entries that a peer needs after receiving
+//!    a snapshot.
+//!
+//! A snapshot file is built from the checkpoint only for an export, or for a peer that needs purged entries.
+//! The checkpoint thread builds the file, so the checkpoint cannot change meanwhile. A peer that receives the
+//! file verifies each chunk, writes a new checkpoint next to its own, and then switches to it. If its memory
+//! cannot hold two trees, it restarts to switch: freeing the old tree first would expose an empty one to clients.
+
+pub mod export;
+mod log_retention;
+pub mod recover;
+pub mod restore;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt};
+use openraft::async_runtime::watch::WatchReceiver;
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::record::RecordWrite;
+use quorate_core::state::State;
+use quorate_runtime::memory::{self, Memory};
+use quorate_runtime::threads::blocking_io;
+use quorate_runtime::ticker::Ticker;
+use quorate_state::local_state::LocalState;
+use quorate_storage::checkpoint::{
+    CheckpointError, CheckpointMeta, CheckpointStore, Checkpointer, FrozenSource,
+};
+use quorate_storage::log_store::LogReader;
+use quorate_storage::snapshot_store::{ReceivedSnapshot, SnapshotReceiver, SnapshotStore};
+use quorate_storage::types::{Entry, LogId, SnapshotMeta, TypeConfig};
+use quorate_transport::peer::Inbound;
+use tokio::sync::watch;
+use tokio::time::{Duration, Instant};
+
+use self::log_retention::{Log, LogHolds, Transfer};
+use crate::Capacity;
+use crate::config::Checkpoints;
+use crate::raft::Node;
+
+/// How often to check whether a checkpoint is due.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How often a warning is logged while a checkpoint is still being written.
+const SLOW_CHECKPOINT: Duration = Duration::from_secs(60);
+
+/// The approximate number of log bytes read at once.
+const ENTRIES_BYTES: usize = 1 << 20;
+
+/// The leader retains at most `HELD_MAX * log_bytes` bytes of new log for a peer that is installing a
+/// snapshot. Here, [`Checkpoints::log_bytes`] is the amount of log between two checkpoints. Beyond this
+/// limit, the log is purged anyway, and the peer needs a newer snapshot.
+const HELD_MAX: u64 = 16;
+/// Checkpoints are this many times less frequent during a bulk import of the whole znode tree: their
+/// threshold, [`Checkpoints::log_bytes`], is multiplied by this factor. The tree grows so fast during an
+/// import that nearly every checkpoint triggers a costly compaction of the checkpoint store.
+const IMPORT_FACTOR: u64 = 4;
+
+/// Building a snapshot file for an export must leave `disk_reserve_bytes / EXPORT_RESERVE_DIVISOR` bytes of
+/// disk space free. This keeps a margin above `disk_reserve_bytes / 4`, below which all writes are rejected.
+const EXPORT_RESERVE_DIVISOR: u64 = 3;
+/// Building a snapshot file for a peer must leave `disk_reserve_bytes / PEER_RESERVE_DIVISOR` bytes of disk
+/// space free. This limit is looser than the one for backup exports, because the quorum may depend on that
+/// peer.
+const PEER_RESERVE_DIVISOR: u64 = 8;
+
+/// The snapshot data type that openraft passes around.
+pub enum SnapshotHandle {
+    /// This member's own durable checkpoint.
+    Checkpoint,
+    /// A peer's snapshot, fully received and stored durably next to the current checkpoint.
+    ReceivedSnapshot(Box<ReceivedSnapshot>),
+}
+
+impl std::fmt::Debug for SnapshotHandle {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            SnapshotHandle::Checkpoint => "Checkpoint",
+            SnapshotHandle::ReceivedSnapshot(_) => "Received",
+        })
+    }
+}
+
+/// openraft's snapshot type: metadata and a [`SnapshotHandle`].
+pub type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotHandle>;
+
+/// The chunks of a snapshot file, in order. An error ends the stream.
+pub type Chunks = Pin<Box<dyn Stream<Item = Result<Bytes, CheckpointError>> + Send>>;
+
+/// A snapshot file that is being exported.
+pub struct Export {
+    /// The last log index included in the snapshot.
+    pub applied_index: u64,
+    /// The zxid of the last transaction in the snapshot.
+    pub zxid: u64,
+    /// The digest of the snapshot's state.
+    pub digest: u128,
+    /// The file's contents.
+    pub chunks: Chunks,
+}
+
+/// Manages one member's checkpoints and snapshot transfers.
+pub struct Snapshots {
+    checkpointer: Checkpointer,
+    files: SnapshotStore,
+    log: LogReader,
+    local: Arc<LocalState>,
+    policy: Checkpoints,
+    disk_reserve_bytes: u64,
+    holds: Arc<LogHolds>,
+    /// The metadata of the checkpoint that is being written from a frozen view of the state, if there is one.
+    frozen: Mutex<Option<CheckpointMeta>>,
+    /// The metadata of the durable checkpoint.
+    durable: Mutex<Option<CheckpointMeta>>,
+    unloaded: OnceLock<LogId>,
+}
+
+impl std::fmt::Debug for Snapshots {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Snapshots").field("durable_index", &self.durable_index()).finish_non_exhaustive()
+    }
+}
+
+impl Snapshots {
+    /// Creates the manager from the opened stores.
+    pub fn new(
+        checkpointer: Checkpointer,
+        files: SnapshotStore,
+        log: LogReader,
+        local: Arc<LocalState>,
+        policy: Checkpoints,
+        disk_reserve_bytes: u64,
+        durable: Option<CheckpointMeta>,
+    ) -> Snapshots {
+        Snapshots {
+            checkpointer,
+            files,
+            log,
+            local,
+            policy,
+            disk_reserve_bytes,
+            holds: Arc::new(LogHolds::new(policy.log_bytes.saturating_mul(HELD_MAX))),
+            frozen: Mutex::new(None),
+            durable: Mutex::new(durable),
+            unloaded: OnceLock::new(),
+        }
+    }
+
+    /// Takes a point-in-time view of the local state, to be written as the checkpoint that `meta` describes.
+    /// Returns false if a checkpoint is already in progress or there is nothing to write. The caller must
+    /// ensure that no log entry is applied during the call.
+    pub fn freeze(&self, meta: &SnapshotMeta) -> bool {
+        let Some(applied) = meta.last_log_id.filter(|_| lock(&self.frozen).is_none()) else { return false };
+        // Do not hold `frozen` while waiting for the state, because the consensus thread reads it.
+        let frozen = self.local.with_state_mut(|state| {
+            state.freeze();
+            CheckpointMeta {
+                applied,
+                membership: meta.last_membership.clone(),
+                zxid: state.zxid(),
+                digest: state.digest(),
+                cluster_version: state.cluster_version(),
+            }
+        });
+        *lock(&self.frozen) = Some(frozen);
+        true
+    }
+
+    /// Writes the frozen view of the state as a checkpoint, and returns once it is durable.
+    pub async fn write_frozen(self: &Arc<Self>) -> io::Result<()> {
+        let done = match self.checkpointer.checkpoint(self.clone()).await {
+            Ok(done) => done,
+            // A snapshot was installed meanwhile and has become the checkpoint.
+            Err(CheckpointError::Superseded) => None,
+            Err(error) => return Err(io::Error::other(error)),
+        };
+        let mut frozen = lock(&self.frozen);
+        // If a snapshot was installed meanwhile, `frozen` may belong to a newer checkpoint.
+        if let Some(done) = done
+            && frozen.as_ref() == Some(&done)
+        {
+            *frozen = None;
+            *lock(&self.durable) = Some(done);
+        }
+        Ok(())
+    }
+
+    /// Makes a received snapshot the durable checkpoint and returns its state. The caller must replace the
+    /// local state with it before anything is applied or frozen.
+    pub async fn install(&self, snapshot: SnapshotHandle) -> io::Result<State> {
+        let SnapshotHandle::ReceivedSnapshot(received) = snapshot else {
+            return Err(io::Error::other(
+                "cannot install the snapshot: it is this member's own checkpoint, not one received from a peer",
+            ));
+        };
+        // Discard the frozen view first, so that old state is not written into the new checkpoint.
+        *lock(&self.frozen) = None;
+        let applied = received.meta.applied;
+        let installed = self.checkpointer.run(move |_| received.install()).await;
+        if matches!(installed, Ok(Err(CheckpointError::NotLoaded))) {
+            self.unloaded.get_or_init(|| applied);
+        }
+        let (state, meta) = installed.and_then(|installed| installed).map_err(io::Error::other)?;
+        *lock(&self.durable) = Some(meta);
+        Ok(state)
+    }
+
+    /// Returns the last entry of a snapshot that is durable, but that only the next start can load. Raft has then
+    /// stopped.
+    pub(crate) fn unloaded(&self) -> Option<LogId> {
+        self.unloaded.get().copied()
+    }
+
+    /// Returns the durable checkpoint as an openraft snapshot.
+    pub fn current(&self) -> Option<Snapshot> {
+        let durable = lock(&self.durable);
+        durable
+            .as_ref()
+            .map(|meta| Snapshot { meta: meta.snapshot_meta(), snapshot: SnapshotHandle::Checkpoint })
+    }
+
+    /// Returns the log index of the durable checkpoint.
+    pub fn durable_index(&self) -> u64 {
+        lock(&self.durable).as_ref().map_or(0, |meta| meta.applied.index)
+    }
+
+    /// Returns the size of the log on disk, in bytes.
+    pub fn log_bytes(&self) -> u64 {
+        self.log.stats().disk_bytes
+    }
+
+    /// Returns the index up to which the log has been purged.
+    pub fn purged_index(&self) -> u64 {
+        self.log.stats().purged.map_or(0, |id| id.index)
+    }
+
+    /// Reads the log entries `first..=last`, or only the first 1 MiB or so of a larger range.
+    ///
+    /// # Errors
+    /// Returns `WatchGap` if entry `first` has been purged.
+    pub fn entries(&self, first: u64, last: u64) -> Result<Vec<Entry>, Error> {
+        let entries = self.log.read(first..last + 1, ENTRIES_BYTES);
+        let entries = entries.map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?;
+        if entries.first().is_none_or(|entry| entry.log_id.index != first) {
+            let detail = format!(
+                "from_index: the requested entry has been purged, and the log begins at {}; take a new snapshot",
+                self.purged_index() + 1
+            );
+            return Err(Error::new(ErrorKind::WatchGap, detail));
+        }
+        Ok(entries)
+    }
+
+    /// Opens the durable checkpoint as a stream of snapshot chunks for `peer`. Also keeps the log entries
+    /// after the checkpoint from being purged, because the peer needs them next.
+    pub async fn open_for_peer(&self, peer: u64) -> Result<(SnapshotMeta, Chunks, Transfer), String> {
+        let (meta, pieces) = self.open_file(PEER_RESERVE_DIVISOR).await.map_err(|error| error.to_string())?;
+        let transfer = self.holds.begin(peer, meta.applied.index, self.log.stats().bytes_written);
+        Ok((meta.snapshot_meta(), pieces, transfer))
+    }
+
+    /// Opens the durable checkpoint as a stream of chunks for an export.
+    pub async fn export(&self) -> Result<Export, String> {
+        let (meta, chunks) =
+            self.open_file(EXPORT_RESERVE_DIVISOR).await.map_err(|error| error.to_string())?;
+        Ok(Export { applied_index: meta.applied.index, zxid: meta.zxid.0, digest: meta.digest.0, chunks })
+    }
+
+    /// Builds a snapshot file from the durable checkpoint, and opens it as a stream of chunks. Fails if that
+    /// would leave less than `disk_reserve_bytes / divisor` bytes of free disk space.
+    async fn open_file(&self, divisor: u64) -> Result<(CheckpointMeta, Chunks), CheckpointError> {
+        let (files, reserve) = (self.files.clone(), self.disk_reserve_bytes);
+        let built = self.checkpointer.run(move |store| {
+            let file = files.build(store, reserve / divisor)?;
+            let reader = files.reader(&file.path)?;
+            // The file must not keep the member below its reserve after the transfer.
+            files.remove_if_low_on_space(reserve)?;
+            Ok::<_, CheckpointError>((file.meta, reader))
+        });
+        let (meta, reader) = built.await??;
+        let pieces = futures_util::stream::unfold(Some(reader), |reader| async move {
+            let mut reader = reader?;
+            let (piece, reader) = blocking_io(move || (reader.next_piece(), reader)).await;
+            match piece {
+                Ok(Some(piece)) => Some((Ok(piece), Some(reader))),
+                Ok(None) => None,
+                Err(error) => {
+                    tracing::error!(%error, "failed to read a snapshot file");
+                    Some((Err(error), None))
+                }
+            }
+        });
+        Ok((meta, Box::pin(pieces)))
+    }
+
+    /// Receives a whole snapshot and stores it durably next to the current checkpoint. The snapshot replaces
+    /// that checkpoint only when it is installed. It is deleted if Raft ignores it, for example because it is
+    /// outdated and comes from a former leader.
+    pub async fn receive(&self, offered: SnapshotMeta, input: &mut Inbound) -> Result<Snapshot, String> {
+        let header = next_piece(input).await?.ok_or("the snapshot stream ended before its header")?;
+        let seed = self.local.summary().index_seed;
+        let begin =
+            move |store: &dyn CheckpointStore| SnapshotReceiver::begin(store, &header, &source(), seed);
+        let begun = self.checkpointer.run(begin);
+        let mut receiver = begun.await.and_then(|begun| begun).map_err(|error| error.to_string())?;
+        while let Some(piece) = next_piece(input).await? {
+            let taken = self.checkpointer.run(move |_| {
+                if memory::available().is_some_and(Memory::is_low) {
+                    receiver.discard_state();
+                }
+                receiver.piece(piece).map(|()| receiver)
+            });
+            receiver = taken.await.and_then(|taken| taken).map_err(|error| error.to_string())?;
+        }
+        let finished = self.checkpointer.run(move |_| receiver.finish());
+        let received = finished.await.and_then(|received| received).map_err(|error| error.to_string())?;
+        let meta = received.meta.snapshot_meta();
+        if meta.last_log_id < offered.last_log_id {
+            return Err(
+                "snapshot rejected: it ends at an earlier log entry than the one that the leader announced"
+                    .into(),
+            );
+        }
+        tracing::info!(index = received.meta.applied.index, "received a snapshot from the leader");
+        Ok(Snapshot { meta, snapshot: SnapshotHandle::ReceivedSnapshot(Box::new(received)) })
+    }
+}
+
+/// Lets the checkpoint thread read the point-in-time view of the state that it is to write. The state is
+/// locked for only one chunk at a time.
+impl FrozenSource for Snapshots {
+    fn begin(&self) -> Option<CheckpointMeta> {
+        lock(&self.frozen).clone()
+    }
+
+    fn chunk(&self, bytes_max: usize) -> Vec<RecordWrite> {
+        self.local.with_state_mut(|state| state.frozen_chunk(bytes_max))
+    }
+
+    fn abandon(&self) {
+        self.local.with_state_mut(State::abandon_frozen);
+    }
+}
+
+async fn next_piece(input: &mut Inbound) -> Result<Option<Bytes>, String> {
+    input.next().await.transpose().map_err(|error| error.to_string())
+}
+
+/// Returns the name that errors use for a received snapshot, in place of a file path.
+fn source() -> PathBuf {
+    Path::new("snapshot from the leader").into()
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Triggers checkpoints when they are due and purges the log after them, until shutdown.
+pub(super) async fn run_checkpoints(
+    snapshots: Arc<Snapshots>,
+    node: Node,
+    capacity: watch::Receiver<Capacity>,
+    ticker: Ticker,
+) {
+    let mut written = (snapshots.log.stats().bytes_written, Instant::now());
+    // Purge only up to the previous checkpoint, so that the latest checkpoint can be rebuilt from the log if
+    // it turns out to be corrupt.
+    let (mut before, mut last) = (snapshots.purged_index(), snapshots.durable_index());
+    let mut purged = before;
+    let mut warned_at = Duration::ZERO;
+    loop {
+        ticker.next(POLL_INTERVAL).await;
+        let durable = snapshots.durable_index();
+        if durable > last {
+            (before, last) = (last, durable);
+        }
+        let is_low_on_disk = matches!(*capacity.borrow(), Capacity::LowDisk | Capacity::DiskFull);
+        if is_low_on_disk {
+            snapshots.holds.clear();
+        }
+        let appended = snapshots.log.stats().bytes_written;
+        let limit = snapshots.holds.limit(Log { purgeable: before, appended, matched: &node.matched() });
+        // Raft defers a purge while it is sending the affected entries to a follower. So request a new purge
+        // only after the previous one has finished. Otherwise the purge index would keep advancing into the
+        // entries that a lagging follower is receiving, and nothing would ever be purged.
+        if limit > purged && snapshots.purged_index() >= purged {
+            if node.raft.trigger().purge_log(limit).await.is_err() {
+                return;
+            }
+            purged = limit;
+        }
+        let applied = snapshots.local.progress_now().index;
+        let is_postponed = !is_low_on_disk && snapshots.local.cluster().imports.contains("/");
+        let factor = if is_postponed { IMPORT_FACTOR } else { 1 };
+        let is_due = appended.saturating_sub(written.0) >= snapshots.policy.log_bytes.saturating_mul(factor)
+            || (written.1.elapsed() >= snapshots.policy.interval && applied > durable);
+        let is_in_flight = lock(&snapshots.frozen).is_some();
+        if is_due && !is_in_flight {
+            written = (appended, Instant::now());
+            warned_at = Duration::ZERO;
+            if node.raft.trigger().snapshot().await.is_err() {
+                return;
+            }
+        }
+        let took = written.1.elapsed();
+        if is_in_flight && took >= warned_at + SLOW_CHECKPOINT {
+            warned_at = took;
+            tracing::warn!(
+                seconds = took.as_secs(),
+                "a checkpoint is still being written, and the log cannot be purged until it completes; check whether the disk is slow"
+            );
+        }
+        if node.raft.metrics().borrow_watched().running_state.is_err() {
+            return;
+        }
+    }
+}
