@@ -49,10 +49,11 @@ pub struct Release {
 
 impl Release {
     /// All releases, oldest first.
-    pub const ALL: [Release; 3] = [
+    pub const ALL: [Release; 4] = [
         Release { version: "0.1.0", commit: "b77a135", cluster_version: 1 },
         Release { version: "0.2.0", commit: "1ebe57d", cluster_version: 2 },
         Release { version: "0.3.0", commit: "bee900d", cluster_version: 3 },
+        Release { version: "0.4.0", commit: "98435e0", cluster_version: 4 },
     ];
 
     /// Returns the release that QUORATE_UPGRADE_FROM names, or the latest release if it is unset.

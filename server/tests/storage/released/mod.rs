@@ -11,7 +11,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-const RELEASES: [&str; 3] = ["b77a135", "1ebe57d", "bee900d"];
+const RELEASES: [&str; 4] = ["b77a135", "1ebe57d", "bee900d", "98435e0"];
 
 /// Returns the path of a release's fixture file.
 fn released(release: &str, file: &str) -> PathBuf {
