@@ -35,7 +35,8 @@ impl Quorum {
         if up < needed {
             findings.push(critical(
                 format!("there is no quorum: {up} of {voters} voters respond, {needed} are required; writes are unavailable"),
-                "start the unreachable members; if their disks are permanently lost, use `quorated recover`",
+                "check the unreachable members on their own hosts, because they may be running behind a partition \
+                 or a firewall; start those that are down; if their disks are permanently lost, use `quorated recover`",
             ));
             if view.members.iter().all(|member| member.id == view.reporter || !view.is_up(member)) {
                 let id = view.reporter;

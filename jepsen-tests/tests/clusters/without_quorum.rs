@@ -42,6 +42,9 @@ fn each_command_promptly_reports_the_missing_quorum() -> Result<(), Failure> {
         assert_eq!(code, Some(0), "{printed}");
         assert!(printed.contains("none: 1 of 3 voters are reachable"), "{printed}");
         assert!(!printed.contains("leads"), "the status must not report a leader: {printed}");
+        // From here, a firewall that resets connections to a running leader looks the same.
+        let (code, printed) = quorate(&["cluster", "can-stop", &leader.to_string()])?;
+        assert!(code == Some(1) && printed.contains("no quorum"), "{printed}");
         // The loss of quorum is logged once, not on every retry.
         let log = std::fs::read_to_string(&cluster.member(left).log)?;
         let (_, since_start) = log.split_once("member started").expect("the member logged its start");

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
+use quorate_core::health::Cause;
 use quorate_proto::v1::{self, MemberRole, MemberState};
 
 use super::health::{self, Depth};
@@ -46,23 +47,26 @@ pub async fn run(arguments: CanStopArguments, context: &mut Context) -> Outcome 
 /// Returns the id of the member `name`, whether it can stop, and why.
 fn verdict(health: &v1::HealthResponse, name: &str) -> Outcome<(u64, bool, String)> {
     let members = health.status.iter().flat_map(|status| &status.members).zip(&health.members);
-    // During a replacement, two members have one address. The one that runs would stop.
-    let (member, own) = members
+    // During a replacement, two members have one address. The one that runs would stop. If neither
+    // responds, that may be the voter.
+    let (member, _) = members
         .clone()
         .filter(|(member, _)| {
             name.parse() == Ok(member.id) || member.peer_address == name || member.client_address == name
         })
-        .max_by_key(|(_, known)| known.responds())
+        .max_by_key(|(member, known)| (known.responds(), member.role() == MemberRole::Voter))
         .ok_or_else(|| Failure::not_found(format!("no member has the id or address {name}")))?;
     let voters = members.filter(|(voter, _)| voter.role() == MemberRole::Voter).map(|(_, known)| known);
     let needed = voters.clone().count() / 2 + 1;
     let others =
         voters.clone().filter(|voter| voter.id != member.id && voter.state() == MemberState::Up).count();
-    // Behind a partition, the members that time out may have a quorum of their own.
-    let may_be_serving =
-        own.timed_out && voters.filter(|voter| !voter.responds() && voter.timed_out).count() >= needed;
-    let (can_stop, reason) = if own.state() == MemberState::Unreachable && !may_be_serving {
-        (true, "it is already down".into())
+    // A firewall can reject connections exactly as a host without the process does, so no kind of failure
+    // shows that a member is down. Voters that sent no status may have a quorum of their own.
+    let may_hide_quorum = voters.filter(|voter| voter.status.is_none()).count() >= needed;
+    let (can_stop, reason) = if !may_hide_quorum && is_isolated(health, member.id) {
+        (true, "it is already down, or cut off from the majority".into())
+    } else if may_hide_quorum && !health.has_quorum {
+        (false, "no quorum is reachable, but one may be running behind a partition or a firewall".into())
     } else if !health.has_quorum {
         (false, "no quorum is reachable".into())
     } else if member.role() == MemberRole::Learner {
@@ -71,4 +75,58 @@ fn verdict(health: &v1::HealthResponse, name: &str) -> Outcome<(u64, bool, Strin
         (others >= needed, format!("a quorum needs {needed} healthy voters, and {others} would remain"))
     };
     Ok((member.id, can_stop, reason))
+}
+
+/// Returns whether no member that sent its status reaches the member `id`. The leader, if there is one, must be
+/// among those members, because its quorum could otherwise include `id`.
+fn is_isolated(health: &v1::HealthResponse, id: u64) -> bool {
+    let has_status = |id| health.members.iter().any(|member| member.id == id && member.status.is_some());
+    let is_unreachable =
+        |finding: &v1::Finding| finding.member_id == Some(id) && finding.cause == Cause::Unreachable.name();
+    health.leader_id.is_none_or(has_status) && health.findings.iter().any(is_unreachable)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns which of five voters can stop. `reports` has the members that respond, each with the peers that
+    /// it reaches.
+    fn stoppable(leader: Option<u64>, reports: &[(u64, &[u64])]) -> Vec<u64> {
+        let voter = |id| v1::Member { id, role: MemberRole::Voter.into(), ..Default::default() };
+        let status = |&(member_id, reached): &(u64, &[u64])| {
+            let peers = (1..=5).filter(|id| *id != member_id).map(|id| {
+                let path = if reached.contains(&id) { v1::PeerPath::Ok } else { v1::PeerPath::Unreachable };
+                v1::PeerDiagnostics { id, path: path.into(), ..Default::default() }
+            });
+            v1::StatusResponse {
+                member_id,
+                leader_id: leader,
+                reaches_leader: Some(leader.is_some_and(|id| id == member_id || reached.contains(&id))),
+                members: (1..=5).map(voter).collect(),
+                diagnostics: Some(v1::Diagnostics { peers: peers.collect(), ..Default::default() }),
+                ..Default::default()
+            }
+        };
+        let members = (1..=5).map(|id| {
+            let status = reports.iter().find(|report| report.0 == id).map(status);
+            v1::MemberHealth { id, responds: Some(status.is_some()), status, ..Default::default() }
+        });
+        let status = reports.first().map(status);
+        let mut health = v1::HealthResponse { members: members.collect(), status, ..Default::default() };
+        quorate_proto::convert::health::evaluate(&mut health);
+        (1..=5).filter(|id: &u64| verdict(&health, &id.to_string()).is_ok_and(|verdict| verdict.1)).collect()
+    }
+
+    #[test]
+    fn only_a_majority_can_show_that_an_unreachable_member_is_not_needed() {
+        assert_eq!(stoppable(Some(1), &[(1, &[2, 3]), (2, &[1, 3]), (3, &[1, 2])]), [4, 5]);
+        assert!(stoppable(None, &[(4, &[5]), (5, &[4])]).is_empty());
+    }
+
+    #[test]
+    fn an_unreachable_member_may_be_part_of_the_quorum() {
+        assert!(!stoppable(Some(1), &[(1, &[2, 3]), (2, &[1]), (4, &[])]).contains(&3));
+        assert!(stoppable(Some(1), &[(3, &[1]), (4, &[5]), (5, &[4])]).is_empty());
+    }
 }
