@@ -73,12 +73,16 @@ impl State {
                     self.bulk_delete(transaction, path, *updates_parent)
                 }
                 BulkOperation::BeginImport { path } => {
-                    self.cluster.imports.insert(path.clone());
+                    if self.cluster.imports.insert(path.clone()) {
+                        self.tree.reindex_expirable();
+                    }
                     self.rehash_cluster();
                     true
                 }
                 BulkOperation::EndImport { path } => {
-                    self.cluster.imports.remove(path);
+                    if self.cluster.imports.remove(path) {
+                        self.tree.reindex_expirable();
+                    }
                     self.rehash_cluster();
                     true
                 }

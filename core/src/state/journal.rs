@@ -335,6 +335,7 @@ impl State {
                 self.journal.scan.correct(slot, hash);
             }
             self.tree.node_mut(slot).set_touched(false);
+            self.tree.reindex(slot);
         }
         self.journal.touched = touched;
         scratch.clear();

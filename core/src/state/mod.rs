@@ -18,6 +18,7 @@ mod authorization;
 mod bulk_read;
 mod bulk_write;
 mod digest_scan;
+mod expirable;
 mod frozen;
 mod imports;
 mod internal_ops;
@@ -65,6 +66,7 @@ use crate::tree::node::{Kind, Slot};
 use crate::tree::{NewNode, ROOT, Tree};
 use crate::watches::change::Change;
 use crate::watches::change_log::ChangeLog;
+pub use expirable::ExpirableId;
 pub use internal_ops::published_version;
 use journal::Journal;
 pub use kv::KvListing;
@@ -277,27 +279,6 @@ impl State {
         matches_path: impl Fn(&str) -> bool,
     ) -> Option<(Position, Vec<Change>)> {
         self.changes.block_before(position, &self.acls, matches_path)
-    }
-
-    /// Returns all TTL and container nodes, except those in a subtree that a restore or a migration is still
-    /// importing.
-    pub fn expirable_nodes(&self) -> impl Iterator<Item = ExpirableNode> {
-        let nodes = self.tree.expirable().map(|slot| {
-            let node = self.tree.node(slot);
-            let kind = match node.kind() {
-                Kind::Ttl(ttl_ms) => Expirable::Ttl { ttl_ms },
-                _ => Expirable::Container { ever_used: node.creates != 0 },
-            };
-            ExpirableNode {
-                path: self.tree.path(slot),
-                czxid: node.czxid,
-                mzxid: node.mzxid,
-                pzxid: node.pzxid,
-                kind,
-                childless: self.tree.children_count(slot) == 0,
-            }
-        });
-        nodes.filter(|node| !self.is_importing(&node.path))
     }
 
     /// Returns a counter of ACL changes. These changes trigger no watch, so a cache of permissions must check

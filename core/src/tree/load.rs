@@ -76,6 +76,7 @@ impl Tree {
         if matches!(kind, Kind::Container | Kind::Ttl(_)) {
             self.expirable.insert(slot);
         }
+        self.reindex(slot);
         self.count += 1;
         reader.finish()?;
         Ok(acl)

@@ -92,6 +92,9 @@ pub(crate) struct Tree {
     large: BTreeMap<Slot, Large>,
     /// The slots of all TTL and container nodes.
     expirable: BTreeSet<Slot>,
+    /// The slots in which a TTL or container node was loaded, changed or removed, and which
+    /// [`Tree::take_expirable_change`] has not returned since. Not replicated.
+    expirable_changes: BTreeSet<Slot>,
     count: u64,
     data_bytes: u64,
     /// The nodes that were loaded from disk, but whose large data has not been loaded yet. Maps each node's
@@ -113,6 +116,7 @@ impl Tree {
             index: NameIndex::new(index_seed),
             large: BTreeMap::new(),
             expirable: BTreeSet::new(),
+            expirable_changes: BTreeSet::new(),
             count: 0,
             data_bytes: 0,
             large_expected: BTreeMap::new(),
@@ -157,6 +161,29 @@ impl Tree {
     /// Returns the slots of TTL and container nodes in ascending order.
     pub fn expirable(&self) -> impl Iterator<Item = Slot> + '_ {
         self.expirable.iter().copied()
+    }
+
+    /// Updates the indexes that depend on a node's metadata, after the node in `slot` was loaded or changed.
+    pub fn reindex(&mut self, slot: Slot) {
+        let Some(node) = self.slab.get(slot) else { return };
+        if matches!(node.kind(), Kind::Container | Kind::Ttl(_)) {
+            self.expirable_changes.insert(slot);
+        }
+    }
+
+    /// Marks all TTL and container nodes as changed.
+    pub fn reindex_expirable(&mut self) {
+        self.expirable_changes.append(&mut self.expirable.clone());
+    }
+
+    /// Returns the number of slots that [`Tree::take_expirable_change`] has yet to return.
+    pub fn expirable_changes(&self) -> usize {
+        self.expirable_changes.len()
+    }
+
+    /// Takes one slot in which a TTL or container node was loaded, changed or removed.
+    pub fn take_expirable_change(&mut self) -> Option<Slot> {
+        self.expirable_changes.pop_first()
     }
 
     /// Returns the slots of nodes with large data.
@@ -330,7 +357,7 @@ impl Tree {
         self.unlink(slot);
         self.count -= 1;
         self.data_bytes -= self.data_length(slot) as u64;
-        self.expirable.remove(&slot);
+        self.remove_expirable(slot);
         let large = match self.slab[slot].data_storage() {
             DataStorage::Large => self.large.remove(&slot),
             _ => None,
@@ -384,7 +411,13 @@ impl Tree {
         if matches!(kind, Kind::Container | Kind::Ttl(_)) {
             self.expirable.insert(slot);
         } else {
-            self.expirable.remove(&slot);
+            self.remove_expirable(slot);
+        }
+    }
+
+    fn remove_expirable(&mut self, slot: Slot) {
+        if self.expirable.remove(&slot) {
+            self.expirable_changes.insert(slot);
         }
     }
 

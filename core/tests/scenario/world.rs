@@ -8,7 +8,7 @@ use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, MemberId, SessionId, Timestamp, WriteNumber};
 use quorate_core::operations::command::{Command, EntryHeader, Operation, Origin, RequestId};
 use quorate_core::operations::reply::{Attachment, WriteReply, WriteResult};
-use quorate_core::state::{Applied, CommandOutcome, ExpirableNode, State, StateLoader};
+use quorate_core::state::{Applied, CommandOutcome, ExpirableId, ExpirableNode, State, StateLoader};
 use quorate_core::watches::{WatcherId, Watches, events_by_watcher};
 
 use super::client::{Client, Connection, initial_identities};
@@ -34,6 +34,8 @@ pub struct World {
     pub scanned: BTreeMap<String, ExpirableNode>,
     /// The leader's clock, in milliseconds.
     pub clock: i64,
+    /// The TTL and container nodes, as known from the changes that the state has reported.
+    expirable: BTreeMap<ExpirableId, ExpirableNode>,
     restarts: Restarts,
     commands: u64,
     last_watcher: u64,
@@ -48,6 +50,7 @@ impl World {
             watches: Watches::new(),
             clients: BTreeMap::new(),
             scanned: BTreeMap::new(),
+            expirable: BTreeMap::new(),
             clock: 1000,
             restarts,
             commands: 0,
@@ -106,6 +109,20 @@ impl World {
         let loaded = loader.finish().expect("finish loading the state");
         assert_eq!(loaded.digest(), self.state.digest(), "a reload changed the digest");
         self.state = loaded;
+        self.expirable.clear();
+        self.check_expirable_changes();
+    }
+
+    /// Checks that the state has reported every change of a TTL or container node.
+    fn check_expirable_changes(&mut self) {
+        while let Some(id) = self.state.take_expirable_change() {
+            self.expirable.remove(&id);
+            self.expirable.extend(self.state.expirable_node(id).map(|node| (id, node)));
+        }
+        assert_eq!(
+            Vec::from_iter(self.expirable.values().cloned()),
+            Vec::from_iter(self.state.expirable_nodes())
+        );
     }
 
     /// Applies a command and prints the watch events that it triggers. The caller prints the reply
@@ -116,6 +133,7 @@ impl World {
         entropy[..8].copy_from_slice(&self.commands.to_be_bytes());
         let header = EntryHeader { time: Timestamp(self.clock), entropy };
         let applied = self.state.apply(&header, &Command { origin, identities, operation });
+        self.check_expirable_changes();
         let World { watches, clients, output, .. } = self;
         for change in &applied.changes {
             watches.match_change(change, &mut |body, matched, list| {

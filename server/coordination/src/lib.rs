@@ -5,7 +5,8 @@
 //! - [`read`]: waits until this member's state is fresh enough; [`view`]: local reads without a wait;
 //! - [`watcher`]: watches without a session; [`locks`]: lists locks and elections;
 //! - [`serving`]: moves clients away from a stale member;
-//! - [`heartbeat`]: batches session heartbeats for the leader; [`deadlines`], [`expiry`]: expire sessions and nodes;
+//! - [`heartbeat`]: batches session heartbeats for the leader; [`deadlines`], [`expiry`]: expire sessions;
+//! - `node_deadlines`, `node_expiry`: expire TTL and container nodes;
 //! - `kv_sessions`: opens Consul's sessions, and enforces their health checks;
 //! - `leader`: fences leader-only work by term; `system_nodes`: nodes that the server maintains;
 //! - [`access`]: enforces the access policy, and ends revoked access;
@@ -27,6 +28,8 @@ mod leader;
 pub mod limits;
 pub mod locks;
 mod next_due;
+mod node_deadlines;
+mod node_expiry;
 pub mod read;
 pub mod serving;
 mod system_nodes;

@@ -274,8 +274,8 @@ impl LocalState {
         inspect(self.progress_now().index, &state)
     }
 
-    /// Runs `change` with mutable access to the state. Only the checkpoint writer may use this. It needs
-    /// mutable access to freeze a point-in-time view of the changed records, and to read that view.
+    /// Runs `change` with mutable access to the state. It must change nothing that is replicated. The
+    /// checkpoint writer uses this to freeze and read a view, and expiry to take the nodes that have changed.
     pub fn with_state_mut<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         change(&mut self.state_mut())
     }
