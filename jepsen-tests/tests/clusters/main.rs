@@ -30,6 +30,7 @@ mod lost_disk;
 mod many_services;
 mod observers;
 mod operator_mistakes;
+mod outage_timers;
 mod quotas;
 mod reconcile;
 mod registry;

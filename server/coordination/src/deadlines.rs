@@ -15,6 +15,7 @@ use quorate_core::state::SessionView;
 use tokio::time::Instant;
 
 use crate::next_due::NextDue;
+use crate::outages::{OnOutage, Outage};
 
 /// The delay before a session expiry is proposed again if it has not been applied, for example because there
 /// was no quorum.
@@ -50,6 +51,13 @@ struct Timer {
     since: Instant,
     /// When the session's expiry was last proposed. Once this is set, heartbeats no longer renew the session.
     ending: Option<Instant>,
+    on_outage: OnOutage,
+}
+
+impl Timer {
+    fn start(epoch: AttachEpoch, now: Instant) -> Timer {
+        Timer { epoch, since: now, ending: None, on_outage: OnOutage::default() }
+    }
 }
 
 impl SessionTouches for Deadlines {
@@ -65,7 +73,7 @@ impl SessionTouches for Deadlines {
                 if entry.ending.is_some() && entry.epoch == *epoch {
                     ending.push((*session, *epoch));
                 } else {
-                    *entry = Timer { epoch: *epoch, since: now, ending: None };
+                    *entry = Timer::start(*epoch, now);
                 }
             }
         }
@@ -102,13 +110,12 @@ impl Deadlines {
         expiries
     }
 
-    /// Restarts every session's timer with its full timeout. The leader calls this when it regains its quorum
-    /// without a new election. A session whose expiry was already proposed is not renewed, because that
-    /// proposal may still commit.
-    pub(super) fn restart(&self) {
-        let mut timers = self.lock();
-        timers.by_session.retain(|_, timer| timer.ending.is_some());
-        timers.next_due = NextDue::default();
+    /// Postpones the deadlines after an outage. A session whose expiry was already proposed is not renewed,
+    /// because that proposal may still commit.
+    pub(super) fn postpone(&self, outage: Outage) {
+        for timer in self.lock().by_session.values_mut().filter(|timer| timer.ending.is_none()) {
+            timer.since = timer.on_outage.postpone(timer.since, outage.end, outage);
+        }
     }
 
     /// Discards all timers at the start of a new term.
@@ -150,7 +157,7 @@ impl Timers {
             same.inspect(|session| check(session, timer)).is_some()
         });
         for session in new.into_iter().chain(sessions) {
-            let mut timer = Timer { epoch: session.epoch, since: now, ending: None };
+            let mut timer = Timer::start(session.epoch, now);
             if is_injected(InjectedBug::NewLeaderExpiresAll) {
                 timer.since = now.checked_sub(2 * timeout_of(&session)).unwrap_or(now);
             }
@@ -188,19 +195,36 @@ mod tests {
         expiries.iter().filter(|ending| ending.is_new).map(|ending| ending.session.0).collect()
     }
 
+    fn outage(seconds: u64) -> Outage {
+        Outage { end: Instant::now(), length: Duration::from_secs(seconds) }
+    }
+
     #[tokio::test(start_paused = true)]
-    async fn a_restart_renews_sessions_unless_their_expiry_was_proposed() {
+    async fn repeated_outages_neither_count_nor_keep_an_abandoned_session_alive() {
+        let (deadlines, all) = (Deadlines::default(), [(1, 1), (2, 1)]);
+        assert!(!deadlines.any_timed_out(1, sessions(&all)));
+        // The quorum is available for 4 s in each minute. The first outage restarts the timers.
+        for expected in [&[][..], &[], &[], &[1]] {
+            deadlines.touch(&[(SessionId(2), AttachEpoch(1))]);
+            sleep(Duration::from_secs(60)).await;
+            deadlines.postpone(outage(56));
+            assert_eq!(ids(&deadlines.mark_timed_out(1, sessions(&all))), expected);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_outage_renews_sessions_unless_their_expiry_was_proposed() {
         let deadlines = Deadlines::default();
         let is_timed_out = || deadlines.any_timed_out(1, sessions(&[(1, 1)]));
         assert!(!is_timed_out());
         sleep(Duration::from_secs(11)).await;
         assert!(is_timed_out());
-        deadlines.restart();
+        deadlines.postpone(outage(2));
         assert!(!is_timed_out());
         sleep(Duration::from_secs(11)).await;
 
         assert_eq!(ids(&deadlines.mark_timed_out(1, sessions(&[(1, 1)]))), [1]);
-        deadlines.restart();
+        deadlines.postpone(outage(2));
         let touch = (SessionId(1), AttachEpoch(1));
         assert_eq!(deadlines.touch(&[touch]), [touch], "an expiring session is not renewed");
         assert!(!is_timed_out(), "the expiry was just proposed");

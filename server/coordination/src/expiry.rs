@@ -2,7 +2,8 @@
 //!
 //! A timer only *proposes* an expiry. The state machine validates the proposal again when it applies it.
 //! Timers use the leader's monotonic clock. A new leader restarts all of them once it has confirmed its
-//! leadership, because it cannot know which heartbeats its predecessor acknowledged.
+//! leadership, because it cannot know which heartbeats its predecessor acknowledged. Within a term,
+//! [outages](crate::outages) postpone them.
 
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::Sessions;
 use crate::deadlines::Expiry;
+use crate::outages::{Contact, OutageDetector};
 
 /// How often the leader checks for timed-out sessions.
 const SESSION_TICK: Duration = Duration::from_millis(200);
@@ -30,7 +32,7 @@ impl Sessions<'_> {
         let mut leadership = self.0.shared.replica.leadership();
         leadership.mark_changed();
         let (mut term_served, mut checks_next) = (None, Instant::now());
-        let mut leads = false;
+        let (mut leads, mut outages) = (false, OutageDetector::start());
         loop {
             tokio::select! {
                 Ok(()) = leadership.changed() => {}
@@ -48,12 +50,12 @@ impl Sessions<'_> {
                 if self.0.shared.replica.read_barrier().await.is_err() {
                     continue;
                 }
-                term_served = Some(current.term);
+                (term_served, outages) = (Some(current.term), OutageDetector::start());
                 if !is_injected(InjectedBug::OldDeadlines) {
                     self.0.shared.deadlines.clear();
                 }
             } else {
-                self.expire_sessions(current.term).await;
+                self.expire_sessions(current.term, &mut outages).await;
             }
             if leads && Instant::now() >= checks_next {
                 checks_next = Instant::now() + CHECKS_TICK;
@@ -63,8 +65,17 @@ impl Sessions<'_> {
     }
 
     /// Proposes the expiry of timed-out sessions, provided that a quorum currently responds.
-    async fn expire_sessions(self, term: u64) {
+    async fn expire_sessions(self, term: u64, outages: &mut OutageDetector) {
         let (local, deadlines) = (&self.0.shared.local, &self.0.shared.deadlines);
+        let replica = &self.0.shared.replica;
+        let mut observe = |contact| {
+            if let Some(outage) = outages.observe(contact)
+                && !is_injected(InjectedBug::ExpireByLocalClock)
+            {
+                deadlines.postpone(outage);
+            }
+        };
+        observe(Contact::latest(replica));
         if local.with_state(State::is_importing_all) {
             // Clients cannot connect during the import. Every session gets its full timeout afterwards.
             deadlines.clear();
@@ -74,16 +85,16 @@ impl Sessions<'_> {
             return;
         }
         if !self.has_quorum().await {
-            // Without a quorum, clients could not renew their sessions. Once the quorum is back, give every
-            // session its full timeout again.
-            if self.0.shared.replica.read_barrier().await.is_ok() {
-                deadlines.restart();
+            if replica.read_barrier().await.is_ok() {
+                observe(Contact::now(replica));
             }
             return;
         }
         // While there was no quorum, the members could not deliver their clients' heartbeats. Give those
         // heartbeats time to arrive before expiring any session.
         sleep(SESSION_TICK).await;
+        observe(Contact::latest(replica));
+        observe(Contact::now(replica));
         let expiries =
             local.with_applied_state(|index, state| deadlines.mark_timed_out(index, state.sessions()));
         for Expiry { session, .. } in expiries.iter().filter(|ending| ending.is_new) {

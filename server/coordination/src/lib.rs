@@ -7,6 +7,7 @@
 //! - [`serving`]: moves clients away from a stale member;
 //! - [`heartbeat`]: batches session heartbeats for the leader; [`deadlines`], [`expiry`]: expire sessions;
 //! - `node_deadlines`, `node_expiry`: expire TTL and container nodes;
+//! - [`outages`]: keeps the time without a quorum from counting against timers;
 //! - `kv_sessions`: opens Consul's sessions, and enforces their health checks;
 //! - `leader`: fences leader-only work by term; `system_nodes`: nodes that the server maintains;
 //! - [`access`]: enforces the access policy, and ends revoked access;
@@ -30,6 +31,7 @@ pub mod locks;
 mod next_due;
 mod node_deadlines;
 mod node_expiry;
+pub mod outages;
 pub mod read;
 pub mod serving;
 mod system_nodes;

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::Sessions;
 use crate::node_deadlines::{NodeDeadlines, Queue};
+use crate::outages::{Contact, QuorumClock};
 
 /// How often a member updates the deadlines, and the leader removes TTL nodes.
 const TICK: Duration = Duration::from_secs(1);
@@ -27,12 +28,14 @@ impl Sessions<'_> {
     /// Runs the timers of TTL and container nodes until the member stops.
     pub(super) async fn run_node_expiry(self) {
         let (local, replica) = (&self.0.shared.local, &self.0.shared.replica);
-        let (mut deadlines, clock) = (NodeDeadlines::default(), Instant::now());
+        let (mut deadlines, mut clock) =
+            (NodeDeadlines::default(), QuorumClock::start(Contact::latest(replica)));
         let mut containers_next = Instant::now();
         loop {
             // On the shared ticker, a TTL of whole seconds would end just after a tick, and wait for the next.
             let tick = if replica.is_leader() { sleep(TICK) } else { replica.ticker().next(TICK) };
             tick.await;
+            clock.tick(TICK, Contact::latest(replica));
             for _ in 0..local.with_state(State::expirable_changes).div_ceil(CHANGES_PER_STEP) {
                 local
                     .with_state_mut(|state| deadlines.take_changes(state, CHANGES_PER_STEP, clock.elapsed()));
@@ -55,7 +58,7 @@ impl Sessions<'_> {
         term: u64,
         deadlines: &mut NodeDeadlines,
         queue: Queue,
-        clock: &Instant,
+        clock: &QuorumClock,
     ) -> bool {
         if !deadlines.any_due(queue, clock.elapsed()) {
             return true;

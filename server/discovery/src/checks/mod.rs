@@ -4,7 +4,8 @@
 //! Only the leader schedules checks. It writes an instance's record only when a check's health changes. A new
 //! leader starts from the stored records and restarts all timers, so a leader change alone does not affect
 //! any instance. Checks continue while results are being written, so a slow Raft log does not make an
-//! instance look unhealthy.
+//! instance look unhealthy. A TTL check expires only after a quorum round, which shows whether an
+//! [outage](quorate_coordination::outages) kept its heartbeats from arriving.
 //!
 //! - `scheduler` decides what the leader probes and writes, and `tracked` holds its state per instance.
 //! - `removal` decides when instances are removed, and protects against removing many at once.
@@ -34,12 +35,13 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use quorate_coordination::outages::{Contact, OutageDetector};
 use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::registry::{CheckState, Entry, HealthCheck, ServiceName, registration};
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 pub use self::operations::{CheckResult, LastResult};
 pub use self::probing::{ProbeResult, Prober};
@@ -53,9 +55,6 @@ use crate::Discovery;
 
 /// How often the leader scans the registry for changes and overdue instances.
 const SCAN_INTERVAL: Duration = Duration::from_millis(100);
-/// If a periodic scan runs at least this late, the leader assumes that its process was paused and missed
-/// heartbeats, and extends the deadlines of TTL checks.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// Maximum number of concurrent result writes. Further results are queued, at most one per instance.
 const WRITES_MAX: usize = 64;
 /// Maximum number of concurrent requests that fetch the latest health check results from the leader. Further
@@ -136,10 +135,11 @@ impl Discovery {
         let (mut probes, mut writes) = (FuturesUnordered::new(), FuturesUnordered::new());
         let mut queue = ProbeQueue::new(probes_max);
         let (mut next_scan, mut changes_seen) = (Instant::now(), None);
+        let (mut outages, mut quorum_round) = (OutageDetector::start(), FuturesUnordered::new());
         loop {
             let now = Instant::now();
             if now >= next_scan {
-                self.scan(&mut changes_seen, now, now - next_scan);
+                self.scan(&mut changes_seen, &mut outages, now);
                 next_scan = now + SCAN_INTERVAL;
             }
             let wake = checks.with_scheduler(|scheduler| {
@@ -159,7 +159,20 @@ impl Discovery {
                 }
                 scheduler.wake(next_scan)
             });
+            let deadline = checks.with_scheduler(|scheduler| scheduler.next_deadline()).flatten();
+            if quorum_round.is_empty() && deadline.is_some_and(|deadline| deadline <= now) {
+                quorum_round.push(self.confirm_quorum());
+            }
+            let wake = wake.into_iter().chain(deadline.filter(|deadline| *deadline > now)).min();
             tokio::select! {
+                Some(started) = quorum_round.next(), if !quorum_round.is_empty() => {
+                    checks.with_scheduler(|scheduler| {
+                        if let Some(outage) = outages.observe(Contact::now(self.coordinator.replica())) {
+                            scheduler.postpone(outage);
+                        }
+                        scheduler.expire_checks(started, Instant::now());
+                    });
+                }
                 Some((probe, result)) = probes.next(), if !probes.is_empty() => {
                     queue.finish(&probe.key.0);
                     checks.with_scheduler(|scheduler| scheduler.record_result(&probe, &result, Instant::now()));
@@ -175,19 +188,32 @@ impl Discovery {
         }
     }
 
+    /// Waits until a quorum has confirmed this leader, and returns when the wait began.
+    async fn confirm_quorum(&self) -> Instant {
+        let started = Instant::now();
+        while self.coordinator.replica().read_barrier().await.is_err() {
+            sleep(SCAN_INTERVAL).await;
+        }
+        started
+    }
+
     /// Runs one periodic scan: passes changed services to the scheduler, and queues the writes that are due,
-    /// such as the removal of an instance that has been failing for too long. `delay` is how late this scan
-    /// started.
-    fn scan(&self, changes_seen: &mut Option<u64>, now: Instant, delay: Duration) {
+    /// such as the removal of an instance that has been failing for too long.
+    fn scan(&self, changes_seen: &mut Option<u64>, outages: &mut OutageDetector, now: Instant) {
+        let contact = Contact::latest(self.coordinator.replica());
+        let outage = outages.observe(contact);
         self.shared.checks.with_scheduler(|scheduler| {
-            if delay >= PAUSE_MIN {
-                scheduler.extend_deadlines(now + delay.min(PAUSE_MIN));
+            if let Some(outage) = outage {
+                scheduler.postpone(outage);
             }
             let changes = self.directory_changes();
             if changes.is_some() && changes != std::mem::replace(changes_seen, changes) {
                 scheduler.sync(&self.services(), now);
             }
-            scheduler.queue_overdue(self.is_extended(), now);
+            // A removal that is proposed during an outage would commit after it.
+            if contact.is_recent() || outage.is_some() {
+                scheduler.queue_overdue(self.is_extended(), now);
+            }
         });
     }
 

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_coordination::outages::{OnOutage, Outage};
 use quorate_core::id::Zxid;
 use quorate_core::registry::{CheckState, Entry, Health, HealthCheck, Mode, Service, ServiceName};
 use quorate_core::ring::hash_key;
@@ -40,7 +41,20 @@ pub(super) struct Scheduler {
 }
 
 /// Checks in the order of their due times, each with its index among the instance's checks.
-type DueChecks = BTreeSet<(Instant, InstanceKey, usize)>;
+type DueQueue = BTreeSet<(Instant, InstanceKey, usize)>;
+
+/// The next probes, and the deadlines of TTL checks. Only probes continue without a quorum.
+#[derive(Debug, Default)]
+struct DueChecks {
+    probes: DueQueue,
+    deadlines: DueQueue,
+}
+
+impl DueChecks {
+    fn queue_of(&mut self, check: &TrackedCheck) -> &mut DueQueue {
+        if check.stored.ttl_ms().is_some() { &mut self.deadlines } else { &mut self.probes }
+    }
+}
 
 #[derive(Debug)]
 struct TrackedService {
@@ -75,10 +89,14 @@ pub(super) enum Update {
 }
 
 impl Scheduler {
-    /// Returns when the scheduler must next run: when the earliest health check is due, or at `next_scan` if
-    /// that is sooner.
+    /// Returns when the earliest probe is due, or `next_scan` if that is sooner.
     pub(super) fn wake(&self, next_scan: Instant) -> Instant {
-        self.due.first().map_or(next_scan, |(due, ..)| next_scan.min(*due))
+        self.due.probes.first().map_or(next_scan, |(due, ..)| next_scan.min(*due))
+    }
+
+    /// Returns the earliest deadline of a TTL check.
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.due.deadlines.first().map(|(due, ..)| *due)
     }
 
     /// Returns whether the instance of a queued probe is still registered at the same address.
@@ -137,26 +155,36 @@ impl Scheduler {
         }
     }
 
-    /// Returns the next probe that is due, and schedules the one after it. Also expires overdue TTL checks.
-    pub(super) fn next_probe(&mut self, now: Instant) -> Option<DueProbe> {
-        while self.due.first().is_some_and(|(due, ..)| *due <= now) {
-            let (due, key, index) = self.due.pop_first()?;
+    /// Expires the TTL checks whose deadlines had passed at `due_by`. A quorum must have responded since then.
+    pub(super) fn expire_checks(&mut self, due_by: Instant, now: Instant) {
+        while self.next_deadline().is_some_and(|due| due <= due_by)
+            && let Some((_, key, index)) = self.due.deadlines.pop_first()
+        {
             let Some(service) = self.services.get_mut(&key.0) else { continue };
             let Some(instance) = service.instances.get_mut(&key.1) else { continue };
             let Some(check) = instance.checks.get_mut(index) else { continue };
-            if let Some(ttl_ms) = check.stored.ttl_ms() {
-                let state =
-                    CheckState::new(Health::Critical, &format!("TTL expired: no heartbeat for {ttl_ms} ms"));
-                let is_change = is_change(&check.stored, &state);
-                check.unwritten = is_change.then(|| state.clone());
-                if check.last.as_ref().is_none_or(|(last, _)| *last != state) {
-                    check.last = Some((state, now));
-                }
-                schedule(&mut self.due, &key, index, check, is_change.then(|| now + EXPIRY_RETRY));
-                service.recount(&key.1);
-                self.queue_unwritten(&key);
-                continue;
+            let Some(ttl_ms) = check.stored.ttl_ms() else { continue };
+            let state =
+                CheckState::new(Health::Critical, &format!("TTL expired: no heartbeat for {ttl_ms} ms"));
+            let is_change = is_change(&check.stored, &state);
+            check.unwritten = is_change.then(|| state.clone());
+            if check.last.as_ref().is_none_or(|(last, _)| *last != state) {
+                check.last = Some((state, now));
             }
+            check.on_outage = OnOutage::Pause;
+            schedule(&mut self.due, &key, index, check, is_change.then(|| now + EXPIRY_RETRY));
+            service.recount(&key.1);
+            self.queue_unwritten(&key);
+        }
+    }
+
+    /// Returns the next probe that is due, and schedules the one after it.
+    pub(super) fn next_probe(&mut self, now: Instant) -> Option<DueProbe> {
+        while self.due.probes.first().is_some_and(|(due, ..)| *due <= now) {
+            let (due, key, index) = self.due.probes.pop_first()?;
+            let Some(service) = self.services.get_mut(&key.0) else { continue };
+            let Some(instance) = service.instances.get_mut(&key.1) else { continue };
+            let Some(check) = instance.checks.get_mut(index) else { continue };
             check.probes += 1;
             let pause = pause_after(&key, check);
             let is_probed = instance.entry.instance.mode != Mode::Maintenance;
@@ -209,19 +237,24 @@ impl Scheduler {
         // The update in flight may be this check's expiry, which that member does not see yet.
         check.unwritten = instance.has_pending_update.then(|| state.clone());
         check.last = Some((state, now));
+        check.on_outage = OnOutage::default();
         schedule(&mut self.due, key, index, check, Some(now + milliseconds(ttl_ms)));
         service.recount(&key.1);
     }
 
-    /// Postpones the deadlines of all TTL checks to at least `earliest`.
-    pub(super) fn extend_deadlines(&mut self, earliest: Instant) {
-        let overdue: Vec<_> = self.due.iter().take_while(|(due, ..)| *due < earliest).cloned().collect();
-        for (_, key, index) in overdue {
-            let instance =
-                self.services.get_mut(&key.0).and_then(|service| service.instances.get_mut(&key.1));
-            let check = instance.and_then(|instance| instance.checks.get_mut(index));
-            if let Some(check) = check.filter(|check| check.stored.ttl_ms().is_some()) {
-                schedule(&mut self.due, &key, index, check, Some(earliest));
+    /// Postpones the expiry of TTL checks and the removal of their instances, because no heartbeat could
+    /// succeed during the outage.
+    pub(super) fn postpone(&mut self, outage: Outage) {
+        for (name, service) in &mut self.services {
+            for (id, instance) in &mut service.instances {
+                for (index, check) in instance.checks.iter_mut().enumerate() {
+                    let Some(ttl_ms) = check.stored.ttl_ms() else { continue };
+                    let restarted = outage.end + milliseconds(ttl_ms);
+                    let due = check.due.map(|due| check.on_outage.postpone(due, restarted, outage));
+                    schedule(&mut self.due, &(name.clone(), id.clone()), index, check, due);
+                    check.critical_since =
+                        check.critical_since.map(|since| outage.end.min(since + outage.length));
+                }
             }
         }
     }
@@ -331,7 +364,7 @@ impl TrackedService {
         self.watched.remove(&key.1);
         for (index, check) in instance.checks.iter().enumerate() {
             if let Some(at) = check.due {
-                due.remove(&(at, key.clone(), index));
+                due.queue_of(check).remove(&(at, key.clone(), index));
             }
         }
         Some(instance)
@@ -346,6 +379,7 @@ fn schedule(
     check: &mut TrackedCheck,
     at: Option<Instant>,
 ) {
+    let due = due.queue_of(check);
     if let Some(earlier) = std::mem::replace(&mut check.due, at) {
         due.remove(&(earlier, key.clone(), index));
     }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_coordination::outages::Outage;
 use quorate_core::registry::{Catalog, Health, Instance, Mode, Probe};
 use quorate_core::tree::znode::Stat;
 
@@ -93,6 +94,7 @@ impl Fixture {
         for _ in 0..2 * seconds {
             self.now += Duration::from_millis(500);
             self.scheduler.queue_overdue(true, self.now);
+            self.scheduler.expire_checks(self.now, self.now);
             while let Some(probe) = self.scheduler.next_probe(self.now) {
                 self.respond(&probe);
             }
@@ -281,7 +283,7 @@ fn a_ttl_check_expires_only_without_heartbeats() {
     }
     assert_eq!((fixture.writes, fixture.probes), (0, 0));
     fixture.now += Duration::from_secs(3);
-    assert!(fixture.scheduler.next_probe(fixture.now).is_none());
+    fixture.scheduler.expire_checks(fixture.now, fixture.now);
     let (key, expiry) = fixture.scheduler.next_update().expect("the TTL has expired");
     // A heartbeat arrives while the expiry is being written.
     fixture.heartbeat("a1");
@@ -289,6 +291,22 @@ fn a_ttl_check_expires_only_without_heartbeats() {
     assert_eq!(fixture.instance("a1").health, Health::Critical);
     fixture.run(1);
     assert_eq!(fixture.instance("a1").health, Health::Passing);
+}
+
+#[test]
+fn repeated_outages_delay_the_expiry_and_removal_of_a_ttl_check_but_do_not_prevent_them() {
+    let mut ttl = check(Probe::Ttl { ttl_ms: 5000 }, 4000);
+    ttl.initial_health = Health::Passing;
+    let mut fixture = Fixture::new([checked("a1", ttl)]);
+    fixture.run(4);
+    let (passing, critical) = (Some(Health::Passing), Some(Health::Critical));
+    for expected in [passing, passing, critical, critical, None] {
+        let length = Duration::from_secs(60);
+        fixture.now += length;
+        fixture.scheduler.postpone(Outage { end: fixture.now, length });
+        fixture.run(2);
+        assert_eq!(fixture.healths().get("a1").copied(), expected);
+    }
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quorate_coordination::outages::OnOutage;
 use quorate_core::registry::health_check::CHECKS_MAX;
 use quorate_core::registry::{CheckState, Entry, Health, HealthCheck, Mode};
 use tokio::time::Instant;
@@ -36,6 +37,8 @@ pub(super) struct TrackedCheck {
     pub(super) probes: u64,
     /// When the next probe is due, or when the TTL expires.
     pub(super) due: Option<Instant>,
+    /// What an outage of the quorum does to a TTL check's deadline.
+    pub(super) on_outage: OnOutage,
     /// The last probe result, heartbeat or expiry, and its time.
     pub(super) last: Option<(CheckState, Instant)>,
     /// A new state that has not been written yet.
@@ -117,6 +120,7 @@ impl TrackedCheck {
             results,
             probes: 0,
             due: None,
+            on_outage: OnOutage::default(),
             last: None,
             unwritten: None,
             critical_since: None,
