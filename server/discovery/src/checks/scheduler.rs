@@ -38,6 +38,8 @@ pub(super) struct Scheduler {
     updates: VecDeque<(InstanceKey, Option<Zxid>)>,
     /// After a write was rejected as `Overloaded`, updates are paused until the first scan after this time.
     backoff_until: Option<Instant>,
+    /// Whether the last scan had no instance to examine, and no instance has changed or had a result since.
+    is_idle: bool,
 }
 
 /// Checks in the order of their due times, each with its index among the instance's checks.
@@ -129,6 +131,7 @@ impl Scheduler {
         if Arc::ptr_eq(&tracked.synced, service) {
             return;
         }
+        self.is_idle = false;
         let delta = service.since(&tracked.synced);
         tracked.synced = service.clone();
         for id in delta.removed {
@@ -174,6 +177,7 @@ impl Scheduler {
             check.on_outage = OnOutage::Pause;
             schedule(&mut self.due, &key, index, check, is_change.then(|| now + EXPIRY_RETRY));
             service.recount(&key.1);
+            self.is_idle = false;
             self.queue_unwritten(&key);
         }
     }
@@ -224,6 +228,7 @@ impl Scheduler {
         check.unwritten = check.results.count(&check.stored, result).then(|| state.clone());
         check.last = Some((state, now));
         service.recount(&probe.key.1);
+        self.is_idle = false;
         self.queue_unwritten(&probe.key);
     }
 
@@ -240,6 +245,7 @@ impl Scheduler {
         check.on_outage = OnOutage::default();
         schedule(&mut self.due, key, index, check, Some(now + milliseconds(ttl_ms)));
         service.recount(&key.1);
+        self.is_idle = false;
     }
 
     /// Postpones the expiry of TTL checks and the removal of their instances, because no heartbeat could
@@ -266,10 +272,14 @@ impl Scheduler {
     /// panic mode.
     pub(super) fn queue_overdue(&mut self, may_withhold: bool, now: Instant) {
         self.backoff_until.take_if(|until| *until <= now);
+        if std::mem::replace(&mut self.is_idle, true) {
+            return;
+        }
         let mut total = Failures::default();
         self.services.values().for_each(|service| total.add(service.failures));
         for (name, service) in &mut self.services {
             service.guard.update(name, service.failures, total, now);
+            self.is_idle &= service.watched.is_empty();
             for id in &service.watched {
                 let Some(instance) = service.instances.get_mut(id) else { continue };
                 if instance.has_pending_update {
