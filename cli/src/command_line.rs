@@ -206,6 +206,13 @@ mod tests {
     }
 
     #[test]
+    fn a_version_that_has_wrapped_is_accepted() {
+        for command in ["set /a x", "delete /a", "acl set /a world:anyone:r"] {
+            parse(&format!("quorate {command} --version {}", i32::MIN)).expect(command);
+        }
+    }
+
+    #[test]
     fn version_minus_one_is_accepted() {
         let arguments = parse("quorate set /a x --version -1").expect("parses");
         let Command::Set(set) = arguments.command else { panic!("expected the set command") };

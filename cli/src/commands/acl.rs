@@ -37,7 +37,7 @@ enum AclCommand {
         #[arg(required = true, value_name = "ENTRY")]
         entries: Vec<AclArgument>,
         /// Set the ACL only if it has this version; -1 matches any version.
-        #[arg(long, allow_negative_numbers = true, value_parser = clap::value_parser!(i32).range(-1..))]
+        #[arg(long, allow_negative_numbers = true)]
         version: Option<i32>,
     },
 }

@@ -28,7 +28,7 @@ pub struct DeleteArguments {
     /// Path of the node.
     path: String,
     /// Delete the node only if it has this version; -1 matches any version.
-    #[arg(long, allow_negative_numbers = true, value_parser = clap::value_parser!(i32).range(-1..))]
+    #[arg(long, allow_negative_numbers = true)]
     version: Option<i32>,
     /// Also delete all descendants: atomically for up to 100,000 nodes, otherwise in batches.
     #[arg(short, long)]

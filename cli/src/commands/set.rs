@@ -20,7 +20,7 @@ pub struct SetArguments {
     #[arg(allow_negative_numbers = true)]
     data: DataArgument,
     /// Set the data only if the node has this version; -1 matches any version.
-    #[arg(long, allow_negative_numbers = true, value_parser = clap::value_parser!(i32).range(-1..))]
+    #[arg(long, allow_negative_numbers = true)]
     pub version: Option<i32>,
 }
 
