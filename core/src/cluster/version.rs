@@ -13,10 +13,10 @@
 use std::fmt;
 
 /// The newest cluster version that this build supports. All older versions are supported too.
-pub const NEWEST_VERSION: ClusterVersion = ClusterVersion(4);
+pub const NEWEST_VERSION: ClusterVersion = ClusterVersion(5);
 
 /// The release that introduced each cluster version, starting with version 1.
-const RELEASES: [&str; NEWEST_VERSION.0 as usize] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0"];
+const RELEASES: [&str; NEWEST_VERSION.0 as usize] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"];
 
 /// A cluster version, which determines exactly how the state machine applies commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -158,6 +158,12 @@ impl ClusterVersion {
     /// Returns whether all members apply a ring's fixed points per weight. Since version 4.
     pub fn supports_fixed_points(self) -> bool {
         self.0 >= 4
+    }
+
+    /// Returns whether sequential creates fail for good once their parent has used all non-negative sequence
+    /// numbers. Since version 5.
+    pub fn limits_sequence_numbers(self) -> bool {
+        self.0 >= 5
     }
 
     /// Returns the release that introduced this version, if this build knows it.

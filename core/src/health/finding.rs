@@ -68,6 +68,8 @@ pub enum Cause {
     OpenAdministration,
     /// One of the endpoints that a client is configured with is unreachable, or belongs to another cluster.
     Endpoint,
+    /// A node is running out of numbers for its sequential children.
+    SequenceNumbers,
 }
 
 /// A problem that a health check found, or a check that could not be completed.
@@ -139,6 +141,7 @@ impl Cause {
             Cause::Link => "link",
             Cause::OpenAdministration => "open_administration",
             Cause::Endpoint => "endpoint",
+            Cause::SequenceNumbers => "sequence_numbers",
         }
     }
 }

@@ -70,12 +70,24 @@ pub(super) fn of_member(
     }
 }
 
+fn low_sequence(path: &str, remaining: u32) -> Finding {
+    let what =
+        format!("{path} has {remaining} sequence numbers left; locks and queues there fail without them");
+    // A warning about a node that cannot be deleted would never end.
+    let (severity, remedy) = match crate::tree::path::is_reserved(path) {
+        true => (Severity::Note, "create sequential nodes under another parent"),
+        false => (Severity::Warning, "once the node has no children, delete it and create it again"),
+    };
+    Finding::new(severity, Cause::SequenceNumbers, what, remedy)
+}
+
 /// Checks for cluster-wide problems, such as mixed releases or stalled backups, and appends them to
 /// `findings`.
 pub(super) fn of_cluster(view: &ClusterView, findings: &mut Vec<Finding>) {
     findings.extend(different_data(view));
     findings.extend(releases(view));
     backups(view, findings);
+    findings.extend(view.low_sequences.iter().map(|(path, remaining)| low_sequence(path, *remaining)));
     for link in view.links.iter().filter(|link| link.is_stale || !link.problem.is_empty()) {
         let name = &link.name;
         let what = match link.is_stale {

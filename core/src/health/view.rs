@@ -24,6 +24,8 @@ pub struct ClusterView {
     /// The status of each link, which is a connection that imports services and configuration from another
     /// cluster.
     pub links: Vec<Link>,
+    /// The path and the remaining sequence numbers of the nodes that are closest to running out of them.
+    pub low_sequences: Vec<(String, u32)>,
     /// Each member's state digest at one common log index, by member id; `None` for a member that sent no
     /// digest. The map is empty if digests were not compared.
     pub digests: BTreeMap<u64, Option<Vec<u8>>>,

@@ -182,7 +182,12 @@ impl State {
         // Within an import, another czxid means that the source deleted the node and created it again.
         let is_replaced = is_imported && image.czxid != live.czxid;
         if existing == Existing::Merge && (!is_replaced || path::is_reserved(&image.path)) {
+            let highest = image.sequence.cast_unsigned().max(live.sequence.cast_unsigned());
             image = image.merged_into(&live, transaction.zxid, transaction.time);
+            if self.cluster_version().limits_sequence_numbers() {
+                // The counter does not wrap, so an exhausted one is later than any other.
+                image.sequence = highest.cast_signed();
+            }
         }
         if image != live {
             self.overwrite(transaction, slot, &live, &image);
@@ -213,8 +218,9 @@ impl State {
             .insert(slot, &NewNode { parent, name, kind, acl, data, zxid: image.czxid, time: image.ctime });
         self.set_metadata(slot, image);
         if updates_parent {
+            let creates = self.incremented_creates(parent);
             let parent = self.tree.node_mut(parent);
-            (parent.pzxid, parent.creates) = (transaction.zxid, parent.creates.wrapping_add(1));
+            (parent.pzxid, parent.creates) = (transaction.zxid, creates);
         }
         self.finish_insert(transaction, slot, &image.path, image.data.as_ref());
         true

@@ -38,6 +38,7 @@ mod released_errors;
 mod request_tests;
 mod requests;
 mod restore;
+mod sequences;
 mod session_import;
 mod session_ops;
 #[cfg(test)]

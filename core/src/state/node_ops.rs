@@ -71,7 +71,7 @@ impl State {
         self.require(parent, Permissions::CREATE, transaction, &create.path)?;
         let numbered;
         let path = if create.mode.is_sequential() {
-            numbered = format!("{}{:010}", create.path, self.tree.node(parent).creates);
+            numbered = format!("{}{:010}", create.path, self.sequence_number(parent)?);
             &numbered
         } else {
             &create.path

@@ -49,7 +49,7 @@ pub(super) struct Transaction<'a> {
 
 /// An entry of the undo log.
 pub(super) enum Undo {
-    Created { slot: Slot, parent_pzxid: Zxid },
+    Created { slot: Slot, parent_pzxid: Zxid, parent_creates: i32 },
     Removed { removed: Removed, parent: Slot, parent_pzxid: Zxid },
     Data { slot: Slot, data: Option<Bytes>, mzxid: Zxid, mtime: Timestamp, version: i32 },
 }
@@ -87,12 +87,13 @@ impl State {
         let name = crate::tree::path::last_name(path);
         let (zxid, time) = (transaction.zxid, transaction.time);
         self.tree.insert(slot, &NewNode { parent, name, kind, acl, data, zxid, time });
+        let (parent_creates, creates) = (self.tree.node(parent).creates, self.incremented_creates(parent));
         let node = self.tree.node_mut(parent);
         let parent_pzxid = std::mem::replace(&mut node.pzxid, zxid);
         if !is_injected(InjectedBug::CountersNotIncremented) {
-            node.creates = node.creates.wrapping_add(1);
+            node.creates = creates;
         }
-        transaction.push_undo(|| Undo::Created { slot, parent_pzxid });
+        transaction.push_undo(|| Undo::Created { slot, parent_pzxid, parent_creates });
         self.finish_insert(transaction, slot, path, create.data.as_ref());
         slot
     }
@@ -171,7 +172,7 @@ impl State {
         }
         for undo in transaction.undo.take().into_iter().flatten().rev() {
             match undo {
-                Undo::Created { slot, parent_pzxid } => {
+                Undo::Created { slot, parent_pzxid, parent_creates } => {
                     let parent = self.tree.node(slot).parent;
                     self.recount_session(slot, false);
                     let removed = self.tree.remove(slot);
@@ -179,7 +180,7 @@ impl State {
                     self.release_acl(removed.acl());
                     let node = self.tree.node_mut(parent);
                     node.pzxid = parent_pzxid;
-                    node.creates = node.creates.wrapping_sub(1);
+                    node.creates = parent_creates;
                 }
                 Undo::Removed { removed, parent, parent_pzxid } => {
                     // Deleting the node only scheduled the release of its ACL for commit time, so cancel that

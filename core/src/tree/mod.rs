@@ -33,6 +33,8 @@ use slab::Slab;
 
 /// The slot of the root node, `/`.
 pub(crate) const ROOT: Slot = 0;
+/// The create counter at which a node has used half of its sequence numbers.
+const COUNTER_HIGH: u32 = 1 << 30;
 
 /// Node data that is too large to be stored inline with the node's name.
 #[derive(Clone, Debug)]
@@ -95,6 +97,8 @@ pub(crate) struct Tree {
     /// The slots in which a TTL or container node was loaded, changed or removed, and which
     /// [`Tree::take_expirable_change`] has not returned since. Not replicated.
     expirable_changes: BTreeSet<Slot>,
+    /// The slots of the nodes whose create counter has reached [`COUNTER_HIGH`].
+    high_counters: BTreeSet<Slot>,
     count: u64,
     data_bytes: u64,
     /// The nodes that were loaded from disk, but whose large data has not been loaded yet. Maps each node's
@@ -117,6 +121,7 @@ impl Tree {
             large: BTreeMap::new(),
             expirable: BTreeSet::new(),
             expirable_changes: BTreeSet::new(),
+            high_counters: BTreeSet::new(),
             count: 0,
             data_bytes: 0,
             large_expected: BTreeMap::new(),
@@ -165,10 +170,20 @@ impl Tree {
 
     /// Updates the indexes that depend on a node's metadata, after the node in `slot` was loaded or changed.
     pub fn reindex(&mut self, slot: Slot) {
-        let Some(node) = self.slab.get(slot) else { return };
-        if matches!(node.kind(), Kind::Container | Kind::Ttl(_)) {
+        let node = self.slab.get(slot);
+        if node.is_some_and(|node| matches!(node.kind(), Kind::Container | Kind::Ttl(_))) {
             self.expirable_changes.insert(slot);
         }
+        if node.is_some_and(|node| node.creates.cast_unsigned() >= COUNTER_HIGH) {
+            self.high_counters.insert(slot);
+        } else {
+            self.high_counters.remove(&slot);
+        }
+    }
+
+    /// Returns the slots of the nodes that have used at least half of their sequence numbers.
+    pub fn high_counters(&self) -> impl Iterator<Item = Slot> + '_ {
+        self.high_counters.iter().copied()
     }
 
     /// Marks all TTL and container nodes as changed.

@@ -38,6 +38,7 @@ mod registry_bad_input;
 mod relay;
 mod rolling_upgrade;
 mod run;
+mod sequence_end;
 mod session_move;
 mod stale_member;
 mod stalled_disk;

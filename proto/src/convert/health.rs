@@ -107,6 +107,7 @@ fn view(response: &v1::HealthResponse) -> ClusterView {
         is_stale: link.is_stale,
     };
     let digest = |of: &v1::MemberDigest| (of.member_id, (!of.digest.is_empty()).then(|| of.digest.to_vec()));
+    let low_sequences = status.diagnostics.iter().flat_map(|own| &own.low_sequences);
     ClusterView {
         now: Timestamp(response.time_ms),
         reporter: status.member_id,
@@ -115,6 +116,7 @@ fn view(response: &v1::HealthResponse) -> ClusterView {
         cluster_version: status.rules_version,
         backups: status.backups.iter().map(backup).collect(),
         links: response.links.iter().map(link).collect(),
+        low_sequences: low_sequences.map(|low| (low.path.clone(), low.remaining)).collect(),
         digests: response.digests.iter().map(digest).collect(),
     }
 }

@@ -2018,6 +2018,19 @@ pub struct Diagnostics {
     /// The usual duration of a synced write to the member's log. Absent before its first write.
     #[prost(uint64, optional, tag = "11")]
     pub sync_us: ::core::option::Option<u64>,
+    /// Up to ten nodes that have used at least half of their sequence numbers, those with the fewest left first.
+    #[prost(message, repeated, tag = "12")]
+    pub low_sequences: ::prost::alloc::vec::Vec<LowSequence>,
+}
+/// A node that is running out of numbers for its sequential children.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LowSequence {
+    /// The path of the node.
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    /// How many more children can be created before sequential creates fail.
+    #[prost(uint32, tag = "2")]
+    pub remaining: u32,
 }
 /// A member's measurements of one peer.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -17,6 +17,8 @@ use super::Peer;
 
 /// Maximum number of members that are tracked and reported as removed from the cluster but still running.
 const REMOVED_RUNNING_MAX: usize = 16;
+/// Maximum number of nodes that a status lists as running out of sequence numbers.
+const LOW_SEQUENCES_MAX: usize = 10;
 
 impl Monitor {
     /// Returns this member's status.
@@ -107,6 +109,12 @@ impl Monitor {
         let stalls = self.sample_progress();
         let (members, membership_index) = self.coordinator().replica().committed_members();
         let others = self.other_members();
+        let low_sequences = self.coordinator().view().with_state(|state| {
+            state
+                .low_sequences(LOW_SEQUENCES_MAX)
+                .map(|(path, remaining)| v1::LowSequence { path, remaining })
+                .collect()
+        });
         let observed = self.observed();
         let peers = others.into_iter().map(|MemberId(id)| {
             let replication = stalls.replication.get(&id).copied().unwrap_or_default();
@@ -133,6 +141,7 @@ impl Monitor {
             member_ids: members.iter().map(|member| member.id.0).collect(),
             peers: peers.collect(),
             removed_running: observed.removed_running.keys().copied().collect(),
+            low_sequences,
         }
     }
 
