@@ -20,6 +20,7 @@ pub(crate) struct AclTable {
     /// The id that `acquire` returned most recently. `acquire` compares with this ACL first, to avoid a map
     /// lookup: nodes that are created in a row usually have the same ACL.
     latest: AclId,
+    total_weight: u64,
 }
 
 #[derive(Debug)]
@@ -45,6 +46,16 @@ impl AclTable {
     /// Returns the estimated size of the ACL in bytes. All members compute the same estimate.
     pub fn weight(&self, id: AclId) -> u64 {
         self.entry(id).weight
+    }
+
+    /// Returns the estimated size of all ACLs in bytes.
+    pub fn total_weight(&self) -> u64 {
+        self.total_weight
+    }
+
+    /// Returns an id above all ids in use.
+    pub fn id_end(&self) -> AclId {
+        self.entries.len() as AclId
     }
 
     /// Returns whether the id is in use.
@@ -95,6 +106,7 @@ impl AclTable {
     pub fn remove(&mut self, id: AclId) {
         if let Some(entry) = self.entries[id as usize].take() {
             self.by_list.remove(&entry.list);
+            self.total_weight -= entry.weight;
             self.unused.insert(id);
         }
     }
@@ -125,6 +137,7 @@ impl AclTable {
         self.by_list.insert(Arc::clone(&list), id);
         let weigh = |entry: &AclEntry| ENTRY_BYTES + entry.scheme.len() + entry.id.len();
         let weight = list.iter().map(weigh).sum::<usize>() as u64;
+        self.total_weight += weight;
         self.entries[id as usize] = Some(Interned { list, weight, users: 0 });
     }
 

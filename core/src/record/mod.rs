@@ -42,8 +42,8 @@ pub struct RecordWrite {
     pub value: Option<Bytes>,
 }
 
-/// Identifies a record, including all of its parts.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// Identifies a record, including all of its parts. Ids sort like their keys.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum RecordId {
     Meta,
     Settings,
@@ -178,7 +178,7 @@ mod tests {
     #[test]
     fn keys_sort_in_record_order_and_round_trip() {
         let keys: Vec<Bytes> = ids().iter().flat_map(|id| [id.key(0), id.key(1), id.key(300)]).collect();
-        assert!(keys.is_sorted());
+        assert!(keys.is_sorted() && ids().is_sorted());
         for id in ids() {
             assert_eq!(RecordId::parse(&id.key(300)), Ok((id, 300)));
         }

@@ -209,6 +209,11 @@ impl Session {
         HEAD_BYTES + 10 + self.reply_bytes + self.replies.len() * 5 + kv.len()
     }
 
+    /// Returns the total size of the cached replies.
+    pub fn cached_bytes(&self) -> u64 {
+        self.reply_bytes as u64
+    }
+
     /// Appends the value of the session's record.
     pub fn encode(&self, out: &mut Vec<u8>) {
         self.encode_head(out);

@@ -14,6 +14,7 @@
 //!   still cannot take effect twice.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
 use sha2::{Digest as _, Sha256};
 
@@ -177,6 +178,11 @@ impl RequestTable {
     /// Returns the number of entries.
     pub fn count(&self) -> u64 {
         self.entries.len() as u64
+    }
+
+    /// Returns the lowest request id within the lower bound `from`.
+    pub fn first_id(&self, from: Bound<&RequestId>) -> Option<&RequestId> {
+        self.entries.range::<RequestId, _>((from, Bound::Unbounded)).next().map(|(id, _)| id)
     }
 
     /// Returns the cached reply for a request id.

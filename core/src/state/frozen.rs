@@ -274,8 +274,6 @@ impl State {
             frozen.emit(RecordId::Meta, 0, Some(meta));
         } else if let Some(settings) = frozen.settings.take() {
             frozen.emit(RecordId::Settings, 0, Some(settings));
-        } else if let Some(cluster) = frozen.cluster.take() {
-            frozen.emit(RecordId::Cluster, self.journal.cluster_parts, Some(cluster));
         } else if let Some((id, parts, saved)) = frozen.acls.next() {
             let live = || self.acls.contains(id).then(|| self.acls.list(id).clone());
             let list = saved.unwrap_or_else(live);
@@ -309,6 +307,8 @@ impl State {
                 Bytes::copy_from_slice(&block.bytes()[..length])
             });
             frozen.emit(RecordId::Changes(number), 0, value);
+        } else if let Some(cluster) = frozen.cluster.take() {
+            frozen.emit(RecordId::Cluster, self.journal.cluster_parts, Some(cluster));
         } else {
             return false;
         }

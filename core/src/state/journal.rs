@@ -11,6 +11,7 @@ use std::ops::Range;
 
 use super::digest_scan::DigestScan;
 use super::frozen::Frozen;
+use super::full_view::FullView;
 use super::records::{cluster_element, encode_node, encode_settings};
 use super::{Digest, State};
 use crate::access::acl::AclEntry;
@@ -37,6 +38,9 @@ pub(super) struct Journal {
     pub mark: Mark,
     pub dirty: Dirty,
     pub frozen: Option<Box<Frozen>>,
+    pub full_view: Option<Box<FullView>>,
+    /// The total size of all sessions' cached replies.
+    pub reply_bytes: u64,
     pub scan: DigestScan,
     /// The nodes modified by the current command. Their hashes are added back to the digest when it ends.
     touched: Vec<Slot>,
@@ -77,6 +81,8 @@ impl Default for Journal {
             mark: Mark::Even,
             dirty: Dirty::default(),
             frozen: None,
+            full_view: None,
+            reply_bytes: 0,
             scan: DigestScan::default(),
             touched: Vec::new(),
             meta_hash: 0,
@@ -125,6 +131,7 @@ impl State {
     /// saves its old value if a running checkpoint still needs it. Must be called before the node is created,
     /// modified or deleted.
     pub(super) fn touch_node(&mut self, slot: Slot) {
+        self.preserve(RecordId::Node(slot));
         let node = self.tree.node(slot);
         let mark = node.mark();
         let is_dirty = mark == self.journal.mark;
@@ -169,6 +176,7 @@ impl State {
         if !was_large && data.is_none_or(|data| data.len() <= INLINE_DATA_MAX) {
             return;
         }
+        self.preserve(RecordId::Data(slot));
         let old = self.tree.large(slot);
         let parts = old.map_or(0, |old| part_count(old.data.len()));
         self.journal.dirty.data.entry(slot).or_insert(parts);
@@ -181,6 +189,9 @@ impl State {
     pub(super) fn acquire_acl(&mut self, list: &[AclEntry]) -> AclId {
         let (id, is_new) = self.acls.acquire(list);
         if is_new {
+            if let Some(view) = &mut self.journal.full_view {
+                view.save(RecordId::Acl(id), || None);
+            }
             self.journal.dirty.acls.entry(id).or_insert(0);
             if let Some(frozen) = &mut self.journal.frozen {
                 frozen.acls.save(id, || None);
@@ -196,6 +207,7 @@ impl State {
         if !self.acls.release(id) {
             return;
         }
+        self.preserve(RecordId::Acl(id));
         let hash = self.acl_element(id);
         self.journal.subtract(hash);
         let list = self.acls.list(id);
@@ -209,6 +221,8 @@ impl State {
 
     /// Adds a newly opened session.
     pub(super) fn add_session(&mut self, id: SessionId, mut session: Session) {
+        self.preserve(RecordId::Session(id));
+        self.journal.reply_bytes += session.cached_bytes();
         // The frozen view may have yet to emit the deletion of an imported session with this id.
         if let Some(frozen) = &mut self.journal.frozen {
             frozen.sessions.save(id, || None);
@@ -225,7 +239,9 @@ impl State {
         self.touch_session(id);
         if let Some(session) = self.sessions.get_mut(&id) {
             let old = session.hash();
+            self.journal.reply_bytes -= session.cached_bytes();
             edit(session, &mut self.journal.scratch);
+            self.journal.reply_bytes += session.cached_bytes();
             session.rehash(id, &mut self.journal.scratch);
             let new = session.hash();
             self.journal.subtract(old);
@@ -238,6 +254,7 @@ impl State {
         self.touch_session(id);
         if let Some(session) = self.sessions.remove(&id) {
             debug_assert!(session.ephemerals.is_empty());
+            self.journal.reply_bytes -= session.cached_bytes();
             self.journal.subtract(session.hash());
         }
     }
@@ -263,6 +280,7 @@ impl State {
     }
 
     fn insert_request(&mut self, id: &RequestId, entry: CachedRequest) {
+        self.preserve(RecordId::Request(id.clone()));
         let hash = request_element(id, &entry.reply, &mut self.journal.scratch);
         self.journal.add(hash);
         self.requests.insert(id.clone(), entry);
@@ -271,6 +289,7 @@ impl State {
     /// Removes a request id's entry from the deduplication table, and marks its record dirty for the next
     /// checkpoint.
     fn remove_request(&mut self, id: &RequestId) {
+        self.preserve(RecordId::Request(id.clone()));
         let Some(entry) = self.requests.remove(id) else { return };
         let hash = request_element(id, &entry.reply, &mut self.journal.scratch);
         self.journal.subtract(hash);
@@ -311,6 +330,9 @@ impl State {
         let with_acls = self.cluster_version().counts_acls_in_change_log();
         while let Some((number, block)) = self.changes.evict(self.settings.change_log_bytes, with_acls) {
             self.journal.subtract(block.hash);
+            if let Some(view) = &mut self.journal.full_view {
+                view.save(RecordId::Changes(number), || Some(block.bytes().to_vec().into()));
+            }
             for (acl, uses) in block.acls() {
                 for _ in 0..*uses {
                     self.release_acl(*acl);
@@ -381,12 +403,14 @@ impl State {
         let numbers = self.changes.numbers();
         self.journal.dirty.blocks_from = numbers.end.saturating_sub(1);
         self.journal.dirty.blocks_stored = numbers;
+        self.journal.reply_bytes = self.sessions.values().map(Session::cached_bytes).sum();
         self.journal.start();
         self.finish_command();
         self.journal.digest = self.recompute_digest().0;
     }
 
     fn touch_session(&mut self, id: SessionId) {
+        self.preserve(RecordId::Session(id));
         let Some(session) = self.sessions.get_mut(&id) else { return };
         if session.mark == self.journal.mark {
             return;

@@ -193,7 +193,8 @@ impl StateLoader {
             }
             RecordId::Node(slot) => self.accept_node(slot, &value),
             RecordId::Data(slot) => {
-                let accepted = self.state.tree.load_data(slot, Bytes::from(value));
+                // Copy the data, because the buffer's capacity can be twice its length.
+                let accepted = self.state.tree.load_data(slot, Bytes::copy_from_slice(&value));
                 accepted.map_err(LoadError::Inconsistent)
             }
             RecordId::Session(id) => {

@@ -10,8 +10,8 @@
 //!   correct, and lets a running checkpoint save the old value.
 //!
 //! Writes are in `node_ops`, `multi`, `bulk_write`, `kv`, `session_ops`, `internal_ops` and `quota`; reads are in
-//! `read` and `bulk_read`. Storage is in `journal` (change tracking), `frozen` (the point-in-time view that
-//! checkpoints read), `records` and `loader`.
+//! `read` and `bulk_read`. Storage is in `journal` (change tracking), `frozen` and `full_view` (the point-in-time
+//! views that checkpoints read), `records` and `loader`.
 
 mod accounts;
 mod authorization;
@@ -20,6 +20,7 @@ mod bulk_write;
 mod digest_scan;
 mod expirable;
 mod frozen;
+mod full_view;
 mod imports;
 mod internal_ops;
 mod journal;

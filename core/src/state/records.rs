@@ -14,6 +14,10 @@ use crate::tree::node::{DataStorage, NODE_HEAD_BYTES, Slot};
 pub(super) const RECORDS_VERSION: u8 = 1;
 
 const META_BYTES: usize = 1 + 6 * 8 + 4;
+/// The estimated stored size of a node, with its key and framing but without its name and data.
+const NODE_BYTES: u64 = 100;
+/// The estimated stored size of a session without its cached replies.
+const SESSION_BYTES: u64 = 256;
 
 /// Encodes the node in `slot` as the value of its storage record, and appends it to `out`. Returns false,
 /// appending nothing, if the slot is vacant.
@@ -89,45 +93,46 @@ pub(super) fn acl_parts(list: &[AclEntry]) -> u16 {
 impl State {
     /// Returns all records, sorted by key. Equal states produce identical bytes.
     pub fn all_records(&self) -> impl Iterator<Item = Record> + '_ {
-        let mut meta = Vec::new();
-        self.encode_meta(&mut meta);
-        let mut settings = Vec::new();
-        encode_settings(&self.settings, &mut settings);
-        let heads = [(RecordId::Meta, Bytes::from(meta)), (RecordId::Settings, settings.into())];
-        let acls = self.acls.ids().map(|id| (RecordId::Acl(id), encode_acl(self.acls.list(id)).into()));
-        let nodes = self.tree.occupied().map(|slot| {
-            let mut value = Vec::with_capacity(128);
-            encode_node(&self.tree, slot, &mut value);
-            (RecordId::Node(slot), value.into())
-        });
-        let data = self.tree.large_slots().map(|slot| {
-            let data = self.tree.large(slot).map_or(Bytes::new(), |large| large.data.clone());
-            (RecordId::Data(slot), data)
-        });
-        let sessions = self.sessions.iter().map(|(id, session)| {
-            let mut value = Vec::with_capacity(session.encoded_length_max());
-            session.encode(&mut value);
-            (RecordId::Session(*id), value.into())
-        });
-        let requests = self
-            .requests
-            .iter()
-            .map(|(id, entry)| (RecordId::Request(id.clone()), Bytes::copy_from_slice(&entry.reply)));
-        let blocks = self.changes.numbers().filter_map(|number| {
-            let block = self.changes.block(number)?;
-            Some((RecordId::Changes(number), Bytes::copy_from_slice(block.bytes())))
-        });
-        let cluster = self.cluster.encode().map(|value| (RecordId::Cluster, value.into()));
-        heads
+        [RecordId::Meta, RecordId::Settings]
             .into_iter()
-            .chain(acls)
-            .chain(nodes)
-            .chain(data)
-            .chain(sessions)
-            .chain(requests)
-            .chain(blocks)
-            .chain(cluster)
-            .flat_map(|(id, value)| id.parts(value))
+            .chain(self.acls.ids().map(RecordId::Acl))
+            .chain(self.tree.occupied().map(RecordId::Node))
+            .chain(self.tree.large_slots().map(RecordId::Data))
+            .chain(self.sessions.keys().copied().map(RecordId::Session))
+            .chain(self.requests.iter().map(|(id, _)| RecordId::Request(id.clone())))
+            .chain(self.changes.numbers().map(RecordId::Changes))
+            .chain([RecordId::Cluster])
+            .filter_map(|id| Some(id.parts(self.record(&id)?)))
+            .flatten()
+    }
+
+    /// Estimates the total size of all records with their keys, in constant time. Apply must not depend on it.
+    pub fn record_bytes(&self) -> u64 {
+        self.tree.count() * NODE_BYTES
+            + self.tree.name_bytes()
+            + self.tree.data_bytes()
+            + self.acls.total_weight()
+            + self.sessions.len() as u64 * SESSION_BYTES
+            + self.journal.reply_bytes
+            + self.requests.bytes()
+            + self.changes.bytes()
+    }
+
+    /// Returns the value of a record, or `None` if the record does not exist.
+    pub(super) fn record(&self, id: &RecordId) -> Option<Bytes> {
+        let mut value = Vec::with_capacity(128);
+        match id {
+            RecordId::Meta => self.encode_meta(&mut value),
+            RecordId::Settings => encode_settings(&self.settings, &mut value),
+            RecordId::Acl(id) => value = self.acls.contains(*id).then(|| encode_acl(self.acls.list(*id)))?,
+            RecordId::Node(slot) => return encode_node(&self.tree, *slot, &mut value).then(|| value.into()),
+            RecordId::Data(slot) => return self.tree.large(*slot).map(|large| large.data.clone()),
+            RecordId::Session(id) => self.sessions.get(id)?.encode(&mut value),
+            RecordId::Request(id) => value.extend_from_slice(&self.requests.get(id)?.reply),
+            RecordId::Changes(number) => value.extend_from_slice(self.changes.block(*number)?.bytes()),
+            RecordId::Cluster => value = self.cluster.encode()?,
+        }
+        Some(value.into())
     }
 
     /// Computes the digest from scratch, from the contents of all records.

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{LoadError, State, StateLoader};
+use super::State;
 use crate::cluster::version as cluster_version;
 use crate::cluster::{ClusterRecord, Indexes};
 use crate::id::{Position, SessionId, Timestamp, Zxid};
@@ -52,10 +52,7 @@ impl State {
     ///
     /// `old` is the id of the cluster that took the snapshot. It is needed only for snapshots from cluster
     /// version 1, which do not record that id.
-    ///
-    /// # Errors
-    /// Returns [`LoadError`] only if the state is internally inconsistent.
-    pub fn into_restored(mut self, id: u128, old: u128, now: Timestamp) -> Result<State, LoadError> {
+    pub fn into_restored(mut self, id: u128, old: u128, now: Timestamp) -> State {
         if self.cluster.is_retired() {
             self.cluster.imports.clear();
         }
@@ -92,12 +89,11 @@ impl State {
             imports: std::mem::take(&mut self.cluster.imports),
         };
         self.recount_quotas();
-        // Reload the state from its records to recompute the digest.
-        let mut loader = StateLoader::new();
-        for record in self.all_records() {
-            loader.push(&record.key, &record.value)?;
-        }
-        loader.finish()
+        self.reload_roles();
+        self.reload_tenants();
+        // The changes above bypass the journal, so recompute the digest.
+        self.start_clean();
+        self
     }
 }
 
@@ -143,7 +139,7 @@ mod tests {
         assert_eq!(upgrade(&mut one, 3, 3), Some(unique_id), "a repeated upgrade keeps the id");
         assert!(upgrade(&mut other, 3, 4).is_some_and(|id| id != unique_id));
         assert_eq!(one.cluster().id, other.cluster().id);
-        let restored = one.into_restored(8, 0, Timestamp(2)).expect("the state is consistent");
+        let restored = one.into_restored(8, 0, Timestamp(2));
         assert_eq!(restored.cluster().unique_id, Some(8));
         assert_eq!(restored.cluster().ancestors, [7, unique_id]);
     }
@@ -206,7 +202,7 @@ mod tests {
         apply(origin, create("/gone", CreateMode::Ephemeral));
         let before = state.zxid();
 
-        let mut restored = state.into_restored(8, 7, Timestamp(0)).expect("the state is consistent");
+        let mut restored = state.into_restored(8, 7, Timestamp(0));
         let exists = |path: &str| {
             let request = ReadRequest::Exists { path: path.into(), watch: None };
             restored.read(&request, &Caller { identities: &[], session: None }).is_ok()

@@ -291,6 +291,9 @@ fn a_reloaded_state_is_identical_and_behaves_identically() {
             assert_eq!(all(&reloaded), records);
             assert_eq!(reloaded.digest(), world.state.digest());
             assert_eq!(reloaded.counts(), world.state.counts());
+            assert_eq!(reloaded.record_bytes(), world.state.record_bytes());
+            let bytes = records.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum::<u64>();
+            assert!((bytes - bytes / 16..2 * bytes).contains(&reloaded.record_bytes()), "{bytes} bytes");
             world.twin = reloaded;
         }
     }
@@ -342,6 +345,26 @@ fn a_frozen_view_is_unaffected_by_later_commands() {
             }
         }
         assert_eq!(world.state.digest(), world.state.recompute_digest());
+    }
+}
+
+#[test]
+fn a_full_view_is_sorted_and_unaffected_by_later_commands() {
+    for seed in 40..46 {
+        let mut world = World::new(seed);
+        for round in 0..30 {
+            let (expected, mut found) = (Vec::from_iter(world.state.all_records()), Vec::new());
+            world.state.freeze_full_view();
+            while let Some(chunk) = world.state.full_view_chunk(world.random.pick(&[0, 500, 50_000])) {
+                found.extend(chunk);
+                for _ in 0..world.random.below(8) {
+                    world.step();
+                }
+            }
+            assert!(found == expected, "seed {seed} round {round}");
+        }
+        let restored = world.state.into_restored(8, 7, Timestamp(0));
+        assert_eq!(load(&all(&restored)).digest(), restored.digest());
     }
 }
 

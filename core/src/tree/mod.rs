@@ -101,6 +101,7 @@ pub(crate) struct Tree {
     high_counters: BTreeSet<Slot>,
     count: u64,
     data_bytes: u64,
+    name_bytes: u64,
     /// The nodes that were loaded from disk, but whose large data has not been loaded yet. Maps each node's
     /// slot to the length and hash that its data must have.
     large_expected: BTreeMap<Slot, (usize, u128)>,
@@ -124,6 +125,7 @@ impl Tree {
             high_counters: BTreeSet::new(),
             count: 0,
             data_bytes: 0,
+            name_bytes: 0,
             large_expected: BTreeMap::new(),
         }
     }
@@ -136,6 +138,11 @@ impl Tree {
     /// Returns the total size of all node data in bytes.
     pub fn data_bytes(&self) -> u64 {
         self.data_bytes
+    }
+
+    /// Returns the total length of all node names in bytes.
+    pub fn name_bytes(&self) -> u64 {
+        self.name_bytes
     }
 
     /// Returns the node in `slot`, which must be allocated.
@@ -204,6 +211,11 @@ impl Tree {
     /// Returns the slots of nodes with large data.
     pub fn large_slots(&self) -> impl Iterator<Item = Slot> + '_ {
         self.large.keys().copied()
+    }
+
+    /// Returns the lowest slot with large data that is at least `from`.
+    pub fn first_large_slot(&self, from: Slot) -> Option<Slot> {
+        self.large.range(from..).next().map(|(slot, _)| *slot)
     }
 
     /// Returns the node at `path`. The path is not validated: a malformed one matches no node. "" also
@@ -445,6 +457,7 @@ impl Tree {
     }
 
     fn link_child(&mut self, parent: Slot, child: Slot) {
+        self.name_bytes += u64::from(self.slab[child].name_length());
         let handle = self.slab[parent].children;
         self.slab[parent].children = self.children.insert(&self.slab, handle, child);
     }
@@ -452,6 +465,7 @@ impl Tree {
     fn unlink(&mut self, slot: Slot) {
         let parent = self.slab[slot].parent;
         if parent != NO_SLOT {
+            self.name_bytes -= u64::from(self.slab[slot].name_length());
             self.index.remove(&mut self.slab, slot);
             let handle = self.slab[parent].children;
             self.slab[parent].children = self.children.remove(&self.slab, handle, slot);

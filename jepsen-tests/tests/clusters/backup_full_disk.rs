@@ -54,7 +54,7 @@ fn a_failed_write_leaves_no_partial_file_and_the_command_can_be_repeated() -> Re
         fail_to_write(&cluster, 4, &format!("{restore} --snapshot {base}/restored"))?;
         fail_to_write(&cluster, 4, &into_directory)?;
         assert_eq!(Vec::from_iter(names(directory.path())?), ["backup"]);
-        // The temporary snapshot fits within this limit, but the checkpoint that verifies it does not.
+        // The temporary snapshot fits within this limit, but the member's files do not.
         fail_to_write(&cluster, 250, &into_directory)?;
         assert_eq!(Vec::from_iter(names(&directory.path().join("data"))?), ["LOCK"]);
         expect(&cluster, 0, &into_directory).await;

@@ -69,6 +69,6 @@ async fn a_retired_state_never_changes_and_its_files_hold_every_node() {
     assert_eq!((summary.digest, summary.zxid), (DigestCheck::Verified, 10_001 << 32));
     assert!(copy.state.borrow().scan("/", None).eq(cluster.state.borrow().scan("/", None)));
 
-    let restored = cluster.state.take().into_restored(8, 7, Timestamp(0)).expect("a consistent state");
+    let restored = cluster.state.take().into_restored(8, 7, Timestamp(0));
     assert!(restored.cluster().imports.is_empty() && restored.counts().sessions == 0);
 }

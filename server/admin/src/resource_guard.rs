@@ -7,6 +7,8 @@
 //!
 //! A rejected write still takes a few dozen bytes of log, which are purged after a checkpoint. The leader
 //! therefore rejects all writes if its free disk space falls to a quarter of the configured reserve.
+//!
+//! The reserve that limits growth includes the space for a compaction, so it grows with the tree.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -33,28 +35,32 @@ const CRITICAL_RESERVE_DIVISOR: u64 = 4;
 
 impl ClusterAdmin {
     /// Monitors free disk space and memory until the member stops. If this member is the leader and has less
-    /// than `reserve_bytes` of free disk space or is low on memory, it restricts writes and tries to transfer
-    /// leadership.
+    /// free disk space than its reserve, which is based on `reserve_bytes`, or is low on memory, it restricts writes
+    /// and tries to transfer leadership.
     pub async fn run_resource_guard(self, directory: PathBuf, reserve_bytes: u64) {
         let mut before = Capacity::Sufficient;
         let mut handed_over: Option<Instant> = None;
-        let [free_bytes, reserve] = &self.coordinator.metrics().gauges.disk;
-        reserve.set(i64::try_from(reserve_bytes).unwrap_or(i64::MAX));
+        let [free_gauge, reserve_gauge] = &self.coordinator.metrics().gauges.disk;
+        let (mut live_peak, mut was_measured) = (0, true);
         let mut applied = self.coordinator.local().progress();
         loop {
             applied.mark_unchanged();
-            let path = directory.clone();
-            let (disk, memory) = blocking_io(move || (rustix::fs::statvfs(path), memory::available())).await;
-            let free = match disk {
-                Ok(disk) => disk.f_bavail.saturating_mul(disk.f_frsize),
-                Err(error) => {
-                    tracing::warn!(%error, directory = %directory.display(), "failed to read free disk space");
-                    u64::MAX
-                }
-            };
-            free_bytes.set(i64::try_from(free).unwrap_or(i64::MAX));
-            let capacity = match capacity(free, reserve_bytes) {
-                Capacity::Sufficient if memory.is_some_and(Memory::is_low) => Capacity::LowMemory,
+            let live = self.coordinator.local().summary().record_bytes;
+            live_peak = live.max(live_peak);
+            let budget = self.coordinator.replica().disk_budget();
+            let (reserve, disk, memory) =
+                blocking_io(move || (budget.reserve(live), budget.measure(), memory::available())).await;
+            if std::mem::replace(&mut was_measured, disk.is_ok())
+                && let Err(error) = &disk
+            {
+                tracing::error!(%error, directory = %directory.display(), "failed to read free disk space, so the disk counts as full");
+            }
+            let free = disk.unwrap_or(0);
+            free_gauge.set(i64::try_from(free).unwrap_or(i64::MAX));
+            reserve_gauge.set(i64::try_from(reserve).unwrap_or(i64::MAX));
+            let is_low_on_memory = memory.is_some_and(|memory| is_low(memory, live_peak - live));
+            let capacity = match capacity(free, reserve, reserve_bytes) {
+                Capacity::Sufficient if is_low_on_memory => Capacity::LowMemory,
                 capacity => capacity,
             };
             if capacity != before {
@@ -66,7 +72,7 @@ impl ClusterAdmin {
                     ),
                     Capacity::LowDisk | Capacity::DiskFull => tracing::error!(
                         free_mb = free >> 20,
-                        reserve_mb = reserve_bytes >> 20,
+                        reserve_mb = reserve >> 20,
                         directory = %directory.display(),
                         "free disk is below the reserve (disk_reserve_mb): {} rejected while this member \
                          is the leader; free up disk space",
@@ -96,8 +102,16 @@ impl ClusterAdmin {
     }
 }
 
-fn capacity(free: u64, reserve: u64) -> Capacity {
-    if free < reserve / CRITICAL_RESERVE_DIVISOR {
+/// Returns whether memory is low, given that the state is `deleted` bytes smaller than at its peak.
+///
+/// Scattered deletions leave holes that the allocator reuses, but cannot return to the operating system. They
+/// count as free, but only for half of the reserve, because new values may not fit into them.
+fn is_low(memory: Memory, deleted: u64) -> bool {
+    Memory { free: memory.free + deleted.min(memory.free), ..memory }.is_low()
+}
+
+fn capacity(free: u64, reserve: u64, configured: u64) -> Capacity {
+    if free < configured / CRITICAL_RESERVE_DIVISOR {
         Capacity::DiskFull
     } else if free < reserve {
         Capacity::LowDisk
@@ -111,11 +125,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn deleted_data_counts_as_free_memory_for_half_of_the_reserve() {
+        let with_free = |mib: u64| Memory { free: mib << 20, total: 600 << 20 };
+        assert!(is_low(with_free(190), 0) && !is_low(with_free(190), 10 << 20));
+        assert!(is_low(with_free(99), 300 << 20) && !is_low(with_free(100), 300 << 20));
+    }
+
+    #[test]
     fn growth_stops_at_the_reserve_and_all_writes_at_a_quarter() {
-        assert_eq!(capacity(400, 400), Capacity::Sufficient);
-        assert_eq!(capacity(399, 400), Capacity::LowDisk);
-        assert_eq!(capacity(100, 400), Capacity::LowDisk);
-        assert_eq!(capacity(99, 400), Capacity::DiskFull);
-        assert_eq!(capacity(0, 0), Capacity::Sufficient, "a reserve of 0 disables the guard");
+        assert_eq!(capacity(400, 400, 400), Capacity::Sufficient);
+        assert_eq!(capacity(399, 400, 400), Capacity::LowDisk);
+        assert_eq!(capacity(100, 400, 400), Capacity::LowDisk);
+        assert_eq!(capacity(99, 400, 400), Capacity::DiskFull);
+        assert_eq!(capacity(0, 0, 0), Capacity::Sufficient, "a reserve of 0 disables the guard");
     }
 }

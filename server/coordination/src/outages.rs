@@ -1,6 +1,6 @@
 //! Keeps outages of the quorum from counting against the timers that clients renew.
 //!
-//! Every member confirms twice a second that it reaches a quorum ([`quorate_consensus::serving`]). An outage is a
+//! Every member confirms twice a second that it reaches a quorum ([`quorate_consensus::reads::serving`]). An outage is a
 //! gap between two confirmations, so a pause of this process is one too. Outages only postpone deadlines, so a
 //! mistake here cannot expire anything early.
 

@@ -14,6 +14,7 @@ mod console_changes;
 mod consul;
 mod dev;
 mod disk_reserve;
+mod disk_space;
 mod divergent_state;
 mod file_limit;
 mod frames;

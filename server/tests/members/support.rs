@@ -1,6 +1,6 @@
 //! Test fixtures: a member running as a separate process, and raw connections to it.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -136,6 +136,11 @@ impl Member {
     /// Returns the process's resident anonymous memory, in MiB.
     pub fn resident_mib(&self) -> usize {
         self.process_status("RssAnon:") / 1024
+    }
+
+    /// Returns the member's data directory.
+    pub fn data_dir(&self) -> PathBuf {
+        self.data.path().join("data")
     }
 
     /// Returns what the member has logged so far.

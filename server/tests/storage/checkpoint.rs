@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use quorate_consensus::startup::Disk;
 use quorate_storage::checkpoint::{
-    CheckpointError, CheckpointMeta, CheckpointStore, Checkpointer, SledCheckpoints, WorkMode,
+    CheckpointError, CheckpointMeta, CheckpointStore, Checkpointer, FrozenSource, SledCheckpoints, WorkMode,
     check_covers_purged, load_state,
 };
 use quorate_storage::files::DiskFiles;
@@ -14,16 +14,16 @@ use quorate_storage::snapshot_store::{ReceivedSnapshot, SnapshotReceiver, Snapsh
 use quorate_testing::{Fault, MemoryCheckpoints, MemoryFiles};
 
 use crate::support::{Rng, block_on, id};
-use crate::tree::{TestTree, stored};
+use crate::tree::{Compacting, TestTree, stored};
 use bytes::Bytes;
 
 fn label() -> &'static Path {
     Path::new("the store under test")
 }
 
-fn checkpoint(
+pub fn checkpoint(
     store: Arc<dyn CheckpointStore>,
-    tree: &Arc<TestTree>,
+    tree: &Arc<impl FrozenSource>,
 ) -> Result<CheckpointMeta, CheckpointError> {
     let checkpointer = Checkpointer::start(store, WorkMode::Inline).expect("no thread to start");
     block_on(checkpointer.checkpoint(tree.clone())).map(|done| done.expect("something to write"))
@@ -62,7 +62,28 @@ fn checkpoints_too_large_for_one_batch_round_trip() {
     let open = || SledCheckpoints::open_sized(directory.path(), 64 << 10, 64 << 10).expect("opened");
     check_round_trips(|| Arc::new(open()));
     let left = std::fs::read_dir(directory.path()).expect("a directory").count();
-    assert_eq!(left, 2, "only the checkpoint and CURRENT remain");
+    assert_eq!(left, open().paths().len(), "only the checkpoint's files remain");
+}
+
+#[test]
+fn compactions_and_ordinary_checkpoints_can_alternate_while_writes_continue() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let tree = Arc::new(TestTree::new());
+    tree.grow(12, 500_000);
+    let store = sled_with(&tree, directory.path());
+    let current = || std::fs::read(directory.path().join("CURRENT")).expect("readable");
+    // With the largest reserve, the compaction finds no space.
+    for reserve in [Some(0), None, None, Some(u64::MAX), Some(0), Some(0), None] {
+        tree.change(100);
+        let (expected, before) = (tree.records(), current());
+        let done = match reserve {
+            Some(reserve) => checkpoint(store.clone(), &Compacting::new(&tree, reserve)),
+            None => checkpoint(store.clone(), &tree),
+        };
+        assert_eq!(store.meta().expect("readable"), Some(done.expect("the write succeeds")));
+        assert!(stored(store.as_ref()) == expected);
+        assert_eq!(current() != before, reserve == Some(0));
+    }
 }
 
 #[test]
@@ -77,7 +98,7 @@ fn large_values_stay_in_the_synced_file() {
     let tree = Arc::new(TestTree::new());
     tree.grow(60, 900_000);
     let store = Arc::new(SledCheckpoints::open(directory.path()).expect("opened"));
-    checkpoint(store, &tree).expect("the write succeeds");
+    checkpoint(store, &Compacting::new(&tree, 0)).expect("the write succeeds");
     let current = std::fs::read_to_string(directory.path().join("CURRENT")).expect("readable");
     let blobs = directory.path().join(current.split(' ').next().expect("a name")).join("blobs");
     assert_eq!(std::fs::read_dir(blobs).expect("a directory").count(), 0, "sled never syncs blobs");
@@ -208,7 +229,11 @@ fn older_and_incomplete_snapshot_files_are_removed() {
     std::fs::write(&leftover, b"half").expect("written");
     let files = snapshots(directory.path());
     assert!(!leftover.exists());
-    assert_eq!(files.newest().expect("readable"), Some(second));
+    assert_eq!(files.newest().expect("readable"), Some(second.clone()));
+    for (purged, is_kept) in [(0, true), (1, false)] {
+        files.remove_before(second.meta.applied.index + purged).expect("removed");
+        assert_eq!(second.path.exists(), is_kept);
+    }
     let empty = MemoryCheckpoints::new();
     assert!(matches!(files.build(&empty, 0), Err(CheckpointError::Empty)));
 }

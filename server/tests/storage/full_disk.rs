@@ -2,18 +2,15 @@
 //! error and free its space while the process keeps running. A committed checkpoint must stay durable even if
 //! there is no space to compact it.
 
-use std::ops::ControlFlow;
 use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_core::id::Zxid;
-use quorate_core::record::RecordWrite;
-use quorate_core::state::Digest;
-use quorate_storage::checkpoint::{CheckpointError, CheckpointMeta, CheckpointStore, SledCheckpoints};
-use quorate_storage::types::StoredMembership;
+use quorate_storage::checkpoint::{CheckpointError, CheckpointStore, SledCheckpoints};
 
-use crate::support::id;
+use crate::checkpoint::checkpoint;
+use crate::tree::{Compacting, TestTree, stored};
 
 /// The environment variable that passes the directory to the size-limited child process.
 const DIRECTORY: &str = "QUORATE_TEST_FULL_DISK";
@@ -29,9 +26,8 @@ fn a_checkpoint_that_fills_the_disk_frees_its_space() {
     run_with_file_limit("a_checkpoint_that_fills_the_disk_frees_its_space");
 }
 
-/// Checks that a checkpoint is durable even if the disk has no space to compact it. The checkpoint is written
-/// as several sorted files. Each fits within the test's file size limit, but the result of merging them does
-/// not.
+/// Checks that a checkpoint is durable even if the disk has no space to compact it. The changes of each
+/// checkpoint fit within the test's file size limit, but the whole tree does not.
 #[test]
 fn a_checkpoint_is_durable_without_space_for_compaction() {
     if let Some(directory) = std::env::var_os(DIRECTORY) {
@@ -55,52 +51,18 @@ fn run_with_file_limit(test: &str) {
 }
 
 fn fill_disk_during_compaction(directory: &Path) {
-    const RECORDS: u32 = 7000;
-    let mut store = SledCheckpoints::open(directory).expect("opens");
-    // Each round writes about four runs of 8 MiB. More than twelve runs trigger a merge.
-    for round in 1..=5_u8 {
-        let ticket = store.begin().expect("the checkpoint begins");
-        for part in 0..RECORDS / 100 {
-            let record = |number: u32| RecordWrite {
-                key: [&[1][..], &number.to_be_bytes()].concat().into(),
-                value: Some(vec![round; 5000].into()),
-            };
-            store.stage(ticket, (part * 100..(part + 1) * 100).map(record).collect()).expect("one run fits");
-        }
-        let meta = meta(round.into());
-        store.commit(ticket, &meta).expect("the commit succeeds without compaction");
-        if round == 3 {
-            drop(store);
-            store = SledCheckpoints::open(directory).expect("opens");
-        }
-        assert_eq!(store.meta().expect("the read succeeds"), Some(meta));
+    let (store, tree) =
+        (Arc::new(SledCheckpoints::open(directory).expect("opens")), Arc::new(TestTree::new()));
+    for _ in 0..2 {
+        tree.grow(800, 30_000);
+        checkpoint(store.clone(), &tree).expect("the changes fit");
     }
-    let mut found = 0;
-    let visited = store.visit(&mut |_, value| {
-        found += u32::from(value.iter().all(|byte| *byte == 5));
-        ControlFlow::Continue(())
-    });
-    visited.expect("the data is valid");
-    assert_eq!(found, RECORDS);
-    let names =
-        std::fs::read_dir(directory).expect("a directory").map(|entry| entry.expect("readable").path());
-    let (runs, others): (Vec<_>, Vec<_>) = names.partition(|path| path.extension().is_some());
-    let halves = runs.iter().filter(|run| run.metadata().expect("it exists").len() > 12 << 20);
-    assert_eq!(
-        (halves.count(), others.len()),
-        (0, 3),
-        "no partial run or checkpoint remains: {runs:?} {others:?}"
-    );
-}
-
-fn meta(index: u64) -> CheckpointMeta {
-    CheckpointMeta {
-        applied: id(1, index),
-        membership: StoredMembership::default(),
-        zxid: Zxid(index),
-        digest: Digest(index.into()),
-        cluster_version: quorate_core::cluster::version::ClusterVersion::FIRST,
-    }
+    let expected = tree.records();
+    checkpoint(store.clone(), &Compacting::new(&tree, 0)).expect("the commit succeeds without compaction");
+    assert!(stored(store.as_ref()) == expected);
+    assert!(directory.join("checkpoint-0000000001").exists());
+    let left = std::fs::read_dir(directory).expect("a directory").count();
+    assert_eq!(left, store.paths().len(), "no partial checkpoint remains");
 }
 
 fn fill_disk(directory: &Path) {
@@ -127,6 +89,8 @@ fn removed_but_open() -> Option<String> {
     let files = std::fs::read_dir("/proc/self/fd").expect("Linux").filter_map(Result::ok);
     let mut names = files.filter_map(|file| std::fs::read_link(file.path()).ok());
     names
-        .find(|name| name.to_string_lossy().ends_with("/db (deleted)"))
+        .find(|name| {
+            name.to_string_lossy().contains("/checkpoint-") && name.to_string_lossy().ends_with(" (deleted)")
+        })
         .map(|name| name.display().to_string())
 }

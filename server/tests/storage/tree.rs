@@ -2,7 +2,7 @@
 //! the records that the checkpoint must contain.
 
 use std::ops::ControlFlow;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use quorate_core::access::acl::AclEntry;
@@ -11,7 +11,8 @@ use quorate_core::operations::command::{Command, Create, EntryHeader, Operation,
 use quorate_core::record::{Record, RecordWrite};
 use quorate_core::state::State;
 use quorate_core::tree::znode::CreateMode;
-use quorate_storage::checkpoint::{CheckpointMeta, CheckpointStore, FrozenSource};
+use quorate_storage::checkpoint::{CheckpointMeta, CheckpointStore, DiskBudget, FrozenSource, FullSource};
+use quorate_storage::files::DiskFiles;
 use quorate_storage::types::StoredMembership;
 
 use crate::support::{Rng, id};
@@ -120,6 +121,60 @@ impl FrozenSource for TestTree {
 
     fn abandon(&self) {
         self.0.lock().expect("not poisoned").state.abandon_frozen();
+    }
+}
+
+/// Supplies a tree to a compaction.
+pub struct Compacting(Arc<TestTree>, DiskBudget);
+
+impl Compacting {
+    pub fn new(tree: &Arc<TestTree>, reserve_bytes: u64) -> Arc<Compacting> {
+        Arc::new(Compacting(
+            tree.clone(),
+            DiskBudget::new(Arc::new(DiskFiles), std::env::temp_dir(), reserve_bytes),
+        ))
+    }
+
+    fn state<T>(&self, access: impl FnOnce(&mut State) -> T) -> T {
+        access(&mut self.0.0.lock().expect("not poisoned").state)
+    }
+}
+
+impl FrozenSource for Compacting {
+    fn begin(&self) -> Option<CheckpointMeta> {
+        self.state(State::freeze_full_view);
+        self.0.begin()
+    }
+
+    fn chunk(&self, bytes_max: usize) -> Vec<RecordWrite> {
+        self.0.chunk(bytes_max)
+    }
+
+    fn abandon(&self) {
+        self.0.abandon();
+    }
+
+    fn full(&self) -> Option<&dyn FullSource> {
+        Some(self)
+    }
+}
+
+impl FullSource for Compacting {
+    fn budget(&self) -> &DiskBudget {
+        &self.1
+    }
+
+    fn record_bytes(&self) -> u64 {
+        self.state(|state| state.record_bytes())
+    }
+
+    fn records(&self, bytes_max: usize) -> Option<Vec<Record>> {
+        self.0.change(1);
+        self.state(|state| state.full_view_chunk(bytes_max))
+    }
+
+    fn discard(&self) {
+        self.state(State::discard_full_view);
     }
 }
 

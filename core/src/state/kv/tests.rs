@@ -112,7 +112,7 @@ fn a_restore_frees_locks_and_raises_every_index() {
     let mut state = at_version(4);
     let session = open(&mut state);
     assert_eq!(write(&mut state, 0, b"k", put(LockChange::Acquire(session))), DONE);
-    let restored = state.into_restored(8, 7, Timestamp(1 << 40)).expect("consistent");
+    let restored = state.into_restored(8, 7, Timestamp(1 << 40));
     let entry = restored.kv_get(b"k", &[]).expect("readable").expect("kept");
     assert_eq!((entry.holder, entry.flags), (None, u64::MAX));
     assert_eq!([restored.kv_key_changed(b"k"), restored.kv_prefix_changed(b"k")], [restored.zxid(); 2]);

@@ -1,9 +1,11 @@
 //! Reports this member's status and problems and, on the leader, the replication progress of its followers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use quorate_core::id::MemberId;
+use quorate_storage::checkpoint::DiskBudget;
 
 use super::{Parts, Replica};
 use crate::leadership::machine::Machine;
@@ -87,6 +89,11 @@ impl Replica {
             .chain(disk)
             .chain(suspended)
             .collect()
+    }
+
+    /// Returns the budget of this member's disk. The caller keeps its measurement current.
+    pub fn disk_budget(&self) -> Arc<DiskBudget> {
+        self.parts.snapshots.budget.clone()
     }
 
     /// Returns the highest committed index that this member knows of.

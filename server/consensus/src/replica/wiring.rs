@@ -120,8 +120,7 @@ impl Wiring {
             proposals.earliest_deadline.subscribe(),
         );
         let freshness = serving::run(serving.clone(), reads.clone(), timing, elector.suspension(), ticker);
-        let checkpoints =
-            run_checkpoints(snapshots.clone(), node.clone(), proposals.capacity.subscribe(), ticker);
+        let checkpoints = run_checkpoints(snapshots.clone(), node.clone(), ticker);
         let handshakes = handshaker::run(handshaker.clone(), ticker);
         let boot = record_boot(boots, peers.clone(), reads.clone(), queue);
         let tasks = vec![

@@ -2,8 +2,8 @@
 //!
 //! The log is purged after each checkpoint. If checkpoints come faster than a snapshot is transferred and
 //! installed, the receiver would find the following entries purged and need another snapshot, indefinitely.
-//! So a *hold* retains the log from the snapshot's index until the receiver has caught up. A hold is limited
-//! in time, because the receiver may never catch up, and in size, so that it cannot fill the leader's disk.
+//! So a *hold* retains the log from the snapshot's index until the receiver has caught up. A hold lasts as long as
+//! the receiver makes progress and the leader's disk has space. A stalled transfer is ended by the network.
 //! [`snapshots`](crate::snapshots) decides when to purge.
 
 use std::collections::BTreeMap;
@@ -12,17 +12,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The maximum time for which the log is retained during one snapshot transfer. A peer that takes longer
-/// needs a new snapshot.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(600);
-/// How long a peer may take to install a received snapshot and catch up.
+/// How long the log is retained for a peer that has received its snapshot, but acknowledges no further entry.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The log index from which entries are retained for each peer.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct LogHolds {
     holds: Mutex<Holds>,
-    growth_max: u64,
 }
 
 #[derive(Debug, Default)]
@@ -37,10 +33,8 @@ struct Hold {
     /// in the order in which they begin.
     transfer: u64,
     index: u64,
-    /// The total number of bytes that had been appended to the log when the snapshot transfer began.
-    appended: u64,
-    has_arrived: bool,
-    until: Instant,
+    /// When the snapshot arrived or the peer last advanced after that. `None` during the transfer.
+    advanced_at: Option<Instant>,
 }
 
 /// The state of the log and of replication at the time of a purge.
@@ -48,8 +42,10 @@ struct Hold {
 pub struct Log<'a> {
     /// The index up to which the log could be purged if no entries were retained for snapshot transfers.
     pub purgeable: u64,
-    /// The total bytes ever appended to the log.
-    pub appended: u64,
+    /// The index of the latest checkpoint, up to which the next purge will go.
+    pub checkpoint: u64,
+    /// Whether the disk space that the log takes is needed.
+    pub needs_space: bool,
     /// Each peer's matched index, if known. Removed members are absent.
     pub matched: &'a BTreeMap<u64, Option<u64>>,
 }
@@ -66,50 +62,43 @@ pub struct Transfer {
 }
 
 impl LogHolds {
-    /// Creates a tracker that retains no log entries yet. Entries are retained for a peer only until the log
-    /// has grown by more than `growth_max` bytes since the peer's snapshot transfer began.
-    pub fn new(growth_max: u64) -> LogHolds {
-        LogHolds { holds: Mutex::default(), growth_max }
-    }
-
-    /// Retains the log after `index` while the snapshot at that index is sent to `peer`. `appended` is the
-    /// total number of bytes appended to the log so far.
-    pub fn begin(self: &Arc<Self>, peer: u64, index: u64, appended: u64) -> Transfer {
+    /// Retains the log after `index` while the snapshot at that index is sent to `peer`.
+    pub fn begin(self: &Arc<Self>, peer: u64, index: u64) -> Transfer {
         let mut holds = self.lock();
         holds.last_transfer += 1;
         let number = holds.last_transfer;
-        let until = Instant::now() + TRANSFER_TIMEOUT;
-        holds.by_peer.insert(peer, Hold { transfer: number, index, appended, has_arrived: false, until });
+        holds.by_peer.insert(peer, Hold { transfer: number, index, advanced_at: None });
         Transfer { holds: self.clone(), peer, number }
     }
 
     /// Returns the index up to which the log may be purged without losing entries that a snapshot's receiver
     /// still needs. This call also stops retaining entries for peers that have caught up, were removed, or
-    /// have exceeded the time or size limit.
+    /// have stalled, and for all peers if the space is needed.
     pub fn limit(&self, log: Log<'_>) -> u64 {
         let now = Instant::now();
         let mut holds = self.lock();
         holds.by_peer.retain(|peer, hold| {
             let Some(matched) = log.matched.get(peer) else { return false };
             let has = matched.unwrap_or(0);
-            hold.index = hold.index.max(has);
-            let has_caught_up = hold.has_arrived && has >= log.purgeable;
-            let grown = log.appended.saturating_sub(hold.appended);
-            if grown > self.growth_max {
-                tracing::warn!(
-                    peer,
-                    grown_mb = grown >> 20,
-                    "the log retained for a member that is installing a snapshot has grown too large and will be purged; the member will need a newer snapshot"
-                );
+            if has > hold.index {
+                hold.index = has;
+                hold.advanced_at = hold.advanced_at.map(|_| now);
             }
-            now < hold.until && !has_caught_up && grown <= self.growth_max
+            if hold.index >= log.purgeable {
+                // The hold costs nothing yet, and is needed until the peer is safe from the next purge too.
+                return hold.advanced_at.is_none() || has < log.checkpoint;
+            }
+            let reason = if log.needs_space {
+                "this member is low on disk space; add space, speed up the link or reduce the writes"
+            } else if hold.advanced_at.is_some_and(|at| now >= at + CATCH_UP_TIMEOUT) {
+                "it has stopped acknowledging entries; check that member and its link"
+            } else {
+                return true;
+            };
+            tracing::warn!(peer, "a member cannot catch up and will need another snapshot: {reason}");
+            false
         });
         holds.by_peer.values().map(|hold| hold.index).fold(log.purgeable, u64::min)
-    }
-
-    /// Stops retaining log entries for snapshot transfers. Called when disk space is low.
-    pub fn clear(&self) {
-        self.lock().by_peer.clear();
     }
 
     fn lock(&self) -> MutexGuard<'_, Holds> {
@@ -122,8 +111,7 @@ impl Transfer {
     /// up.
     pub fn arrived(self) {
         if let Some(hold) = self.own(&mut self.holds.lock()) {
-            hold.has_arrived = true;
-            hold.until = Instant::now() + CATCH_UP_TIMEOUT;
+            hold.advanced_at = Some(Instant::now());
         }
     }
 
@@ -135,7 +123,7 @@ impl Transfer {
 impl Drop for Transfer {
     fn drop(&mut self) {
         let mut holds = self.holds.lock();
-        if self.own(&mut holds).is_some_and(|hold| !hold.has_arrived) {
+        if self.own(&mut holds).is_some_and(|hold| hold.advanced_at.is_none()) {
             holds.by_peer.remove(&self.peer);
         }
     }
@@ -147,7 +135,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns the index up to which `holds` allows the log to be purged, assuming one byte per log entry.
+    /// Returns the index up to which `holds` allows the log to be purged.
     /// `matched` holds the matched indexes of members 2 and 3.
     fn limit(holds: &LogHolds, purgeable: u64, matched: [u64; 2]) -> u64 {
         limit_among(holds, purgeable, [(2, Some(matched[0])), (3, Some(matched[1]))])
@@ -158,18 +146,23 @@ mod tests {
         purgeable: u64,
         matched: [(u64, Option<u64>); N],
     ) -> u64 {
-        holds.limit(Log { purgeable, appended: purgeable, matched: &BTreeMap::from(matched) })
+        holds.limit(Log {
+            purgeable,
+            checkpoint: purgeable,
+            needs_space: false,
+            matched: &BTreeMap::from(matched),
+        })
     }
 
     fn holds() -> Arc<LogHolds> {
-        Arc::new(LogHolds::new(1000))
+        Arc::default()
     }
 
     #[tokio::test(start_paused = true)]
     async fn log_is_retained_until_the_snapshot_receiver_catches_up() {
         let holds = holds();
         assert_eq!(limit(&holds, 500, [900, 10]), 500, "no transfer is in progress");
-        let transfer = holds.begin(3, 600, 600);
+        let transfer = holds.begin(3, 600);
         assert_eq!(limit(&holds, 500, [900, 10]), 500, "the purge ends before the hold");
         assert_eq!(limit(&holds, 800, [900, 10]), 600);
         transfer.arrived();
@@ -182,13 +175,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn hold_is_released_on_transfer_failure_or_timeout() {
         let holds = holds();
-        drop(holds.begin(3, 600, 600));
+        drop(holds.begin(3, 600));
         assert_eq!(limit(&holds, 800, [900, 10]), 800, "the transfer failed");
-        let transfer = holds.begin(3, 600, 600);
-        advance(TRANSFER_TIMEOUT).await;
-        assert_eq!(limit(&holds, 800, [900, 10]), 800, "the transfer stalled");
-        drop(transfer);
-        holds.begin(3, 600, 600).arrived();
+        holds.begin(3, 600).arrived();
         advance(CATCH_UP_TIMEOUT - Duration::from_secs(1)).await;
         assert_eq!(limit(&holds, 800, [900, 10]), 600);
         advance(Duration::from_secs(1)).await;
@@ -196,14 +185,25 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn hold_is_released_on_log_growth_or_peer_removal() {
+    async fn hold_lasts_as_long_as_the_peer_makes_progress() {
         let holds = holds();
-        let transfer = holds.begin(3, 600, 600);
-        assert_eq!(limit(&holds, 1600, [1600, 10]), 600);
-        assert_eq!(limit(&holds, 1601, [1601, 10]), 1601, "the log grew by 1,001 bytes");
-        assert_eq!(limit(&holds, 1602, [1602, 10]), 1602, "the hold stays released");
-        drop(transfer);
-        let transfer = holds.begin(3, 1600, 1600);
+        let transfer = holds.begin(3, 600);
+        advance(Duration::from_secs(86_400)).await;
+        assert_eq!(limit(&holds, 1 << 40, [1 << 40, 10]), 600);
+        transfer.arrived();
+        for matched in 601..700 {
+            advance(CATCH_UP_TIMEOUT / 2).await;
+            assert_eq!(limit(&holds, 800, [900, matched]), matched);
+        }
+        let matched = &BTreeMap::from([(3, Some(850))]);
+        assert_eq!(holds.limit(Log { purgeable: 800, checkpoint: 900, needs_space: false, matched }), 800);
+        assert_eq!(limit(&holds, 900, [950, 860]), 860, "the peer had not reached the latest checkpoint");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn hold_is_released_on_low_disk_space_or_peer_removal() {
+        let holds = holds();
+        let transfer = holds.begin(3, 1600);
         assert_eq!(
             limit_among(&holds, 1800, [(2, Some(1800)), (3, None)]),
             1600,
@@ -211,9 +211,10 @@ mod tests {
         );
         assert_eq!(limit_among(&holds, 1800, [(2, Some(1800))]), 1800, "the peer was removed");
         drop(transfer);
-        let transfer = holds.begin(3, 1800, 1800);
+        let transfer = holds.begin(3, 1800);
         assert_eq!(limit(&holds, 1900, [1900, 10]), 1800);
-        holds.clear();
+        let matched = &BTreeMap::from([(3, Some(10))]);
+        holds.limit(Log { purgeable: 1900, checkpoint: 1900, needs_space: true, matched });
         assert_eq!(limit(&holds, 1900, [1900, 10]), 1900, "the disk is full");
         drop(transfer);
     }
@@ -221,8 +222,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn superseded_transfer_does_not_affect_the_newer_hold() {
         let holds = holds();
-        let (older, late) = (holds.begin(3, 500, 500), holds.begin(3, 550, 550));
-        let newer = holds.begin(3, 600, 600);
+        let (older, late) = (holds.begin(3, 500), holds.begin(3, 550));
+        let newer = holds.begin(3, 600);
         drop(older);
         assert_eq!(limit(&holds, 800, [900, 10]), 600, "the newer transfer is in flight");
         late.arrived();

@@ -8,6 +8,9 @@
 //! 3. The log is purged up to the *previous* checkpoint, except for entries that a peer needs after receiving
 //!    a snapshot.
 //!
+//! A checkpoint normally stores only the changed records. When the [`DiskBudget`] finds enough garbage, it stores
+//! all records instead and replaces the old files. This is a *compaction*.
+//!
 //! A snapshot file is built from the checkpoint only for an export, or for a peer that needs purged entries.
 //! The checkpoint thread builds the file, so the checkpoint cannot change meanwhile. A peer that receives the
 //! file verifies each chunk, writes a new checkpoint next to its own, and then switches to it. If its memory
@@ -27,24 +30,23 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use openraft::async_runtime::watch::WatchReceiver;
 use quorate_core::error::{Error, ErrorKind};
-use quorate_core::record::RecordWrite;
+use quorate_core::record::{Record, RecordWrite};
 use quorate_core::state::State;
 use quorate_runtime::memory::{self, Memory};
 use quorate_runtime::threads::blocking_io;
 use quorate_runtime::ticker::Ticker;
 use quorate_state::local_state::LocalState;
 use quorate_storage::checkpoint::{
-    CheckpointError, CheckpointMeta, CheckpointStore, Checkpointer, FrozenSource,
+    CheckpointError, CheckpointMeta, CheckpointStore, Checkpointer, DiskBudget, FrozenSource, FullSource,
+    Pressure,
 };
 use quorate_storage::log_store::LogReader;
 use quorate_storage::snapshot_store::{ReceivedSnapshot, SnapshotReceiver, SnapshotStore};
 use quorate_storage::types::{Entry, LogId, SnapshotMeta, TypeConfig};
 use quorate_transport::peer::Inbound;
-use tokio::sync::watch;
 use tokio::time::{Duration, Instant};
 
 use self::log_retention::{Log, LogHolds, Transfer};
-use crate::Capacity;
 use crate::config::Checkpoints;
 use crate::raft::Node;
 
@@ -52,17 +54,15 @@ use crate::raft::Node;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a warning is logged while a checkpoint is still being written.
 const SLOW_CHECKPOINT: Duration = Duration::from_secs(60);
+/// How often a warning is logged while a compaction does not fit on the disk.
+const SHORTFALL_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The approximate number of log bytes read at once.
 const ENTRIES_BYTES: usize = 1 << 20;
 
-/// The leader retains at most `HELD_MAX * log_bytes` bytes of new log for a peer that is installing a
-/// snapshot. Here, [`Checkpoints::log_bytes`] is the amount of log between two checkpoints. Beyond this
-/// limit, the log is purged anyway, and the peer needs a newer snapshot.
-const HELD_MAX: u64 = 16;
 /// Checkpoints are this many times less frequent during a bulk import of the whole znode tree: their
-/// threshold, [`Checkpoints::log_bytes`], is multiplied by this factor. The tree grows so fast during an
-/// import that nearly every checkpoint triggers a costly compaction of the checkpoint store.
+/// threshold, [`Checkpoints::log_bytes`], is multiplied by this factor. Frequent checkpoints would slow the
+/// import down.
 const IMPORT_FACTOR: u64 = 4;
 
 /// Building a snapshot file for an export must leave `disk_reserve_bytes / EXPORT_RESERVE_DIVISOR` bytes of
@@ -116,6 +116,7 @@ pub struct Snapshots {
     local: Arc<LocalState>,
     policy: Checkpoints,
     disk_reserve_bytes: u64,
+    pub(crate) budget: Arc<DiskBudget>,
     holds: Arc<LogHolds>,
     /// The metadata of the checkpoint that is being written from a frozen view of the state, if there is one.
     frozen: Mutex<Option<CheckpointMeta>>,
@@ -142,13 +143,14 @@ impl Snapshots {
         durable: Option<CheckpointMeta>,
     ) -> Snapshots {
         Snapshots {
+            budget: Arc::new(files.disk_budget(disk_reserve_bytes)),
             checkpointer,
             files,
             log,
             local,
             policy,
             disk_reserve_bytes,
-            holds: Arc::new(LogHolds::new(policy.log_bytes.saturating_mul(HELD_MAX))),
+            holds: Arc::default(),
             frozen: Mutex::new(None),
             durable: Mutex::new(durable),
             unloaded: OnceLock::new(),
@@ -160,9 +162,15 @@ impl Snapshots {
     /// ensure that no log entry is applied during the call.
     pub fn freeze(&self, meta: &SnapshotMeta) -> bool {
         let Some(applied) = meta.last_log_id.filter(|_| lock(&self.frozen).is_none()) else { return false };
+        let is_compaction = self.should_compact();
         // Do not hold `frozen` while waiting for the state, because the consensus thread reads it.
         let frozen = self.local.with_state_mut(|state| {
             state.freeze();
+            if is_compaction {
+                state.freeze_full_view();
+            } else {
+                state.discard_full_view();
+            }
             CheckpointMeta {
                 applied,
                 membership: meta.last_membership.clone(),
@@ -264,7 +272,7 @@ impl Snapshots {
     /// after the checkpoint from being purged, because the peer needs them next.
     pub async fn open_for_peer(&self, peer: u64) -> Result<(SnapshotMeta, Chunks, Transfer), String> {
         let (meta, pieces) = self.open_file(PEER_RESERVE_DIVISOR).await.map_err(|error| error.to_string())?;
-        let transfer = self.holds.begin(peer, meta.applied.index, self.log.stats().bytes_written);
+        let transfer = self.holds.begin(peer, meta.applied.index);
         Ok((meta.snapshot_meta(), pieces, transfer))
     }
 
@@ -279,11 +287,14 @@ impl Snapshots {
     /// would leave less than `disk_reserve_bytes / divisor` bytes of free disk space.
     async fn open_file(&self, divisor: u64) -> Result<(CheckpointMeta, Chunks), CheckpointError> {
         let (files, reserve) = (self.files.clone(), self.disk_reserve_bytes);
+        let (budget, live) = (self.budget.clone(), self.live_bytes());
         let built = self.checkpointer.run(move |store| {
             let file = files.build(store, reserve / divisor)?;
             let reader = files.reader(&file.path)?;
             // The file must not keep the member below its reserve after the transfer.
-            files.remove_if_low_on_space(reserve)?;
+            if budget.measure().is_err() || budget.pressure(live) > Pressure::None {
+                files.remove_before(u64::MAX)?;
+            }
             Ok::<_, CheckpointError>((file.meta, reader))
         });
         let (meta, reader) = built.await??;
@@ -300,6 +311,34 @@ impl Snapshots {
             }
         });
         Ok((meta, Box::pin(pieces)))
+    }
+
+    /// Removes the snapshot files that end before log entry `index`.
+    async fn remove_files_before(&self, index: u64) {
+        let files = self.files.clone();
+        if let Ok(Err(error)) = self.checkpointer.run(move |_| files.remove_before(index)).await {
+            tracing::warn!(%error, "failed to remove an obsolete snapshot file");
+        }
+    }
+
+    fn live_bytes(&self) -> u64 {
+        self.local.summary().record_bytes
+    }
+
+    fn should_compact(&self) -> bool {
+        self.budget.should_compact(self.live_bytes(), self.checkpointer.store().disk_bytes())
+    }
+
+    /// Logs a warning and returns true if a compaction is due but does not fit on the disk.
+    fn warn_of_shortfall(&self) -> bool {
+        let stored = self.checkpointer.store().disk_bytes();
+        let Some(bytes @ 1..) = self.budget.shortfall(self.live_bytes(), stored) else { return false };
+        tracing::warn!(
+            "checkpoint compaction was postponed: it needs {} MiB more disk space; free up that much, or delete \
+             that much data",
+            bytes.div_ceil(1 << 20)
+        );
+        true
     }
 
     /// Receives a whole snapshot and stores it durably next to the current checkpoint. The snapshot replaces
@@ -349,6 +388,29 @@ impl FrozenSource for Snapshots {
     fn abandon(&self) {
         self.local.with_state_mut(State::abandon_frozen);
     }
+
+    fn full(&self) -> Option<&dyn FullSource> {
+        self.local.with_state(State::full_view_bytes)?;
+        Some(self)
+    }
+}
+
+impl FullSource for Snapshots {
+    fn budget(&self) -> &DiskBudget {
+        &self.budget
+    }
+
+    fn record_bytes(&self) -> u64 {
+        self.local.with_state(State::full_view_bytes).unwrap_or(0)
+    }
+
+    fn records(&self, bytes_max: usize) -> Option<Vec<Record>> {
+        self.local.with_state_mut(|state| state.full_view_chunk(bytes_max))
+    }
+
+    fn discard(&self) {
+        self.local.with_state_mut(State::discard_full_view);
+    }
 }
 
 async fn next_piece(input: &mut Inbound) -> Result<Option<Bytes>, String> {
@@ -365,30 +427,27 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Triggers checkpoints when they are due and purges the log after them, until shutdown.
-pub(super) async fn run_checkpoints(
-    snapshots: Arc<Snapshots>,
-    node: Node,
-    capacity: watch::Receiver<Capacity>,
-    ticker: Ticker,
-) {
+pub(super) async fn run_checkpoints(snapshots: Arc<Snapshots>, node: Node, ticker: Ticker) {
     let mut written = (snapshots.log.stats().bytes_written, Instant::now());
     // Purge only up to the previous checkpoint, so that the latest checkpoint can be rebuilt from the log if
-    // it turns out to be corrupt.
+    // it turns out to be corrupt. A nearly full disk overrides this.
     let (mut before, mut last) = (snapshots.purged_index(), snapshots.durable_index());
     let mut purged = before;
     let mut warned_at = Duration::ZERO;
+    let (mut files_removed_before, mut next_shortfall_warning) = (0, Instant::now());
     loop {
         ticker.next(POLL_INTERVAL).await;
         let durable = snapshots.durable_index();
         if durable > last {
             (before, last) = (last, durable);
         }
-        let is_low_on_disk = matches!(*capacity.borrow(), Capacity::LowDisk | Capacity::DiskFull);
-        if is_low_on_disk {
-            snapshots.holds.clear();
-        }
-        let appended = snapshots.log.stats().bytes_written;
-        let limit = snapshots.holds.limit(Log { purgeable: before, appended, matched: &node.matched() });
+        let (log, pressure) = (snapshots.log.stats(), snapshots.budget.pressure(snapshots.live_bytes()));
+        let (appended, is_low_on_disk) = (log.bytes_written, pressure == Pressure::Severe);
+        // A purge cannot free the active segment.
+        let needs_space = is_low_on_disk && log.segments > 1;
+        let purgeable = if needs_space { last } else { before };
+        let limit =
+            snapshots.holds.limit(Log { purgeable, checkpoint: last, needs_space, matched: &node.matched() });
         // Raft defers a purge while it is sending the affected entries to a follower. So request a new purge
         // only after the previous one has finished. Otherwise the purge index would keep advancing into the
         // entries that a lagging follower is receiving, and nothing would ever be purged.
@@ -401,9 +460,25 @@ pub(super) async fn run_checkpoints(
         let applied = snapshots.local.progress_now().index;
         let is_postponed = !is_low_on_disk && snapshots.local.cluster().imports.contains("/");
         let factor = if is_postponed { IMPORT_FACTOR } else { 1 };
-        let is_due = appended.saturating_sub(written.0) >= snapshots.policy.log_bytes.saturating_mul(factor)
-            || (written.1.elapsed() >= snapshots.policy.interval && applied > durable);
         let is_in_flight = lock(&snapshots.frozen).is_some();
+        let has_waited = written.1.elapsed() >= snapshots.policy.interval;
+        // An early checkpoint lets the rest of the log be purged, but must itself fit on the disk.
+        let frees_log = needs_space
+            && log.purged.map_or(0, |id| id.index) >= last
+            && snapshots.budget.free() > log.disk_bytes;
+        let is_due = appended.saturating_sub(written.0) >= snapshots.policy.log_bytes.saturating_mul(factor)
+            || ((has_waited || frees_log) && applied > durable)
+            || ((has_waited || is_low_on_disk) && snapshots.should_compact());
+        if !is_in_flight {
+            // A snapshot file is useless without the log that follows it.
+            let obsolete = if pressure == Pressure::None { snapshots.purged_index() } else { u64::MAX };
+            if std::mem::replace(&mut files_removed_before, obsolete) != obsolete {
+                snapshots.remove_files_before(obsolete).await;
+            }
+            if Instant::now() >= next_shortfall_warning && snapshots.warn_of_shortfall() {
+                next_shortfall_warning = Instant::now() + SHORTFALL_WARNING_INTERVAL;
+            }
+        }
         if is_due && !is_in_flight {
             written = (appended, Instant::now());
             warned_at = Duration::ZERO;

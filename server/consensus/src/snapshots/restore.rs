@@ -8,19 +8,20 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use futures_util::FutureExt;
 use openraft::storage::RaftLogStorage;
 use openraft::vote::RaftLeaderId;
-use quorate_core::state::{LoadError, State};
+use quorate_core::state::State;
 use quorate_runtime::environment::Environment;
 use quorate_storage::bootstrap_file::{self, BootstrapRecord};
-use quorate_storage::checkpoint::{CheckpointError, CheckpointMeta, SledCheckpoints, store_state};
+use quorate_storage::checkpoint::{
+    CheckpointError, CheckpointMeta, SledCheckpoints, load_state, store_state,
+};
 use quorate_storage::data_dir::lock_data_dir;
 use quorate_storage::files::{DiskFiles, temporary_name};
 use quorate_storage::log_store::{LogError, LogOptions, LogStore, OpenMode, WriterMode};
-use quorate_storage::snapshot_store::{SnapshotReceiver, SnapshotStore};
+use quorate_storage::snapshot_store::SnapshotReader;
 use quorate_storage::types::{CommittedLeaderId, LogId, Membership, StoredMembership};
 
 use crate::bootstrap::cluster_id;
@@ -79,8 +80,7 @@ fn write(
     let incarnation_id = u128::from_le_bytes(environment.entropy());
     let incarnation_ids = BTreeMap::from([(config.member.0, incarnation_id)]);
     let cluster = cluster_id::by_initial_members(&config.cluster_name, &incarnation_ids);
-    let contradiction = |error: LoadError| StorageError::State(error.to_string());
-    let state = state()?.into_restored(cluster, old, environment.wall_clock()).map_err(contradiction)?;
+    let state = state()?.into_restored(cluster, old, environment.wall_clock());
     let restored = Restored { znodes: state.counts().znodes, zxid: state.zxid().0 };
     let member = config.member.0;
     let nodes = BTreeMap::from([(member, config.advertise.clone())]);
@@ -95,8 +95,12 @@ fn write(
         digest: state.digest(),
         cluster_version: state.cluster_version(),
     };
-    let store = SledCheckpoints::open(&config.data_dir.join("checkpoint"))?;
+    let directory = config.data_dir.join("checkpoint");
+    let store = SledCheckpoints::open(&directory)?;
     store_state(&store, &state, &meta)?;
+    // Check that a member can load the checkpoint, without holding two trees in memory.
+    drop(state);
+    load_state(&store, &directory, 0)?;
     begin_log(config.data_dir.join("log"), applied)?;
     // Write the bootstrap file last, because no member starts from a directory without it.
     let record = BootstrapRecord { cluster, id: member, incarnation_id, incarnation_ids, is_member: true };
@@ -145,34 +149,17 @@ fn begin_log(directory: PathBuf, applied: LogId) -> Result<(), StorageError> {
     Ok(purged.map_err(|source| LogError::Io { action: "purge", path: directory, source })?)
 }
 
-/// Reads and verifies the snapshot by loading it into a temporary checkpoint.
+/// Reads and verifies the snapshot.
 fn read(config: &ReplicaConfig, snapshot: &Path) -> Result<State, StorageError> {
     let scratch = config.data_dir.join("restoring");
-    let outcome = (|| {
-        let files = SnapshotStore::open(Arc::new(DiskFiles), scratch.join("snapshots"))?;
-        let store = SledCheckpoints::open(&scratch.join("checkpoint"))?;
-        let seekable = spool(snapshot, &scratch).map_err(|source| CheckpointError::Io {
-            action: "copy",
-            path: snapshot.into(),
-            source,
-        })?;
-        let mut reader = files.reader(&seekable)?;
-        let mut receiver: Option<SnapshotReceiver> = None;
-        while let Some(piece) = reader.next_piece()? {
-            match &mut receiver {
-                None => receiver = Some(SnapshotReceiver::begin(&store, &piece, snapshot, 0)?),
-                Some(receiver) => receiver.piece(piece)?,
-            }
-        }
-        let Some(receiver) = receiver else {
-            return Err(StorageError::State(format!("{}: the snapshot file is empty", snapshot.display())));
-        };
-        Ok(receiver.finish()?.install()?.0)
-    })();
+    let outcome = std::fs::create_dir_all(&scratch)
+        .and_then(|()| spool(snapshot, &scratch))
+        .map_err(|source| CheckpointError::Io { action: "copy", path: snapshot.into(), source })
+        .and_then(|seekable| SnapshotReader::open(&DiskFiles, &seekable)?.load());
     if let Err(error) = std::fs::remove_dir_all(&scratch) {
         tracing::warn!(%error, directory = %scratch.display(), "failed to remove a temporary directory");
     }
-    outcome
+    Ok(outcome?)
 }
 
 /// Returns a path at which the snapshot can be read by offset. Standard input (`-`) and pipes are first copied

@@ -37,6 +37,8 @@ pub struct Summary {
     pub digest: u128,
     /// The number of nodes.
     pub znodes: u64,
+    /// The estimated size of the state in its stored form.
+    pub record_bytes: u64,
     /// The hash seed of the in-memory index that looks up nodes by name.
     pub index_seed: u64,
     time: Timestamp,
@@ -60,6 +62,7 @@ impl Summary {
             progress: Progress { index, zxid: state.zxid() },
             digest: state.digest().0,
             znodes: state.counts().znodes,
+            record_bytes: state.record_bytes(),
             index_seed: state.index_seed(),
             time: state.time(),
         }

@@ -1,8 +1,7 @@
 //! Applies changed records to a checkpoint in sled, where each value is a block of consecutive records.
 //!
 //! A small set of changes is written as one sled batch. A large set is stored in run files, which are files
-//! of changes sorted by key. An [`Overlay`] merges the run files with the blocks, both for reading and for
-//! compaction.
+//! of changes sorted by key. An [`Overlay`] merges the run files with the blocks for reading.
 
 use std::ops::{ControlFlow, Range};
 use std::path::Path;
@@ -18,23 +17,14 @@ use super::runs::Merge;
 /// Estimated memory in bytes of a buffered change, excluding its key and value.
 const CHANGE_OVERHEAD: usize = 64;
 
-/// The sled writes that are needed to apply a sorted set of record changes. Each write replaces or deletes a
-/// block, which is a sled value that holds consecutive records.
-pub struct Plan {
-    /// The blocks to write.
-    pub writes: Vec<BlockWrite>,
-    /// The net change in the total size of the blocks, in bytes.
-    pub growth: i64,
-}
-
 /// Computes the writes that apply the sorted `changes` to the blocks (groups of consecutive records) in
 /// `database`. Returns `None` if the written blocks would exceed `bytes_max` bytes in total.
 pub fn plan(
     database: &Database,
     changes: &[RecordWrite],
     bytes_max: usize,
-) -> Result<Option<Plan>, CheckpointError> {
-    let (mut writes, mut bytes, mut growth, mut rest) = (Vec::new(), 0, 0, changes);
+) -> Result<Option<Vec<BlockWrite>>, CheckpointError> {
+    let (mut writes, mut bytes, mut rest) = (Vec::new(), 0, changes);
     while let Some(first) = rest.first() {
         let block = database.block_for(&first.key)?;
         let upper = database.block_above(&first.key)?;
@@ -43,18 +33,13 @@ pub fn plan(
         let (here, following) = rest.split_at(count);
         let updated = update(database, &first.key, block.as_ref(), here)?;
         bytes += bytes_of(&updated);
-        growth += growth_of(block.as_ref(), &updated);
         if bytes > bytes_max {
             return Ok(None);
         }
         writes.extend(updated);
         rest = following;
     }
-    Ok(Some(Plan { writes, growth }))
-}
-
-fn growth_of(block: Option<&Block>, writes: &[BlockWrite]) -> i64 {
-    bytes_of(writes) as i64 - block.map_or(0, |(_, value)| value.len() as i64)
+    Ok(Some(writes))
 }
 
 fn bytes_of(writes: &[BlockWrite]) -> usize {

@@ -8,12 +8,13 @@ use std::thread::JoinHandle;
 use quorate_core::record::RecordWrite;
 use tokio::sync::{mpsc, oneshot};
 
+use super::compaction::{FullSource, compact};
 use super::{CheckpointError, CheckpointMeta, CheckpointStore};
 
 /// The number of bytes that a checkpoint reads from the in-memory state at a time. Each read locks the state,
 /// which blocks applying log entries. A chunk of this size holds a few hundred records and takes well below a
 /// millisecond to read.
-const CHUNK: usize = 64 << 10;
+pub(super) const CHUNK: usize = 64 << 10;
 /// Capacity of the job queue. When it is full, callers wait.
 const QUEUE: usize = 16;
 
@@ -31,6 +32,11 @@ pub trait FrozenSource: Send + Sync + 'static {
     /// Discards the frozen view of the state, which may be only partly read. Called when writing the
     /// checkpoint fails, for example because a snapshot has replaced the state.
     fn abandon(&self);
+
+    /// Returns a view of all records at the same log entry, if this checkpoint should be a compaction.
+    fn full(&self) -> Option<&dyn FullSource> {
+        None
+    }
 }
 
 /// Where checkpoint jobs run.
@@ -134,7 +140,7 @@ impl Checkpointer {
         }
     }
 
-    /// Returns the store. Use it only for [`CheckpointStore::meta`], which does not block.
+    /// Returns the store. Use it only for the methods that do not block.
     pub fn store(&self) -> &dyn CheckpointStore {
         self.store.as_ref()
     }
@@ -175,6 +181,15 @@ fn drain(
     source: &dyn FrozenSource,
     meta: &CheckpointMeta,
 ) -> Result<(), CheckpointError> {
+    if let Some(full) = source.full()
+        && compact(store, full, meta)?
+    {
+        // The new checkpoint includes the changed records. Reading them marks them as clean.
+        while !source.chunk(CHUNK).is_empty() {
+            std::thread::yield_now();
+        }
+        return Ok(());
+    }
     let ticket = store.begin()?;
     loop {
         let writes = source.chunk(CHUNK);

@@ -167,6 +167,11 @@ impl Database {
         length("db") > 0 && length("conf") > 0
     }
 
+    /// Returns the file that holds the data of the database at `path`.
+    pub fn data_file(path: &Path) -> PathBuf {
+        path.join("db")
+    }
+
     /// Returns the checkpoint's metadata, or `None` if nothing has been committed.
     pub fn meta(&self) -> Result<Option<CheckpointMeta>, CheckpointError> {
         self.get(META)?.map(|bytes| self.decode_meta(&bytes)).transpose()
@@ -295,6 +300,11 @@ impl Database {
             open.cache_left -= bytes;
             return Ok(());
         }
+        self.reopen()
+    }
+
+    /// Closes and reopens sled, which empties its cache.
+    pub fn reopen(&self) -> Result<(), CheckpointError> {
         // Sync first, so that a failing disk is an error here and not a panic in sled's drop.
         self.sync()?;
         let mut open = self.lock();

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use super::database::{Database, sync_directory};
 use super::error::CheckpointError;
-use super::manifest;
+use super::{manifest, runs};
 use crate::files::{self, DiskFiles, Files};
 
 pub(super) const CURRENT: &str = "CURRENT";
@@ -71,6 +71,23 @@ pub(super) fn remove_others(directory: &Path, current: u64) -> Result<(), Checkp
     for (number, path) in checkpoints_in(directory)? {
         if number != current {
             DiskFiles.remove_directory(&path).map_err(CheckpointError::io("remove", &path))?;
+        }
+    }
+    Ok(())
+}
+
+/// Moves the run and the manifest of a full checkpoint out of its sled directory, if they are still there. They
+/// overwrite files of the previous checkpoint, so call this only once CURRENT names checkpoint `number`.
+pub(super) fn publish_run(directory: &Path, number: u64) -> Result<(), CheckpointError> {
+    let own = directory.join(name_of(number));
+    for name in [&runs::file_name(0), manifest::NAME] {
+        let (from, to) = (own.join(name), directory.join(name));
+        if from.try_exists().map_err(CheckpointError::io("read", &from))? {
+            // Dropping the handle frees the replaced file's space gradually.
+            let _replaced = DiskFiles.open(&to);
+            DiskFiles.rename(&from, &to).map_err(CheckpointError::io("rename", &from))?;
+            sync_directory(directory)?;
+            sync_directory(&own)?;
         }
     }
     Ok(())

@@ -15,9 +15,12 @@
 
 mod apply;
 mod blocks;
+mod budget;
 mod checkpointer;
+mod compaction;
 mod database;
 mod error;
+mod full_writer;
 mod layout;
 mod load;
 mod manifest;
@@ -27,10 +30,13 @@ mod runs;
 mod sled_store;
 
 use std::ops::ControlFlow;
+use std::path::PathBuf;
 
 use quorate_core::record::RecordWrite;
 
+pub use budget::{DiskBudget, Pressure};
 pub use checkpointer::{Checkpointer, FrozenSource, WorkMode};
+pub use compaction::FullSource;
 pub use error::CheckpointError;
 pub(crate) use load::check_state;
 pub use load::{check_covers_purged, load_state, store_state};
@@ -67,7 +73,8 @@ pub fn try_visit(
     outcome
 }
 
-/// Storage for checkpoints. Only one thread writes, but any thread may call `meta`.
+/// Storage for checkpoints. Only one thread writes, but any thread may call `meta`, `disk_bytes` and `paths`,
+/// which do not block.
 ///
 /// # Implementation requirements
 ///
@@ -88,6 +95,16 @@ pub trait CheckpointStore: Send + Sync + 'static {
 
     /// Visits the durable checkpoint's records in the order of their keys.
     fn visit(&self, visitor: RecordVisitor<'_>) -> Result<(), CheckpointError>;
+
+    /// Returns the disk space that the durable checkpoint takes, including overwritten and deleted records.
+    fn disk_bytes(&self) -> u64 {
+        0
+    }
+
+    /// Returns the files of the durable checkpoint.
+    fn paths(&self) -> Vec<PathBuf> {
+        Vec::new()
+    }
 
     /// Frees memory and closes files while the store is idle. The store reacquires them on its next use.
     fn release_resources(&self) {}

@@ -3,8 +3,7 @@
 //! The state machine yields its changed records in arbitrary order. Each sled value holds a *block* of
 //! adjacent records, so unsorted writes would rewrite each block many times. The changes are therefore
 //! buffered, sorted and spilled to run files, which are merged on read. Runs with higher numbers are newer,
-//! and the [`super::manifest`] lists the live runs. The runs are eventually compacted into sled, and a
-//! compaction that a crash interrupts is repeated later.
+//! and the [`super::manifest`] lists the live runs. A compaction replaces all runs.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -28,61 +27,76 @@ const CHUNK: usize = 64 << 10;
 /// A run file is synced whenever this many bytes have been written. Syncing much more at once would delay
 /// syncs of the Raft log on the same disk.
 const UNSYNCED_MAX: u64 = 1 << 20;
+/// Beyond this many runs, the newest ones are merged, because a scan opens all runs at once.
+pub const RUNS_MAX: usize = 32;
+/// A merge begins at a run only if the newer runs together are this many times as large. Small changes thus
+/// never cause a large, old run to be rewritten.
+const MERGE_RATIO: u64 = 8;
+/// The name of a merged run until it is complete.
+const MERGING: &str = "checkpoint-merging.qrun";
 
 /// Returns the file name of run `number`.
 pub fn file_name(number: u32) -> String {
     format!("checkpoint-run-{number:04}.qrun")
 }
 
-/// Writes sorted changes to a run file and syncs it. The caller syncs the directory once for all runs.
-pub fn write(directory: &Path, number: u32, changes: &[RecordWrite]) -> Result<(), CheckpointError> {
-    write_run(directory, number, |run| changes.iter().try_for_each(|change| run.push(change)))
+/// Returns the path of run `number`.
+pub fn path(directory: &Path, number: u32) -> PathBuf {
+    directory.join(file_name(number))
 }
 
-/// Merges `runs` into the new run `number`, and syncs the file and the directory.
-pub fn merge(directory: &Path, runs: &Range<u32>, number: u32) -> Result<(), CheckpointError> {
+/// Durably replaces the first of `runs` with the result of merging them all. The others are then redundant, but
+/// harmless: applying them again gives the same records.
+pub fn merge(directory: &Path, runs: &Range<u32>) -> Result<(), CheckpointError> {
+    let temporary = directory.join(MERGING);
     let mut merge = Merge::open(directory, runs)?;
-    write_run(directory, number, |merged| {
-        while let Some(change) = merge.next()? {
-            merged.push(&change)?;
-        }
-        Ok(())
-    })?;
+    let mut merged = RunWriter::create(temporary.clone(), runs.start)?;
+    while let Some(change) = merge.next()? {
+        merged.push(&change.key, change.value.as_deref())?;
+    }
+    merged.finish()?;
+    let renamed = DiskFiles.rename(&temporary, &path(directory, runs.start));
+    renamed.map_err(CheckpointError::io("rename", &temporary))?;
     sync_directory(directory)
 }
 
-/// Creates a run, fills it by calling `fill`, and syncs it. Removes the file on failure.
-fn write_run(
-    directory: &Path,
-    number: u32,
-    fill: impl FnOnce(&mut RunWriter) -> Result<(), CheckpointError>,
-) -> Result<(), CheckpointError> {
-    let written = RunWriter::create(directory, number).and_then(|mut run| {
-        fill(&mut run)?;
-        run.finish()
-    });
-    if written.is_err()
-        && let Err(error) = DiskFiles.remove(&directory.join(file_name(number)))
-    {
-        // A warning is enough, because the file is removed when the store is next opened.
-        tracing::warn!(number, %error, "failed to remove an incomplete checkpoint run file");
+/// Returns how many of the newest runs to merge, given the sizes of all runs from the oldest on. Together they
+/// have at most `bytes_max` bytes.
+pub fn count_to_merge(sizes: &[u64], bytes_max: u64) -> usize {
+    let (mut newer, mut count) = (0, 0);
+    for (position, size) in sizes.iter().rev().enumerate() {
+        if size * MERGE_RATIO <= newer && newer + size <= bytes_max {
+            count = position + 1;
+        }
+        newer += size;
     }
-    written
+    count
 }
 
-/// Writes one run file.
-struct RunWriter {
+/// Writes one run file. Dropping an unfinished writer removes the file.
+pub struct RunWriter {
     path: PathBuf,
     file: Arc<dyn File>,
     offset: u64,
     synced: u64,
     writer: ChunkWriter,
+    is_finished: bool,
+}
+
+impl Drop for RunWriter {
+    fn drop(&mut self) {
+        if !self.is_finished
+            && let Err(error) = DiskFiles.remove(&self.path)
+        {
+            // A warning is enough, because the file is removed when the store is next opened.
+            tracing::warn!(path = %self.path.display(), %error, "failed to remove an incomplete checkpoint run file");
+        }
+    }
 }
 
 impl RunWriter {
-    /// Creates a run file, replacing any file of that name left by a crash.
-    fn create(directory: &Path, number: u32) -> Result<RunWriter, CheckpointError> {
-        let path = directory.join(file_name(number));
+    /// Creates the file of run `number` at `path`, replacing any file left there by a crash.
+    pub fn create(path: PathBuf, number: u32) -> Result<RunWriter, CheckpointError> {
         match DiskFiles.remove(&path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 return Err(CheckpointError::io("remove", &path)(error));
@@ -90,7 +104,8 @@ impl RunWriter {
             _ => {}
         }
         let file = DiskFiles.create(&path).map_err(CheckpointError::io("create", &path))?;
-        let mut run = RunWriter { path, file, offset: 0, synced: 0, writer: ChunkWriter::new(CHUNK) };
+        let writer = ChunkWriter::new(CHUNK);
+        let mut run = RunWriter { path, file, offset: 0, synced: 0, writer, is_finished: false };
         run.put(&record_file::encode_header(Kind::Run, &number.to_le_bytes()))?;
         Ok(run)
     }
@@ -107,29 +122,28 @@ impl RunWriter {
     }
 
     /// Adds a change. Keys must be in ascending order.
-    fn push(&mut self, change: &RecordWrite) -> Result<(), CheckpointError> {
-        match self.writer.push(&change.key, change.value.as_deref()) {
+    pub fn push(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), CheckpointError> {
+        match self.writer.push(key, value) {
             Some(chunk) => self.put(&chunk),
             None => Ok(()),
         }
     }
 
-    fn finish(mut self) -> Result<(), CheckpointError> {
+    /// Completes and syncs the file. The caller syncs the directory.
+    pub fn finish(mut self) -> Result<(), CheckpointError> {
         let (last, footer) = std::mem::replace(&mut self.writer, ChunkWriter::new(0)).finish();
         self.put(&last.unwrap_or_default())?;
         self.put(&footer)?;
-        self.sync()
+        self.sync()?;
+        self.is_finished = true;
+        Ok(())
     }
 }
 
-/// Returns the total size of the given runs in bytes.
-pub fn bytes(directory: &Path, runs: &Range<u32>) -> Result<u64, CheckpointError> {
-    let length = |number| {
-        let path = directory.join(file_name(number));
-        let length = DiskFiles.open(&path).and_then(|file| file.length());
-        length.map_err(CheckpointError::io("open", &path))
-    };
-    runs.clone().map(length).sum()
+/// Returns the size of each of the given runs in bytes.
+pub fn sizes(directory: &Path, runs: &Range<u32>) -> Result<Vec<u64>, CheckpointError> {
+    let size = |path: PathBuf| Ok(path.metadata().map_err(CheckpointError::io("open", &path))?.len());
+    runs.clone().map(|number| size(path(directory, number))).collect()
 }
 
 /// Removes all run files except those in `kept`.
@@ -297,7 +311,12 @@ mod tests {
             vec![],
         ];
         for (number, changes) in runs.iter().enumerate() {
-            write(directory.path(), number as u32, changes).expect("written");
+            let number = number as u32;
+            let mut run = RunWriter::create(path(directory.path(), number), number).expect("created");
+            for change in changes {
+                run.push(&change.key, change.value.as_deref()).expect("written");
+            }
+            run.finish().expect("written");
         }
         let all = |runs: Range<u32>| {
             let mut merge = Merge::open(directory.path(), &runs).expect("the data is valid");
@@ -309,10 +328,29 @@ mod tests {
         };
         let expected = [write_of(1, Some(1)), write_of(2, Some(2)), write_of(3, None), write_of(9, Some(1))];
         assert_eq!(all(0..3), expected);
-        merge(directory.path(), &(0..3), 3).expect("merged");
-        assert_eq!(all(3..4), expected, "merging preserves deletions");
-        remove_all_but(directory.path(), &(3..4)).expect("removed");
-        assert_eq!(all(3..4), expected);
-        assert!(Merge::open(directory.path(), &(0..1)).is_err());
+        merge(directory.path(), &(0..3)).expect("merged");
+        assert_eq!(all(0..3), expected, "a crash before the manifest is replaced changes nothing");
+        remove_all_but(directory.path(), &(0..1)).expect("removed");
+        assert_eq!(all(0..1), expected, "merging preserves deletions");
+        assert!(Merge::open(directory.path(), &(1..2)).is_err());
+    }
+
+    #[test]
+    fn a_year_of_small_checkpoints_leaves_few_runs_and_never_rewrites_a_large_one() {
+        const CHECKPOINTS: u64 = 500_000;
+        let (mut sizes, mut written) = (vec![1 << 30], 0);
+        for _ in 0..CHECKPOINTS {
+            sizes.push(1);
+            if sizes.len() > RUNS_MAX
+                && let count @ 1.. = count_to_merge(&sizes, u64::MAX)
+            {
+                let merged: u64 = sizes.drain(sizes.len() - count..).sum();
+                sizes.push(merged);
+                written += merged;
+            }
+            assert!(sizes.len() <= 2 * RUNS_MAX);
+        }
+        assert!(written < 8 * CHECKPOINTS, "{written}");
+        assert_eq!(count_to_merge(&[1; 40], 20), 20);
     }
 }

@@ -8,13 +8,11 @@
 //! replacing the manifest, the file that lists the runs. A change in a run overrides the blocks and all older
 //! runs.
 //!
-//! As in a log-structured merge tree (O'Neil et al. 1996), two operations keep the runs from piling up:
-//! - *Merging* combines the runs into one run when there are many.
-//! - *Compaction* rewrites the runs and blocks as new blocks when the runs have outgrown the blocks. Writing
-//!   to sled costs ten times as much as merging files, so merging is tried first.
+//! When there are many runs, the newest ones are merged, as in a size-tiered log-structured merge tree. The
+//! space of overwritten and deleted records is reclaimed by [`super::compaction`].
 //!
-//! A compaction interrupted by a crash is repeated. Compactions and snapshots from peers both build a new
-//! sled database next to the current one. Replacing the CURRENT file then activates the new database.
+//! Compactions and snapshots from peers both build a new sled directory next to the current one. Replacing the
+//! CURRENT file then activates it.
 //!
 //! An open sled database keeps about 80 MB of buffers and pages for a large tree, yet is used for only a few
 //! seconds per minute. It is therefore closed while idle.
@@ -23,19 +21,20 @@ use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 
+use bytes::Bytes;
 use quorate_core::record::RecordWrite;
 
 use super::apply::{Overlay, cost, plan, sort};
-use super::blocks::BlockBuilder;
 use super::database::{Database, collect_garbage, sync_directory};
 use super::error::CheckpointError;
+use super::full_writer::FullWriter;
 use super::layout::{
-    CURRENT, begin_first, checkpoints_in, is_ours, make_directory, name_of, read_current, remove_others,
-    remove_unfinished, write_current,
+    CURRENT, begin_first, checkpoints_in, is_ours, make_directory, name_of, publish_run, read_current,
+    remove_others, remove_unfinished, write_current,
 };
-use super::manifest::Manifest;
-use super::runs;
-use super::{CheckpointMeta, CheckpointStore, RecordVisitor, Replacement, Ticket, try_visit};
+use super::manifest::{self, Manifest};
+use super::runs::{self, RUNS_MAX, RunWriter};
+use super::{CheckpointMeta, CheckpointStore, RecordVisitor, Replacement, Ticket};
 use crate::files::{DiskFiles, Files};
 
 /// Staged changes are buffered in memory up to this many bytes, then spilled to a run file.
@@ -44,12 +43,8 @@ const BUFFER_BYTES: usize = 8 << 20;
 /// sorted run files instead, because its batch would fill too many of sled's buffers at once (see
 /// [`super::database`]).
 const BATCH_BYTES: usize = 2 << 20;
-/// The maximum number of sorted run files. Beyond this, they are merged into one, because startup must read
-/// every run file.
-const RUNS_MAX: usize = 12;
-/// The limit on the total size of the sorted run files, as a multiple of the size of the data in sled. Above
-/// this limit, the run files are compacted into sled immediately, without first being merged into one file.
-const RUNS_SHARE: u64 = 2;
+/// A merge of runs may use the free disk space divided by this number.
+const MERGE_SPACE_DIVISOR: u64 = 4;
 /// During a scan, the thread that reads from sled may be this many blocks ahead of the thread that processes
 /// the records.
 const BLOCKS_AHEAD: usize = 64;
@@ -73,18 +68,12 @@ struct Current {
     meta: Option<CheckpointMeta>,
     /// The numbers of the sorted run files, whose changes override the records in sled.
     runs: Range<u32>,
-    /// Total size of the blocks in bytes. Measured by the last full scan and adjusted on each write.
-    blocks_bytes: u64,
+    /// The total size of the database and the runs.
+    disk_bytes: u64,
     /// The [`Ticket`] that identifies the checkpoint being written. It is incremented whenever a checkpoint
     /// begins or the whole checkpoint is replaced, which invalidates all earlier tickets.
     ticket: u64,
     staged: Staged,
-}
-
-impl Current {
-    fn grow(&mut self, bytes: i64) {
-        self.blocks_bytes = self.blocks_bytes.saturating_add_signed(bytes);
-    }
 }
 
 #[derive(Default)]
@@ -93,6 +82,8 @@ struct Staged {
     bytes: usize,
     /// The number of the next run file to write. Numbering continues from the runs of earlier checkpoints.
     next_run: u32,
+    /// The unfinished run and its last key.
+    run: Option<(RunWriter, Bytes)>,
 }
 
 impl SledCheckpoints {
@@ -120,17 +111,21 @@ impl SledCheckpoints {
             );
             return Err(CheckpointError::damaged(&path, what));
         }
-        let database = Database::open(&path)?;
-        let (runs, meta) = match Manifest::read(directory)? {
-            Some(manifest) if manifest.checkpoint == number => (manifest.runs, Some(manifest.meta)),
-            _ => {
-                Manifest::remove(directory)?;
-                (0..0, database.meta()?)
-            }
-        };
+        publish_run(directory, number)?;
+        let manifest = Manifest::read(directory)?.filter(|manifest| manifest.checkpoint == number);
+        if manifest.is_none() {
+            Manifest::remove(directory)?;
+        }
+        // Remove leftovers first: they may have filled the disk, and opening sled writes to it.
+        let runs = manifest.as_ref().map_or(0..0, |manifest| manifest.runs.clone());
         runs::remove_all_but(directory, &runs)?;
         remove_others(directory, number)?;
-        let current = Current { number, meta, runs, blocks_bytes: 0, ticket: 0, staged: Staged::default() };
+        let database = Database::open(&path)?;
+        let meta = match manifest {
+            Some(manifest) => Some(manifest.meta),
+            None => database.meta()?,
+        };
+        let current = Current { number, meta, runs, disk_bytes: 0, ticket: 0, staged: Staged::default() };
         let shared = Shared {
             directory: directory.to_path_buf(),
             open: Mutex::new(Some(Arc::new(database))),
@@ -138,6 +133,7 @@ impl SledCheckpoints {
             buffer_bytes,
             batch_bytes,
         };
+        shared.measure()?;
         Ok(SledCheckpoints(Arc::new(shared)))
     }
 
@@ -168,72 +164,42 @@ impl SledCheckpoints {
         if before.is_empty() && staged.next_run == before.end {
             sort(&mut staged.changes);
             let database = shared.database()?;
-            if let Some(plan) = plan(&database, &staged.changes, shared.batch_bytes)? {
-                database.commit(plan.writes, meta)?;
-                let mut current = self.current();
-                current.meta = Some(meta.clone());
-                current.grow(plan.growth);
+            if let Some(writes) = plan(&database, &staged.changes, shared.batch_bytes)? {
+                database.commit(writes, meta)?;
+                self.current().meta = Some(meta.clone());
                 return Ok(());
             }
         }
         shared.spill(&mut staged)?;
+        staged.run.map_or(Ok(()), |(run, _)| run.finish())?;
         sync_directory(&shared.directory)?;
         shared.commit_runs(before.start..staged.next_run, meta)?;
-        self.compact(meta)
+        self.merge_runs(meta)
     }
 
-    /// Merges the sorted run files into one if there are too many, and compacts them into sled once they have
-    /// outgrown the data in sled. Both steps are skipped if disk space is low, which is safe because the
-    /// checkpoint is already durable.
-    fn compact(&self, meta: &CheckpointMeta) -> Result<(), CheckpointError> {
-        let directory = &self.0.directory;
-        let (runs, blocks_bytes) = {
-            let current = self.current();
-            // Treat the blocks as having a minimum size, so that a small tree is not compacted constantly.
-            // Its runs mostly hold change log records that will soon be deleted.
-            let blocks_min = (RUNS_MAX * self.0.buffer_bytes) as u64;
-            (current.runs.clone(), current.blocks_bytes.max(blocks_min))
-        };
-        let bytes = runs::bytes(directory, &runs)?;
-        if bytes > blocks_bytes.saturating_mul(RUNS_SHARE) && self.apply_runs(bytes, meta)? {
+    /// Merges the newest runs if there are too many. Without enough disk space this is left to a later
+    /// checkpoint, which is safe because this one is already durable.
+    fn merge_runs(&self, meta: &CheckpointMeta) -> Result<(), CheckpointError> {
+        let (directory, all) = (&self.0.directory, self.current().runs.clone());
+        if all.len() <= RUNS_MAX {
             return Ok(());
         }
-        if runs.len() <= RUNS_MAX {
+        let bytes_max = DiskFiles.free_bytes(directory).unwrap_or(0) / MERGE_SPACE_DIVISOR;
+        let newest =
+            all.end - runs::count_to_merge(&runs::sizes(directory, &all)?, bytes_max) as u32..all.end;
+        if newest.is_empty() {
             return Ok(());
         }
-        let merged = runs.end..runs.end + 1;
-        if self.0.if_space_available(bytes, || runs::merge(directory, &runs, merged.start))?.is_none() {
-            return Ok(());
+        match runs::merge(directory, &newest) {
+            Err(error) if error.is_out_of_space() => {
+                tracing::warn!(%error, "merging the checkpoint's files was postponed; free up disk space");
+                return Ok(());
+            }
+            merged => merged?,
         }
-        self.0.commit_runs(merged.clone(), meta)?;
-        runs::remove_all_but(directory, &merged)?;
-        let bytes = runs::bytes(directory, &merged)?;
-        if bytes > blocks_bytes {
-            self.apply_runs(bytes, meta)?;
-        }
-        Ok(())
-    }
-
-    /// Compacts the sled database and the sorted run files into a new sled database, which becomes the
-    /// current checkpoint. `runs_bytes` is the total size of the run files. Returns true on success, and
-    /// false if disk space is too low. The existing files are never overwritten, so a power loss or a full
-    /// disk cannot damage them.
-    fn apply_runs(&self, runs_bytes: u64, meta: &CheckpointMeta) -> Result<bool, CheckpointError> {
-        let bytes = runs_bytes.saturating_add(self.current().blocks_bytes);
-        let Some(applied) = self.0.if_space_available(bytes, || self.applied(meta))? else {
-            return Ok(false);
-        };
-        applied.finish()?;
-        Ok(true)
-    }
-
-    /// Copies the current checkpoint into a new sled database, with the changes from its run files applied.
-    /// The returned copy is durable, but is not yet the current checkpoint.
-    fn applied(&self, meta: &CheckpointMeta) -> Result<Box<dyn Replacement>, CheckpointError> {
-        let mut replacement = self.begin_replacement()?;
-        try_visit(self, |key, value| replacement.add(key, value))?;
-        replacement.seal(meta)?;
-        Ok(replacement)
+        let kept = all.start..newest.start + 1;
+        self.0.commit_runs(kept.clone(), meta)?;
+        runs::remove_all_but(directory, &kept)
     }
 }
 
@@ -297,41 +263,43 @@ impl Shared {
         Ok(())
     }
 
-    /// Runs optional `work` that needs up to `bytes` of disk space, or returns `None` if disk space is low.
-    /// The work starts only if twice `bytes` is free, so that space remains for the log.
-    fn if_space_available<T>(
-        &self,
-        bytes: u64,
-        work: impl FnOnce() -> Result<T, CheckpointError>,
-    ) -> Result<Option<T>, CheckpointError> {
-        let free = DiskFiles.free_bytes(&self.directory);
-        let waits = |reason: &dyn std::fmt::Display| {
-            tracing::warn!(
-                needed_mb = bytes >> 20,
-                free_mb = free >> 20,
-                "checkpoint compaction was postponed: {reason}. No data is at risk, but checkpoints use more disk space \
-                 and startup takes longer. Free some disk space"
-            );
-        };
-        if free / 2 < bytes {
-            waits(&"not enough free disk space");
-            return Ok(None);
-        }
-        match work() {
-            Err(error) if error.is_out_of_space() => {
-                waits(&error);
-                Ok(None)
-            }
-            done => done.map(Some),
-        }
+    fn paths(&self) -> Vec<PathBuf> {
+        let (directory, current) = (&self.directory, self.current());
+        let mut paths =
+            vec![directory.join(CURRENT), Database::data_file(&directory.join(name_of(current.number)))];
+        paths.extend((!current.runs.is_empty()).then(|| directory.join(manifest::NAME)));
+        paths.extend(current.runs.clone().map(|number| runs::path(directory, number)));
+        paths
     }
 
+    /// Updates the size that [`CheckpointStore::disk_bytes`] reports.
+    fn measure(&self) -> Result<(), CheckpointError> {
+        let mut bytes = 0;
+        for path in self.paths() {
+            bytes += path.metadata().map_err(CheckpointError::io("open", &path))?.len();
+        }
+        self.current().disk_bytes = bytes;
+        Ok(())
+    }
+
+    /// Writes the buffered changes to a run. Changes arrive mostly in key order, so they usually extend the
+    /// unfinished run.
     fn spill(&self, staged: &mut Staged) -> Result<(), CheckpointError> {
-        sort(&mut staged.changes);
-        runs::write(&self.directory, staged.next_run, &staged.changes)?;
-        staged.next_run += 1;
-        staged.changes = Vec::new();
+        let mut changes = std::mem::take(&mut staged.changes);
         staged.bytes = 0;
+        sort(&mut changes);
+        let (Some(first), Some(last)) = (changes.first(), changes.last()) else { return Ok(()) };
+        let mut run = match staged.run.take() {
+            Some((run, last_key)) if last_key < first.key => run,
+            previous => {
+                previous.map_or(Ok(()), |(run, _)| run.finish())?;
+                let number = staged.next_run;
+                staged.next_run += 1;
+                RunWriter::create(runs::path(&self.directory, number), number)?
+            }
+        };
+        changes.iter().try_for_each(|change| run.push(&change.key, change.value.as_deref()))?;
+        staged.run = Some((run, last.key.clone()));
         Ok(())
     }
 }
@@ -360,7 +328,16 @@ impl CheckpointStore for SledCheckpoints {
 
     fn commit(&self, ticket: Ticket, meta: &CheckpointMeta) -> Result<(), CheckpointError> {
         let staged = self.0.take(ticket)?;
-        self.write(staged, meta)
+        self.write(staged, meta)?;
+        self.0.measure()
+    }
+
+    fn disk_bytes(&self) -> u64 {
+        self.current().disk_bytes
+    }
+
+    fn paths(&self) -> Vec<PathBuf> {
+        self.0.paths()
     }
 
     fn visit(&self, visitor: RecordVisitor<'_>) -> Result<(), CheckpointError> {
@@ -384,10 +361,8 @@ impl CheckpointStore for SledCheckpoints {
                 }
             });
             let mut overlay = Overlay::open(&self.0.directory, &runs)?;
-            let mut bytes = 0;
             for block in blocks {
                 let block = block?;
-                bytes += block.1.len() as u64;
                 for record in database.open_block(&block)? {
                     let (key, value) = record.map_err(|error| database.block_error(error))?;
                     if overlay.visit(key, value, visitor)? == ControlFlow::Break(()) {
@@ -395,7 +370,6 @@ impl CheckpointStore for SledCheckpoints {
                     }
                 }
             }
-            self.0.current().blocks_bytes = bytes;
             overlay.visit_rest(visitor)
         })
     }
@@ -412,83 +386,66 @@ impl CheckpointStore for SledCheckpoints {
         let newest = checkpoints_in(directory)?.into_keys().max().unwrap_or(0);
         let number = newest + 1;
         let path = directory.join(name_of(number));
-        let database = Database::open(&path).inspect_err(|_| remove_unfinished(&path))?;
-        Ok(Box::new(SledReplacement {
-            shared: self.0.clone(),
-            number,
-            path,
-            database: Some(database),
-            builder: BlockBuilder::default(),
-            bytes: 0,
-            sealed: None,
-        }))
+        let writer = Some(FullWriter::create(&path).inspect_err(|_| remove_unfinished(&path))?);
+        Ok(Box::new(SledReplacement { shared: self.0.clone(), number, writer, sealed: None, is_kept: false }))
     }
 }
 
 struct SledReplacement {
     shared: Arc<Shared>,
     number: u64,
-    path: PathBuf,
-    /// `None` once the replacement has become the current checkpoint.
-    database: Option<Database>,
-    builder: BlockBuilder,
-    bytes: u64,
-    /// The metadata, set once the replacement is complete and durable.
-    sealed: Option<CheckpointMeta>,
+    writer: Option<FullWriter>,
+    /// Set once the replacement is complete and durable.
+    sealed: Option<Manifest>,
+    /// Whether the CURRENT file may name this checkpoint.
+    is_kept: bool,
 }
 
 impl Replacement for SledReplacement {
     fn add(&mut self, key: &[u8], value: &[u8]) -> Result<(), CheckpointError> {
-        let (Some(block), Some(database)) = (self.builder.push(key, value), &self.database) else {
-            return Ok(());
-        };
-        self.bytes += block.value.as_ref().map_or(0, Vec::len) as u64;
-        database.write(block)
+        self.writer.as_mut().ok_or(CheckpointError::Superseded)?.add(key, value)
     }
 
     fn seal(&mut self, meta: &CheckpointMeta) -> Result<(), CheckpointError> {
-        let last = self.builder.finish();
-        self.bytes += last.as_ref().and_then(|block| block.value.as_ref()).map_or(0, Vec::len) as u64;
-        let Some(database) = &self.database else { return Err(CheckpointError::Superseded) };
-        database.commit(last.into_iter().collect(), meta)?;
+        let manifest = self.writer.take().ok_or(CheckpointError::Superseded)?.seal(self.number, meta)?;
         sync_directory(&self.shared.directory)?;
-        self.sealed = Some(meta.clone());
+        self.sealed = Some(manifest);
         Ok(())
     }
 
     fn finish(mut self: Box<Self>) -> Result<(), CheckpointError> {
-        let (Some(database), Some(meta)) = (self.database.take(), self.sealed.take()) else {
-            return Err(CheckpointError::Superseded);
-        };
+        let Manifest { runs, meta, .. } = self.sealed.take().ok_or(CheckpointError::Superseded)?;
+        self.is_kept = true;
         let directory = &self.shared.directory;
+        // Close the old checkpoint's files before they are replaced or removed.
+        let database = self.shared.open().take();
+        let staged = std::mem::take(&mut self.shared.current().staged);
+        drop((database, staged));
         write_current(directory, self.number)?;
-        let (old, number) = {
-            let mut open = self.shared.open();
+        publish_run(directory, self.number)?;
+        let old = {
             let mut current = self.shared.current();
             current.ticket += 1;
-            current.staged = Staged::default();
-            let number = std::mem::replace(&mut current.number, self.number);
-            current.meta = Some(meta);
-            (current.runs, current.blocks_bytes) = (0..0, self.bytes);
-            (open.replace(Arc::new(database)), number)
+            (current.meta, current.runs) = (Some(meta), runs.clone());
+            std::mem::replace(&mut current.number, self.number)
         };
-        // Close the old database before its files are removed. sled stops its threads when its last handle is
-        // dropped.
-        drop(old);
-        // Remove the manifest and the runs, which belong to the old checkpoint.
-        Manifest::remove(directory)?;
-        runs::remove_all_but(directory, &(0..0))?;
+        if runs.is_empty() {
+            Manifest::remove(directory)?;
+        }
+        runs::remove_all_but(directory, &runs)?;
         // Remove only the old checkpoint's directory. Any other directory may belong to a replacement in
         // progress.
-        let old = directory.join(name_of(number));
-        DiskFiles.remove_directory(&old).map_err(CheckpointError::io("remove", &old))
+        let old = directory.join(name_of(old));
+        DiskFiles.remove_directory(&old).map_err(CheckpointError::io("remove", &old))?;
+        self.shared.measure()
     }
 }
 
 impl Drop for SledReplacement {
     fn drop(&mut self) {
-        if self.database.take().is_some() {
-            remove_unfinished(&self.path);
+        self.writer = None;
+        if !self.is_kept {
+            remove_unfinished(&self.shared.directory.join(name_of(self.number)));
         }
     }
 }
@@ -496,14 +453,12 @@ impl Drop for SledReplacement {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
-    use std::io;
 
     use openraft::vote::RaftLeaderId;
     use quorate_core::id::Zxid;
     use quorate_core::state::Digest;
 
     use super::*;
-    use crate::checkpoint::manifest;
     use crate::types::{LeaderId, LogId, StoredMembership};
 
     fn meta(index: u64) -> CheckpointMeta {
@@ -555,11 +510,11 @@ mod tests {
     }
 
     #[test]
-    fn runs_are_readable_before_and_after_merging_and_compaction() {
+    fn runs_are_readable_before_and_after_merging() {
         let directory = tempfile::tempdir().expect("a directory");
         let open = || SledCheckpoints::open_sized(directory.path(), 1000, 1000).expect("opens");
         let mut model = BTreeMap::new();
-        let (mut runs_max, mut times_merged, mut times_applied) = (0, 0, 0);
+        let (mut runs_max, mut times_merged) = (0, 0);
         let mut store = open();
         for round in 1..=120_u8 {
             let before = store.current().runs.clone();
@@ -568,8 +523,7 @@ mod tests {
             checkpoint(&store, changes, round.into());
             let runs = store.current().runs.clone();
             runs_max = runs_max.max(runs.len());
-            times_merged += usize::from(runs.len() == 1 && before.len() > 1);
-            times_applied += usize::from(runs.is_empty() && !before.is_empty());
+            times_merged += usize::from(runs.len() < before.len());
             if round.is_multiple_of(8) {
                 drop(store);
                 store = open();
@@ -580,100 +534,52 @@ mod tests {
             assert_eq!(store.meta().expect("readable"), Some(meta(round.into())));
             assert_eq!(contents(&store), model, "round {round}");
         }
-        assert!(
-            runs_max > RUNS_MAX / 2 && times_merged > 1 && times_applied > 1,
-            "too little coverage: at most {runs_max} runs, {times_merged} merges, {times_applied} compactions"
-        );
+        assert!(runs_max <= RUNS_MAX && times_merged > 1, "at most {runs_max} runs, {times_merged} merges");
+    }
+
+    /// Returns an unsealed replacement that is too large for sled alone.
+    fn large_replacement(store: &SledCheckpoints) -> Box<dyn Replacement> {
+        let mut replacement = store.begin_replacement().expect("the checkpoint begins");
+        (0..200).for_each(|key| replacement.add(&[1, key], &[9; 30_000]).expect("added"));
+        replacement
     }
 
     #[test]
-    fn runs_of_a_small_busy_tree_are_merged_but_not_compacted() {
-        let directory = tempfile::tempdir().expect("a directory");
-        let store = SledCheckpoints::open_sized(directory.path(), 30_000, 1000).expect("opens");
-        let mut model = BTreeMap::new();
-        for round in 1..=40_u8 {
-            let changes = changes(round, 0, 1);
-            note(&mut model, &changes);
-            checkpoint(&store, changes, round.into());
-            assert_eq!(contents(&store), model, "round {round}");
-            assert!((1..=RUNS_MAX).contains(&store.current().runs.len()), "round {round}");
-        }
-        assert_eq!(store.current().number, 1);
-    }
-
-    #[test]
-    fn a_compaction_interrupted_by_a_crash_is_repeated() {
-        let directory = tempfile::tempdir().expect("a directory");
-        let open = || SledCheckpoints::open_sized(directory.path(), 1000, 1000).expect("opens");
-        let mut model = BTreeMap::new();
-        {
-            let store = open();
-            let writes: Vec<RecordWrite> = (0..250).map(|key| change(key, Some(1))).collect();
-            note(&mut model, &writes);
-            checkpoint(&store, writes, 1);
-            assert_eq!(contents(&store), model);
-            let few = changes(3, 0, 10);
-            note(&mut model, &few);
-            checkpoint(&store, few, 2);
-            assert!(!store.current().runs.is_empty(), "the runs are not compacted yet");
-            // Compact the runs, then simulate a crash before the new blocks become current.
-            std::mem::forget(store.applied(&meta(2)).expect("applied"));
+    fn a_replacement_with_a_run_is_atomic_across_crashes() {
+        for steps in 0..4 {
+            let directory = tempfile::tempdir().expect("a directory");
+            let directory = directory.path();
+            let store = SledCheckpoints::open_sized(directory, 1000, 1000).expect("opens");
+            (1..3).for_each(|round| checkpoint(&store, changes(round, 0, 1), round.into()));
+            let mut expected = (Some(meta(2)), contents(&store));
+            let mut replacement = large_replacement(&store);
+            replacement.seal(&meta(9)).expect("the write succeeds");
+            std::mem::forget(replacement);
             store.release_resources();
+            if steps > 0 {
+                write_current(directory, 2).expect("written");
+                expected = (Some(meta(9)), (0..200).map(|key| (key, 9)).collect());
+                for name in &[&runs::file_name(0), manifest::NAME][..steps - 1] {
+                    std::fs::rename(directory.join(name_of(2)).join(name), directory.join(name))
+                        .expect("moved");
+                }
+            }
+            let store = SledCheckpoints::open(directory).expect("opens");
+            assert_eq!((store.meta().expect("readable"), contents(&store)), expected, "after {steps} steps");
+            assert_eq!(DiskFiles.list(directory).expect("a directory").len(), store.paths().len());
         }
-        for _ in 0..2 {
-            let store = open();
-            assert_eq!((store.meta().expect("readable"), contents(&store)), (Some(meta(2)), model.clone()));
-            store.release_resources();
-            assert_eq!(contents(&store), model);
-        }
-        let store = open();
-        assert_eq!(contents(&store), model);
-        let all = |round| (0..250).map(|key| change(key, Some(round))).collect::<Vec<_>>();
-        for round in 9..13 {
-            note(&mut model, &all(round));
-            checkpoint(&store, all(round), round.into());
-            assert_eq!(contents(&store), model);
-        }
-        assert!(store.current().runs.len() <= 2, "runs of twice the blocks' size are compacted");
-    }
-
-    /// Checks that compaction writes a new database and leaves the old one unchanged. If it overwrote records
-    /// in place, a power loss could destroy their only copy.
-    #[test]
-    fn compaction_does_not_overwrite_the_old_blocks() {
-        let directory = tempfile::tempdir().expect("a directory");
-        let store = SledCheckpoints::open_sized(directory.path(), 1000, 50_000).expect("opens");
-        let all = |value| (0..250).map(|key| change(key, Some(value))).collect::<Vec<_>>();
-        checkpoint(&store, all(1)[..2].to_vec(), 1);
-        store.release_resources();
-        let (before, kept) = (directory.path().join(name_of(1)), directory.path().join("kept"));
-        std::fs::create_dir(&kept).expect("the directory is created");
-        std::fs::hard_link(before.join("db"), kept.join("db")).expect("linked");
-        std::fs::copy(before.join("conf"), kept.join("conf")).expect("copied");
-        checkpoint(&store, all(2), 2);
-        assert!(store.current().runs.is_empty(), "the runs were compacted");
-        assert_eq!((contents(&store).len(), before.exists()), (250, false));
-        let below = Database::open(&kept).expect("the old database is intact");
-        assert_eq!(below.meta().expect("readable"), Some(meta(1)));
-        let block = below.first_block().expect("readable").expect("a block");
-        assert_eq!(below.open_block(&block).expect("the data is valid").count(), 2);
-        assert_eq!(below.block_above(&block.0).expect("readable"), None);
     }
 
     #[test]
-    fn optional_work_is_skipped_when_the_disk_is_full() {
+    fn a_replacement_that_cannot_be_read_back_is_rejected() {
         let directory = tempfile::tempdir().expect("a directory");
         let store = SledCheckpoints::open(directory.path()).expect("opens");
-        let rejected = |kind: io::ErrorKind| {
-            let error = CheckpointError::io("write", directory.path())(kind.into());
-            store.0.if_space_available(1, || Err::<(), _>(error))
-        };
-        assert!(matches!(rejected(io::ErrorKind::StorageFull), Ok(None)));
-        assert!(rejected(io::ErrorKind::Other).is_err(), "other I/O errors are returned");
-        let asked =
-            store.0.if_space_available(u64::MAX, || -> Result<(), _> { panic!("the work must not start") });
-        assert!(matches!(asked, Ok(None)));
-        assert!(matches!(store.0.if_space_available(1, || Ok(7)), Ok(Some(7))));
+        let mut replacement = large_replacement(&store);
+        let run = DiskFiles.open(&runs::path(&directory.path().join(name_of(2)), 0)).expect("a run");
+        run.write_at(1000, &[0]).expect("written");
+        replacement.seal(&meta(9)).expect_err("the run is corrupt");
+        replacement.finish().expect_err("it is not sealed");
+        assert!(!directory.path().join(name_of(2)).exists());
     }
 
     #[test]

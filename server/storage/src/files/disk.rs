@@ -22,8 +22,9 @@ impl Files for DiskFiles {
         fs::create_dir_all(path)
     }
 
-    fn free_bytes(&self, directory: &Path) -> u64 {
-        rustix::fs::statvfs(directory).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+    fn free_bytes(&self, directory: &Path) -> io::Result<u64> {
+        let disk = rustix::fs::statvfs(directory)?;
+        Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<String>> {

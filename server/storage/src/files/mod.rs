@@ -39,9 +39,9 @@ pub trait Files: Send + Sync + 'static {
     fn remove_directory(&self, path: &Path) -> io::Result<()>;
     /// Syncs a directory, making its entries durable.
     fn sync_directory(&self, path: &Path) -> io::Result<()>;
-    /// Returns the free bytes on the directory's file system, or `u64::MAX` if that is unknown.
-    fn free_bytes(&self, _directory: &Path) -> u64 {
-        u64::MAX
+    /// Returns the free bytes on the directory's file system. The default is a disk without a limit.
+    fn free_bytes(&self, _directory: &Path) -> io::Result<u64> {
+        Ok(u64::MAX)
     }
 }
 

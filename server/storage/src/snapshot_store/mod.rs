@@ -9,8 +9,8 @@
 //! # Invariants
 //!
 //! - A file with its final name is complete: it was synced, read back and verified before the rename.
-//! - The newest complete file is kept until a newer one is complete, unless disk space is low. Incomplete
-//!   files are removed on open.
+//! - The newest complete file is kept until a newer one is complete, the log after it is purged, or disk space is
+//!   low. Incomplete files are removed on open.
 //! - A receiver that fails or is dropped leaves the old checkpoint as it was.
 
 mod reader;
@@ -24,7 +24,7 @@ pub use reader::SnapshotReader;
 pub use rebuild::{OpenCheckpoints, OpenedCheckpoint, open_or_rebuild};
 pub use receiver::{ReceivedSnapshot, SnapshotReceiver};
 
-use crate::checkpoint::{CheckpointError, CheckpointMeta, CheckpointStore, try_visit};
+use crate::checkpoint::{CheckpointError, CheckpointMeta, CheckpointStore, DiskBudget, try_visit};
 use crate::files::{self, Files, TEMPORARY_ENDING};
 use quorate_core::record::file::{self as record_file, ChunkWriter, Kind};
 
@@ -106,10 +106,18 @@ impl SnapshotStore {
         Ok(SnapshotFile { path, meta })
     }
 
-    /// Removes all complete snapshot files if the disk has less than `free_min` bytes free. Readers that
-    /// already have a file open are not affected.
-    pub fn remove_if_low_on_space(&self, free_min: u64) -> Result<(), CheckpointError> {
-        if self.has_free(free_min) { Ok(()) } else { self.remove_complete(None) }
+    /// Removes the snapshot files that end before log entry `index`. Readers that already have a file open are
+    /// not affected.
+    pub fn remove_before(&self, index: u64) -> Result<(), CheckpointError> {
+        let (names, first_kept) = (self.names()?, file_name(index));
+        let mut older = names.iter().filter(|name| name.ends_with(ENDING) && **name < first_kept);
+        older.try_for_each(|name| self.remove(&self.directory.join(name)))
+    }
+
+    /// Creates the budget for the disk of the data directory that contains this store.
+    pub fn disk_budget(&self, reserve_bytes: u64) -> DiskBudget {
+        let data_dir = self.directory.parent().unwrap_or(&self.directory);
+        DiskBudget::new(self.files.clone(), data_dir.into(), reserve_bytes)
     }
 
     /// Returns the newest valid snapshot file. Corrupt files are logged and skipped.
@@ -151,7 +159,7 @@ impl SnapshotStore {
     }
 
     fn has_free(&self, bytes: u64) -> bool {
-        self.files.free_bytes(&self.directory) >= bytes
+        self.files.free_bytes(&self.directory).is_ok_and(|free| free >= bytes)
     }
 
     fn remove_complete(&self, except: Option<&Path>) -> Result<(), CheckpointError> {

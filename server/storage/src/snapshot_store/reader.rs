@@ -4,9 +4,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_core::record::file::{self as record_file, CHUNK_HEADER, HEADER, Kind, PieceReader};
+use quorate_core::record::file::{self as record_file, CHUNK_HEADER, HEADER, Kind, Piece, PieceReader};
+use quorate_core::state::{State, StateLoader};
 
-use crate::checkpoint::{CheckpointError, CheckpointMeta, MetaError, piece_error};
+use crate::checkpoint::{CheckpointError, CheckpointMeta, MetaError, check_state, piece_error};
 use crate::files::{self, File, Files};
 
 /// Yields a snapshot file's pieces in order: header, chunks, footer. Each is verified first, so corrupt data
@@ -22,7 +23,8 @@ pub struct SnapshotReader {
 }
 
 impl SnapshotReader {
-    pub(super) fn open(files: &dyn Files, path: &Path) -> Result<SnapshotReader, CheckpointError> {
+    /// Opens the snapshot file at `path`.
+    pub fn open(files: &dyn Files, path: &Path) -> Result<SnapshotReader, CheckpointError> {
         let file = files.open(path).map_err(CheckpointError::io("open", path))?;
         let length = file.length().map_err(CheckpointError::io("get the size of", path))?;
         let damage = |error| piece_error(path, 0, error);
@@ -46,6 +48,26 @@ impl SnapshotReader {
         &self.meta
     }
 
+    /// Loads the state from a newly opened file, and verifies its digest.
+    ///
+    /// # Errors
+    ///
+    /// `DamagedFile`, with the offset of the corrupt piece.
+    pub fn load(mut self) -> Result<State, CheckpointError> {
+        let (mut loader, mut offset) = (StateLoader::new(), self.offset);
+        while let Some((_, piece)) = self.read_piece()? {
+            for_each_record(&piece, &self.path, offset, |key, value| {
+                let pushed = loader.push(key, value);
+                pushed.map_err(|error| CheckpointError::damaged_file(&self.path, offset, error.to_string()))
+            })?;
+            offset = self.offset;
+        }
+        let damaged = |what: String| CheckpointError::damaged_file(&self.path, offset, what);
+        let state = loader.finish().map_err(|error| damaged(error.to_string()))?;
+        check_state(&state, &self.meta).map_err(damaged)?;
+        Ok(state)
+    }
+
     /// Returns the next piece, or `None` after the footer.
     ///
     /// # Errors
@@ -55,6 +77,11 @@ impl SnapshotReader {
         if let Some(header) = self.header.take() {
             return Ok(Some(header));
         }
+        Ok(self.read_piece()?.map(|(bytes, _)| bytes))
+    }
+
+    /// Returns the next chunk or the footer, both as it is stored and decoded.
+    fn read_piece(&mut self) -> Result<Option<(Bytes, Piece)>, CheckpointError> {
         let damage = |error| piece_error(&self.path, self.offset, error);
         if self.pieces.is_done() {
             if self.offset != self.length {
@@ -66,10 +93,28 @@ impl SnapshotReader {
         let start = read(self.file.as_ref(), &self.path, self.offset, CHUNK_HEADER, self.length)?;
         let length = PieceReader::piece_length(&start).map_err(damage)?;
         let piece = read(self.file.as_ref(), &self.path, self.offset, length, self.length)?;
-        self.pieces.accept(piece.clone()).map_err(damage)?;
+        let decoded = self.pieces.accept(piece.clone()).map_err(damage)?;
         self.offset += length as u64;
-        Ok(Some(piece))
+        Ok(Some((piece, decoded)))
     }
+}
+
+/// Calls `take` for each record in a piece of a snapshot. `path` and `offset` are only used in errors.
+pub(super) fn for_each_record(
+    piece: &Piece,
+    path: &Path,
+    offset: u64,
+    mut take: impl FnMut(&[u8], &[u8]) -> Result<(), CheckpointError>,
+) -> Result<(), CheckpointError> {
+    let Piece::Chunk(body) = piece else { return Ok(()) };
+    for record in record_file::records(body) {
+        let (key, Some(value)) = record.map_err(|error| piece_error(path, offset, error))? else {
+            let what = "the snapshot contains an unexpected deletion record";
+            return Err(CheckpointError::damaged_file(path, offset, what));
+        };
+        take(key, value)?;
+    }
+    Ok(())
 }
 
 /// Decodes the metadata in a snapshot header. `path` is only used in errors.

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use quorate_core::record::file::{self as record_file, Piece, PieceReader};
+use quorate_core::record::file::PieceReader;
 use quorate_core::state::{State, StateLoader};
 
 use super::reader;
@@ -82,19 +82,13 @@ impl SnapshotReceiver {
     pub fn piece(&mut self, piece: Bytes) -> Result<(), CheckpointError> {
         let damage = |error| piece_error(&self.source, self.offset, error);
         let length = piece.len() as u64;
-        if let Piece::Chunk(body) = self.pieces.accept(piece).map_err(damage)? {
-            for record in record_file::records(&body) {
-                let (key, value) = record.map_err(damage)?;
-                let Some(value) = value else {
-                    let what = "the snapshot contains an unexpected deletion record";
-                    return Err(CheckpointError::damaged_file(&self.source, self.offset, what));
-                };
-                self.loader.as_mut().map_or(Ok(()), |loader| loader.push(key, value)).map_err(|error| {
-                    CheckpointError::damaged_file(&self.source, self.offset, error.to_string())
-                })?;
-                self.replacement.add(key, value)?;
-            }
-        }
+        let piece = self.pieces.accept(piece).map_err(damage)?;
+        reader::for_each_record(&piece, &self.source, self.offset, |key, value| {
+            self.loader.as_mut().map_or(Ok(()), |loader| loader.push(key, value)).map_err(|error| {
+                CheckpointError::damaged_file(&self.source, self.offset, error.to_string())
+            })?;
+            self.replacement.add(key, value)
+        })?;
         self.offset += length;
         Ok(())
     }

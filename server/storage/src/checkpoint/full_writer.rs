@@ -1,0 +1,94 @@
+//! Writes a full checkpoint into a new sled directory, for a compaction, a received snapshot or a restore.
+//!
+//! Filling sled writes each byte four times, and takes nearly twice its size on disk. sled therefore gets a
+//! bounded amount, and the remaining records form the checkpoint's first run.
+
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use super::blocks::BlockBuilder;
+use super::database::Database;
+use super::manifest::Manifest;
+use super::runs::{self, Merge, RunWriter};
+use super::{CheckpointError, CheckpointMeta};
+
+/// sled takes small records, such as nodes, until it holds this many bytes.
+const SLED_BYTES_MAX: u64 = 32 << 20;
+/// sled takes large records until it holds this many bytes, so that a small state needs no run.
+const SLED_LARGE_BYTES_MAX: u64 = 4 << 20;
+/// A record above this size is large.
+const SMALL_RECORD_BYTES: u64 = 2 << 10;
+
+/// Estimates the disk space for a full checkpoint with `record_bytes` of records.
+pub fn full_bytes(record_bytes: u64) -> u64 {
+    record_bytes + record_bytes.min(SLED_BYTES_MAX)
+}
+
+/// A full checkpoint under construction. All its files are in its sled directory.
+pub struct FullWriter {
+    path: PathBuf,
+    database: Database,
+    builder: BlockBuilder,
+    sled_bytes: u64,
+    run: Option<RunWriter>,
+    records: u64,
+}
+
+impl FullWriter {
+    /// Creates the sled directory `path`.
+    pub fn create(path: &Path) -> Result<FullWriter, CheckpointError> {
+        let (database, builder) = (Database::open(path)?, BlockBuilder::default());
+        Ok(FullWriter { path: path.into(), database, builder, sled_bytes: 0, run: None, records: 0 })
+    }
+
+    /// Adds a record. Keys must be in ascending order.
+    pub fn add(&mut self, key: &[u8], value: &[u8]) -> Result<(), CheckpointError> {
+        self.records += 1;
+        let bytes = (key.len() + value.len()) as u64;
+        let limit = if bytes > SMALL_RECORD_BYTES { SLED_LARGE_BYTES_MAX } else { SLED_BYTES_MAX };
+        if self.sled_bytes < limit {
+            self.sled_bytes += bytes;
+            return self.builder.push(key, value).map_or(Ok(()), |block| self.database.write(block));
+        }
+        let run = match &mut self.run {
+            Some(run) => run,
+            None => self.run.insert(RunWriter::create(runs::path(&self.path, 0), 0)?),
+        };
+        run.push(key, Some(value))
+    }
+
+    /// Makes checkpoint number `checkpoint` durable, verifies it, and returns its description.
+    pub fn seal(mut self, checkpoint: u64, meta: &CheckpointMeta) -> Result<Manifest, CheckpointError> {
+        let manifest = Manifest { checkpoint, runs: 0..u32::from(self.run.is_some()), meta: meta.clone() };
+        self.database.commit(self.builder.finish().into_iter().collect(), meta)?;
+        if let Some(run) = self.run.take() {
+            run.finish()?;
+            manifest.write(&self.path)?;
+        }
+        match self.read_back(&manifest.runs) {
+            Ok((records, Some(stored))) if records == self.records && stored == *meta => Ok(manifest),
+            Err(error @ CheckpointError::Io { .. }) => Err(error),
+            // The current checkpoint is intact, so the advice for a damaged one does not apply.
+            _ => {
+                let source = io::Error::other("it differs from what was written; check the disk");
+                Err(CheckpointError::io("verify", &self.path)(source))
+            }
+        }
+    }
+
+    /// Verifies all checksums, and returns the number of stored records and the stored metadata.
+    fn read_back(&self, runs: &Range<u32>) -> Result<(u64, Option<CheckpointMeta>), CheckpointError> {
+        self.database.reopen()?;
+        let (mut records, mut next) = (0, self.database.first_block()?);
+        while let Some(block) = next {
+            records += self.database.open_block(&block)?.map_while(Result::ok).count() as u64;
+            next = self.database.block_above(&block.0)?;
+        }
+        let mut run = Merge::open(&self.path, runs)?;
+        while run.next()?.is_some() {
+            records += 1;
+        }
+        Ok((records, self.database.meta()?))
+    }
+}
