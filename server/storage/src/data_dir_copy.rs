@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use crate::bootstrap_file;
 use crate::data_dir::{DataDirError, LOCK};
 
-/// The subdirectories that hold a member's state.
+/// The subdirectories that hold a member's state. The record of the log's synced end is left out, so that recovery
+/// can use what remains of a shortened log.
 const DIRECTORIES: [&str; 3] = ["log", "checkpoint", "snapshots"];
 
 /// A copy of a data directory, which is deleted on drop.

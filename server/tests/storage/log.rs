@@ -9,10 +9,11 @@ use quorate_storage::log_store::{LogError, LogOptions, LogStore, OpenMode, Write
 use quorate_storage::types::{Entry, EntryPayload, Payload, Vote};
 use quorate_testing::{Fault, MemoryFiles};
 
-use crate::support::{Rng, append, block_on, entry, id, read_all};
+use crate::support::{Rng, append, appended, block_on, entry, id, read_all};
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 
 const LOG: &str = "/log";
+const SYNCED_END: &str = "/log.synced";
 
 fn options(files: &MemoryFiles, segment_bytes: u64) -> LogOptions {
     LogOptions {
@@ -411,6 +412,52 @@ fn only_the_torn_batch_is_truncated_at_any_length() {
         let mut log = reopen(&files, 400).expect("the data is valid");
         assert_eq!(read_all(&mut log).len(), entries.len());
     }
+}
+
+#[test]
+fn a_log_that_has_lost_synced_batches_is_rejected_and_left_as_it_is() {
+    let files = MemoryFiles::new();
+    let mut log = create(&files, 1 << 20);
+    for index in 0..5 {
+        append(&mut log, [entry(1, index, 3000)]).expect("the write succeeds");
+    }
+    let before_vote = files.contents(&segment(1)).expect("a segment");
+    block_on(log.save_vote(&Vote::new(2, 2))).expect("saved");
+    let good = files.contents(&segment(1)).expect("a segment");
+    let zeroed = [&good[..5120], &vec![0; good.len() - 5120]].concat();
+    for bad in [good[..8192].to_vec(), zeroed, before_vote] {
+        files.overwrite(&segment(1), bad.clone());
+        assert!(matches!(reopen(&files, 1 << 20), Err(LogError::Shortened { .. })));
+        assert_eq!(files.contents(&segment(1)), Some(bad));
+    }
+}
+
+#[tokio::test]
+async fn the_synced_end_is_durable_after_a_clean_stop() {
+    let files = MemoryFiles::new();
+    let threaded = LogOptions { writer: WriterMode::Thread, ..options(&files, 1 << 20) };
+    let (mut log, _) = LogStore::open(threaded, OpenMode::New).expect("a new log");
+    let empty = files.contents(&segment(1)).expect("a segment");
+    appended(&mut log, [entry(1, 1, 10)]).await.expect("the write succeeds");
+    drop(log);
+    files.crash(|| false);
+    files.overwrite(&segment(1), empty);
+    assert!(matches!(reopen(&files, 1 << 20), Err(LogError::Shortened { .. })));
+}
+
+/// Earlier releases neither create nor update the record.
+#[test]
+fn the_synced_end_may_be_old_or_missing_but_not_corrupt() {
+    let ((files, _), path) = (small_log(), Path::new(SYNCED_END));
+    let mut old = files.contents(path).expect("a record");
+    block_on(reopen(&files, 400).expect("opens").truncate_after(Some(id(1, 3)))).expect("truncated");
+    files.overwrite(path, old.clone());
+    reopen(&files, 400).expect("the record is a lower bound");
+    files.remove(path).expect("removed");
+    reopen(&files, 400).expect("the record is created");
+    old[8] ^= 1;
+    files.overwrite(path, old);
+    assert!(matches!(reopen(&files, 400), Err(LogError::Damaged { .. })));
 }
 
 /// Forges a batch of records in the log's on-disk format, with the given segment and sequence numbers. Tests

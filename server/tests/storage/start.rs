@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use quorate_consensus::snapshots::recover::survivor;
 use quorate_consensus::snapshots::restore::{begin, restore};
 use quorate_consensus::startup::{self, Disk, Opened, SegmentSizes, StorageError};
 use quorate_core::state::State;
@@ -14,11 +15,11 @@ use quorate_runtime::metrics::Metrics;
 use quorate_server::config::{Config, Settings};
 use quorate_storage::checkpoint::{Checkpointer, WorkMode};
 use quorate_storage::files::{DiskFiles, File, Files};
-use quorate_storage::log_store::WriterMode;
+use quorate_storage::log_store::{LogOptions, LogStore, OpenMode, WriterMode};
 use quorate_storage::snapshot_store::SnapshotStore;
 use quorate_testing::{MemoryCheckpoints, MemoryFiles};
 
-use crate::support::{Rng, block_on};
+use crate::support::{Rng, append, block_on, entry};
 use crate::tree::TestTree;
 
 fn config(directory: &Path) -> Config {
@@ -184,6 +185,24 @@ fn a_first_startup_rejects_an_emptied_first_segment() {
         files.overwrite(&segment, bytes);
         assert!(start(&disk(files.clone()), directory, true).is_err());
     }
+}
+
+#[test]
+fn a_member_with_a_shortened_log_does_not_start_but_can_be_recovered() {
+    let scratch = tempfile::tempdir().expect("the directory is created");
+    let home = scratch.path().join("home");
+    let replica = config(&home).replica;
+    begin(&replica, &Environment::system(), || Ok(State::new()), 7).expect("the directory is created");
+    let options = LogOptions { writer: WriterMode::Inline, ..LogOptions::new(home.join("log")) };
+    let (mut log, _) = LogStore::open(options, OpenMode::Existing).expect("the log is valid");
+    append(&mut log, [entry(1, 2, 10_000)]).expect("the write succeeds");
+    drop(log);
+    let segment = std::fs::File::options().write(true).open(home.join("log/log-0000000000000001.seg"));
+    segment.and_then(|file| file.set_len(4096)).expect("truncated");
+
+    let error = start(&Disk::real(), &home, false).map(drop).expect_err("a synced entry is lost").to_string();
+    assert!(error.contains("quorate cluster replace") && error.contains("quorated recover"), "{error}");
+    assert_eq!(survivor(&replica, scratch.path()).expect("the rest is valid").log_end.index, 1);
 }
 
 #[test]

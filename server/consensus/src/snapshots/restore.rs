@@ -20,7 +20,7 @@ use quorate_storage::checkpoint::{
 };
 use quorate_storage::data_dir::lock_data_dir;
 use quorate_storage::files::{DiskFiles, temporary_name};
-use quorate_storage::log_store::{LogError, LogOptions, LogStore, OpenMode, WriterMode};
+use quorate_storage::log_store::{LogError, LogOptions, LogStore, OpenMode, WriterMode, synced_end_path};
 use quorate_storage::snapshot_store::SnapshotReader;
 use quorate_storage::types::{CommittedLeaderId, LogId, Membership, StoredMembership};
 
@@ -113,7 +113,11 @@ fn write(
 fn remove_written(directory: &Path) {
     let bootstrap = directory.join(bootstrap_file::NAME);
     let temporary = temporary_name(&bootstrap);
-    for path in [bootstrap, temporary, directory.join("log"), directory.join("checkpoint")] {
+    let log = directory.join("log");
+    let synced_end = synced_end_path(&log);
+    for path in
+        [bootstrap, temporary, temporary_name(&synced_end), synced_end, log, directory.join("checkpoint")]
+    {
         let removed =
             if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) };
         if let Err(error) = removed

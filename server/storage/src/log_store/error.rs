@@ -32,6 +32,22 @@ pub enum LogError {
         /// A description of the corruption.
         what: String,
     },
+    /// The log ends before a batch that is known to have been synced.
+    #[error(
+        "{} is damaged at offset {offset}: the log ends with batch {last}, but batch {synced} was synced. {ADVICE}. If \
+         no quorum is left, `quorated recover` creates a new cluster from the most complete member",
+        path.display()
+    )]
+    Shortened {
+        /// The path of the segment file in which the log ends.
+        path: PathBuf,
+        /// The byte offset at which the log ends.
+        offset: u64,
+        /// The sequence number of the last valid batch.
+        last: u64,
+        /// The sequence number of the last batch that is known to have been synced.
+        synced: u64,
+    },
     /// A required segment is missing.
     #[error("{} is missing: {what}. {ADVICE}", path.display())]
     Missing {

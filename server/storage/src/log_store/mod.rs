@@ -10,6 +10,7 @@
 //!
 //! - Nothing is reported as durable before it has been synced. A vote is not even readable until then.
 //! - After a failed write or sync, nothing more is written and every later write returns that error.
+//! - A log that ends before its recorded [`synced_end`] does not open.
 //! - Indexes are contiguous. An append that would leave a gap or overwrite an entry is rejected.
 //! - The disk holds only the segments that contain unpurged entries, plus at most one other segment.
 
@@ -21,6 +22,7 @@ mod recovery;
 mod segment;
 mod state;
 mod sync_times;
+mod synced_end;
 mod tail;
 mod view;
 mod window;
@@ -39,9 +41,11 @@ use tokio::sync::{mpsc, oneshot};
 
 pub use error::LogError;
 pub use reader::{LogReader, LogStats};
+pub use synced_end::synced_end_path;
 
 use self::format::SegmentHeader;
 use self::state::State;
+use self::synced_end::SyncedEnd;
 use self::view::View;
 use self::writer::{Job, Writer, begin_segment, lock};
 use crate::files::{DiskFiles, Files};
@@ -179,7 +183,8 @@ impl LogStore {
         let view = View::new(state.clone(), locations, segments, options.cache_bytes);
         let view = Arc::new(Mutex::new(view));
         let mode = options.writer.clone();
-        let writer = Writer::new(options, view.clone(), active, state, next_sequence);
+        let synced_end = SyncedEnd::create(files.as_ref(), &directory, next_sequence - 1)?;
+        let writer = Writer::new(options, view.clone(), active, state, next_sequence, synced_end);
         let worker = match mode {
             WriterMode::Inline => Worker::Inline(Box::new(Mutex::new(writer))),
             WriterMode::Task(TaskHooks { spawn, pause }) => {

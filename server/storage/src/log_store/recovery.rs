@@ -9,7 +9,8 @@
 //! - A crash occurred after a segment was created, but before the previous one received its *seal*, the
 //!   record that ends a segment. The new segment holds no acknowledged data and is removed.
 //!
-//! [`super::tail`] explains how a torn write is distinguished from corruption.
+//! [`super::tail`] explains how a torn write is distinguished from corruption, and [`super::synced_end`] how it
+//! is distinguished from a lost end.
 //!
 //! Recovered data may exist only in the page cache, if the previous process was killed before a sync or its
 //! sync failed. Raft will rely on that data, so [`recover`] makes it durable before returning. The writer
@@ -35,6 +36,7 @@ use super::format::{
 use super::locations::{Location, Locations};
 use super::segment::{self, ActiveSegment, PAGE, Segment};
 use super::state::State;
+use super::synced_end::SyncedEnd;
 use super::tail::{self, Tail};
 use super::window::Window;
 use crate::files::Files;
@@ -83,6 +85,13 @@ pub fn recover(files: &dyn Files, directory: &Path, growth: u64) -> Result<Optio
             continue;
         }
         let tail = tail::classify(segment, replay.end, replay.next_sequence)?;
+        // Check this before the tail is cleared, which would destroy what is left of the lost batches.
+        if let Some(synced) = SyncedEnd::read(files, directory)?
+            && synced >= replay.next_sequence
+        {
+            let last = replay.next_sequence - 1;
+            return Err(LogError::Shortened { path: segment.path.clone(), offset: replay.end, last, synced });
+        }
         if !is_last {
             let next_segment = &segments[position + 1];
             if position + 2 < segments.len() || tail::batch_headers(next_segment, 0, 2)?.len() > 1 {

@@ -5,6 +5,7 @@
 //! even if a later sync succeeds. The member must stop.
 
 use std::io;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use super::format::{Batch, Control, Malformed, SegmentHeader};
 use super::locations::Location;
 use super::segment::{ActiveSegment, Segment};
 use super::state::State;
+use super::synced_end::SyncedEnd;
 use super::view::View;
 use crate::types::{Entry, EntryPayload, IoFlushed, LogId, Vote};
 
@@ -36,6 +38,8 @@ const BUFFER_SPARE: usize = 4 << 10;
 /// deleted file is slow, because that is when its space is freed. If the queue is full, the log writer closes
 /// the file itself.
 const CLOSING_MAX: usize = 64;
+/// How often the record of the log's synced end is itself synced.
+const SYNCED_END_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A request to the writer.
 pub enum Job {
@@ -92,6 +96,7 @@ pub struct Writer {
     /// The log state after the last written batch. A new segment starts with this state.
     state: State,
     next_sequence: u64,
+    synced_end: Arc<SyncedEnd>,
     batch: Batch,
     effects: Vec<Effect>,
     slow: SlowLog,
@@ -105,6 +110,7 @@ impl Writer {
         active: ActiveSegment,
         state: State,
         next_sequence: u64,
+        synced_end: SyncedEnd,
     ) -> Writer {
         Writer {
             options,
@@ -112,6 +118,7 @@ impl Writer {
             active,
             state,
             next_sequence,
+            synced_end: Arc::new(synced_end),
             batch: Batch::new(),
             effects: Vec::new(),
             slow: SlowLog::default(),
@@ -121,13 +128,14 @@ impl Writer {
     /// Processes jobs until all senders are dropped.
     ///
     /// The file system frees a deleted file's space when the file is closed (see unlink(2)), which takes tens
-    /// of milliseconds for a segment. A second thread closes deleted segments, so that appends are not
-    /// delayed.
+    /// of milliseconds for a segment. A second thread closes deleted segments and syncs the record of the
+    /// synced end, so that appends are not delayed.
     pub fn run(mut self, mut queue: mpsc::Receiver<Job>) {
+        let (synced_end, view) = (self.synced_end.clone(), self.view.clone());
         std::thread::scope(|scope| {
             let (closing, deleted) = std::sync::mpsc::sync_channel(CLOSING_MAX);
             let closer = std::thread::Builder::new().name("quorate-purge".into());
-            if let Err(error) = closer.spawn_scoped(scope, || deleted.into_iter().for_each(drop)) {
+            if let Err(error) = closer.spawn_scoped(scope, || run_background(deleted, &synced_end, &view)) {
                 tracing::warn!(%error, "failed to start the thread that closes purged log segments; purging will delay writes");
             }
             while let Some(job) = queue.blocking_recv() {
@@ -162,28 +170,31 @@ impl Writer {
             view.writing.get_or_insert_with(Instant::now);
             view.failure.clone()
         };
+        let first_sequence = self.next_sequence;
         let failure = match failed_before {
             Some(reason) => Some(reason),
-            None => self.write(jobs).err().map(|error| self.fail(error)),
+            None => self.write(jobs).err().map(|error| fail(&self.view, error)),
         };
         for job in jobs.drain(..) {
             job.finish(failure.as_deref());
         }
         let mut deleted = Vec::new();
         if failure.is_none()
-            && let Err(error) = self.remove_purged(&mut deleted)
+            && let Err(error) =
+                self.record_end(first_sequence).and_then(|()| self.remove_purged(&mut deleted))
         {
-            self.fail(error);
+            fail(&self.view, error);
         }
         lock(&self.view).writing = None;
         deleted
     }
 
-    fn fail(&mut self, error: LogError) -> Arc<str> {
-        let reason: Arc<str> = error.to_string().into();
-        lock(&self.view).failure = Some(reason.clone());
-        tracing::error!("the log cannot be written, so this member must stop: {reason}");
-        reason
+    /// Records the synced end, if the batch `first_sequence` has been written.
+    fn record_end(&self, first_sequence: u64) -> Result<(), LogError> {
+        if self.next_sequence == first_sequence || is_injected(InjectedBug::SkipFsync) {
+            return Ok(());
+        }
+        self.synced_end.advance(self.next_sequence - 1)
     }
 
     fn write(&mut self, jobs: &[Job]) -> Result<(), LogError> {
@@ -348,6 +359,26 @@ impl Writer {
         let source = io::Error::new(io::ErrorKind::InvalidInput, what);
         LogError::Io { action: "encode a batch for", path: self.active.segment.path.clone(), source }
     }
+}
+
+/// Closes `deleted` segments, and syncs `synced_end` periodically and when the writer stops.
+fn run_background(deleted: Receiver<Segment>, synced_end: &SyncedEnd, view: &Mutex<View>) {
+    let mut is_running = true;
+    while is_running {
+        is_running =
+            deleted.recv_timeout(SYNCED_END_INTERVAL).map(drop) != Err(RecvTimeoutError::Disconnected);
+        if let Err(error) = synced_end.sync() {
+            fail(view, error);
+        }
+    }
+}
+
+/// Makes all later writes fail with `error`, and returns its message.
+fn fail(view: &Mutex<View>, error: LogError) -> Arc<str> {
+    let reason: Arc<str> = error.to_string().into();
+    lock(view).failure = Some(reason.clone());
+    tracing::error!("the log cannot be written, so this member must stop: {reason}");
+    reason
 }
 
 /// Collects `first` and the jobs queued after it, up to the batch limits.
