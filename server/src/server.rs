@@ -16,9 +16,10 @@ use quorate_grpc::prober::NetworkProber;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;
-use quorate_runtime::threads::{ThreadPool, Threads};
+use quorate_runtime::threads::{ThreadPool, Threads, blocking_io};
 use quorate_state::local_state::{ApplyObserver, LocalState};
-use quorate_storage::data_dir::lock_data_dir;
+use quorate_storage::bootstrap_file;
+use quorate_storage::data_dir::{DataDirLock, lock_data_dir};
 use quorate_transport::frames::client::FrameTransport;
 use quorate_transport::peer::PeerSwitch;
 use quorate_transport::pinned::PinnedTransport;
@@ -38,6 +39,8 @@ use crate::systemd;
 const DRAIN: Duration = Duration::from_millis(300);
 /// How often freed memory is returned to the operating system.
 const MEMORY_RELEASE_INTERVAL: Duration = Duration::from_secs(5);
+/// How often the member checks that its files still exist.
+const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs one member until `shutdown` resolves. Notifies `ready` when the member first serves clients.
 ///
@@ -70,7 +73,7 @@ async fn run(
     let probes_max = listeners.limits.health_checks;
     check_audit_log(&config)?;
     config.check_admin_password()?;
-    let _lock = lock_data_dir(&config.replica.data_dir).map_err(StorageError::from)?;
+    let lock = Arc::new(lock_data_dir(&config.replica.data_dir).map_err(StorageError::from)?);
     let _renewal = workers.enter(|| acceptors.renewal());
     let transport = Arc::new(FrameTransport::new(acceptors.dialer(config.tls.members)));
     let mut platform = Platform {
@@ -114,7 +117,7 @@ async fn run(
     let access = tokio::select! {
         access = preparing => access.map(Some),
         () = &mut shutdown => Ok(None),
-        error = failure(&replica, &config) => Err(error),
+        error = failure(&replica, &config, &lock) => Err(error),
     };
     let Ok(Some(access)) = access else {
         stop(member).await;
@@ -132,7 +135,7 @@ async fn run(
 
     let outcome = tokio::select! {
         () = &mut shutdown => Ok(()),
-        error = failure(&replica, &config) => Err(error),
+        error = failure(&replica, &config, &lock) => Err(error),
     };
     stopping.send_replace(true);
     if !matches!(outcome, Err(ServerError::NeedsRestart | ServerError::Removed)) {
@@ -212,12 +215,34 @@ async fn release_memory(local: Arc<LocalState>, threads: Threads) {
     }
 }
 
-async fn failure(replica: &Replica, config: &Config) -> ServerError {
+async fn failure(replica: &Replica, config: &Config, lock: &Arc<DataDirLock>) -> ServerError {
     let reason = tokio::select! {
         reason = replica.failed() => reason,
+        reason = until_files_are_lost(replica, config, lock) => reason,
         () = assignment::until_obsolete(replica, &config.replica), if !config.replica.peers.is_empty() => return ServerError::Removed,
     };
     if replica.needs_restart() { ServerError::NeedsRestart } else { ServerError::Stopped(reason) }
+}
+
+/// Waits until a file is lost that the next start would need, and returns the reason to stop. Writes to a deleted
+/// file succeed, so the member would otherwise acknowledge entries that it does not store.
+async fn until_files_are_lost(replica: &Replica, config: &Config, lock: &Arc<DataDirLock>) -> String {
+    let mut previous = None;
+    loop {
+        replica.ticker().next(FILE_CHECK_INTERVAL).await;
+        let (lock, mut files) = (lock.clone(), replica.stored_files());
+        files.push(config.replica.data_dir.join(bootstrap_file::NAME));
+        match blocking_io(move || lock.verify(&files)).await.map_err(|error| error.to_string()) {
+            // One failure proves nothing, because the member may have removed the file after listing it.
+            Err(error) if previous.as_ref() == Some(&error) => {
+                return format!(
+                    "its data directory has lost files: {error}. If they were moved or unmounted, put them back and \
+                     start the member. Otherwise add it again under a new id with `quorate cluster replace`"
+                );
+            }
+            outcome => previous = outcome.err(),
+        }
+    }
 }
 
 fn log_start(config: &Config, member: &Member) {

@@ -5,7 +5,7 @@
 
 use std::fs::{self, TryLockError};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 /// The lock file's name.
@@ -57,7 +57,26 @@ impl DataDirError {
 /// Keeps other processes out of a data directory until dropped, or until the process ends.
 #[derive(Debug)]
 pub struct DataDirLock {
-    _file: fs::File,
+    path: PathBuf,
+    file: fs::File,
+}
+
+impl DataDirLock {
+    /// Checks that the data directory is still the one that was locked, and that all `files` exist.
+    ///
+    /// # Errors
+    /// Names the first file that is missing, replaced or inaccessible.
+    pub fn verify(&self, files: &[PathBuf]) -> Result<(), DataDirError> {
+        let identity = |file: io::Result<fs::Metadata>| {
+            file.map(|file| (file.dev(), file.ino())).map_err(DataDirError::io("access", &self.path))
+        };
+        if identity(self.path.metadata())? != identity(self.file.metadata())? {
+            return Err(DataDirError::io("access", &self.path)(io::Error::other(
+                "another file has replaced it",
+            )));
+        }
+        files.iter().try_for_each(|path| path.metadata().map(drop).map_err(DataDirError::io("access", path)))
+    }
 }
 
 /// Locks the data directory for this process. Creates it with mode 0700 if it does not exist.
@@ -79,7 +98,7 @@ pub fn lock_data_dir(path: &Path) -> Result<DataDirLock, DataDirError> {
     file.set_len(0)
         .and_then(|()| write!(file, "process {}", std::process::id()))
         .map_err(DataDirError::io("write", &lock))?;
-    Ok(DataDirLock { _file: file })
+    Ok(DataDirLock { path: lock, file })
 }
 
 /// Creates the directory with mode 0700, because it will hold session passwords and ACL-protected data. An
@@ -111,6 +130,17 @@ mod tests {
         fs::set_permissions(&existing, fs::Permissions::from_mode(0o750)).expect("set");
         drop(lock_data_dir(&existing).expect("the directory is not locked"));
         assert_eq!(mode(&existing), 0o750);
+    }
+
+    #[test]
+    fn a_directory_that_was_replaced_fails_verification() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("data");
+        let held = lock_data_dir(&path).expect("the directory is not locked");
+        held.verify(&[]).expect("nothing has changed");
+        fs::rename(&path, directory.path().join("moved")).expect("renamed");
+        drop(lock_data_dir(&path).expect("the new directory is not locked"));
+        held.verify(&[]).expect_err("it is another directory");
     }
 
     #[test]

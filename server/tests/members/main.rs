@@ -27,6 +27,7 @@ mod http_probes;
 mod idle_memory;
 mod isolation;
 mod linkerd;
+mod lost_files;
 mod membership;
 mod new_addresses;
 mod peer_tls;

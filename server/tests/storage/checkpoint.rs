@@ -234,6 +234,8 @@ fn older_and_incomplete_snapshot_files_are_removed() {
         files.remove_before(second.meta.applied.index + purged).expect("removed");
         assert_eq!(second.path.exists(), is_kept);
     }
+    std::fs::remove_dir(directory.path().join("snapshots")).expect("removed");
+    files.build(store.as_ref(), 0).expect("the directory is created again");
     let empty = MemoryCheckpoints::new();
     assert!(matches!(files.build(&empty, 0), Err(CheckpointError::Empty)));
 }

@@ -1,6 +1,7 @@
 //! Reports this member's status and problems and, on the leader, the replication progress of its followers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use openraft::async_runtime::watch::WatchReceiver;
@@ -94,6 +95,11 @@ impl Replica {
     /// Returns the budget of this member's disk. The caller keeps its measurement current.
     pub fn disk_budget(&self) -> Arc<DiskBudget> {
         self.parts.snapshots.budget.clone()
+    }
+
+    /// Returns the current files of this member's log and checkpoint.
+    pub fn stored_files(&self) -> Vec<PathBuf> {
+        self.parts.snapshots.paths()
     }
 
     /// Returns the highest committed index that this member knows of.

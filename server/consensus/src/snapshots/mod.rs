@@ -241,6 +241,11 @@ impl Snapshots {
         lock(&self.durable).as_ref().map_or(0, |meta| meta.applied.index)
     }
 
+    /// Returns the files of the log and the checkpoint.
+    pub fn paths(&self) -> Vec<PathBuf> {
+        [self.log.paths(), self.checkpointer.store().paths()].concat()
+    }
+
     /// Returns the size of the log on disk, in bytes.
     pub fn log_bytes(&self) -> u64 {
         self.log.stats().disk_bytes

@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -67,6 +68,11 @@ impl LogReader {
             segments: view.segments.len(),
             bytes_written: view.bytes_written,
         }
+    }
+
+    /// Returns the paths of the segment files.
+    pub fn paths(&self) -> Vec<PathBuf> {
+        lock(&self.view).segments.iter().map(|segment| segment.path.clone()).collect()
     }
 
     /// Returns how long the current write to the disk has taken so far, or zero if there is none.

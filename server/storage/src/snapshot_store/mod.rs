@@ -228,7 +228,14 @@ impl SnapshotStore {
     }
 
     fn names(&self) -> Result<Vec<String>, CheckpointError> {
-        self.files.list(&self.directory).map_err(CheckpointError::io("list", &self.directory))
+        let names = match self.files.list(&self.directory) {
+            // Snapshot files can be built again, so the loss of their directory need not stop anything.
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                self.files.create_directory(&self.directory).map(|()| Vec::new())
+            }
+            listed => listed,
+        };
+        names.map_err(CheckpointError::io("list", &self.directory))
     }
 
     fn remove(&self, path: &Path) -> Result<(), CheckpointError> {
