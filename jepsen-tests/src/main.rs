@@ -114,6 +114,9 @@ enum Command {
         /// Simulated duration of the fault phase for each seed.
         #[arg(long, default_value = "20s", value_parser = parse_duration)]
         time: Duration,
+        /// How the fault phase ends. By default, each seed picks its own ending.
+        #[arg(long)]
+        ending: Option<simulation::one::Ending>,
         /// Run each seed in two processes and compare the traces.
         #[arg(long)]
         twice: bool,
@@ -146,6 +149,9 @@ enum Command {
         /// Simulated duration of the fault phase for each seed.
         #[arg(long, default_value = "20s", value_parser = parse_duration)]
         time: Duration,
+        /// How the fault phase ends. By default, each seed picks its own ending.
+        #[arg(long)]
+        ending: Option<simulation::one::Ending>,
         /// The bugs to inject, comma-separated. Default: all.
         #[arg(long, value_delimiter = ',', value_parser = simulation::injected_bugs::parse)]
         bugs: Vec<(InjectedBug, &'static str)>,
@@ -263,19 +269,19 @@ fn main() -> ExitCode {
         },
         Command::Calibrate { time, dir } => calibrate(time, dir),
         Command::Soak(arguments) => series::soak::run(&arguments).map_err(RunError::from),
-        Command::Simulate { seed: Some(seed), time, inject, trace, json, log, .. } => {
+        Command::Simulate { seed: Some(seed), time, ending, inject, trace, json, log, .. } => {
             if let Some((bug, _)) = inject {
                 quorate_core::injected_bugs::inject(bug);
             }
-            return simulation::main::one(seed, time, trace.as_deref(), json, log);
+            return simulation::main::one(seed, time, ending, trace.as_deref(), json, log);
         }
-        Command::Simulate { seeds, jobs, time, twice, fail_fast, .. } => {
-            return simulation::main::many(&seeds, jobs, time, twice, fail_fast);
+        Command::Simulate { seeds, jobs, time, ending, twice, fail_fast, .. } => {
+            return simulation::main::many(&seeds, jobs, time, ending, twice, fail_fast);
         }
-        Command::InjectedBugs { seeds, jobs, time, bugs } => {
+        Command::InjectedBugs { seeds, jobs, time, ending, bugs } => {
             let names: Vec<&str> = bugs.iter().map(|(_, name)| *name).collect();
             let names = if names.is_empty() { simulation::injected_bugs::all() } else { names };
-            return simulation::injected_bugs::show(&names, &seeds, jobs, time);
+            return simulation::injected_bugs::show(&names, &seeds, jobs, time, ending);
         }
         Command::Differential(plan) => return differential::main(&plan),
         Command::Scenario(arguments) => return scenario(arguments),

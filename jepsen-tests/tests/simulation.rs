@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use jepsen_tests::simulation::one::Ending;
 use jepsen_tests::simulation::runner::{Batch, Summary, run};
 
 /// Fixed bugs, each with a simulation seed that triggered it. After a change to the simulation or to the
@@ -20,6 +21,7 @@ fn batch(seeds: impl IntoIterator<Item = u64>, time: Duration) -> Batch {
         seeds: seeds.into_iter().collect(),
         jobs: 2,
         time,
+        ending: None,
         twice: false,
         fail_fast: false,
         bug: None,
@@ -42,6 +44,17 @@ fn short_seeds_pass_and_inject_faults() {
         let checked_by =
             summary.outcomes.iter().filter(|outcome| outcome.checked_by.iter().any(|name| name == checker));
         assert!(checked_by.count() > 0, "the {checker} checker validated no seed");
+    }
+}
+
+#[test]
+fn a_healed_quorum_commits_while_other_faults_stay() {
+    let mut batch = batch(SEEDS.end..SEEDS.end + 8, Duration::from_secs(4));
+    batch.ending = Some(Ending::Permanent);
+    let summary = run(&batch);
+    assert_passed(&batch, &summary);
+    for outcome in &summary.outcomes {
+        assert!(outcome.faults.0.keys().any(|fault| fault.starts_with("permanent ending")), "{outcome:?}");
     }
 }
 

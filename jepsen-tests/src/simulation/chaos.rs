@@ -12,10 +12,14 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
 use super::clock::Clock;
+use super::disk_latency::DiskFault;
 use super::host::{Host, Setup, Shared};
 use super::incarnation::Node;
+use super::link_faults::LinkChange;
 use super::linked_cluster;
+use super::member_faults::MemberFault;
 use super::network::{Conditions, Network};
+use super::operator;
 use super::violations::Recorder;
 use super::workload::{probe, read_through};
 use crate::history::Process;
@@ -33,7 +37,7 @@ impl fmt::Display for Faults {
 
 /// An action scheduled for a later time.
 #[derive(Clone, Copy, Debug)]
-enum Action {
+pub(super) enum Action {
     Start(usize),
     Heal,
     RestoreConditions,
@@ -42,6 +46,12 @@ enum Action {
     CutOutbound(Node),
     ReadRegisters(Node),
     HealInbound(Node, Node),
+    Link((Node, Node), LinkChange),
+    Disk(usize, Option<DiskFault>),
+    /// Injects a random [`MemberFault`].
+    Fault(usize),
+    /// Injects a fault again and again, as with a crash loop or a flapping link.
+    Recur(usize, MemberFault),
 }
 
 /// The number of writes that are started on the leader during the `delay_responses` fault. The fault holds
@@ -52,7 +62,7 @@ const DELAYED_WRITES: u32 = 8;
 const FIRST_READER: Process = 10_000;
 /// The interval between attempts to replace a member that lost its disk.
 const REPLACE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// The interval for polling whether the leader is in a joint membership configuration.
+/// The interval for polling for a short-lived state, such as a joint membership configuration.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The configuration and shared state needed to create a new host, which replaces a member that lost its
@@ -170,23 +180,81 @@ impl Chaos {
         }
     }
 
-    /// Heals all faults and starts every stopped member. The cluster must then recover.
-    pub fn heal_all(&mut self) {
+    /// Awaits `work` while the cluster runs without new faults. Returns `None` if it takes longer than `limit`.
+    pub async fn run_during<T>(&mut self, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            result = work => Some(result),
+            () = self.run(limit, false) => None,
+        }
+    }
+
+    /// Runs the cluster without new faults until `is_reached`. Returns false if that takes longer than `limit`.
+    pub async fn run_until(&mut self, limit: Duration, is_reached: impl Fn(&Chaos) -> bool) -> bool {
+        let (deadline, delays) = (Instant::now() + limit, self.setup().delays);
+        while !is_reached(self) {
+            if Instant::now() >= deadline {
+                return false;
+            }
+            self.run(2 * POLL_INTERVAL + (delays.round_trip + delays.sync) / 32, false).await;
+        }
+        true
+    }
+
+    /// Cancels all scheduled faults and recoveries. Only the replacement of a lost disk continues.
+    pub fn cancel_scheduled(&mut self) {
         self.collect_tripped();
         self.schedule.retain(|_, action| matches!(action, Action::Replace));
-        self.network.heal();
+    }
+
+    /// Heals all faults and starts every stopped member. The cluster must then recover.
+    pub fn heal_all(&mut self) {
+        self.network.trace.note(format_args!("heal all"));
+        self.cancel_scheduled();
+        self.heal_among(|_| true);
+    }
+
+    /// Heals `members` and the links among them. [`Conditions`] apply to all links, so they are restored for all.
+    pub fn heal_only(&mut self, members: &[Node]) {
+        self.network.trace.note(format_args!("heal {members:?}"));
+        self.collect_tripped();
+        self.network.connections.reset_dropped(members);
+        self.heal_among(|node| members.contains(&node));
+    }
+
+    /// Returns the cluster's configuration.
+    pub fn setup(&self) -> &Setup {
+        &self.spare.setup
+    }
+
+    /// Returns the index of the new host of a pending replacement.
+    pub fn joining(&self) -> Option<usize> {
+        self.replacement.as_ref()?.by.filter(|_| !self.is_replaced())
+    }
+
+    /// Returns the fault that recurs at the host with this index.
+    pub fn recurring_fault(&self, index: usize) -> Option<MemberFault> {
+        self.schedule.values().find_map(|action| match action {
+            Action::Recur(host, fault) if *host == index => Some(*fault),
+            _ => None,
+        })
+    }
+
+    fn heal_among(&mut self, is_healed: impl Fn(Node) -> bool) {
+        self.network.heal_among(&is_healed);
         self.network.set_conditions(Conditions::normal());
-        for host in &mut self.hosts {
+        for host in self.hosts.iter_mut().filter(|host| is_healed(host.node)) {
+            host.set_disk_fault(None);
             host.crash_at(0, false);
             host.start();
         }
     }
 
-    fn pause(&mut self, from_ms: u64, to_ms: u64) -> Duration {
+    pub(super) fn pause(&mut self, from_ms: u64, to_ms: u64) -> Duration {
         Duration::from_millis(self.random.u64(from_ms..=to_ms))
     }
 
-    fn schedule_after(&mut self, pause: Duration, what: Action) {
+    pub(super) fn schedule_after(&mut self, pause: Duration, what: Action) {
         self.count += 1;
         self.schedule.insert((Instant::now() + pause, self.count), what);
     }
@@ -201,10 +269,21 @@ impl Chaos {
             Action::CutOutbound(one) => self.cut_outbound(one),
             Action::ReadRegisters(one) => self.read_registers(one),
             Action::HealInbound(one, other) => self.network.heal_link(other, one),
+            Action::Link(link, change) => self.network.change_link(link, change),
+            Action::Disk(host, fault) => self.hosts[host].set_disk_fault(fault),
+            Action::Fault(host) => {
+                let duration = self.pause(200, 6000) * self.setup().delays.slowdown();
+                MemberFault::draw(&mut self.random).inject(self, host, duration);
+            }
+            Action::Recur(host, fault) => {
+                let (faulty, healthy) = (self.pause(100, 3000), self.pause(100, 3000));
+                fault.inject(self, host, faulty);
+                self.schedule_after(faulty + healthy, what);
+            }
         }
     }
 
-    fn record_fault(&mut self, kind: &str) {
+    pub(super) fn record_fault(&mut self, kind: &str) {
         self.network.trace.note(format_args!("fault {kind}"));
         *self.faults.0.entry(kind.to_owned()).or_default() += 1;
     }
@@ -229,17 +308,26 @@ impl Chaos {
         self.schedule_after(pause, Action::Start(index));
     }
 
-    fn leader(&mut self) -> usize {
-        let leader = self.hosts.iter().position(Host::leads);
-        leader.unwrap_or_else(|| self.random.usize(..self.hosts.len()))
+    /// Returns the index of the leader with the highest term, or of a random host if none leads.
+    pub(super) fn leader(&mut self) -> usize {
+        let leaders = self.hosts.iter().enumerate().filter(|(_, host)| host.leads());
+        let latest = leaders.max_by_key(|(_, host)| host.status().map(|status| status.term));
+        latest.map(|(index, _)| index).unwrap_or_else(|| self.random_host())
     }
 
-    fn random_host(&mut self) -> usize {
+    /// Returns the index of a random running follower, or of a random host if there is none.
+    pub(super) fn follower(&mut self) -> usize {
+        let follows = |index: &usize| self.hosts[*index].is_open() && !self.hosts[*index].leads();
+        let followers: Vec<usize> = (0..self.hosts.len()).filter(follows).collect();
+        self.random.choice(followers).unwrap_or_else(|| self.random_host())
+    }
+
+    pub(super) fn random_host(&mut self) -> usize {
         self.random.usize(..self.hosts.len())
     }
 
     fn inject_fault(&mut self) {
-        match self.random.u32(..110) {
+        match self.random.u32(..146) {
             0..12 => {
                 let one = self.random_host();
                 self.record_fault("crash");
@@ -282,6 +370,11 @@ impl Chaos {
             92..96 => self.delay_responses(),
             96..104 => self.drop_connection(),
             104..106 => self.cut_off_linked_cluster(),
+            106..132 => {
+                let one = if self.random.bool() { self.random_host() } else { self.leader() };
+                self.act(Action::Fault(one));
+            }
+            132..142 => operator::transfer_with_fault(self),
             _ => {
                 self.record_fault("heal");
                 self.network.heal();
@@ -297,7 +390,7 @@ impl Chaos {
     /// - A member is down or still starting, or the chosen member has already lost its disk.
     /// - The chosen member is the last initial member with an intact disk. Only initial members can determine
     ///   whether a peer with an empty disk has lost its data or has never started.
-    fn lose_disk(&mut self) {
+    pub(super) fn lose_disk(&mut self) {
         let lost = self.random_host();
         let all_started = self.hosts.iter().all(|host| host.is_open() || host.is_lost());
         let initial_members = self.hosts.iter().filter(|host| host.node <= self.spare.setup.members);
@@ -472,17 +565,17 @@ impl Chaos {
         }
     }
 
-    fn others(&self, one: Node) -> Vec<Node> {
+    pub(super) fn others(&self, one: Node) -> Vec<Node> {
         self.hosts.iter().map(|host| host.node).filter(|node| *node != one).collect()
     }
 
-    fn random_part(&mut self, of: Duration) -> Duration {
+    pub(super) fn random_part(&mut self, of: Duration) -> Duration {
         Duration::from_micros(self.random.u64(..=of.as_micros() as u64))
     }
 
     fn coordinator(&self, one: Node) -> Option<Coordinator> {
         let host = self.hosts.iter().find(|host| host.node == one)?;
-        host.with_components(|components| components.backend.coordinator.clone())
+        host.coordinator()
     }
 
     /// Performs the second step of the `delay_responses` fault, which has already cut the inbound links of

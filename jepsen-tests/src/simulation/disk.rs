@@ -20,6 +20,7 @@ use quorate_storage::log_store::{TaskHooks, WriterMode};
 use quorate_testing::{Fault, MemoryCheckpoints, MemoryFiles};
 use tokio::sync::Notify;
 
+use super::disk_latency::DiskLatency;
 use super::environment::with_jitter;
 use super::incarnation::Incarnation;
 
@@ -112,25 +113,26 @@ impl DiskContents {
     /// that process has crashed.
     ///
     /// Each batch of log writes takes a random time of at most `slowest`. For one batch in thirty, that time
-    /// is multiplied by ten. The `steady` sync time is added to it.
+    /// is multiplied by ten. The `latency` is added to it.
     pub fn mount(
         &self,
         wire: &Arc<Tripwire>,
         segments: SegmentSizes,
         slowest: Duration,
-        steady: Arc<Mutex<Duration>>,
+        latency: DiskLatency,
         random: fastrand::Rng,
     ) -> Disk {
         let incarnation = wire.incarnation.clone();
         let random = Mutex::new(random);
         let slowest = slowest.as_micros() as u64;
+        let gate = latency.clone();
         let pace = TaskHooks {
-            spawn: Arc::new(move |task| incarnation.spawn(task)),
+            spawn: Arc::new(move |task| incarnation.spawn(gate.clone().run_writer(task))),
             pause: Arc::new(move || {
                 let mut random = random.lock().unwrap_or_else(PoisonError::into_inner);
                 let factor = if random.u32(..30) == 0 { 10 } else { 1 };
-                let steady = *steady.lock().unwrap_or_else(PoisonError::into_inner);
-                Duration::from_micros(random.u64(..=slowest) * factor) + with_jitter(steady, &mut random)
+                Duration::from_micros(random.u64(..=slowest) * factor)
+                    + with_jitter(latency.begin_sync(), &mut random)
             }),
         };
         let checkpoints = CrashableCheckpoints { store: self.checkpoints.clone(), wire: wire.clone() };
@@ -303,7 +305,8 @@ mod tests {
         let incarnation = Incarnation::begin(1);
         let wire = Arc::new(Tripwire::new(incarnation.clone(), Arc::default()));
         let segments = SegmentSizes { segment_bytes: 1 << 16, growth_bytes: 1 << 12 };
-        let disk = media.mount(&wire, segments, Duration::ZERO, Arc::default(), fastrand::Rng::with_seed(1));
+        let disk =
+            media.mount(&wire, segments, Duration::ZERO, DiskLatency::default(), fastrand::Rng::with_seed(1));
         (media, wire, disk, incarnation)
     }
 

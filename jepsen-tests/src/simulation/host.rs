@@ -5,7 +5,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_consensus::bootstrap::BootstrapError;
+use quorate_consensus::peers::messages::MemberStatus;
 use quorate_consensus::startup::SegmentSizes;
+use quorate_coordination::Coordinator;
 use quorate_core::id::MemberId;
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_runtime::environment::Environment;
@@ -22,6 +24,7 @@ use tokio::sync::Notify;
 
 use super::clock::Clock;
 use super::disk::{DiskContents, Tripwire, data_dir};
+use super::disk_latency::{DiskFault, DiskLatency};
 use super::early_acks::EarlyAcks;
 use super::environment::SteadyDelays;
 use super::incarnation::{Incarnation, Node};
@@ -92,7 +95,7 @@ pub struct Host {
     config: Config,
     segments: SegmentSizes,
     disk_slowest: Duration,
-    sync: Arc<Mutex<Duration>>,
+    latency: DiskLatency,
     media: DiskContents,
     running: Option<Running>,
     tripped: Arc<Notify>,
@@ -131,6 +134,8 @@ impl Host {
             shared.network.add_delay(node, other, one_way);
             shared.network.add_delay(other, node, one_way);
         }
+        let latency = DiskLatency::default();
+        latency.set_steady(setup.delays.sync_of(node));
         Host {
             node,
             clock,
@@ -139,7 +144,7 @@ impl Host {
             lost: Arc::default(),
             segments: setup.segments,
             disk_slowest: setup.disk_slowest,
-            sync: Arc::new(Mutex::new(setup.delays.sync_of(node))),
+            latency,
             media: DiskContents::default(),
             running: None,
             tripped,
@@ -170,7 +175,7 @@ impl Host {
                 &wire,
                 self.segments,
                 self.disk_slowest,
-                self.sync.clone(),
+                self.latency.clone(),
                 self.random.fork(),
             ),
             observer: Some(self.shared.inspector.observer(incarnation.clone())),
@@ -194,7 +199,18 @@ impl Host {
 
     /// Sets the steady time of the log's syncs that begin from now on.
     pub fn set_sync_time(&self, sync: Duration) {
-        *lock(&self.sync) = sync;
+        self.latency.set_steady(sync);
+    }
+
+    /// Replaces the fault of the disk. `None` heals it.
+    pub fn set_disk_fault(&self, fault: Option<DiskFault>) {
+        self.shared.network.trace.note(format_args!("disk {} {fault:?}", self.node));
+        self.latency.set_fault(fault);
+    }
+
+    /// Returns the current fault of the disk.
+    pub fn disk_fault(&self) -> Option<DiskFault> {
+        self.latency.fault()
     }
 
     /// Crashes the member with a power loss: unsynced writes are lost or torn.
@@ -268,6 +284,21 @@ impl Host {
             components.replica.leadership().borrow().leader == Some(MemberId(self.node))
         })
         .unwrap_or(false)
+    }
+
+    /// Returns true if the member is the leader, and has recently confirmed that with a quorum.
+    pub fn leads_quorum(&self) -> bool {
+        self.with_components(|member| member.replica.is_leader()).unwrap_or(false)
+    }
+
+    /// Returns the member's request handler, if it has finished starting.
+    pub fn coordinator(&self) -> Option<Coordinator> {
+        self.with_components(|member| member.backend.coordinator.clone())
+    }
+
+    /// Returns the member's status, if it has finished starting.
+    pub fn status(&self) -> Option<MemberStatus> {
+        self.with_components(|member| member.replica.own_status())
     }
 
     /// Returns the last log index that the member has applied.

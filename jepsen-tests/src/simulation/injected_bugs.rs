@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate_core::injected_bugs::{HAS_INJECTED_BUGS, INJECTED_BUGS, InjectedBug};
 
+use super::one::Ending;
 use super::runner::{self, Batch, Failure};
 
 /// Parses the name of an injected bug.
@@ -27,7 +28,13 @@ pub fn all() -> Vec<&'static str> {
 
 /// For each of the deliberately injected `bugs`, simulates `seeds` until a simulation detects the bug. Prints
 /// a table with the seed and the reported violation for each bug.
-pub fn show(bugs: &[&'static str], seeds: &[u64], jobs: usize, time: Duration) -> ExitCode {
+pub fn show(
+    bugs: &[&'static str],
+    seeds: &[u64],
+    jobs: usize,
+    time: Duration,
+    ending: Option<Ending>,
+) -> ExitCode {
     let Some(program) = runner::own_program() else { return ExitCode::from(2) };
     println!("| injected bug | caught by | seed | seeds tried | time to catch |");
     println!("|---|---|---|---|---|");
@@ -38,6 +45,7 @@ pub fn show(bugs: &[&'static str], seeds: &[u64], jobs: usize, time: Duration) -
             seeds: seeds.to_vec(),
             jobs,
             time,
+            ending,
             twice: false,
             fail_fast: true,
             bug: Some(*bug),
@@ -45,8 +53,9 @@ pub fn show(bugs: &[&'static str], seeds: &[u64], jobs: usize, time: Duration) -
         let summary = runner::run(&batch);
         let tried = summary.outcomes.len() + summary.failures.len();
         let seconds = summary.wall.as_secs_f64();
-        let what =
-            |failure: &Failure| failure.violations.first().map_or("", String::as_str).replace('|', "/");
+        let what = |failure: &Failure| {
+            failure.violations.first().and_then(|text| text.lines().next()).unwrap_or("").replace('|', "/")
+        };
         match summary.failures.first() {
             Some(failure) if failure.is_checked => {
                 println!("| {bug} | {} | {} | {tried} | {seconds:.0} s |", what(failure), failure.seed);

@@ -7,6 +7,7 @@ use tokio::time::timeout;
 
 use super::chaos::Chaos;
 use super::host::{Host, Setup};
+use super::incarnation::Node;
 use super::network::Conditions;
 use super::workload::{probe, spawn_writers};
 
@@ -71,10 +72,25 @@ pub async fn check_failover(chaos: &mut Chaos, setup: &Setup) -> Result<(), Stri
 
 /// Returns the longest round trip plus the longest sync, with their occasional spikes.
 fn unit(setup: &Setup) -> Duration {
-    setup.delays.round_trip + Conditions::normal().slow_max + setup.delays.sync + 10 * setup.disk_slowest
+    setup.delays.round_trip + setup.delays.sync + spikes(setup)
 }
 
-fn term(chaos: &Chaos) -> u64 {
+/// Like [`unit()`], but considers only `members` and the links among them.
+pub(super) fn unit_among(setup: &Setup, members: &[Node]) -> Duration {
+    let pairs = members.iter().flat_map(|one| members.iter().map(move |other| (*one, *other)));
+    let round_trips = pairs
+        .filter(|(one, other)| one < other)
+        .map(|(one, other)| setup.delays.round_trip_between(one, other));
+    let syncs = members.iter().map(|member| setup.delays.sync_of(*member));
+    round_trips.max().unwrap_or_default() + syncs.max().unwrap_or_default() + spikes(setup)
+}
+
+fn spikes(setup: &Setup) -> Duration {
+    Conditions::normal().slow_max + 10 * setup.disk_slowest
+}
+
+/// Returns the highest term of any running member.
+pub(super) fn term(chaos: &Chaos) -> u64 {
     let term = |host: &Host| host.with_components(|member| member.replica.own_status().term);
     chaos.hosts.iter().filter_map(term).max().unwrap_or(0)
 }

@@ -6,11 +6,18 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use super::one;
+use super::one::{self, Ending};
 use super::runner::{self, Batch};
 
 /// Simulates one seed in this process.
-pub fn one(seed: u64, time: Duration, trace: Option<&Path>, json: bool, log: bool) -> ExitCode {
+pub fn one(
+    seed: u64,
+    time: Duration,
+    ending: Option<Ending>,
+    trace: Option<&Path>,
+    json: bool,
+    log: bool,
+) -> ExitCode {
     if log {
         quorate_runtime::logging::install(false, "info,openraft=info");
     }
@@ -28,7 +35,7 @@ pub fn one(seed: u64, time: Duration, trace: Option<&Path>, json: bool, log: boo
         std::process::exit(70);
     }));
     let started = Instant::now();
-    let outcome = one::run(seed, time, file);
+    let outcome = one::run(seed, time, ending, file);
     if json {
         match serde_json::to_string(&outcome) {
             Ok(line) => println!("{line}"),
@@ -53,9 +60,16 @@ pub fn one(seed: u64, time: Duration, trace: Option<&Path>, json: bool, log: boo
 }
 
 /// Simulates many seeds, each in a child process, and prints a summary.
-pub fn many(seeds: &[u64], jobs: usize, time: Duration, twice: bool, fail_fast: bool) -> ExitCode {
+pub fn many(
+    seeds: &[u64],
+    jobs: usize,
+    time: Duration,
+    ending: Option<Ending>,
+    twice: bool,
+    fail_fast: bool,
+) -> ExitCode {
     let Some(program) = runner::own_program() else { return ExitCode::from(2) };
-    let batch = Batch { program, seeds: seeds.to_vec(), jobs, time, twice, fail_fast, bug: None };
+    let batch = Batch { program, seeds: seeds.to_vec(), jobs, time, ending, twice, fail_fast, bug: None };
     let summary = runner::run(&batch);
     runner::show(&batch, &summary);
     if summary.failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }

@@ -16,11 +16,14 @@
 //! ```
 //!
 //! - [`runner`]: runs many seeds, each in its own process; [`one`]: runs one seed in this process;
-//! - [`incarnation`], [`host`], [`disk`], [`clock`]: simulated processes and machines;
-//! - [`network`], [`socket`], [`link`]: simulated connections;
-//! - [`client`], [`watcher`], [`workload`], [`linked_cluster`]: traffic; [`chaos`]: faults;
+//! - [`incarnation`], [`host`], [`disk`], [`disk_latency`], [`clock`]: simulated processes and machines;
+//! - [`network`], [`socket`], [`link`], [`link_faults`]: simulated connections;
+//! - [`client`], [`watcher`], [`workload`], [`linked_cluster`]: traffic;
+//! - [`chaos`], [`member_faults`], [`operator`]: faults, and commands that coincide with them;
 //! - [`invariants`], [`violations`]: safety checks; [`trace`]: a hash of all events, for comparing two runs;
 //! - [`environment`]: steady delays of network and disks; [`liveness`]: checks that writes commit under them;
+//! - [`permanent`]: checks that a quorum commits while all other faults stay, from a random [`moment`] on;
+//! - [`degradation`], [`unknown_outcome`]: checks of slow links and failed writes; [`diagnosis`]: their reports;
 //! - [`injected_bugs`]: deliberate server bugs, which the simulation must detect.
 //!
 //! Time is tokio's paused clock, which advances to the next timer when no task can run. [`simulated_entropy`]
@@ -30,7 +33,10 @@
 pub mod chaos;
 pub mod client;
 pub mod clock;
+pub mod degradation;
+pub mod diagnosis;
 pub mod disk;
+pub mod disk_latency;
 mod early_acks;
 pub mod environment;
 pub mod host;
@@ -38,14 +44,20 @@ pub mod incarnation;
 pub mod injected_bugs;
 pub mod invariants;
 pub mod link;
+pub mod link_faults;
 pub mod linked_cluster;
 pub mod liveness;
 pub mod main;
+pub mod member_faults;
+pub mod moment;
 pub mod network;
 pub mod one;
+pub mod operator;
+pub mod permanent;
 pub mod runner;
 pub mod socket;
 pub mod trace;
+pub mod unknown_outcome;
 pub mod violations;
 pub mod watcher;
 pub mod workload;

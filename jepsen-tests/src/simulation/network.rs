@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::environment::with_jitter;
 use super::incarnation::{Incarnation, Node};
+use super::link_faults::{LinkChange, LinkFaults};
 use super::socket::Connections;
 use super::trace::Trace;
 
@@ -82,6 +83,9 @@ struct Inner {
     random: fastrand::Rng,
     conditions: Conditions,
     cut: BTreeSet<(Node, Node)>,
+    faults: BTreeMap<(Node, Node), LinkFaults>,
+    /// Whether a message on a cut link is lost after [`KEEPALIVE_TIMEOUT`].
+    times_out: bool,
     extra_delays: BTreeMap<(Node, Node), Duration>,
     reachable: BTreeMap<Node, Endpoint>,
 }
@@ -99,6 +103,8 @@ impl Network {
             random,
             conditions: Conditions::normal(),
             cut: BTreeSet::new(),
+            faults: BTreeMap::new(),
+            times_out: true,
             extra_delays: BTreeMap::new(),
             reachable: BTreeMap::new(),
         };
@@ -118,6 +124,7 @@ impl Network {
 
     /// Cuts the link from `from` to `to`. The reverse direction is unaffected.
     pub fn cut(&self, from: Node, to: Node) {
+        self.trace.note(format_args!("link {from}>{to} cut"));
         self.lock().cut.insert((from, to));
         self.cuts.send_modify(|count| *count += 1);
     }
@@ -132,6 +139,43 @@ impl Network {
     pub fn heal(&self) {
         self.lock().cut.clear();
         self.cuts.send_modify(|count| *count += 1);
+    }
+
+    /// Ends every fault of the links whose two ends `is_healed` accepts.
+    pub fn heal_among(&self, is_healed: impl Fn(Node) -> bool) {
+        let stays = |(from, to): &(Node, Node)| !(is_healed(*from) && is_healed(*to));
+        self.lock().cut.retain(stays);
+        self.lock().faults.retain(|link, _| stays(link));
+        self.cuts.send_modify(|count| *count += 1);
+    }
+
+    /// Changes a fault of the link from `from` to `to`. The reverse direction is unaffected.
+    pub fn change_link(&self, (from, to): (Node, Node), change: LinkChange) {
+        self.trace.note(format_args!("link {from}>{to} {change:?}"));
+        self.lock().faults.entry((from, to)).or_default().apply(change);
+    }
+
+    /// Returns the faults of the link from `from` to `to`.
+    pub fn faults(&self, from: Node, to: Node) -> LinkFaults {
+        self.lock().faults.get(&(from, to)).copied().unwrap_or_default()
+    }
+
+    /// Returns whether the link from `from` to `to` is cut or has another fault.
+    pub fn is_faulty(&self, from: Node, to: Node) -> bool {
+        self.is_cut(from, to) || self.faults(from, to) != LinkFaults::default()
+    }
+
+    /// Describes each link that is cut or has another fault.
+    pub fn describe_faults(&self) -> Vec<String> {
+        let inner = self.lock();
+        let cut = inner.cut.iter().map(|(from, to)| format!("{from}>{to} cut"));
+        let faulty = inner.faults.iter().filter(|(_, faults)| **faults != LinkFaults::default());
+        cut.chain(faulty.map(|((from, to), faults)| format!("{from}>{to} {faults}"))).collect()
+    }
+
+    /// Makes messages survive a cut of any length, even if the sender has closed its socket meanwhile.
+    pub fn retransmit_forever(&self) {
+        self.lock().times_out = false;
     }
 
     /// Adds a steady delay to messages from `from` to `to`. The reverse direction is unaffected.
@@ -178,7 +222,9 @@ impl Network {
     pub async fn arrive(&self, from: Node, to: Node, at: Instant) -> Result<(), ConnectionLost> {
         let extra_delay = {
             let mut inner = self.lock();
-            with_jitter(inner.extra_delays.get(&(from, to)).copied().unwrap_or_default(), &mut inner.random)
+            let steady = inner.extra_delays.get(&(from, to)).copied().unwrap_or_default();
+            let fault = inner.faults.get(&(from, to)).map_or(Duration::ZERO, |faults| faults.delay);
+            with_jitter(steady + fault, &mut inner.random)
         };
         sleep_until(at + extra_delay).await;
         let is_reset = {
@@ -193,6 +239,7 @@ impl Network {
             return Ok(());
         }
         let mut cuts = self.cuts.subscribe();
+        let times_out = self.lock().times_out;
         let deadline = Instant::now() + KEEPALIVE_TIMEOUT;
         loop {
             tokio::select! {
@@ -207,7 +254,7 @@ impl Network {
                         return Ok(());
                     }
                 }
-                () = sleep_until(deadline) => return Err(ConnectionLost),
+                () = sleep_until(deadline), if times_out => return Err(ConnectionLost),
             }
         }
     }

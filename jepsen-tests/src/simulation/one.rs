@@ -9,22 +9,24 @@ use quorate_consensus::startup::SegmentSizes;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::chaos::{Chaos, Faults, Spare};
 use super::client::{Client, ClientHandle};
 use super::clock::Clock;
+use super::diagnosis::describe;
 use super::environment::SteadyDelays;
 use super::host::{Host, Setup, Shared};
 use super::incarnation::Node;
 use super::invariants::Inspector;
 use super::linked_cluster::{create_link, current_version};
-use super::liveness;
+use super::moment::Moment;
 use super::network::Network;
 use super::trace::Trace;
 use super::violations::{Recorder, Violations};
 use super::watcher::Watcher;
 use super::workload::{Worker, prepare, probe};
+use super::{degradation, liveness, permanent, unknown_outcome};
 use crate::checkers::{
     Checker, Verdict, check_all, fencing, linearizable, sequence, set, watch as watch_checker,
 };
@@ -39,6 +41,25 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The longest pause between two operations of a mostly idle client.
 const IDLE_PAUSE_MAX: Duration = Duration::from_secs(20);
+
+/// How the fault phase of a seed ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Ending {
+    /// All faults are healed, and every member must recover.
+    Healed,
+    /// Only one quorum is healed, and it must commit while all other faults stay.
+    Permanent,
+}
+
+impl Ending {
+    /// Returns the value of `--ending` that selects this ending.
+    pub fn name(self) -> &'static str {
+        match self {
+            Ending::Healed => "healed",
+            Ending::Permanent => "permanent",
+        }
+    }
+}
 
 /// The result of simulating one seed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -69,11 +90,17 @@ pub struct Outcome {
 }
 
 /// Simulates one seed in this process. [`simulated_entropy`] supplies all randomness. Call this only once per
-/// process: libraries keep global state, so a second run would not be reproducible.
+/// process: libraries keep global state, so a second run would not be reproducible. Without an `ending`, the
+/// seed picks one.
 ///
 /// # Panics
 /// Panics if the process's random source cannot be seeded, because the run would not be reproducible.
-pub fn run(seed: u64, faults_for: Duration, trace_file: Option<Box<dyn Write + Send>>) -> Outcome {
+pub fn run(
+    seed: u64,
+    faults_for: Duration,
+    ending: Option<Ending>,
+    trace_file: Option<Box<dyn Write + Send>>,
+) -> Outcome {
     assert!(simulated_entropy::is_active(), "the random source of this process cannot be seeded");
     simulated_entropy::seed(seed);
     let simulating = std::thread::spawn(move || {
@@ -82,12 +109,17 @@ pub fn run(seed: u64, faults_for: Duration, trace_file: Option<Box<dyn Write + S
             .start_paused(true)
             .build()
             .expect("a runtime without I/O needs nothing from the system");
-        runtime.block_on(simulate(seed, faults_for, trace_file))
+        runtime.block_on(simulate(seed, faults_for, ending, trace_file))
     });
     simulating.join().expect("a panic has ended the process already")
 }
 
-async fn simulate(seed: u64, faults_for: Duration, trace_file: Option<Box<dyn Write + Send>>) -> Outcome {
+async fn simulate(
+    seed: u64,
+    faults_for: Duration,
+    ending: Option<Ending>,
+    trace_file: Option<Box<dyn Write + Send>>,
+) -> Outcome {
     let started = Instant::now();
     let trace = Trace::begin(trace_file);
     let violations = Violations::new(trace.clone());
@@ -97,7 +129,10 @@ async fn simulate(seed: u64, faults_for: Duration, trace_file: Option<Box<dyn Wr
     let shared =
         Shared { network: network.clone(), inspector: inspector.clone(), violations: violations.clone() };
     let setup = draw_setup(&mut random);
-    trace.note(format_args!("{setup:?}"));
+    // Draw in either case, so that forcing the seed's own ending repeats its run.
+    let drawn = if random.bool() { Ending::Healed } else { Ending::Permanent };
+    let ending = ending.unwrap_or(drawn);
+    trace.note(format_args!("{setup:?} {ending:?}"));
     let tripped = Arc::new(Notify::new());
     let hosts = (1..=setup.members).map(|node| {
         let clock = Clock::new(started, random.fork());
@@ -109,7 +144,13 @@ async fn simulate(seed: u64, faults_for: Duration, trace_file: Option<Box<dyn Wr
     let spare = Spare { setup: setup.clone(), shared: shared.clone(), started };
     let mut chaos = Chaos::new(hosts, spare, traffic.nodes.clone(), tripped, random.fork(), recorder.clone());
     let scenario = async {
-        run_scenario(&mut chaos, &mut traffic, &shared, &setup, faults_for).await;
+        if !bootstrap(&mut chaos, &traffic, &violations).await {
+            return;
+        }
+        match ending {
+            Ending::Healed => run_healed(&mut chaos, &mut traffic, &shared, &setup, faults_for).await,
+            Ending::Permanent => run_permanent(&mut chaos, &mut traffic, &violations, faults_for).await,
+        }
     };
     tokio::select! {
         biased;
@@ -234,56 +275,54 @@ impl Traffic {
     }
 }
 
-/// Runs the whole scenario: bootstraps the cluster, runs the workload under faults, heals the faults and
-/// checks recovery.
-async fn run_scenario(
+/// Starts the members and creates the workload's nodes. Returns false after a violation.
+async fn bootstrap(chaos: &mut Chaos, traffic: &Traffic, violations: &Violations) -> bool {
+    chaos.start_all_soon(Duration::from_secs(3));
+    if chaos.run_during(BOOTSTRAP_TIMEOUT, prepare(&traffic.verifiers[0].handle)).await.is_none() {
+        violations.violated("bootstrap", "the initial writes timed out");
+        return false;
+    }
+    each_member_serves(chaos, violations).await
+}
+
+/// Runs the workload under faults for a random time, and checks that one healed quorum commits.
+async fn run_permanent(
     chaos: &mut Chaos,
     traffic: &mut Traffic,
-    shared: &Shared,
-    setup: &Setup,
+    violations: &Violations,
     faults_for: Duration,
 ) {
-    let violations = &shared.violations;
-    chaos.start_all_soon(Duration::from_secs(3));
-    let verifier = traffic.verifiers.pop().expect("the last client is the verifier");
-    {
-        let prepared = prepare(&verifier.handle);
-        tokio::select! {
-            biased;
-            () = prepared => {}
-            () = chaos.run(BOOTSTRAP_TIMEOUT, false) => {
-                violations.violated("bootstrap", "the initial writes timed out");
-                return;
-            }
-        }
+    let working = traffic.workers.drain(..).map(Worker::run).collect();
+    // Each seed tests only one moment, so short runs find the most. The mean is a quarter of the maximum.
+    let duration = faults_for.mul_f64(chaos.random.f64().powi(3));
+    chaos.run(duration, true).await;
+    let moment = Moment::reach(chaos).await;
+    // Load can cause a stall, but also resolve one.
+    traffic.stop.send_replace(chaos.random.u32(..4) > 0);
+    if let Err(late) = permanent::check(chaos, moment).await {
+        return violations.violated("quorum liveness", late);
     }
-    if !each_member_serves(chaos, violations).await {
-        return;
-    }
-    if let Err(late) = liveness::check_after_idleness(chaos, setup).await {
-        return violations.violated("liveness", late);
-    }
-    let importer = chaos.hosts[0].with_components(|components| components.backend.coordinator.clone());
-    if let Some(importer) = importer
-        && !within(chaos, create_link(importer)).await
-    {
-        violations.violated("imports", "the link cannot be created");
-        return;
-    }
-    let mut working = JoinSet::new();
-    for slot in traffic.workers.drain(..) {
-        working.spawn(slot.run());
-    }
-    chaos.run(faults_for * setup.delays.slowdown(), true).await;
+    // The safety checkers need a complete history, and the returning members must agree with the quorum.
     chaos.heal_all();
-    let version_when_healed = current_version(&shared.network);
+    finish_traffic(chaos, traffic, working, violations).await;
+}
+
+/// Stops the workers of a healed cluster, and performs the final reads. Returns false after a violation.
+async fn finish_traffic(
+    chaos: &mut Chaos,
+    traffic: &mut Traffic,
+    mut working: JoinSet<()>,
+    violations: &Violations,
+) -> bool {
     traffic.stop.send_replace(true);
-    let stuck = "an operation is still pending after all faults were healed";
     if !within(chaos, async { while working.join_next().await.is_some() {} }).await {
-        violations.violated("healing", stuck);
-        return;
+        violations.violated(
+            "healing",
+            format_args!("an operation is still pending after all faults were healed:{}", describe(chaos)),
+        );
+        return false;
     }
-    let mut verifier = verifier;
+    let mut verifier = traffic.verifiers.pop().expect("the last client is the verifier");
     let finished = within(chaos, async {
         verifier.touch().await;
         verifier.read_all().await;
@@ -292,7 +331,39 @@ async fn run_scenario(
         while traffic.clients.join_next().await.is_some() {}
     });
     if !finished.await {
-        violations.violated("healing", "a client did not finish after all faults were healed");
+        violations.violated(
+            "healing",
+            format_args!("a client did not finish after all faults were healed:{}", describe(chaos)),
+        );
+        return false;
+    }
+    true
+}
+
+/// Runs the workload under faults, heals all of them and checks recovery.
+async fn run_healed(
+    chaos: &mut Chaos,
+    traffic: &mut Traffic,
+    shared: &Shared,
+    setup: &Setup,
+    faults_for: Duration,
+) {
+    let violations = &shared.violations;
+    if let Err(late) = liveness::check_after_idleness(chaos, setup).await {
+        return violations.violated("liveness", late);
+    }
+    let importer = chaos.hosts[0].coordinator();
+    if let Some(importer) = importer
+        && !within(chaos, create_link(importer)).await
+    {
+        violations.violated("imports", "the link cannot be created");
+        return;
+    }
+    let working = traffic.workers.drain(..).map(Worker::run).collect();
+    chaos.run(faults_for * setup.delays.slowdown(), true).await;
+    chaos.heal_all();
+    let version_when_healed = current_version(&shared.network);
+    if !finish_traffic(chaos, traffic, working, violations).await {
         return;
     }
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
@@ -358,8 +429,13 @@ async fn run_scenario(
             );
         }
     }
-    if let Err(late) = liveness::check_failover(chaos, setup).await {
-        violations.violated("liveness", late);
+    // Each of these checks needs a healthy cluster and leaves a faulty one, so a seed runs only one.
+    let is_fast = degradation::applies_to(setup);
+    match chaos.random.u32(..8) {
+        0 => violations.check("unknown outcome", unknown_outcome::check(chaos).await),
+        1..4 if is_fast => violations.check("slow leader", degradation::check_slow_leader(chaos).await),
+        4..6 if is_fast => violations.check("slow cluster", degradation::check_slow_cluster(chaos).await),
+        _ => violations.check("liveness", liveness::check_failover(chaos, setup).await),
     }
 }
 
@@ -373,7 +449,7 @@ async fn each_member_serves(chaos: &mut Chaos, violations: &Violations) -> bool 
         }
         let node = chaos.hosts[index].node;
         let coordinator = loop {
-            match chaos.hosts[index].with_components(|components| components.backend.coordinator.clone()) {
+            match chaos.hosts[index].coordinator() {
                 Some(coordinator) => break coordinator,
                 None if Instant::now() >= deadline => {
                     violations.violated("healing", format_args!("member {node} did not finish starting"));
@@ -383,7 +459,10 @@ async fn each_member_serves(chaos: &mut Chaos, violations: &Violations) -> bool 
             }
         };
         if !within(chaos, probe(coordinator)).await {
-            violations.violated("healing", format_args!("a write through member {node} timed out"));
+            violations.violated(
+                "healing",
+                format_args!("a write through member {node} timed out:{}", describe(chaos)),
+            );
             return false;
         }
     }
@@ -393,11 +472,7 @@ async fn each_member_serves(chaos: &mut Chaos, violations: &Violations) -> bool 
 /// Awaits `work` while the simulated cluster runs without new faults. Returns false if `work` does not finish
 /// within `RECOVERY_TIMEOUT`.
 async fn within(chaos: &mut Chaos, work: impl Future<Output = ()>) -> bool {
-    tokio::select! {
-        biased;
-        done = timeout(RECOVERY_TIMEOUT, work) => done.is_ok(),
-        () = chaos.run(2 * RECOVERY_TIMEOUT, false) => false,
-    }
+    chaos.run_during(RECOVERY_TIMEOUT, work).await.is_some()
 }
 
 fn is_converged(hosts: &[Host], highest: u64) -> bool {

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-use super::one::Outcome;
+use super::one::{Ending, Outcome};
 
 /// The wall-clock time limit for one seed.
 const SEED_TIMEOUT: Duration = Duration::from_secs(180);
@@ -39,6 +39,8 @@ pub struct Batch {
     pub jobs: usize,
     /// The simulated duration of each seed's fault phase.
     pub time: Duration,
+    /// The ending of all seeds. By default, each seed picks its own.
+    pub ending: Option<Ending>,
     /// Run each seed in two processes and compare their traces.
     pub twice: bool,
     /// Stop at the first failing seed.
@@ -162,6 +164,9 @@ fn child(batch: &Batch, seed: u64) -> Result<Outcome, String> {
     let mut command = Command::new(&batch.program);
     command.args(["simulate", "--json", "--seed", &seed.to_string()]);
     command.args(["--time", &format!("{}ms", batch.time.as_millis())]);
+    if let Some(ending) = batch.ending {
+        command.args(["--ending", ending.name()]);
+    }
     if let Some(bug) = batch.bug {
         command.args(["--inject", bug]);
     }
@@ -250,8 +255,9 @@ pub fn show(batch: &Batch, summary: &Summary) {
 /// Returns the command that reproduces a seed.
 pub fn repeat(batch: &Batch, seed: u64) -> String {
     format!(
-        "cargo run -p jepsen-tests --profile harness -- simulate --seed {seed} --time {}ms",
-        batch.time.as_millis()
+        "cargo run -p jepsen-tests --profile harness -- simulate --seed {seed} --time {}ms{}",
+        batch.time.as_millis(),
+        batch.ending.map(|ending| format!(" --ending {}", ending.name())).unwrap_or_default()
     )
 }
 

@@ -8,18 +8,20 @@ use std::fmt;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use quorate_transport::frames::ByteStream;
 use quorate_transport::frames::client::Connector;
 use quorate_transport::frames::server::serve_connection;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex, join};
-use tokio::sync::mpsc;
-use tokio::time::Instant;
+use tokio::sync::{Notify, mpsc};
+use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::incarnation::{Incarnation, Node};
-use super::network::Network;
+use super::link_faults::Port;
+use super::network::{ConnectionLost, Network};
 
 /// The maximum segment size. Larger frames arrive in several segments.
 const SEGMENT_BYTES: usize = 8 << 10;
@@ -28,6 +30,12 @@ const WINDOW_SEGMENTS: usize = 64;
 /// The preamble of a peer connection that carries request-response calls. Peer connections that carry a
 /// stream start with other bytes (see docs/formats.md).
 const CALLS: &[u8] = b"quoratec";
+/// The preamble of a peer connection that carries a snapshot.
+const SNAPSHOT: &[u8] = b"quorateS";
+/// The number of bytes that a link with a low bandwidth delivers at once.
+const PACKET_BYTES: usize = 1400;
+/// The pauses between the retransmissions of a packet that a firewall drops. The connection then times out.
+const RETRANSMISSIONS_MS: [u64; 5] = [200, 400, 800, 1600, 3200];
 
 /// All open connections. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -40,6 +48,8 @@ struct Connection {
     /// The first segment, which identifies the kind of connection.
     opening: OnceLock<Vec<u8>>,
     is_dropped: AtomicBool,
+    /// Ends a dropped connection.
+    reset: Notify,
 }
 
 impl Connections {
@@ -60,9 +70,33 @@ impl Connections {
         Some(format!("{}>{} {}", connection.from, connection.to, connection.opening.get()?.escape_ascii()))
     }
 
+    /// Resets the dropped connections among `members`, so that both sides notice the loss.
+    pub fn reset_dropped(&self, members: &[Node]) {
+        for connection in self.lock().iter().filter_map(Weak::upgrade) {
+            if members.contains(&connection.from) && members.contains(&connection.to) {
+                connection.is_dropped.store(false, Ordering::Relaxed);
+                connection.reset.notify_waiters();
+            }
+        }
+    }
+
+    /// Returns whether a snapshot is being sent.
+    pub fn has_snapshot(&self) -> bool {
+        let is_snapshot = |opening: &Vec<u8>| opening.starts_with(SNAPSHOT);
+        self.lock()
+            .iter()
+            .filter_map(Weak::upgrade)
+            .any(|connection| connection.opening.get().is_some_and(is_snapshot))
+    }
+
     fn open(&self, from: Node, to: Node) -> Arc<Connection> {
-        let connection =
-            Arc::new(Connection { from, to, opening: OnceLock::new(), is_dropped: false.into() });
+        let connection = Arc::new(Connection {
+            from,
+            to,
+            opening: OnceLock::new(),
+            is_dropped: false.into(),
+            reset: Notify::new(),
+        });
         let mut all = self.lock();
         all.retain(|connection| connection.strong_count() > 0);
         all.push(Arc::downgrade(&connection));
@@ -95,7 +129,8 @@ impl Connector for Sockets {
         Box::pin(async move {
             let (from, reset) = (incarnation.node(), |_| io::ErrorKind::ConnectionReset);
             network.arrive(from, to, network.delivery_time()).await.map_err(reset)?;
-            let target = network.find(to);
+            let port = pass_firewall(&network, from, to).await.map_err(reset)?;
+            let target = network.find(to).filter(|_| port == Port::Open);
             network.arrive(to, from, network.delivery_time()).await.map_err(reset)?;
             let target = target.filter(|_| incarnation.is_alive()).ok_or(io::ErrorKind::ConnectionRefused)?;
             let connection = network.connections.open(from, to);
@@ -116,6 +151,17 @@ pub fn address(node: Node) -> String {
 
 fn node_at(address: &str) -> Node {
     address.split(':').next().and_then(|node| node.parse().ok()).unwrap_or(0)
+}
+
+/// Waits while a firewall drops the packets of connections from `from` to `to`, and returns its next state.
+async fn pass_firewall(network: &Network, from: Node, to: Node) -> Result<Port, ConnectionLost> {
+    let mut pauses = RETRANSMISSIONS_MS.into_iter().map(Duration::from_millis);
+    loop {
+        match network.faults(from, to).port {
+            Port::Drops => sleep(pauses.next().ok_or(ConnectionLost)?).await,
+            port => return Ok(port),
+        }
+    }
 }
 
 /// Starts one direction of a connection, and returns the sender's and the receiver's end.
@@ -167,16 +213,32 @@ async fn deliver(
         let at = segment.as_ref().map_or_else(|| network.delivery_time(), |(at, _)| *at);
         let arrived = network.arrive(from, to, at).await;
         if connection.is_dropped.load(Ordering::Relaxed) {
-            while in_flight.recv().await.is_some() {}
-            // Keep the connection open, without delivering EOF, until the receiver closes its end.
-            let _ = incoming.read_u8().await;
+            let discard = async {
+                while in_flight.recv().await.is_some() {}
+                // Keep the connection open, without delivering EOF, until the receiver closes its end.
+                let _ = incoming.read_u8().await;
+            };
+            tokio::select! {
+                biased;
+                () = connection.reset.notified() => {}
+                () = discard => {}
+            }
+            return;
+        }
+        if matches!(pass_firewall(&network, connection.from, connection.to).await, Ok(Port::Refuses) | Err(_))
+        {
             return;
         }
         let (Some((_, bytes)), Ok(())) = (segment, arrived) else { return };
         network.trace.note(format_args!("{from}>{to} {} {:016x}", bytes.len(), xxh3_64(&bytes)));
         connection.opening.get_or_init(|| bytes.clone());
-        if incoming.write_all(&bytes).await.is_err() {
-            return;
+        for packet in bytes.chunks(PACKET_BYTES) {
+            if let Some(bandwidth) = network.faults(from, to).bandwidth {
+                sleep(Duration::from_secs(packet.len() as u64) / bandwidth).await;
+            }
+            if incoming.write_all(packet).await.is_err() {
+                return;
+            }
         }
     }
 }

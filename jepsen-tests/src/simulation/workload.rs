@@ -35,7 +35,7 @@ const WATCHED_NODES: u32 = 3;
 const LOCK: &str = "/lock";
 const RESOURCE: &str = "/resource";
 /// The znode used to check that a member is serving: the simulation sends each member a write to this znode.
-const PROBE: &str = "/probe";
+pub(super) const PROBE: &str = "/probe";
 const SEQUENCE: &str = "/sequence";
 const SET: &str = "/set";
 const EPHEMERALS: &str = "/ephemerals";
@@ -82,7 +82,7 @@ impl From<NoReply> for Ended {
     }
 }
 
-fn create(path: impl Into<String>, data: impl Into<String>, mode: CreateMode) -> Create {
+pub(super) fn create(path: impl Into<String>, data: impl Into<String>, mode: CreateMode) -> Create {
     let data = Some(Bytes::from(data.into()));
     Create { path: path.into(), data, acl: AclEntry::open(), mode }
 }
@@ -95,7 +95,7 @@ fn get(path: impl Into<String>) -> ReadRequest {
     ReadRequest::Get { path: path.into(), watch: None }
 }
 
-fn list(path: impl Into<String>, with_data: bool) -> ReadRequest {
+pub(super) fn list(path: impl Into<String>, with_data: bool) -> ReadRequest {
     let (path, after, watch) = (path.into(), None, None);
     ReadRequest::List { path, after, limit: 0, with_stat: true, with_data, watch }
 }
@@ -109,7 +109,7 @@ fn number_of(name: &str) -> Option<u64> {
     name.get(name.len().checked_sub(10)?..)?.parse().ok()
 }
 
-/// Creates the nodes that the workers use, retrying each write until it gets a reply.
+/// Creates the nodes that the workers use, in one transaction, retrying until it gets a reply.
 pub async fn prepare(handle: &ClientHandle) {
     let mut nodes: Vec<(String, &str)> = vec![
         (SEQUENCE.into(), ""),
@@ -123,25 +123,27 @@ pub async fn prepare(handle: &ClientHandle) {
     nodes.extend(PAIR.map(|path| (path.to_owned(), "0")));
     nodes.extend((0..REGISTERS).map(|key| (register(key), "0")));
     nodes.extend((0..WATCHED_NODES).map(|node| (format!("{WATCHED}/{node}"), "0")));
-    for (path, data) in nodes {
-        while handle.write(Command::Create(create(path.clone(), data, CreateMode::Persistent))).await.is_err()
-        {
-        }
-    }
+    let creates = nodes.into_iter().map(|(path, data)| create(path, data, CreateMode::Persistent));
+    let transaction = Command::Multi(creates.map(MultiOperation::Create).collect());
+    while handle.write(transaction.clone()).await.is_err() {}
+}
+
+/// Writes a value of `length` bytes once, without a session. Returns whether the write is known to be committed.
+pub async fn write_bytes(coordinator: &Coordinator, length: usize) -> bool {
+    coordinator.writes().write(Vec::new(), set(PROBE, "x".repeat(length), -1), None).await.is_ok()
 }
 
 /// Checks that a member is serving by writing to the `PROBE` znode, and retries until the write succeeds.
 /// `coordinator` is the member's request handler, so no session is needed.
 pub async fn probe(coordinator: Coordinator) {
-    while coordinator.writes().write(Vec::new(), set(PROBE, "", -1), None).await.is_err() {
+    while !write_bytes(&coordinator, 0).await {
         sleep(Duration::from_millis(100)).await;
     }
 }
 
 /// Probes each running member in a loop, with `pause` between writes, until the returned tasks are dropped.
 pub fn spawn_writers(hosts: &[Host], pause: Duration) -> JoinSet<()> {
-    let coordinators =
-        hosts.iter().filter_map(|host| host.with_components(|member| member.backend.coordinator.clone()));
+    let coordinators = hosts.iter().filter_map(Host::coordinator);
     let write = |coordinator: Coordinator| async move {
         loop {
             probe(coordinator.clone()).await;
