@@ -28,7 +28,8 @@ pub async fn run(release: Release) -> Result<Measured, Failure> {
     Ok(measured)
 }
 
-async fn change(cluster: &mut Cluster, id: u64, build: Build) -> Result<(), Failure> {
+/// Restarts a member with another build.
+pub(super) async fn change(cluster: &mut Cluster, id: u64, build: Build) -> Result<(), Failure> {
     cluster.terminate(id, STEP_TIMEOUT).await?;
     cluster.install(id, build);
     Ok(cluster.restart(id).await?)

@@ -29,6 +29,7 @@ pub mod linked;
 pub mod load;
 pub mod lost_disk;
 pub mod many_services;
+pub mod mixed_leaders;
 pub mod mixed_snapshots;
 pub mod overload;
 pub mod rolling_upgrade;

@@ -4,7 +4,7 @@
 use jepsen_tests::cluster::{Build, Cluster, Options, Release};
 use jepsen_tests::run::{Plan, RunError, run};
 use jepsen_tests::run_local;
-use jepsen_tests::scenarios::{Failure, mixed_snapshots, rolling_upgrade};
+use jepsen_tests::scenarios::{Failure, mixed_leaders, mixed_snapshots, rolling_upgrade};
 use jepsen_tests::workloads::Protocol;
 use quorate::Client;
 use quorate::registry::{KeyOptions, PointsPerWeight};
@@ -22,6 +22,13 @@ fn an_upgrade_is_reversible_until_the_cluster_version_is_raised() -> Result<(), 
     for release in peers() {
         println!("{}", run_local(rolling_upgrade::run(release, 1))?);
     }
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs the released binaries in QUORATE_RELEASED"]
+fn leadership_moves_between_the_last_release_and_this_build() -> Result<(), Failure> {
+    println!("{}", run_local(mixed_leaders::run(Release::selected()))?);
     Ok(())
 }
 
