@@ -5,6 +5,9 @@ use std::time::Duration;
 use jepsen_tests::simulation::disk_latency::DiskFault;
 use jepsen_tests::simulation::host::Host;
 use jepsen_tests::simulation::link_faults::{LinkChange, Port};
+use jepsen_tests::simulation::workload::spawn_writers;
+use quorate_consensus::Capacity;
+use quorate_consensus::leadership::Reason;
 use quorate_consensus::membership::MembershipChange;
 use quorate_coordination::Coordinator;
 use quorate_core::error::ErrorKind;
@@ -70,6 +73,7 @@ async fn a_leader_hands_over_before_it_is_removed() {
         removed = writer.replica().membership().change(removal) => removed.expect("the leader is removed"),
     }
     assert!(!leader.leads());
+    assert_eq!(coordinator(leader).replica().members().len(), 2, "the removed member knows");
     assert_eq!(cluster.leader().with_components(|member| member.replica.members().len()), Some(2));
     assert_eq!(writes.join_all().await.into_iter().find_map(Result::err), None);
 }
@@ -102,7 +106,7 @@ async fn a_slow_voter_does_not_keep_an_isolated_member_serving() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_read_at_a_distant_leader_takes_one_round_trip() {
+async fn a_read_at_a_distant_leader_waits_for_the_round_in_flight_and_its_own() {
     let (cluster, round_trip) = (Cluster::start().await, SECOND * 3 / 10);
     cluster.set_round_trip(round_trip);
     sleep(30 * SECOND).await;
@@ -111,7 +115,7 @@ async fn a_read_at_a_distant_leader_takes_one_round_trip() {
     for _ in 0..20 {
         znodes(cluster.leader()).await;
     }
-    assert!(started.elapsed() < 25 * round_trip, "20 reads took {:?} of simulated time", started.elapsed());
+    assert!(started.elapsed() < 45 * round_trip, "20 reads took {:?} of simulated time", started.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
@@ -144,4 +148,51 @@ async fn a_read_waits_for_a_failed_write_that_may_still_commit() {
         cluster.hosts.iter().for_each(|host| host.set_disk_fault(None));
     };
     assert_eq!(tokio::join!(znodes(leader), recover).0, before + 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_accepts_no_connections_is_replaced_while_it_appends() {
+    let cluster = Cluster::start().await;
+    let [leader, first, second] = roles(&cluster).await;
+    let _writer = spawn_writers(std::slice::from_ref(leader), SECOND / 50);
+    for (follower, other) in [(first, second), (second, first)] {
+        cluster.network.add_delay(follower.node, other.node, SECOND / 5);
+        cluster.network.change_link((follower.node, leader.node), LinkChange::Port(Port::Refuses));
+    }
+    timeout(15 * SECOND, write_through(first)).await.expect("the followers elect a leader");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_passes_over_successors_that_are_full_cut_off_or_hung() {
+    let cluster = Cluster::with(|setup| setup.members = 5).await;
+    drop(cluster.settle().await);
+    let followers: Vec<&Host> = cluster.hosts.iter().filter(|host| !host.leads()).collect();
+    let ([full, cut_off, hung, distant], leader) =
+        (<[&Host; 4]>::try_from(followers).ok().expect("four"), cluster.leader());
+    cluster.network.add_delay(leader.node, distant.node, SECOND / 10);
+    [full, hung, distant].iter().for_each(|other| cluster.network.cut(cut_off.node, other.node));
+    sleep(10 * SECOND).await;
+    hung.set_disk_fault(Some(DiskFault::Stalled));
+    [leader, full].iter().for_each(|host| coordinator(host).replica().set_capacity(Capacity::LowDisk));
+    coordinator(leader).replica().membership().hand_over(Reason::Shortage).await;
+    assert!(distant.leads());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_leader_hands_over_only_to_a_member_with_space_and_sheds_its_clients() {
+    let cluster = Cluster::start().await;
+    let [leader, first, second] = roles(&cluster).await;
+    let followers = [first, second];
+    followers.iter().for_each(|host| coordinator(host).replica().set_capacity(Capacity::LowDisk));
+    for delay in [100, 250, 650].map(Duration::from_millis) {
+        followers
+            .iter()
+            .for_each(|to| cluster.network.change_link((leader.node, to.node), LinkChange::Delay(delay)));
+        sleep(10 * SECOND).await;
+    }
+    assert!(leader.leads());
+    coordinator(second).replica().set_capacity(Capacity::Sufficient);
+    timeout(10 * SECOND, coordinator(leader).availability().until_stale()).await.expect("its clients move");
+    assert!(second.leads());
+    write_through(leader).await;
 }

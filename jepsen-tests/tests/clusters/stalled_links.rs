@@ -142,6 +142,16 @@ fn a_leader_that_loses_large_packets_is_replaced_and_returns_after_the_repair() 
 }
 
 #[test]
+fn a_follower_takes_over_if_its_large_writes_reach_all_but_the_leader() -> Result<(), Failure> {
+    run_local(async {
+        let (cluster, [leader, follower, _]) = start(Options::members(3)).await?;
+        let client = connect(&cluster, &[follower]).await?;
+        cluster.drop_large_packets(leader)?;
+        write(&client, "/large", 5000).await
+    })
+}
+
+#[test]
 fn a_follower_that_cannot_forward_large_writes_disconnects_clients() -> Result<(), Failure> {
     run_local(async {
         let (cluster, [leader, follower, _]) = start(Options::members(3)).await?;

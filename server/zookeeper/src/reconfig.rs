@@ -130,6 +130,10 @@ async fn apply_change(
     for id in leaving.intersection(&unreachable).chain(leaving.difference(&unreachable)) {
         admin.change_membership(MembershipChange::Remove { member: *id }).await?;
     }
+    if leaving.contains(&frontend.coordinator.member().0) {
+        // This member receives no more entries. The leader publishes the result.
+        return Ok(());
+    }
     let is_applied =
         |ids: &BTreeSet<u64>| joining.keys().all(|id| ids.contains(id)) && leaving.is_disjoint(ids);
     let learnt = timeout(APPLY_TIMEOUT, admin.wait_for_members(is_applied));

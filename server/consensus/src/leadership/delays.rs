@@ -81,6 +81,11 @@ impl Delays {
         self.peers.get(&member).map(Peer::round_trip)
     }
 
+    /// Returns the peers with a recent measurement.
+    pub fn reached(&self, now: Time) -> BTreeSet<u64> {
+        self.peers.iter().filter(|(_, peer)| peer.is_recent(now)).map(|(id, _)| *id).collect()
+    }
+
     pub fn of_peer(&self, now: Time, member: u64) -> Delay {
         match self.peers.get(&member) {
             Some(peer) if peer.is_recent(now) => Delay { round_trip: peer.round_trip(), sync: peer.sync },

@@ -17,6 +17,7 @@ use super::elector::Elector;
 use super::machine::{Action, Ballot, Event, Machine, PreVote, PreVoteResponse, Transfer};
 use super::timeouts::RESPONSE_WAIT_MAX;
 use super::{Leadership, watchdog};
+use crate::membership::MembershipChange;
 use crate::peers::Peers;
 use crate::peers::messages::{PeerRequest, PeerResponse};
 use crate::peers::raft_messages::VoteRequest;
@@ -102,6 +103,11 @@ impl Driver {
                 self.elector.report(Event::VoteFinished);
             }
             Action::Transfer(transfer) => self.transfer(transfer).await?,
+            Action::RequestTransfer { leader, reason } => {
+                tracing::warn!(leader, %reason, "asking the leader to hand over to this member");
+                let request = PeerRequest::Membership(MembershipChange::Transfer { to: self.node.member.0 });
+                let _ = self.peers.call_extended(leader, &(request, reason), RESPONSE_WAIT_MAX).await;
+            }
             Action::StepDown(ballot) => {
                 self.publish(Leadership { leader: None, term: ballot.term });
                 raft.trigger().refresh_server_state(Some(ballot.into()), None).await?;

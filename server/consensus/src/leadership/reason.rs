@@ -33,12 +33,14 @@ pub enum Reason {
     SlowNetwork,
     /// The leader handed over because it was being removed from the cluster.
     Removal,
+    /// A follower asked to take over, because its writes reached a quorum but not the leader.
+    LostWrites,
 }
 
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Reason::Unknown => "not reported by the leader's release",
+            Reason::Unknown => "not reported by an older release",
             Reason::Startup => "there was no leader at startup",
             Reason::Disconnected => "the leader's connection closed",
             Reason::TimedOut => "the leader's heartbeats timed out",
@@ -50,6 +52,7 @@ impl fmt::Display for Reason {
             Reason::Shortage => "the leader was low on disk space or memory",
             Reason::SlowNetwork => "the leader's network was slow",
             Reason::Removal => "the leader was being removed",
+            Reason::LostWrites => "large messages did not reach the leader",
         })
     }
 }

@@ -3,6 +3,7 @@
 //! Handshakes measure the round trip to each peer, and carry the peer's sync time. The estimates affect only
 //! speed: reads and session heartbeats rely on a real quorum round.
 
+use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -86,6 +87,11 @@ impl TimingModel {
     /// Returns the round trip that this member would have to its quorum if it replaced `leader`.
     pub(super) fn alternative(&self, leader: u64) -> Option<Duration> {
         self.lock().delays.alternative(self.origin.elapsed(), leader)
+    }
+
+    /// Returns the peers that have responded to a recent handshake.
+    pub(crate) fn reached(&self) -> BTreeSet<u64> {
+        self.lock().delays.reached(self.origin.elapsed())
     }
 
     pub(crate) fn floors(&self) -> Timing {

@@ -4,7 +4,8 @@
 //! - A leader is suspended if its commits have stalled while the other voters could commit without it. It has
 //!   entries that no follower has, so it cannot transfer its leadership, and it would win the next election.
 //! - A leader that reaches too few voters to know that only reports the stall to them. They replace it if they can.
-//! - A follower is suspended if the leader receives its small requests, but not its forwarded writes.
+//! - A follower is suspended if the leader receives its small requests, but not its forwarded writes. If the other
+//!   voters receive large messages, the fault is on the leader's side, and the follower asks to take over.
 //!
 //! A suspended member is stale and sends no Raft messages, but it still votes and accepts entries. It resumes
 //! once its disk works and a large test message reaches a quorum.
@@ -112,6 +113,7 @@ impl Watchdog {
         loop {
             let reason = self.detect().await;
             // The others need time to elect a leader, even if the fault clears at once.
+            suspension.mark_unchanged();
             self.elector.report(Event::Fault(reason, self.peers.timing.of_quorum().stall()));
             let _ = suspension.changed().await;
             let _ = suspension.wait_for(Option::is_none).await;
@@ -181,12 +183,15 @@ impl Watchdog {
             // connection or under backpressure, the large probe succeeds. If the leader is unreachable, the small
             // request fails too. The small request goes first, so that a link that has just recovered is not
             // misdiagnosed.
-            if delivers(peers, leader, &[]).await
-                && !delivers(peers, leader, &PROBE).await
-                && !quorum_receives_probe(peers, POLL + peers.timing.of_quorum().network_delay()).await
-                && delivers(peers, leader, &[]).await
-            {
-                return StaleReason::CannotForward;
+            if delivers(peers, leader, &[]).await && !delivers(peers, leader, &PROBE).await {
+                let reaches_others =
+                    quorum_receives_probe(peers, POLL + peers.timing.of_quorum().network_delay()).await;
+                if delivers(peers, leader, &[]).await {
+                    if !reaches_others {
+                        return StaleReason::CannotForward;
+                    }
+                    self.elector.report(Event::WritesLost { leader });
+                }
             }
             stall = Stall::default();
         }

@@ -6,7 +6,7 @@
 
 use futures_util::future::join_all;
 
-use super::{Membership, members_of};
+use super::Membership;
 use crate::peers::handshake;
 
 impl Membership {
@@ -16,7 +16,7 @@ impl Membership {
     pub fn is_alone_by_accident(&self) -> bool {
         let own = self.node.member.0;
         !self.peers.table.configured_members().keys().eq([&own])
-            && members_of(&self.node.membership()).iter().map(|member| member.id.0).eq([own])
+            && self.members().iter().map(|member| member.id.0).eq([own])
             && self.ids_used().iter().all(|id| *id == own)
             && self.local.with_state(|state| state.cluster().ancestors.is_empty())
     }
@@ -25,9 +25,7 @@ impl Membership {
     /// addresses.
     pub fn unknown_configured_members(&self) -> Vec<(u64, String)> {
         let mut known = self.ids_used();
-        known.extend(
-            members_of(&self.node.membership()).iter().map(|member| member.id.0).chain([self.node.member.0]),
-        );
+        known.extend(self.members().iter().map(|member| member.id.0).chain([self.node.member.0]));
         let configured = self.peers.table.configured_members().iter();
         configured
             .filter(|(id, _)| !known.contains(id))

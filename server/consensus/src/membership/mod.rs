@@ -10,11 +10,13 @@ mod joining;
 pub mod quorum_check;
 pub mod reconcile;
 pub(crate) mod reconfiguration;
+mod successors;
 mod transfer;
 pub(crate) mod voters;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
@@ -27,9 +29,11 @@ use quorate_storage::types::{MemberAddress, StoredMembership};
 use quorate_transport::peer::PeerError;
 use quorate_transport::rejection::Rejection;
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use self::reconfiguration::{Change, Steps};
+use crate::Capacity;
 use crate::leadership::Reason;
 use crate::leadership::elector::Elector;
 use crate::peers::Peers;
@@ -125,6 +129,9 @@ pub struct Membership {
     pub(crate) elector: Arc<Elector>,
     pub(crate) local: Arc<LocalState>,
     pub(crate) steps: Steps,
+    pub(crate) capacity: watch::Receiver<Capacity>,
+    /// Whether the leader has confirmed this member's removal. The entry that completes it never arrives here.
+    pub(crate) has_left: AtomicBool,
     /// The incarnation id of each initial member.
     pub(crate) incarnation_ids: BTreeMap<u64, IncarnationId>,
     /// The provisional cluster id that members use while they bootstrap or join.
@@ -147,6 +154,29 @@ impl Membership {
     /// Fails for the same reasons as [`Membership::change`].
     pub async fn replace_healthy(&self, lost: u64, member: u64, address: MemberAddress) -> Result<(), Error> {
         self.submit(MembershipChange::Replace { lost, member, address }, IfHealthy::MayGo).await
+    }
+
+    /// Returns the effective membership in id order.
+    pub(crate) fn members(&self) -> Vec<Member> {
+        self.list(&self.node.membership())
+    }
+
+    /// Returns the committed membership in id order, and its log index.
+    pub(crate) fn committed_members(&self) -> (Vec<Member>, u64) {
+        let committed = self.node.committed_membership();
+        (self.list(&committed), committed.log_id().as_ref().map_or(0, |log_id| log_id.index()))
+    }
+
+    fn list(&self, stored: &StoredMembership) -> Vec<Member> {
+        let voters: BTreeSet<u64> = stored.membership().voter_ids().collect();
+        let members = stored.membership().nodes().map(|(id, address)| Member {
+            id: MemberId(*id),
+            address: address.clone(),
+            is_voter: voters.contains(id),
+        });
+        members
+            .filter(|member| member.id != self.node.member || !self.has_left.load(Ordering::Relaxed))
+            .collect()
     }
 
     /// Catches up with the leader, which requires a quorum.
@@ -172,6 +202,7 @@ impl Membership {
     }
 
     async fn forward(&self, leader: u64, change: MembershipChange, healthy: IfHealthy) -> Result<(), Error> {
+        let leaves = matches!(change, MembershipChange::Remove { member } if member == self.node.member.0);
         let request = match (change, healthy) {
             (MembershipChange::Replace { lost, member, address }, IfHealthy::MayGo) => {
                 PeerRequest::ReplaceHealthy { lost, member, address }
@@ -181,7 +212,10 @@ impl Membership {
         // A replacement waits for its learner, and commits about six entries.
         let limit = CATCH_UP_TIMEOUT + 6 * self.peers.timing.of_quorum().new_leader();
         match self.peers.call(leader, &request, limit).await {
-            Ok(PeerResponse::Done) => Ok(()),
+            Ok(PeerResponse::Done) => {
+                self.has_left.fetch_or(leaves, Ordering::Relaxed);
+                Ok(())
+            }
             Ok(PeerResponse::Failed(error)) => Err(error),
             Ok(other) => Err(Error::new(ErrorKind::Internal, format!("unexpected response {other:?}"))),
             Err(PeerError::Rejected(Rejection::Malformed(_))) => Err(Error::bad_arguments(format!(
@@ -264,18 +298,7 @@ impl Membership {
                 self.swap_members(lost, member).await
             }
             MembershipChange::Conditional { index, step } => self.take_step(index, step).await,
-            MembershipChange::Transfer { to } => {
-                if !voters.contains(&to) {
-                    return Err(Error::bad_arguments(format!(
-                        "cannot transfer leadership: member {to} is not a voter"
-                    )));
-                }
-                // The target already leads. Do not pass this to Raft, which would elect another member.
-                if to == self.node.member.0 {
-                    return Ok(());
-                }
-                self.transfer(to, Reason::Requested).await
-            }
+            MembershipChange::Transfer { to } => self.transfer(to, Reason::Requested).await,
         }
     }
 
@@ -421,22 +444,6 @@ impl Membership {
             ))
         })
     }
-}
-
-/// Returns the committed membership in id order, and its log index.
-pub(crate) fn committed_members(node: &Node) -> (Vec<Member>, u64) {
-    let committed = node.committed_membership();
-    (members_of(&committed), committed.log_id().as_ref().map_or(0, |log_id| log_id.index()))
-}
-
-pub(crate) fn members_of(stored: &StoredMembership) -> Vec<Member> {
-    let voters: BTreeSet<u64> = stored.membership().voter_ids().collect();
-    let members = stored.membership().nodes().map(|(id, address)| Member {
-        id: MemberId(*id),
-        address: address.clone(),
-        is_voter: voters.contains(id),
-    });
-    members.collect()
 }
 
 fn unavailable(error: impl std::fmt::Display) -> Error {

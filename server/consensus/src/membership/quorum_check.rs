@@ -14,7 +14,6 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::leadership::watchdog::PROGRESS_BYTES_MIN;
 use crate::peers::Peers;
-use crate::peers::messages::PeerRequest;
 
 /// Checks that the members in `reachable` are a quorum of `voters`.
 ///
@@ -74,24 +73,14 @@ pub(super) async fn check_new_voters(
     wait_replicated(peers, committed.log_id().index(), new, check).await
 }
 
-/// Checks that a voter can take over the leadership. A transfer pauses writes until it succeeds or times out.
+/// Waits until a successor has the leader's log, so that the transfer pauses writes only briefly. Fails with
+/// `stalled` if it makes no progress.
 ///
-/// The check appends no entry, because it must also work on a leader with a full disk.
-///
-/// # Errors
-/// `Unavailable` if the target is unreachable or not replicating.
-pub(super) async fn check_transfer_target(peers: &Peers, target: u64) -> Result<(), Error> {
-    let unreachable = || {
-        let detail = format!(
-            "member {target} is unreachable or not replicating, so member {} remains the leader; choose another voter",
-            peers.node.member
-        );
-        Error::new(ErrorKind::Unavailable, detail)
-    };
-    let last = peers.node.last_index();
-    peers.query(target, &PeerRequest::Status).await.map_err(|_| unreachable())?;
-    let check = |replicating: &BTreeSet<u64>| replicating.get(&target).map(drop).ok_or_else(unreachable);
-    wait_replicated(peers, last, &BTreeSet::from([target]), check).await
+/// This appends no entry, because it must also work on a leader with a full disk.
+pub(super) async fn wait_for_log(peers: &Peers, target: u64, stalled: Error) -> Result<(), Error> {
+    let check =
+        |replicating: &BTreeSet<u64>| replicating.get(&target).map(drop).ok_or_else(|| stalled.clone());
+    wait_replicated(peers, peers.node.last_index(), &BTreeSet::from([target]), check).await
 }
 
 /// Waits until enough of `members` have acknowledged the log entry at `index`. `check` receives the

@@ -1,83 +1,119 @@
-//! Transfers the leadership on request: chooses and checks the successor, and waits for the result.
+//! Transfers the leadership on request: checks the successor, and waits for the result.
 //!
 //! The hand-over itself is a state of the [leadership state machine](crate::leadership).
 
-use futures_util::future::join_all;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::MemberId;
 use quorate_runtime::backoff::Backoff;
 use tokio::time::timeout;
 
-use super::quorum_check::{check_new_voters, check_transfer_target};
-use super::{Membership, PROMOTE_LAG_MAX, unavailable};
+use super::quorum_check::{check_new_voters, wait_for_log};
+use super::successors::Successor;
+use super::voters::Voters;
+use super::{Membership, unavailable};
 use crate::leadership::machine::{Ballot, Event, Transfer};
 use crate::leadership::{Leadership, Reason};
 use crate::peers::messages::{PeerRequest, PeerResponse};
 
-impl Membership {
-    /// Returns the best successor of the leader: of the voters that are nearly caught up, the one with the shortest
-    /// round trip and sync time.
-    ///
-    /// # Errors
-    /// `Unavailable` if no other voter responds.
-    pub async fn best_successor(&self) -> Result<MemberId, Error> {
-        let (leader, timing) = (self.node.leader(), &self.peers.timing);
-        let followers = self.node.voter_ids().into_iter().filter(|voter| Some(MemberId(*voter)) != leader);
-        let candidates = followers.map(|voter| async move {
-            if voter == self.node.member.0 {
-                return Some((voter, self.node.last_index(), timing.expected_sync()));
-            }
-            match self.peers.query(voter, &PeerRequest::Status).await {
-                Ok(PeerResponse::Status(status)) => {
-                    Some((voter, status.last_log_index, timing.of_peer(voter).append()))
-                }
-                Ok(_) | Err(_) => None,
-            }
-        });
-        let candidates: Vec<_> = join_all(candidates).await.into_iter().flatten().collect();
-        let last = candidates.iter().map(|(_, index, _)| *index).max().unwrap_or(0);
-        // A follower with a stalled disk reports its status, but acknowledges no heartbeats.
-        let responding = self.peers.responding_followers();
-        let best = candidates.into_iter().min_by_key(|(voter, index, delay)| {
-            (!responding.contains(voter), index + PROMOTE_LAG_MAX < last, *delay)
-        });
-        best.map(|(voter, ..)| MemberId(voter))
-            .ok_or_else(|| unavailable("cannot transfer leadership: no voter other than the leader responds"))
-    }
+const UNREACHABLE: &str = "is unreachable or not replicating";
 
+impl Membership {
     /// Waits until `member` is known to lead, and returns its term. Returns `None` after a timeout.
     pub async fn wait_for_leader(&self, member: MemberId) -> Option<u64> {
         self.wait_for_successor(member.0, |known| known.leader == Some(member)).await.map(|known| known.term)
     }
 
-    /// If this member is the leader, transfers leadership to its best successor.
+    /// If this member is the leader, tries its successors in turn until one leads. In a shortage, it tries only
+    /// those with more resources.
     pub async fn hand_over(&self, reason: Reason) {
-        if self.node.leads()
-            && let Ok(MemberId(to)) = self.best_successor().await
-            && let Err(error) = self.transfer(to, reason).await
-        {
-            tracing::warn!(%error, to, "leadership transfer failed");
+        let own = *self.capacity.borrow();
+        if self.node.leads() {
+            let mut successors = self.successors().await;
+            successors.retain(|successor| reason != Reason::Shortage || successor.capacity() < own);
+            self.hand_over_to_first(&successors, reason).await;
         }
     }
 
     /// Checks that the other voters can do without this leader, and hands over. Returns the successor.
     pub(super) async fn hand_over_for_removal(&self) -> Result<u64, Error> {
-        let voters = self.node.voter_ids().into_iter().collect();
-        check_new_voters(&self.peers, &voters, &self.node.voters().except(self.node.member.0)).await?;
-        let MemberId(successor) = self.best_successor().await?;
-        self.transfer(successor, Reason::Removal).await?;
+        let (member, voters) = (self.node.member, self.node.voter_ids().into_iter().collect());
+        let remaining = self.node.voters().except(member.0);
+        check_new_voters(&self.peers, &voters, &remaining).await?;
+        let (remaining, mut successors) = (Voters(vec![remaining]), self.successors().await);
+        successors.retain(|successor| successor.can_lead(&remaining, None));
+        if successors.is_empty() {
+            let detail = format!(
+                "without member {member}, no voter that may lead reaches a quorum. Nothing was changed. To find the \
+                 cause, run: quorate cluster check"
+            );
+            return Err(Error::new(ErrorKind::NewConfigNoQuorum, detail));
+        }
+        let successor = self.hand_over_to_first(&successors, Reason::Removal).await.ok_or_else(|| {
+            unavailable(format!(
+                "member {member} was not removed, because no other voter took over; try again"
+            ))
+        })?;
         // The successor can change the membership only after it has committed an entry.
-        self.confirm_quorum().await?;
-        Ok(successor)
+        if self.peers.timing.disk_stall().is_none() {
+            self.confirm_quorum().await?;
+        }
+        Ok(successor.0)
     }
 
-    /// Transfers this member's leadership to the voter `to`, and waits for the result of the election.
-    pub(super) async fn transfer(&self, to: u64, reason: Reason) -> Result<(), Error> {
-        check_transfer_target(&self.peers, to).await?;
-        let (term, member) = (self.node.leadership.borrow().term, self.node.member.0);
-        let from = Ballot { term, member, is_won: true };
+    /// Returns the member that leads instead of this one, if any does.
+    async fn hand_over_to_first(&self, successors: &[Successor], reason: Reason) -> Option<MemberId> {
+        let member = self.node.member;
+        for successor in successors {
+            let to = successor.member;
+            let error = match self.begin_transfer(successor, reason).await {
+                Ok(term) => {
+                    let has_ended = |known: Leadership| {
+                        known.term > term || !self.elector.is_handing_over(term, member.0)
+                    };
+                    match self.wait_for_successor(to, has_ended).await.and_then(|known| known.leader) {
+                        Some(leader) if leader != member => return Some(leader),
+                        _ => unavailable(format!("member {to} did not become the leader in time")),
+                    }
+                }
+                Err(error) => error,
+            };
+            tracing::warn!(%error, to, "leadership transfer failed");
+        }
+        self.node.leader().filter(|leader| *leader != member)
+    }
+
+    /// Checks the successor and starts the hand-over. Returns the term that is to end.
+    async fn begin_transfer(&self, successor: &Successor, reason: Reason) -> Result<u64, Error> {
+        let (to, member) = (successor.member, self.node.member.0);
+        if !successor.can_lead(&self.node.voters(), Some(member)) {
+            return Err(self.unusable(to, "has a fault or reaches no quorum"));
+        }
+        wait_for_log(&self.peers, to, self.unusable(to, UNREACHABLE)).await?;
+        let from = Ballot { term: self.node.leadership.borrow().term, member, is_won: true };
         self.elector
             .report(Event::HandOver(Transfer { from, to, reason }, self.peers.timing.with(to).handover()));
+        Ok(from.term)
+    }
+
+    fn unusable(&self, target: u64, why: &str) -> Error {
+        unavailable(format!(
+            "member {target} {why}, so member {} remains the leader; choose another voter",
+            self.node.member
+        ))
+    }
+
+    /// Transfers this member's leadership to the voter `to`, and waits for the result, even for a late one.
+    pub(crate) async fn transfer(&self, to: u64, reason: Reason) -> Result<(), Error> {
+        if !self.node.voters().contains(to) {
+            return Err(Error::bad_arguments(format!(
+                "cannot transfer leadership: member {to} is not a voter"
+            )));
+        }
+        if to == self.node.member.0 {
+            return Ok(());
+        }
+        let successor = self.describe(to).await.ok_or_else(|| self.unusable(to, UNREACHABLE))?;
+        let term = self.begin_transfer(&successor, reason).await?;
         let elected = self.wait_for_successor(to, |known| known.term > term).await;
         let detail = match elected.and_then(|known| known.leader) {
             Some(MemberId(leader)) if leader == to => return Ok(()),

@@ -17,6 +17,7 @@ mod window;
 use quorate_core::id::MemberId;
 use quorate_state::proposal::Proposal;
 use quorate_transport::rejection::Rejection;
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -29,9 +30,10 @@ const ENTRY_BYTES: usize = 512 << 10;
 /// Commands that are proposed together, in order.
 pub type Group = Vec<Proposal>;
 
-/// The disk space and memory left on a member's machine. On the leader it limits writes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The disk space and memory left on a member's machine. On the leader it limits writes. A greater value is worse.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Capacity {
+    // The order of the variants is part of the wire format.
     /// Free disk space and memory are both above their reserves.
     Sufficient,
     /// Memory is low: writes that grow the tree are rejected.

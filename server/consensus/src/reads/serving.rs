@@ -65,6 +65,9 @@ pub enum StaleReason {
         "the member cannot forward writes to the leader, although small requests arrive; check the network's MTU"
     )]
     CannotForward,
+    /// This member has just handed its leadership to a much faster majority.
+    #[error("the member's links to the other members are slow; check its network")]
+    SlowNetwork,
     /// The member is shutting down.
     #[error("the member is stopping")]
     Stopping,

@@ -31,7 +31,7 @@ use crate::leadership::elector::Elector;
 use crate::leadership::machine::{Event, Machine};
 use crate::leadership::timing::TimingModel;
 use crate::leadership::{Leadership, Reason};
-use crate::membership::{self, Member, Membership};
+use crate::membership::{Member, Membership};
 use crate::peers::Peers;
 use crate::peers::handshaker::Handshaker;
 use crate::peers::messages::{PeerRequest, PeerResponse, TouchResponse};
@@ -202,12 +202,12 @@ impl Replica {
     /// Returns the effective membership in id order. It includes uncommitted changes, which may still be
     /// reverted.
     pub fn members(&self) -> Vec<Member> {
-        membership::members_of(&self.parts.node.membership())
+        self.parts.membership.members()
     }
 
     /// Returns the committed membership in id order, and its log index.
     pub fn committed_members(&self) -> (Vec<Member>, u64) {
-        membership::committed_members(&self.parts.node)
+        self.parts.membership.committed_members()
     }
 
     /// Returns whether the cluster is in joint consensus, with both the old and the new voters in effect.

@@ -9,6 +9,8 @@ use quorate_core::error::Error;
 use quorate_transport::peer::{Inbound, PeerError, PeerHandler, StreamKind};
 
 use super::Replica;
+use crate::Capacity;
+use crate::leadership::Reason;
 use crate::leadership::machine::Event;
 use crate::membership::{IfHealthy, MembershipChange};
 use crate::peers::messages::{
@@ -84,12 +86,10 @@ impl PeerService {
             PeerRequest::Confirm(vote) => {
                 let response = parts.raft.confirm(vote).await?;
                 // The leader asks for an alternative only while its link is slow.
-                let alternative = extension.read::<bool>().filter(|is_slow| *is_slow);
-                return Ok(encode_extended(
-                    &back,
-                    &response,
-                    alternative.and_then(|_| parts.elector.alternative(from)),
-                ));
+                let offers = extension.read() == Some(true)
+                    && *parts.proposals.capacity.borrow() == Capacity::Sufficient;
+                let alternative = if offers { parts.elector.alternative(from) } else { None };
+                return Ok(encode_extended(&back, &response, alternative));
             }
             PeerRequest::Vote(request) => parts.raft.vote(request).await?,
             PeerRequest::PreVote(request) => parts.raft.pre_vote(request).await?,
@@ -113,7 +113,7 @@ impl PeerService {
                 PeerResponse::Handshake(parts.handshaker.handle(from, &message)?)
             }
             PeerRequest::Echo(bytes) => PeerResponse::Echo(bytes),
-            PeerRequest::Status => status(),
+            PeerRequest::Status => return Ok(encode(&back, &(status(), parts.membership.fitness()))),
             PeerRequest::Identify => PeerResponse::Occupant(Box::new(parts.membership.occupant())),
             PeerRequest::Hello { is_initial_member, .. } => {
                 PeerResponse::Hello(parts.membership.hello(from, is_initial_member).await)
@@ -125,6 +125,9 @@ impl PeerService {
             PeerRequest::ReplaceHealthy { lost, member, address } => {
                 let change = MembershipChange::Replace { lost, member, address };
                 outcome(parts.membership.change_on_leader(change, IfHealthy::MayGo).await)
+            }
+            PeerRequest::Membership(MembershipChange::Transfer { to }) => {
+                outcome(parts.membership.transfer(to, extension.read().unwrap_or(Reason::Requested)).await)
             }
             PeerRequest::Membership(change) => {
                 outcome(parts.membership.change_on_leader(change, IfHealthy::Reject).await)

@@ -152,6 +152,8 @@ impl Wiring {
                 elector: elector.clone(),
                 local: local.clone(),
                 steps,
+                capacity: proposals.capacity.subscribe(),
+                has_left: false.into(),
                 incarnation_ids,
                 name_id,
             },

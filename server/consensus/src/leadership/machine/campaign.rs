@@ -22,8 +22,8 @@ pub(super) struct Campaign {
     /// The highest term that a voter has reported. It is no reason to lose: Raft learns it from the real vote.
     term: u64,
     polls: BTreeMap<u64, Poll>,
-    /// Set only by an injected bug.
-    frozen_log: LogPosition,
+    /// The end of the log when the lease expired.
+    initial_log: LogPosition,
 }
 
 /// The requests to one voter.
@@ -38,7 +38,7 @@ struct Poll {
 }
 
 impl Campaign {
-    pub fn new(now: Time, turn_at: Time, reason: Reason) -> Campaign {
+    pub fn new(now: Time, turn_at: Time, reason: Reason, initial_log: LogPosition) -> Campaign {
         Campaign {
             began_at: now,
             reason,
@@ -46,8 +46,16 @@ impl Campaign {
             has_yielded: false,
             term: 0,
             polls: BTreeMap::new(),
-            frozen_log: None,
+            initial_log,
         }
+    }
+
+    /// Returns the log position that a rival must have for this member's pre-vote.
+    ///
+    /// Entries that arrived after the lease's expiry do not count. A leader that keeps appending would otherwise
+    /// outdate every request in flight. The rival may lose the real vote, but its term ends that leadership.
+    pub fn required_log(&self, view: &View) -> LogPosition {
+        self.initial_log.min(view.last_log)
     }
 
     /// Discards the grants so far, and does not poll before `until`.
@@ -95,11 +103,10 @@ impl Campaign {
         if now < self.turn_at {
             return self.turn_at;
         }
-        if is_injected(InjectedBug::FailedTransferStalls) {
-            self.frozen_log = self.frozen_log.or(view.last_log);
-        }
         let ballot = Ballot { term: self.term.max(term) + 1, member, is_won: false };
-        let request = PreVote { ballot, last_log: self.frozen_log.or(view.last_log) };
+        let last_log =
+            if is_injected(InjectedBug::FailedTransferStalls) { self.initial_log } else { view.last_log };
+        let request = PreVote { ballot, last_log };
         let overdue = now + view.without_leader.request();
         let mut deadline = overdue;
         for voter in view.voters.except(member) {

@@ -14,8 +14,6 @@ use crate::leadership::timeouts::{MEASURING_INTERVAL, ROUND_TRIP_SLOW};
 
 /// A successor's round trip to its quorum must be this many times shorter than the leader's.
 const SPEEDUP_MIN: u32 = 4;
-/// The minimum time between two hand-overs for speed. If the load is what slows a leader, it slows the next one too.
-const COOLDOWN: Duration = Duration::from_secs(60);
 
 /// The state of a member while it leads.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -24,7 +22,6 @@ pub(super) struct Leader {
     pub heartbeat_at: Time,
     /// Whether this leader, which has been removed, has tried to hand over.
     pub is_leaving: bool,
-    cooldown_until: Time,
     links: BTreeMap<u64, Link>,
 }
 
@@ -52,7 +49,6 @@ impl Leader {
             status: LeaderStatus { is_stalled: false, reason },
             heartbeat_at: now,
             is_leaving: false,
-            cooldown_until: if reason == Reason::SlowNetwork { now + COOLDOWN } else { now },
             links: BTreeMap::new(),
         }
     }
@@ -77,20 +73,16 @@ impl Leader {
     }
 
     /// Chooses a successor if `member` has no fast quorum and another voter has one. Returns the successor and the
-    /// round trip to it, and starts the cooldown.
-    pub fn choose_faster_voter(&mut self, now: Time, member: u64, view: &View) -> Option<(u64, Duration)> {
+    /// round trip to it.
+    pub fn faster_voter(&self, member: u64, view: &View) -> Option<(u64, Duration)> {
         let is_fast = |voter| voter == member || self.links.get(&voter).is_some_and(|link| !link.is_slow());
-        if now < self.cooldown_until
-            || view.voters.has_quorum(is_fast)
-            || is_injected(InjectedBug::SlowLeaderIsKept)
-        {
+        if view.voters.has_quorum(is_fast) || is_injected(InjectedBug::SlowLeaderIsKept) {
             return None;
         }
         let own = self.links.values().filter(|link| link.is_slow()).map(|link| link.round_trip).min()?;
         let offers =
             self.links.iter().filter_map(|(voter, link)| Some((link.alternative?, *voter, link.round_trip)));
         let (_, voter, round_trip) = offers.min().filter(|(theirs, ..)| *theirs <= own / SPEEDUP_MIN)?;
-        self.cooldown_until = now + COOLDOWN;
         Some((voter, round_trip))
     }
 }

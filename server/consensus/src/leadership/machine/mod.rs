@@ -37,6 +37,10 @@ use super::Reason;
 use crate::config::Timing;
 use crate::reads::serving::StaleReason;
 
+/// The minimum time between two hand-overs for a better network, so that the leadership cannot bounce. If the load
+/// is what slows a leader, it slows the next one too.
+const COOLDOWN: Duration = Duration::from_secs(60);
+
 /// One member's leadership state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Machine {
@@ -57,6 +61,7 @@ pub(crate) struct Machine {
     handover: Option<(Transfer, Time)>,
     /// Why this member must not lead, and when to test that again.
     suspension: Option<(StaleReason, Time)>,
+    cooldown_until: Time,
     is_retired: bool,
     /// The votes that wait for this member's disk. That delay is its own, and no reason to suspect another member.
     pending_votes: u32,
@@ -87,6 +92,7 @@ impl Machine {
             suspects: BTreeSet::new(),
             handover: None,
             suspension: None,
+            cooldown_until: Time::ZERO,
             is_retired: false,
             pending_votes: 0,
             reason: Reason::Startup,
@@ -155,6 +161,11 @@ impl Machine {
                 }
             }
             Event::Fault(reason, duration) => _ = self.suspension.get_or_insert((reason, now + duration)),
+            Event::WritesLost { leader } => {
+                if now >= self.cooldown_until {
+                    self.actions.push(Action::RequestTransfer { leader, reason: Reason::LostWrites });
+                }
+            }
             Event::Recovered => self.suspension = None,
             Event::Retire => self.is_retired = true,
         }
@@ -189,9 +200,13 @@ impl Machine {
             self.follow(now, view);
         }
         let rival = request.ballot.member;
+        let required = match &self.role {
+            Role::Campaigning(campaign) => campaign.required_log(view),
+            Role::Following | Role::Leading(_) => view.last_log,
+        };
         if view.is_disk_stalled
             || self.pending_votes > 0
-            || request.last_log < view.last_log
+            || request.last_log < required
             || request.ballot < self.ballot
         {
             return false;
@@ -269,6 +284,12 @@ impl Machine {
             return None;
         }
         if ballot > self.ballot {
+            if self.leads()
+                && self.handover.is_some_and(|(transfer, _)| transfer.reason == Reason::SlowNetwork)
+            {
+                // Reconnecting to the successor takes many slow round trips, so send the clients to faster members.
+                self.suspension.get_or_insert((StaleReason::SlowNetwork, now + self.floors.election_max));
+            }
             (self.ballot, self.role, self.lease, self.handover) = (ballot, Role::Following, None, None);
             if ballot.is_won && ballot.member == self.member {
                 self.role = Role::Leading(Leader::new(now, self.reason));
@@ -296,6 +317,9 @@ impl Machine {
             return;
         }
         (self.handover, self.reason) = (Some((transfer, now + timeout)), transfer.reason);
+        if matches!(transfer.reason, Reason::SlowNetwork | Reason::LostWrites) {
+            self.cooldown_until = now + COOLDOWN;
+        }
         if is_own {
             self.actions.push(Action::Transfer(transfer));
         }
@@ -323,7 +347,10 @@ impl Machine {
         let (successor, reason) = if self.handover.is_some() {
             return deadline;
         } else if view.is_voter {
-            (leader.choose_faster_voter(now, self.member, view), Reason::SlowNetwork)
+            (
+                leader.faster_voter(self.member, view).filter(|_| now >= self.cooldown_until),
+                Reason::SlowNetwork,
+            )
         } else if !std::mem::replace(&mut leader.is_leaving, true) {
             (leader.nearest_voter(), Reason::Removal)
         } else {
@@ -358,7 +385,8 @@ impl Machine {
         let may_campaign = view.is_voter && self.unfitness(view.is_disk_stalled).is_none();
         let Role::Campaigning(campaign) = &mut self.role else {
             let turn_at = now + self.campaign_delay(view, reason);
-            self.role = Role::Campaigning(Campaign::new(now, turn_at, reason));
+            let reason = if self.announced == Ballot::default() { Reason::Startup } else { reason };
+            self.role = Role::Campaigning(Campaign::new(now, turn_at, reason, view.last_log));
             self.actions.push(Action::CheckLeader);
             return turn_at;
         };

@@ -102,6 +102,8 @@ pub(crate) enum Event {
     Stalled(bool),
     /// The watchdog has found that this member blocks writes. It stays suspended for at least this long.
     Fault(StaleReason, Duration),
+    /// The watchdog has found that large messages reach a quorum, but not the leader.
+    WritesLost { leader: u64 },
     /// An [`Action::Probe`] has succeeded.
     Recovered,
     /// This member is about to stop.
@@ -123,6 +125,11 @@ pub(crate) enum Action {
     Elect(Reason),
     /// Send the transfer to all voters.
     Transfer(Transfer),
+    /// Ask the leader to hand over to this member.
+    RequestTransfer {
+        leader: u64,
+        reason: Reason,
+    },
     /// Leave Raft's leader state, because this member has been removed.
     StepDown(Ballot),
     /// Test whether large messages reach a quorum.

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 pub use self::plan::Step;
 use super::reconfiguration::{self, Change};
-use super::{Membership, MembershipChange, committed_members};
+use super::{Membership, MembershipChange};
 use crate::peers::occupant;
 
 impl Membership {
@@ -25,7 +25,7 @@ impl Membership {
     pub async fn reconcile(&self, desired: &v1::ReconcileRequest) -> Result<v1::ReconcileResponse, Error> {
         plan::validate(desired, self.node.voter_ids().len())?;
         self.confirm_quorum().await?;
-        let (members, index) = committed_members(&self.node);
+        let (members, index) = self.committed_members();
         let mut addresses = [desired.voters.as_slice(), &desired.observers].concat();
         addresses.extend(members.iter().map(|member| member.address.peer.clone()));
         addresses.sort();

@@ -241,7 +241,7 @@ impl Cluster {
             Action::Announce(Ballot { member, term, .. }, reason) => {
                 self.note(format_args!("{id} sees {member} lead term {term}: {reason}"));
             }
-            Action::CheckLeader | Action::Probe => {}
+            Action::CheckLeader | Action::Probe | Action::RequestTransfer { .. } => {}
         }
     }
 

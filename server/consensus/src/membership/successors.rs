@@ -1,0 +1,114 @@
+//! Ranks the voters by how well each could lead, from what they report about themselves.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorate_core::error::Error;
+use quorate_core::id::MemberId;
+use serde::{Deserialize, Serialize};
+
+use super::voters::Voters;
+use super::{Membership, PROMOTE_LAG_MAX, unavailable};
+use crate::Capacity;
+use crate::peers::messages::{PeerRequest, PeerResponse};
+
+/// The extension of a member's status: whether it could take over.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Fitness {
+    // The fields are part of the wire format.
+    /// False if the member is suspended or stopping, or its disk has stalled.
+    may_lead: bool,
+    capacity: Capacity,
+    /// The peers that the member has reached recently.
+    reaches: BTreeSet<u64>,
+}
+
+/// A voter that responds.
+#[derive(Clone, Debug)]
+pub(super) struct Successor {
+    pub member: u64,
+    last_index: u64,
+    delay: Duration,
+    /// `None` for release 0.4.0 and earlier, which count as fit.
+    fitness: Option<Fitness>,
+}
+
+impl Successor {
+    pub fn capacity(&self) -> Capacity {
+        self.fitness.as_ref().map_or(Capacity::Sufficient, |fitness| fitness.capacity)
+    }
+
+    /// Returns whether it may lead, and reaches a quorum of `voters`. It reaches `caller`, to which it has responded.
+    pub fn can_lead(&self, voters: &Voters, caller: Option<u64>) -> bool {
+        self.fitness.as_ref().is_none_or(|fitness| {
+            let reaches =
+                |voter| voter == self.member || Some(voter) == caller || fitness.reaches.contains(&voter);
+            fitness.may_lead && voters.has_quorum(reaches)
+        })
+    }
+}
+
+impl Membership {
+    /// Returns the best successor of the leader: of the voters that reach a quorum, have resources and are nearly
+    /// caught up, the one with the shortest round trip and sync time.
+    ///
+    /// # Errors
+    /// `Unavailable` if no other voter responds.
+    pub async fn best_successor(&self) -> Result<MemberId, Error> {
+        let best = self.successors().await.first().map(|successor| MemberId(successor.member));
+        best.ok_or_else(|| unavailable("cannot transfer leadership: no voter other than the leader responds"))
+    }
+
+    pub(crate) fn fitness(&self) -> Fitness {
+        let capacity = *self.capacity.borrow();
+        Fitness {
+            may_lead: self.elector.unfitness().is_none(),
+            capacity,
+            reaches: self.peers.timing.reached(),
+        }
+    }
+
+    /// Returns the followers that vote and respond, best first.
+    pub(super) async fn successors(&self) -> Vec<Successor> {
+        let voters = self.node.voters();
+        let followers = voters.except(self.node.leader().map_or(0, |leader| leader.0));
+        let described = join_all(followers.iter().map(|voter| self.describe(*voter))).await;
+        let mut successors: Vec<_> = described.into_iter().flatten().collect();
+        let last = successors.iter().map(|successor| successor.last_index).max().unwrap_or(0);
+        // A follower with a stalled disk reports its status, but acknowledges no heartbeats.
+        let (responding, followers) = (self.peers.responding_followers(), Voters(vec![followers]));
+        successors.sort_by_key(|successor| {
+            let works = successor.can_lead(&voters, Some(self.node.member.0));
+            let (needs_leader, lags) =
+                (!successor.can_lead(&followers, None), successor.last_index + PROMOTE_LAG_MAX < last);
+            (
+                !works,
+                !responding.contains(&successor.member),
+                successor.capacity(),
+                needs_leader,
+                lags,
+                successor.delay,
+            )
+        });
+        successors
+    }
+
+    /// Returns `None` if the member does not respond.
+    pub(super) async fn describe(&self, member: u64) -> Option<Successor> {
+        if member == self.node.member.0 {
+            let (last_index, delay) = (self.node.last_index(), self.peers.timing.expected_sync());
+            return Some(Successor { member, last_index, delay, fitness: Some(self.fitness()) });
+        }
+        let timeouts = self.peers.timing.of_peer(member);
+        match self.peers.call_extended(member, &PeerRequest::Status, timeouts.request()).await {
+            Ok((PeerResponse::Status(status), extension)) => Some(Successor {
+                member,
+                last_index: status.last_log_index,
+                delay: timeouts.append(),
+                fitness: extension.read(),
+            }),
+            Ok(_) | Err(_) => None,
+        }
+    }
+}
