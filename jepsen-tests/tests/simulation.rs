@@ -9,7 +9,13 @@ use jepsen_tests::simulation::runner::{Batch, Summary, run};
 /// Fixed bugs, each with a simulation seed that triggered it. After a change to the simulation or to the
 /// server's timing, a seed may no longer trigger its bug. `jepsen-tests injected-bugs --bugs NAME --time 8s`
 /// finds a new seed.
-const REGRESSION_SEEDS: &[(&str, u64)] = &[("forgets_new_leader", 2), ("no_peer_idle_timeout", 8)];
+const REGRESSION_SEEDS: &[(&str, u64)] = &[
+    ("forgets_new_leader", 1),
+    ("no_peer_idle_timeout", 5),
+    ("slow_leader_is_kept", 6),
+    ("failed_writes_stay_queued", 37),
+    ("failed_transfer_stalls", 67),
+];
 
 /// The seeds of the short run. Together they take under a minute on two busy cores in a debug build.
 const SEEDS: std::ops::Range<u64> = 0..12;
