@@ -106,7 +106,7 @@ impl Delays {
         self.slowest(now, &self.quorum(now, [self.member].into(), Some(leader)))
     }
 
-    /// Returns the delay by which to judge `leader`. Beyond [`ROUND_TRIP_SLOW`], its round trip counts only as far
+    /// Returns the delay for the lease of `leader`. Beyond [`ROUND_TRIP_SLOW`], its round trip counts only as far
     /// as a quorum without it is slow too. A degrading link would otherwise lengthen the timeout that should detect it.
     pub fn of_leader(&self, now: Time, leader: u64) -> Delay {
         let delay = self.with(now, leader);

@@ -117,8 +117,7 @@ pub(crate) async fn run(peers: Arc<Peers>, mut steps: mpsc::Receiver<Step>) {
                 Err(_) => return,
             },
             () = backoff.wait(), if !is_settled => {
-                let leads = leadership.borrow().leader == Some(node.member);
-                let owes_nothing = !leads || !node.is_joint() || is_injected(InjectedBug::InterruptedChangeNotResumed);
+                let owes_nothing = !node.leads() || !node.is_joint() || is_injected(InjectedBug::InterruptedChangeNotResumed);
                 is_settled = owes_nothing || settle(node).await.is_ok();
             }
         }

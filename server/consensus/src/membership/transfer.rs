@@ -72,7 +72,7 @@ impl Membership {
                     };
                     match self.wait_for_successor(to, has_ended).await.and_then(|known| known.leader) {
                         Some(leader) if leader != member => return Some(leader),
-                        _ => unavailable(format!("member {to} did not become the leader in time")),
+                        _ => unavailable(timed_out(to)),
                     }
                 }
                 Err(error) => error,
@@ -118,7 +118,7 @@ impl Membership {
         let detail = match elected.and_then(|known| known.leader) {
             Some(MemberId(leader)) if leader == to => return Ok(()),
             Some(MemberId(leader)) => format!("member {leader} won the election instead of member {to}"),
-            None => format!("member {to} did not become the leader in time"),
+            None => timed_out(to),
         };
         Err(Error::new(ErrorKind::OutcomeUnknown, format!("{detail}; run: quorate cluster status")))
     }
@@ -147,4 +147,8 @@ impl Membership {
         };
         timeout(self.peers.timing.with(to).new_leader(), elected).await.ok()
     }
+}
+
+fn timed_out(to: u64) -> String {
+    format!("member {to} did not become the leader in time")
 }

@@ -64,7 +64,7 @@ impl Lease {
             return (self.granted_at + election, Reason::ElectionFailed);
         }
         let heard_at = if self.heartbeats > 0 { now } else { self.heard_at };
-        // A read index round stands in for heartbeats until the leader must have replaced a stuck connection. It does
+        // A read index round replaces heartbeats until the leader must have reopened a stuck connection. It does
         // not after a disconnect: a suspended leader of release 0.3 closes its streams, but still serves reads.
         let round_at = self.confirmed_at.filter(|_| !self.is_disconnected).unwrap_or_default();
         let alive_at = round_at.clamp(heard_at, heard_at + 2 * timeouts.unconfirmed());

@@ -114,7 +114,7 @@ impl Machine {
                 }
             }
             Event::HeartbeatHandled(ballot) => {
-                if let Some(lease) = self.lease.as_mut().filter(|_| ballot == self.ballot) {
+                if let Some(lease) = self.lease_of(ballot) {
                     lease.finish_heartbeat(now);
                 }
             }
@@ -126,7 +126,7 @@ impl Machine {
                 }
             }
             Event::Disconnected(ballot) => {
-                if let Some(lease) = self.lease.as_mut().filter(|_| ballot == self.ballot) {
+                if let Some(lease) = self.lease_of(ballot) {
                     lease.is_disconnected = true;
                     return true;
                 }
@@ -186,10 +186,7 @@ impl Machine {
             // After a failed hand-over, the leader takes writes again.
             self.handover.take_if(|(_, deadline)| now >= *deadline);
         }
-        let deadline = match self.role {
-            Role::Leading(_) => self.lead(now, view),
-            Role::Following | Role::Campaigning(_) => self.follow(now, view),
-        };
+        let deadline = if self.leads() { self.lead(now, view) } else { self.follow(now, view) };
         // The view changes without an event, and may shorten any timeout.
         (std::mem::take(&mut self.actions), deadline.min(now + self.floors.election_max))
     }
@@ -197,6 +194,7 @@ impl Machine {
     /// Decides whether this member would vote for another.
     pub fn pre_vote(&mut self, now: Time, view: &View, request: PreVote) -> bool {
         if !self.leads() {
+            // The lease may have expired since the last poll.
             self.follow(now, view);
         }
         let rival = request.ballot.member;
@@ -276,6 +274,11 @@ impl Machine {
 
     fn leads(&self) -> bool {
         matches!(self.role, Role::Leading(_))
+    }
+
+    /// Returns the lease, unless it belongs to another claim than `ballot`.
+    fn lease_of(&mut self, ballot: Ballot) -> Option<&mut Lease> {
+        self.lease.as_mut().filter(|_| ballot == self.ballot)
     }
 
     /// Grants or renews the lease of `ballot`. Returns `None` if a higher claim is known.

@@ -15,7 +15,7 @@ pub(crate) type Time = Duration;
 /// The term, leader and index of the last log entry. A greater position is a more recent log.
 pub(crate) type LogPosition = Option<(u64, u64, u64)>;
 
-/// A member's claim to the leadership of a term. It is ordered like the Raft vote that it stands for.
+/// A member's claim to the leadership of a term. It is ordered like the Raft vote that it represents.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Ballot {
     pub term: u64,
@@ -34,8 +34,8 @@ pub(crate) struct LeaderStatus {
     pub reason: Reason,
 }
 
-/// The current state of Raft and of the timing model. The state machine keeps no copy of it, so that no
-/// decision can rest on an outdated one.
+/// The current state of Raft and of the timing model. The state machine gets it with each call, so that no
+/// campaign offers an outdated log or polls outdated voters.
 #[derive(Clone, Debug)]
 pub(crate) struct View {
     pub last_log: LogPosition,
