@@ -9,6 +9,8 @@ use std::collections::HashSet;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use quorate_consensus::peers::messages::TouchResponse;
+use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, SessionId};
 use quorate_runtime::backoff::Backoff;
 use tokio::sync::Notify;
@@ -69,6 +71,23 @@ impl Sessions<'_> {
         self.0.shared.deadlines.idle_time(session).filter(|_| leads)
     }
 
+    /// Sends heartbeats to the leader and catches up with it, so that any session it has already closed is detached
+    /// here too.
+    async fn touch_and_catch_up(
+        self,
+        sessions: Vec<(SessionId, AttachEpoch)>,
+    ) -> Result<TouchResponse, Error> {
+        let mut leadership = self.0.shared.replica.leadership();
+        leadership.mark_unchanged();
+        let touched = self.0.shared.replica.touch(sessions).await?;
+        tokio::select! {
+            biased;
+            applied = self.0.shared.local.wait_applied(touched.index) => applied.map(|()| touched),
+            // The index may be that of an uncommitted entry, which the next leader may not have.
+            Ok(()) = leadership.changed() => Err(Error::new(ErrorKind::Unavailable, "the leader changed")),
+        }
+    }
+
     /// Forwards batches of heartbeats to the leader until the member stops.
     pub async fn run_heartbeats(self) {
         let mut backoff = Backoff::default();
@@ -79,7 +98,7 @@ impl Sessions<'_> {
             let mut sessions: Vec<_> = waiting.touched.into_iter().collect();
             sessions.sort_unstable();
             let sent_at = Instant::now();
-            match self.0.shared.replica.touch(sessions.clone()).await {
+            match self.touch_and_catch_up(sessions.clone()).await {
                 Ok(touched) => {
                     backoff.reset();
                     // Another system now decides when these sessions expire.

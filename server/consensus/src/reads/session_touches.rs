@@ -30,18 +30,13 @@ impl Touches {
     pub async fn touch(&self, sessions: Vec<(SessionId, AttachEpoch)>) -> Result<TouchResponse, Error> {
         let mut leadership = self.peers.node.leadership.clone();
         let leader = leadership.borrow_and_update().leader;
-        let touched = async {
-            let touched = self.touch_at(leader, sessions).await?;
-            self.reads.local.wait_applied(touched.index).await?;
-            Ok(touched)
-        };
         tokio::select! {
             biased;
             // A deposed leader may never respond, so fail as soon as the leader changes.
             Ok(()) = leadership.changed() => {
                 Err(Error::new(ErrorKind::Unavailable, "the leader changed during the request; retry"))
             }
-            touched = touched => touched,
+            touched = self.touch_at(leader, sessions) => touched,
         }
     }
 

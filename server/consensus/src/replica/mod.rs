@@ -147,11 +147,12 @@ impl Replica {
     }
 
     /// Sends session heartbeats to the leader. Returns after the leader has recorded them and then confirmed
-    /// its leadership with a quorum, and this member has applied all that was committed by then.
+    /// its leadership with a quorum.
     ///
     /// Before acknowledging a heartbeat to its client, the caller must:
-    /// 1. check that the session is still attached to the same connection;
-    /// 2. check that the session is not in the response's `ending` list, which names the expiring sessions.
+    /// 1. wait until this member has applied the log index in the response;
+    /// 2. check that the session is still attached to the same connection;
+    /// 3. check that the session is not in the response's `ending` list, which names the expiring sessions.
     ///
     /// # Errors
     /// `Unavailable` if there is no leader or quorum, or the leader changed. The caller may retry.
