@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use openraft::storage::RaftLogReader;
+use openraft::storage::{RaftLogReader, RaftLogStorage};
 use openraft::{SnapshotPolicy, StepDownPolicy};
 use quorate_core::cluster::Boot;
 use quorate_core::operations::batch::Batch;
@@ -26,7 +26,7 @@ use quorate_storage::data_dir::DataDirError;
 use quorate_storage::files::{DiskFiles, Files, TEMPORARY_ENDING};
 use quorate_storage::log_store::{LogError, LogOptions, LogReader, LogStore, OpenMode, WriterMode};
 use quorate_storage::snapshot_store::{OpenCheckpoints, OpenedCheckpoint, SnapshotStore, open_or_rebuild};
-use quorate_storage::types::{EntryPayload, StoredMembership};
+use quorate_storage::types::{EntryPayload, LogId, StoredMembership, Vote};
 use quorate_transport::peer::PeerTransport;
 
 use crate::bootstrap::{self, BootstrapError};
@@ -214,7 +214,8 @@ pub async fn start_raft(
         durable,
     ));
     let timing = Arc::new(TimingModel::new(config.member.0, config.timing, log.reader()));
-    let vote = log.reader().read_vote().await.map_err(|error| StorageError::Raft(error.to_string()))?;
+    let vote =
+        restore_vote(&mut log, applied).await.map_err(|error| StorageError::Raft(error.to_string()))?;
     let ticker = Ticker::start();
     let elector =
         Arc::new(Elector::new(config.member.0, vote, timing.clone(), peer_table.boot_mark(), ticker));
@@ -247,6 +248,19 @@ pub async fn start_raft(
     }
     let boots_in_log = read_boots(&mut tail, local.progress_now().index).await?;
     Ok(Started { raft, network, boots_in_log, log: tail, ticker })
+}
+
+/// Returns the stored vote. A restored data directory has a checkpoint at `applied` but no vote, so one is stored
+/// for the checkpoint's term: Raft requires that a new leader's term is above that of every entry.
+async fn restore_vote(log: &mut LogStore, applied: Option<LogId>) -> std::io::Result<Option<Vote>> {
+    match (log.reader().read_vote().await?, applied) {
+        (None, Some(LogId { leader_id, .. })) => {
+            let vote = Vote::new(leader_id.term, leader_id.node_id);
+            log.save_vote(&vote).await?;
+            Ok(Some(vote))
+        }
+        (stored, _) => Ok(stored),
+    }
 }
 
 /// Returns each member's latest boot (process start) that the log records after index `applied`. A member
