@@ -28,7 +28,9 @@ impl Membership {
     pub async fn hand_over(&self, reason: Reason) {
         let own = *self.capacity.borrow();
         if self.node.leads() {
-            let mut successors = self.successors().await;
+            let (mut successors, voters) = (self.successors().await, self.node.voters());
+            // When the whole cluster stops, no member can lead. That is no failed transfer to warn of.
+            successors.retain(|successor| successor.can_lead(&voters, Some(self.node.member.0)));
             successors.retain(|successor| reason != Reason::Shortage || successor.capacity() < own);
             self.hand_over_to_first(&successors, reason).await;
         }
