@@ -11,7 +11,7 @@ use jepsen_tests::simulation::runner::{Batch, Summary, run};
 /// finds a new seed.
 const REGRESSION_SEEDS: &[(&str, u64)] = &[
     ("forgets_new_leader", 1),
-    ("no_peer_idle_timeout", 5),
+    ("no_peer_idle_timeout", 7),
     ("slow_leader_is_kept", 6),
     ("failed_writes_stay_queued", 37),
     ("failed_transfer_stalls", 67),
