@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use jepsen_tests::simulation::disk_latency::DiskFault;
 use jepsen_tests::simulation::host::Host;
 use jepsen_tests::simulation::link_faults::{LinkChange, Port};
@@ -9,6 +10,7 @@ use jepsen_tests::simulation::workload::spawn_writers;
 use quorate_consensus::Capacity;
 use quorate_consensus::leadership::Reason;
 use quorate_consensus::membership::MembershipChange;
+use quorate_consensus::peers::messages::PeerRequest;
 use quorate_coordination::Coordinator;
 use quorate_core::error::ErrorKind;
 use quorate_core::operations::command::Operation;
@@ -160,6 +162,22 @@ async fn a_leader_that_accepts_no_connections_is_replaced_while_it_appends() {
         cluster.network.change_link((follower.node, leader.node), LinkChange::Port(Port::Refuses));
     }
     timeout(15 * SECOND, write_through(first)).await.expect("the followers elect a leader");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_serves_only_its_established_connections_is_replaced() {
+    let cluster = Cluster::start().await;
+    let [former, leader, third] = roles(&cluster).await;
+    for follower in [former, third] {
+        // Fill the pool, so that no call needs a new connection.
+        let coordinator = coordinator(follower);
+        join_all((0..8).map(|_| coordinator.replica().peers().query(leader.node, &PeerRequest::Status)))
+            .await;
+        cluster.network.change_link((follower.node, leader.node), LinkChange::Port(Port::RefusesNew));
+    }
+    let transfer = MembershipChange::Transfer { to: leader.node };
+    coordinator(former).replica().membership().change(transfer).await.expect("the calls still work");
+    timeout(15 * SECOND, write_through(third)).await.expect("the followers elect a leader");
 }
 
 #[tokio::test(start_paused = true)]

@@ -14,6 +14,8 @@ pub(crate) mod queue;
 pub(crate) mod throttle;
 mod window;
 
+use std::sync::atomic::AtomicBool;
+
 use quorate_core::id::MemberId;
 use quorate_state::proposal::Proposal;
 use quorate_transport::rejection::Rejection;
@@ -55,6 +57,8 @@ pub(crate) struct Proposals {
     pub write_rejection: watch::Sender<Option<String>>,
     /// The earliest deadline of a command that this leader has appended and not yet applied.
     pub earliest_deadline: watch::Sender<Option<Instant>>,
+    /// Whether this follower's last attempt to open a stream to the leader has failed.
+    pub cannot_connect: AtomicBool,
 }
 
 impl Proposals {
@@ -65,6 +69,7 @@ impl Proposals {
             capacity: watch::Sender::new(Capacity::Sufficient),
             write_rejection: watch::Sender::new(None),
             earliest_deadline: watch::Sender::new(None),
+            cannot_connect: AtomicBool::new(false),
         }
     }
 

@@ -15,6 +15,7 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::Poll;
 
 use bytes::Bytes;
@@ -79,6 +80,7 @@ impl Proposer {
             let known = *leadership.borrow_and_update();
             // A previous leader's rejection no longer applies.
             self.proposals.set_write_rejection(None);
+            self.proposals.cannot_connect.store(false, Ordering::Relaxed);
             tokio::select! {
                 biased;
                 changed = leadership.changed() => if changed.is_err() { return },
@@ -195,12 +197,11 @@ impl Proposer {
         let (sender, receiver) = mpsc::channel::<Bytes>(FORWARD_DEPTH);
         let (outbound, timeout) =
             (ReceiverStream::new(receiver), self.peers.timing.of_peer(leader.0).quorum_round());
-        let mut inbound = match self
-            .peers
-            .transport
-            .stream(address, StreamKind::Propose, Box::pin(outbound), timeout)
-            .await
-        {
+        let opened =
+            self.peers.transport.stream(address, StreamKind::Propose, Box::pin(outbound), timeout).await;
+        let is_connected = matches!(opened, Ok(_) | Err(PeerError::Rejected(_)));
+        self.proposals.cannot_connect.store(!is_connected, Ordering::Relaxed);
+        let mut inbound = match opened {
             Ok(inbound) => inbound,
             Err(error) => {
                 tracing::debug!(%error, %leader, "failed to open a proposal stream to the leader");

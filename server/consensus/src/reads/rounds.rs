@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering;
 use quorate_core::id::MemberId;
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_runtime::backoff::Backoff;
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Reads;
@@ -15,17 +14,19 @@ use crate::leadership::elector::Elector;
 use crate::leadership::machine::Event;
 use crate::peers::Peers;
 use crate::peers::messages::{PeerRequest, PeerResponse};
+use crate::proposals::Proposals;
 
-/// Runs read index rounds on demand until shutdown. `write_deadline` is the earliest deadline of a write that this
-/// member has appended as the leader, and not yet applied.
+/// Runs read index rounds on demand until shutdown.
 pub(crate) async fn run(
     reads: Arc<Reads>,
     peers: Arc<Peers>,
     elector: Arc<Elector>,
-    write_deadline: watch::Receiver<Option<Instant>>,
+    proposals: Arc<Proposals>,
 ) {
     let mut leadership = reads.node.leadership.clone();
-    let mut confirmation = LeadershipCheck::new(peers.clone(), elector.clone(), write_deadline);
+    let mut confirmation =
+        LeadershipCheck::new(peers.clone(), elector.clone(), proposals.earliest_deadline.subscribe());
+    let mut read_only_since = None;
     loop {
         reads.ready.notified().await;
         let (mut waiting, mut backoff) = (reads.take(), Backoff::default());
@@ -37,7 +38,15 @@ pub(crate) async fn run(
                 Ok(()) = leadership.changed() => None,
                 index = round(&reads, &peers, &mut confirmation, leader) => index,
             };
-            match index.zip(leader) {
+            // Rounds use pooled connections, which keep working if the leader accepts no new ones. A leader that
+            // takes no writes must neither keep its lease nor keep this member serving.
+            let is_read_only = index.is_some() && proposals.cannot_connect.load(Ordering::Relaxed);
+            read_only_since = is_read_only.then(|| read_only_since.unwrap_or_else(Instant::now));
+            let counts = |MemberId(leader): &MemberId| {
+                read_only_since
+                    .is_none_or(|since| since.elapsed() < 2 * peers.timing.of_peer(*leader).quorum_round())
+            };
+            match index.zip(leader.filter(counts)) {
                 Some((index, MemberId(leader))) => {
                     backoff.reset();
                     elector.report(Event::Confirmed { leader });

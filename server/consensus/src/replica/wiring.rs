@@ -113,12 +113,7 @@ impl Wiring {
             environment,
             metrics,
         };
-        let rounds = rounds::run(
-            reads.clone(),
-            peers.clone(),
-            elector.clone(),
-            proposals.earliest_deadline.subscribe(),
-        );
+        let rounds = rounds::run(reads.clone(), peers.clone(), elector.clone(), proposals.clone());
         let freshness = serving::run(serving.clone(), reads.clone(), timing, elector.suspension(), ticker);
         let checkpoints = run_checkpoints(snapshots.clone(), node.clone(), ticker);
         let handshakes = handshaker::run(handshaker.clone(), ticker);
