@@ -108,6 +108,8 @@ injected_bugs! {
     SlowLeaderIsKept = "slow_leader_is_kept",
     /// A write without a session is still appended after its caller was told of a failure.
     FailedWritesStayQueued = "failed_writes_stay_queued",
+    /// A member under repair votes, although it lacks entries that it has acknowledged.
+    DamagedMemberVotes = "damaged_member_votes",
 }
 
 /// Whether this build contains the injected bugs.

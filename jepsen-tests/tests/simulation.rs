@@ -11,7 +11,7 @@ use jepsen_tests::simulation::runner::{Batch, Summary, run};
 /// finds a new seed.
 const REGRESSION_SEEDS: &[(&str, u64)] = &[
     ("forgets_new_leader", 1),
-    ("no_peer_idle_timeout", 7),
+    ("no_peer_idle_timeout", 5),
     ("slow_leader_is_kept", 6),
     ("failed_writes_stay_queued", 37),
     ("failed_transfer_stalls", 67),
@@ -61,6 +61,16 @@ fn a_healed_quorum_commits_while_other_faults_stay() {
     for outcome in &summary.outcomes {
         assert!(outcome.faults.0.keys().any(|fault| fault.starts_with("permanent ending")), "{outcome:?}");
     }
+}
+
+#[test]
+fn damaged_members_heal_or_stop_and_lose_no_write() {
+    let mut batch = batch(SEEDS.end..SEEDS.end + 8, Duration::from_secs(4));
+    batch.ending = Some(Ending::Damaged);
+    let summary = run(&batch);
+    assert_passed(&batch, &summary);
+    let faults = summary.outcomes.iter().flat_map(|outcome| outcome.faults.0.keys());
+    assert!(faults.filter(|fault| fault.starts_with("damage")).count() >= batch.seeds.len() / 2);
 }
 
 #[test]

@@ -37,9 +37,9 @@ pub enum ServerError {
     /// Raft stopped because of a disk failure or an inconsistent log.
     #[error("the member has stopped: {0}")]
     Stopped(String),
-    /// The member has stored a snapshot that it can load only at startup.
-    #[error("the member must restart to load a snapshot, because its memory cannot hold two trees")]
-    NeedsRestart,
+    /// The member has stopped for a reason that its next start resolves.
+    #[error("the member must restart {0}")]
+    NeedsRestart(&'static str),
     /// The member takes its id from the cluster, which has removed it. It restarts as an empty member.
     #[error("this member is no longer in its cluster")]
     Removed,

@@ -3,9 +3,11 @@
 //! The simulator also starts its members through this module, with a simulated [`Platform`].
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_consensus::bootstrap::{self, Bootstrapped, cluster_id};
 use quorate_consensus::peers::table::{LocalMember, PeerTable};
+use quorate_consensus::repair::{self, RepairHistory};
 use quorate_consensus::startup::{self, Disk};
 use quorate_consensus::{MemberVersion, Replica, Wiring};
 use quorate_coordination::Coordinator;
@@ -18,9 +20,13 @@ use quorate_runtime::threads::{Threads, blocking_io};
 use quorate_state::local_state::{ApplyObserver, LocalState};
 use quorate_storage::boot_counter_file::BootCounterFile;
 use quorate_transport::peer::{PeerSwitch, PeerTransport};
+use tokio::time::timeout;
 
 use crate::config::Config;
 use crate::error::ServerError;
+
+/// How often a member under repair repeats what it waits for.
+const REPAIR_LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A member's clock, threads, network and disk, either real or simulated.
 pub struct Platform {
@@ -59,6 +65,21 @@ pub async fn bootstrap(config: &Config, platform: &Platform) -> Result<Bootstrap
     Ok(bootstrap::bootstrap_or_join(&config.replica, environment, transport.clone(), switch, files).await?)
 }
 
+/// Waits for the end of a repair, and reports what it waits for. The member must serve no client until then, not
+/// even stale data, because its tree and its access policy may be empty.
+pub async fn until_repaired(replica: &Replica, switch: &PeerSwitch) {
+    let mut waits = replica.repair_wait();
+    while let Some(wait) = { *waits.borrow_and_update() } {
+        let status = format!("this member is repairing damaged files, and waits for {wait}");
+        tracing::warn!("{status}");
+        switch.set_waits_for(&status);
+        if let Ok(Err(_)) = timeout(REPAIR_LOG_INTERVAL, waits.changed()).await {
+            // The repair has failed, which stops the member.
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
 impl Member {
     /// Opens the data directory, starts Raft and the background tasks, and begins to serve peers.
     pub async fn start(
@@ -80,13 +101,16 @@ impl Member {
             address: config.announced.clone(),
             initial_members: config.initial_members.clone(),
         }));
-        let open = {
+        let repairs =
+            RepairHistory::load(disk.files.clone(), config.data_dir.clone(), environment.clone(), &metrics);
+        let seed = environment.random_u64();
+        let opened = if bootstrapped.is_new {
+            // Creating the files takes many syncs, while the other initial members still need responses.
             let (config, disk, metrics) = (config.clone(), disk.clone(), metrics.clone());
-            let (is_new, seed) = (bootstrapped.is_new, environment.random_u64());
-            move || startup::open(&config, &disk, is_new, &metrics, seed)
+            blocking_io(move || startup::open(&config, &disk, true, &metrics, seed)).await?
+        } else {
+            repair::open(config, disk, &repairs, &metrics, seed)?
         };
-        // Creating the files takes many syncs, while the other initial members still need responses.
-        let opened = if bootstrapped.is_new { blocking_io(open).await } else { open() }?;
         let local = LocalState::new(config.member, opened.state, opened.applied_index);
         let local = local.written_by(threads.state.clone()).with_client_memory(resources.client_memory_bytes);
         let local = Arc::new(local.observed_by(observer.clone()));
@@ -109,6 +133,7 @@ impl Member {
             incarnation_ids: bootstrapped.incarnation_ids,
             name_id: cluster_id::by_name(&config.cluster_name),
             boot_counter_file,
+            repairs: Arc::new(repairs),
             environment: environment.clone(),
             metrics: metrics.clone(),
         };

@@ -73,7 +73,7 @@ pub fn run(
         outcome
     });
     runtime.shutdown_timeout(EXIT_TIMEOUT);
-    if let Err(error @ (ServerError::NeedsRestart | ServerError::Removed)) = &outcome {
+    if let Err(error @ (ServerError::NeedsRestart(_) | ServerError::Removed)) = &outcome {
         tracing::warn!("{error}; restarting");
         log.drain();
         let error = restart();

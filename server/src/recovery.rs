@@ -64,6 +64,7 @@ fn document(log_end: &LogEnd, made: Option<(&Config, u64)>) -> serde_json::Value
         "term": log_end.term,
         "last_log_index": log_end.index,
         "unconfirmed": log_end.unconfirmed,
+        "damaged": log_end.is_damaged,
         "zxid": log_end.zxid.0,
         "time_ms": log_end.time.0,
     });
@@ -75,11 +76,15 @@ fn document(log_end: &LogEnd, made: Option<(&Config, u64)>) -> serde_json::Value
 }
 
 fn to_text(log_end: &LogEnd, made: Option<(&Config, u64)>) -> String {
-    let LogEnd { member, cluster, term, index, unconfirmed, zxid, time } = log_end;
+    let LogEnd { member, cluster, term, index, unconfirmed, zxid, time, is_damaged } = log_end;
     let time = time.in_utc();
     let mut text = format!(
         "Member {member} of cluster {cluster:032x} has data up to {time} UTC, transaction {zxid} (term {term}, log entry {index}).\n"
     );
+    if *is_damaged {
+        text +=
+            "It was damaged and its repair is unfinished, so it may lack writes that it has acknowledged.\n";
+    }
     if *unconfirmed > 0 {
         text += &format!(
             "Its last {unconfirmed} log entries may or may not have been acknowledged to clients.\n"

@@ -106,7 +106,13 @@ async fn run(
     let xds = Clients::new(&metrics, environment.clone());
     let mut member = Member::start(&config, &platform, bootstrapped, metrics).await?;
     let replica = member.replica.clone();
+    // The other members learn of a repair from this member's monitor.
+    let is_repairing = replica.repair_wait().borrow().is_some();
+    if is_repairing {
+        member.tasks.extend(workers.enter(|| spawn_monitoring(&config, &member.backend, &acceptors)));
+    }
     let preparing = async {
+        member::until_repaired(&replica, &platform.switch).await;
         let access =
             crate::access::start(&config, &mut member, audit.as_ref(), &environment, workers).await?;
         if let Some(in_place) = in_place {
@@ -126,6 +132,9 @@ async fn run(
     let administration = Administration { access, audit, xds };
     workers.enter(|| {
         member.tasks.extend(frontends.serve_clients(&config, &member.backend, administration, &environment));
+        if !is_repairing {
+            member.tasks.extend(spawn_monitoring(&config, &member.backend, &acceptors));
+        }
         member.tasks.extend(spawn_host_tasks(&config, &member.backend, &acceptors, probes_max, ready));
     });
     member
@@ -138,7 +147,7 @@ async fn run(
         error = failure(&replica, &config, &lock) => Err(error),
     };
     stopping.send_replace(true);
-    if !matches!(outcome, Err(ServerError::NeedsRestart | ServerError::Removed)) {
+    if !matches!(outcome, Err(ServerError::NeedsRestart(_) | ServerError::Removed)) {
         systemd::stopping();
     }
     if outcome.is_ok() {
@@ -179,6 +188,16 @@ fn open_audit_log(
     Ok(Some(if config.audit_reads { audit.with_reads() } else { audit }))
 }
 
+/// Spawns the tasks that measure this machine and report to the other members.
+fn spawn_monitoring(config: &Config, backend: &Backend, acceptors: &Acceptors) -> [TaskGuard; 2] {
+    let Backend { admin, monitor, .. } = backend.clone();
+    let (data_dir, reserve_bytes) = (config.replica.data_dir.clone(), config.replica.disk_reserve_bytes);
+    [
+        TaskGuard::spawn("resource guard", admin.run_resource_guard(data_dir, reserve_bytes)),
+        TaskGuard::spawn("monitor", monitor.run(acceptors.certificates.clone())),
+    ]
+}
+
 /// Spawns the background tasks that use the real network or disk. The simulator replaces or omits
 /// these tasks.
 fn spawn_host_tasks(
@@ -187,13 +206,10 @@ fn spawn_host_tasks(
     acceptors: &Acceptors,
     probes_max: usize,
     ready: oneshot::Sender<()>,
-) -> [TaskGuard; 5] {
-    let Backend { coordinator, discovery, links, admin, monitor, .. } = backend.clone();
+) -> [TaskGuard; 3] {
+    let Backend { coordinator, discovery, links, .. } = backend.clone();
     let prober = Arc::new(NetworkProber::new(config.limits.check_targets.clone()));
-    let (data_dir, reserve_bytes) = (config.replica.data_dir.clone(), config.replica.disk_reserve_bytes);
     [
-        TaskGuard::spawn("resource guard", admin.run_resource_guard(data_dir, reserve_bytes)),
-        TaskGuard::spawn("monitor", monitor.run(acceptors.certificates.clone())),
         TaskGuard::spawn("health checks", discovery.run_checks(prober, probes_max)),
         TaskGuard::spawn("links", links.run(LinkDialer::new(acceptors.certificates.clone()))),
         TaskGuard::spawn("ready", async move {
@@ -221,7 +237,7 @@ async fn failure(replica: &Replica, config: &Config, lock: &Arc<DataDirLock>) ->
         reason = until_files_are_lost(replica, config, lock) => reason,
         () = assignment::until_obsolete(replica, &config.replica), if !config.replica.peers.is_empty() => return ServerError::Removed,
     };
-    if replica.needs_restart() { ServerError::NeedsRestart } else { ServerError::Stopped(reason) }
+    replica.restart_purpose().map_or(ServerError::Stopped(reason), ServerError::NeedsRestart)
 }
 
 /// Waits until a file is lost that the next start would need, and returns the reason to stop. Writes to a deleted
@@ -236,8 +252,8 @@ async fn until_files_are_lost(replica: &Replica, config: &Config, lock: &Arc<Dat
             // One failure proves nothing, because the member may have removed the file after listing it.
             Err(error) if previous.as_ref() == Some(&error) => {
                 return format!(
-                    "its data directory has lost files: {error}. If they were moved or unmounted, put them back and \
-                     start the member. Otherwise add it again under a new id with `quorate cluster replace`"
+                    "its data directory has lost files: {error}. If they were moved or unmounted, put them back. Then \
+                     start the member: it repairs itself, or says that it needs a new id (`quorate cluster replace`)"
                 );
             }
             outcome => previous = outcome.err(),

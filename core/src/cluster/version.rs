@@ -160,6 +160,11 @@ impl ClusterVersion {
         self.0 >= 4
     }
 
+    /// Returns whether a member with damaged files may fetch the state from the leader. Since version 5.
+    pub fn supports_repair(self) -> bool {
+        self.0 >= 5
+    }
+
     /// Returns whether sequential creates fail for good once their parent has used all non-negative sequence
     /// numbers. Since version 5.
     pub fn limits_sequence_numbers(self) -> bool {

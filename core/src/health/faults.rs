@@ -31,6 +31,7 @@ pub(super) fn of_members(view: &ClusterView, leader: Option<u64>) -> BTreeMap<u6
     for member in &view.members {
         let fault = unreachable(view, member)
             .or_else(|| disk(member))
+            .or_else(|| repair(member))
             .or_else(|| of_paths.remove(&member.id))
             .or_else(|| commits(member, leader))
             .or_else(|| replication(member, leading?))
@@ -75,6 +76,12 @@ fn disk(member: &MemberView) -> Option<Finding> {
     let remedy =
         "check the member's disk and kernel log; if the disk has failed, run: quorate cluster replace";
     Some(Finding::new(Severity::Warning, Cause::DiskStalled, what, remedy))
+}
+
+fn repair(member: &MemberView) -> Option<Finding> {
+    let waits_for = Some(&member.diagnostics()?.repairs.waits_for).filter(|wait| !wait.is_empty())?;
+    let what = format!("member {} is repairing damaged files, and does not vote meanwhile", member.id);
+    Some(Finding::new(Severity::Warning, Cause::Repair, what, format!("it waits for {waits_for}")))
 }
 
 fn commits(member: &MemberView, leader: Option<u64>) -> Option<Finding> {

@@ -70,6 +70,8 @@ pub enum Cause {
     Endpoint,
     /// A node is running out of numbers for its sequential children.
     SequenceNumbers,
+    /// A member is repairing damaged files, or has recently done so.
+    Repair,
 }
 
 /// A problem that a health check found, or a check that could not be completed.
@@ -142,6 +144,7 @@ impl Cause {
             Cause::OpenAdministration => "open_administration",
             Cause::Endpoint => "endpoint",
             Cause::SequenceNumbers => "sequence_numbers",
+            Cause::Repair => "repair",
         }
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::finding::{Cause, Finding, Severity, name_members};
-use super::view::{Backup, ClusterView, MemberView, Report};
+use super::view::{Backup, ClusterView, MemberView, Repairs, Report};
 use crate::id::Timestamp;
 use crate::text::human::{duration, size};
 
@@ -41,6 +41,19 @@ pub(super) fn of_member(
             }));
         }
         resources(report, view.now, findings);
+    }
+    if let Some(Repairs { count: count @ 1.., last, .. }) = member.diagnostics().map(|own| &own.repairs) {
+        let (severity, times) = match count {
+            1 => (Severity::Note, "a repair".into()),
+            _ => (Severity::Warning, format!("{count} repairs within a week, the last")),
+        };
+        let remedy = "check the member's disk and kernel log; repeated damage stops the member";
+        findings.push(Finding::new(
+            severity,
+            Cause::Repair,
+            format!("member {id} needed {times} {last}"),
+            remedy,
+        ));
     }
     if fault.is_none() {
         findings.extend(unknown(view, member));

@@ -111,6 +111,19 @@ pub struct Diagnostics {
     pub peers: BTreeMap<u64, Peer>,
     /// The ids of removed members that still contact this member.
     pub removed_running: Vec<u64>,
+    /// The member's repairs of damaged files.
+    pub repairs: Repairs,
+}
+
+/// A member's repairs within the last week.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Repairs {
+    /// Their number, including one in progress.
+    pub count: u32,
+    /// When the last one began, and what was damaged.
+    pub last: String,
+    /// What a repair in progress waits for; empty if there is none.
+    pub waits_for: String,
 }
 
 /// A member's measurements of one peer.

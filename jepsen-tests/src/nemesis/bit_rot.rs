@@ -1,16 +1,18 @@
-//! Kills a member and flips one bit in the middle of its log. The member must fail to start, and report the
-//! file and offset. It is then replaced with a new id and an empty disk.
+//! Kills a member and flips one bit in the middle of its log. The member must report the file and offset,
+//! and repair itself. If it stops instead, as after repeated damage, it is replaced with a new id and an empty disk.
 
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
+use tokio::time::{Instant, sleep};
 
 use super::{Nemesis, log_files};
 use crate::cluster::{Cluster, ClusterError};
 
-/// How long a member may take to detect the corruption and exit.
-const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a member may take to repair itself or to exit.
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The nemesis that corrupts one bit of a member's log.
 #[derive(Clone, Copy, Debug)]
@@ -22,7 +24,7 @@ impl Nemesis for BitRot {
     }
 
     fn about(&self) -> &'static str {
-        "flip one bit in a killed member's log; it must fail to start and is then replaced"
+        "flip one bit in a killed member's log; it must report that, and is repaired or replaced"
     }
 
     fn inject<'a>(
@@ -52,19 +54,24 @@ impl Nemesis for BitRot {
     ) -> LocalBoxFuture<'a, Result<(), ClusterError>> {
         async move {
             for id in members {
+                let path = cluster.member(*id).log.clone();
+                let read = || std::fs::read_to_string(&path).unwrap_or_default();
+                let (earlier, deadline) = (read().len(), Instant::now() + TIMEOUT);
+                let output = || read().split_off(earlier);
                 cluster.launch(*id)?;
-                let status = cluster.reap(*id, STOP_TIMEOUT).await?;
-                let output = cluster.member(*id).log_tail(10);
-                if status.success() || !(output.contains(".seg") && output.contains("offset")) {
-                    return Err(ClusterError::Timeout {
-                        what: format!(
-                            "member {id} to reject its corrupt log and report the file and offset ({status})"
-                        ),
-                        timeout: STOP_TIMEOUT,
-                        detail: output,
-                    });
+                let is_repaired = || output().contains("the repair is complete");
+                while !is_repaired() && !cluster.has_stopped(*id)? && Instant::now() < deadline {
+                    sleep(POLL_INTERVAL).await;
                 }
-                cluster.replace(*id).await?;
+                if Instant::now() >= deadline || !output().contains(".seg is damaged at offset") {
+                    let what = format!("member {id} to report its corrupt log, and to repair itself or stop");
+                    return Err(ClusterError::Timeout { what, timeout: TIMEOUT, detail: output() });
+                }
+                if is_repaired() {
+                    cluster.wait_ready(*id).await?;
+                } else {
+                    cluster.replace(*id).await?;
+                }
             }
             Ok(())
         }

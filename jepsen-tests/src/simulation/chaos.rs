@@ -101,6 +101,8 @@ pub struct Chaos {
     pub random: fastrand::Rng,
     /// The faults injected so far.
     pub faults: Faults,
+    /// Whether a whole disk may be lost. Together with damaged files, that could be the loss of a quorum.
+    pub loses_disks: bool,
     schedule: BTreeMap<(Instant, u64), Action>,
     count: u64,
     spare: Spare,
@@ -130,6 +132,7 @@ impl Chaos {
             tripped,
             random,
             faults,
+            loses_disks: true,
             schedule,
             count,
             spare,
@@ -396,7 +399,12 @@ impl Chaos {
         let initial_members = self.hosts.iter().filter(|host| host.node <= self.spare.setup.members);
         let is_last_initial_member = self.hosts[lost].node <= self.spare.setup.members
             && initial_members.filter(|host| !host.is_lost()).count() == 1;
-        if !all_started || !self.is_replaced() || self.hosts[lost].is_lost() || is_last_initial_member {
+        if !self.loses_disks
+            || !all_started
+            || !self.is_replaced()
+            || self.hosts[lost].is_lost()
+            || is_last_initial_member
+        {
             return;
         }
         self.record_fault("lost disk");

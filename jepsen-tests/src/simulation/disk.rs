@@ -13,7 +13,8 @@ use std::time::Duration;
 use quorate_consensus::startup::{Disk, SegmentSizes};
 use quorate_core::record::RecordWrite;
 use quorate_storage::checkpoint::{
-    CheckpointError, CheckpointMeta, CheckpointStore, RecordVisitor, Replacement, Ticket, WorkMode,
+    CheckpointBackend, CheckpointError, CheckpointMeta, CheckpointStore, RecordVisitor, Replacement, Ticket,
+    WorkMode,
 };
 use quorate_storage::files::{File, Files};
 use quorate_storage::log_store::{TaskHooks, WriterMode};
@@ -24,11 +25,14 @@ use super::disk_latency::DiskLatency;
 use super::environment::with_jitter;
 use super::incarnation::Incarnation;
 
+/// The disk space that each checkpoint is said to waste, so that every third one is a compaction.
+const GARBAGE_PER_COMMIT: u64 = 40 << 20;
+
 /// The disk contents, which outlive a process.
 #[derive(Clone, Default)]
 pub struct DiskContents {
-    files: MemoryFiles,
-    checkpoints: MemoryCheckpoints,
+    pub(super) files: MemoryFiles,
+    pub(super) checkpoints: MemoryCheckpoints,
 }
 
 /// Crashes a simulated process at a scheduled disk operation, by counting the process's mutating operations.
@@ -136,10 +140,9 @@ impl DiskContents {
             }),
         };
         let checkpoints = CrashableCheckpoints { store: self.checkpoints.clone(), wire: wire.clone() };
-        let checkpoints: Arc<dyn CheckpointStore> = Arc::new(checkpoints);
         Disk {
             files: Arc::new(CrashableFiles { files: self.files.clone(), wire: wire.clone() }),
-            checkpoints: Arc::new(move |_| Ok(checkpoints.clone())),
+            checkpoints: Arc::new(checkpoints),
             writer: WriterMode::Task(pace),
             work: WorkMode::Inline,
             segments: Some(segments),
@@ -230,6 +233,7 @@ impl File for CrashableFile {
     }
 }
 
+#[derive(Clone)]
 struct CrashableCheckpoints {
     store: MemoryCheckpoints,
     wire: Arc<Tripwire>,
@@ -241,7 +245,22 @@ impl CrashableCheckpoints {
     }
 }
 
+impl CheckpointBackend for CrashableCheckpoints {
+    fn open(&self, directory: &Path) -> Result<Arc<dyn CheckpointStore>, CheckpointError> {
+        self.store.open(directory)?;
+        Ok(Arc::new(self.clone()))
+    }
+
+    fn set_aside(&self, directory: &Path) -> Result<PathBuf, CheckpointError> {
+        self.wire.pass_checkpoint(|| self.store.set_aside(directory))
+    }
+}
+
 impl CheckpointStore for CrashableCheckpoints {
+    fn disk_bytes(&self) -> u64 {
+        self.store.commits() * GARBAGE_PER_COMMIT
+    }
+
     fn meta(&self) -> Result<Option<CheckpointMeta>, CheckpointError> {
         self.check()?;
         self.store.meta()

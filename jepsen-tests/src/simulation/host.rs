@@ -16,7 +16,7 @@ use quorate_runtime::tasks::TaskGuard;
 use quorate_runtime::threads::Threads;
 use quorate_server::config::{Config, Settings};
 use quorate_server::error::ServerError;
-use quorate_server::member::{Member, Platform, bootstrap};
+use quorate_server::member::{Member, Platform, bootstrap, until_repaired};
 use quorate_transport::frames::client::FrameTransport;
 use quorate_transport::peer::PeerSwitch;
 use quorate_transport::peer::PeerTransport;
@@ -96,7 +96,7 @@ pub struct Host {
     segments: SegmentSizes,
     disk_slowest: Duration,
     latency: DiskLatency,
-    media: DiskContents,
+    pub(super) media: DiskContents,
     running: Option<Running>,
     tripped: Arc<Notify>,
     random: fastrand::Rng,
@@ -104,11 +104,13 @@ pub struct Host {
     lost: Arc<Loss>,
 }
 
-/// Whether a member's disk was lost, and whether the member has detected that.
+/// What a member's disk has lost, and whether the member has detected that.
 #[derive(Debug, Default)]
 struct Loss {
     is_lost: AtomicBool,
     is_noticed: AtomicBool,
+    /// Whether files were damaged without which the member cannot repair itself.
+    is_beyond_repair: AtomicBool,
 }
 
 /// The running incarnation of a member.
@@ -191,6 +193,7 @@ impl Host {
             shared: self.shared.clone(),
             components: components.clone(),
             lost: self.lost.clone(),
+            stopped: self.tripped.clone(),
         };
         let booting = boot.run();
         incarnation.spawn(booting);
@@ -237,6 +240,16 @@ impl Host {
         self.lost.is_lost.store(true, Ordering::Relaxed);
     }
 
+    /// Permits the member to stop, or not to start, because its identity or its vote is damaged.
+    pub fn mark_beyond_repair(&self) {
+        self.lost.is_beyond_repair.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether the member is running, and under repair.
+    pub fn is_repairing(&self) -> bool {
+        self.with_components(|member| member.replica.repair_wait().borrow().is_some()).unwrap_or(false)
+    }
+
     /// Returns whether this host's disk was wiped by [`Host::lose_disk`].
     pub fn is_lost(&self) -> bool {
         self.lost.is_lost.load(Ordering::Relaxed)
@@ -268,7 +281,7 @@ impl Host {
 
     /// Returns true if the member has finished starting: its log is open and it accepts clients.
     pub fn is_open(&self) -> bool {
-        self.is_running() && self.with_components(|_| ()).is_some()
+        self.is_running() && self.with_components(|_| ()).is_some() && !self.is_repairing()
     }
 
     /// Calls `inspect` with the components of the member. Returns `None` if it has not finished starting.
@@ -329,12 +342,14 @@ struct Boot {
     shared: Shared,
     components: Arc<Mutex<Option<Member>>>,
     lost: Arc<Loss>,
+    /// Notified if the member stops in order to restart.
+    stopped: Arc<Notify>,
 }
 
 impl Boot {
     /// Starts the member like `server::serve`, but without listeners. Returns when the member stops.
     async fn run(self) {
-        let Boot { config, platform, incarnation, shared, components: slot, lost } = self;
+        let Boot { config, platform, incarnation, shared, components: slot, lost, stopped } = self;
         let node = incarnation.node();
         let is_lost = lost.is_lost.load(Ordering::Relaxed);
         let opened = async {
@@ -348,6 +363,9 @@ impl Boot {
                 shared.network.trace.note(format_args!("{node} failed to start: its disk was lost"));
                 lost.is_noticed.store(true, Ordering::Relaxed);
                 return;
+            }
+            Err(error) if lost.is_beyond_repair.load(Ordering::Relaxed) => {
+                return shared.network.trace.note(format_args!("{node} failed to start: {error}"));
             }
             Err(error) => {
                 // Crashes never damage synced data, so any other startup failure is a bug.
@@ -363,18 +381,31 @@ impl Boot {
         }
         let linked = LinkedCluster { network: shared.network.clone(), member: node };
         components.tasks.push(TaskGuard::spawn("links", components.backend.links.clone().run(linked)));
-        let replica = components.replica.clone();
-        shared.network.listen(Endpoint {
-            incarnation: incarnation.clone(),
-            peers: platform.switch.clone(),
-            clients: Some(components.backend.coordinator.clone()),
-        });
-        shared.network.trace.note(format_args!("open {node}"));
+        let (replica, clients) = (components.replica.clone(), Some(components.backend.coordinator.clone()));
         *lock(&slot) = Some(components);
-        let reason = replica.failed().await;
-        if incarnation.is_alive() {
+        let serve = async {
+            until_repaired(&replica, &platform.switch).await;
+            shared.network.listen(Endpoint {
+                incarnation: incarnation.clone(),
+                peers: platform.switch.clone(),
+                clients,
+            });
+            shared.network.trace.note(format_args!("open {node}"));
+            std::future::pending().await
+        };
+        let reason = tokio::select! {
+            biased;
+            never = serve => never,
+            reason = replica.failed() => reason,
+        };
+        if !incarnation.is_alive() {
+            return;
+        }
+        if replica.restart_purpose().is_none() && !lost.is_beyond_repair.load(Ordering::Relaxed) {
             shared.violations.violated("member stopped unexpectedly", format_args!("{node}: {reason}"));
         }
+        incarnation.end();
+        stopped.notify_one();
     }
 }
 

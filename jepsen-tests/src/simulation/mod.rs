@@ -23,6 +23,7 @@
 //! - [`invariants`], [`violations`]: safety checks; [`trace`]: a hash of all events, for comparing two runs;
 //! - [`environment`]: steady delays of network and disks; [`liveness`]: checks that writes commit under them;
 //! - [`permanent`]: checks that a quorum commits while all other faults stay, from a random [`moment`] on;
+//! - [`damaged`]: checks that members repair the [`corruption`] of their files, or stop;
 //! - [`degradation`], [`unknown_outcome`]: checks of slow links and failed writes; [`diagnosis`]: their reports;
 //! - [`injected_bugs`]: deliberate server bugs, which the simulation must detect.
 //!
@@ -33,6 +34,8 @@
 pub mod chaos;
 pub mod client;
 pub mod clock;
+pub mod corruption;
+pub mod damaged;
 pub mod degradation;
 pub mod diagnosis;
 pub mod disk;

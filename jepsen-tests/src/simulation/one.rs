@@ -26,7 +26,7 @@ use super::trace::Trace;
 use super::violations::{Recorder, Violations};
 use super::watcher::Watcher;
 use super::workload::{Worker, prepare, probe};
-use super::{degradation, liveness, permanent, unknown_outcome};
+use super::{damaged, degradation, liveness, permanent, unknown_outcome};
 use crate::checkers::{
     Checker, Verdict, check_all, fencing, linearizable, sequence, set, watch as watch_checker,
 };
@@ -49,6 +49,8 @@ pub enum Ending {
     Healed,
     /// Only one quorum is healed, and it must commit while all other faults stay.
     Permanent,
+    /// Stored files are damaged, and the members must repair them or stop.
+    Damaged,
 }
 
 impl Ending {
@@ -57,6 +59,7 @@ impl Ending {
         match self {
             Ending::Healed => "healed",
             Ending::Permanent => "permanent",
+            Ending::Damaged => "damaged",
         }
     }
 }
@@ -130,7 +133,7 @@ async fn simulate(
         Shared { network: network.clone(), inspector: inspector.clone(), violations: violations.clone() };
     let setup = draw_setup(&mut random);
     // Draw in either case, so that forcing the seed's own ending repeats its run.
-    let drawn = if random.bool() { Ending::Healed } else { Ending::Permanent };
+    let drawn = [Ending::Healed, Ending::Permanent, Ending::Damaged][random.usize(..3)];
     let ending = ending.unwrap_or(drawn);
     trace.note(format_args!("{setup:?} {ending:?}"));
     let tripped = Arc::new(Notify::new());
@@ -143,6 +146,8 @@ async fn simulate(
     let mut traffic = Traffic::draw(&mut random, &shared, &recorder);
     let spare = Spare { setup: setup.clone(), shared: shared.clone(), started };
     let mut chaos = Chaos::new(hosts, spare, traffic.nodes.clone(), tripped, random.fork(), recorder.clone());
+    // A cluster that has stopped leaves operations pending, and allows no final reads.
+    let mut is_complete = true;
     let scenario = async {
         if !bootstrap(&mut chaos, &traffic, &violations).await {
             return;
@@ -150,6 +155,9 @@ async fn simulate(
         match ending {
             Ending::Healed => run_healed(&mut chaos, &mut traffic, &shared, &setup, faults_for).await,
             Ending::Permanent => run_permanent(&mut chaos, &mut traffic, &violations, faults_for).await,
+            Ending::Damaged => {
+                is_complete = run_damaged(&mut chaos, &mut traffic, &violations, faults_for).await
+            }
         }
     };
     tokio::select! {
@@ -159,7 +167,7 @@ async fn simulate(
     }
     let history = recorder.history();
     let mut checked_by = Vec::new();
-    if violations.found().is_empty() {
+    if violations.found().is_empty() && is_complete {
         let checkers: [Box<dyn Checker>; 5] = [
             Box::new(linearizable::Linearizable { initial: (0, 0) }),
             Box::new(sequence::Sequence),
@@ -305,6 +313,21 @@ async fn run_permanent(
     // The safety checkers need a complete history, and the returning members must agree with the quorum.
     chaos.heal_all();
     finish_traffic(chaos, traffic, working, violations).await;
+}
+
+/// Runs the workload under faults for a random time, and damages files. Returns whether the history is complete.
+async fn run_damaged(
+    chaos: &mut Chaos,
+    traffic: &mut Traffic,
+    violations: &Violations,
+    faults_for: Duration,
+) -> bool {
+    let working = traffic.workers.drain(..).map(Worker::run).collect();
+    chaos.loses_disks = false;
+    let duration = faults_for.mul_f64(chaos.random.f64().powi(5));
+    chaos.run(duration, true).await;
+    let has_quorum = damaged::check(chaos).await.inspect_err(|late| violations.violated("repair", late));
+    has_quorum == Ok(true) && finish_traffic(chaos, traffic, working, violations).await
 }
 
 /// Stops the workers of a healed cluster, and performs the final reads. Returns false after a violation.

@@ -40,7 +40,7 @@ fn a_member_whose_fsync_fails_exits_with_an_error_message() -> Result<(), RunErr
 }
 
 #[test]
-fn a_corrupt_log_is_rejected_and_its_member_replaced() -> Result<(), RunError> {
+fn a_corrupt_log_is_reported_and_loses_no_write() -> Result<(), RunError> {
     is_valid("exactly-once", "bit-rot")
 }
 

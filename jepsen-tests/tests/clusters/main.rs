@@ -37,6 +37,7 @@ mod reconcile;
 mod registry;
 mod registry_bad_input;
 mod relay;
+mod repair;
 mod rolling_upgrade;
 mod run;
 mod sequence_end;

@@ -1,7 +1,7 @@
 //! Evaluates the cluster's health from protobuf messages. It converts the members' health reports into the
 //! input of `quorate_core::health`, and converts the result back into protobuf messages.
 
-use quorate_core::health::view::{Backup, Diagnostics, Link, MemberView, Path, Peer, Report};
+use quorate_core::health::view::{Backup, Diagnostics, Link, MemberView, Path, Peer, Repairs, Report};
 use quorate_core::health::{self, ClusterView, Evaluation, Finding, MemberState, Severity};
 use quorate_core::id::Timestamp;
 
@@ -152,7 +152,9 @@ fn diagnostics(wire: &v1::Diagnostics) -> Diagnostics {
         replication_stalled_ms: peer.replication_stalled_ms,
         replication_lag_ms: peer.replication_lag_ms,
     };
+    let v1::Repairs { count, last, waits_for } = wire.repairs.clone().unwrap_or_default();
     Diagnostics {
+        repairs: Repairs { count, last, waits_for },
         stale_reason: wire.stale_reason.clone(),
         disk_stalled_ms: wire.disk_stalled_ms,
         commit_stalled_ms: wire.commit_stalled_ms,

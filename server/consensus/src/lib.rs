@@ -9,6 +9,7 @@
 //! - [`reads`]: the read barrier, session heartbeats, and whether this member is current.
 //! - [`membership`]: adding, removing and replacing members.
 //! - [`snapshots`]: checkpoints, their transfer and export, and restores.
+//! - [`repair`]: finding damaged files, and replacing them from memory or from the peers.
 //!
 //! Before that, [`bootstrap`] decides whether a member with an empty disk may take part, and [`startup`] opens the
 //! data directory.
@@ -21,6 +22,7 @@ pub mod peers;
 pub mod proposals;
 mod raft;
 pub mod reads;
+pub mod repair;
 mod replica;
 pub mod snapshots;
 pub mod startup;

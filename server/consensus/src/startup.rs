@@ -21,23 +21,35 @@ use quorate_core::state::State;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::ticker::Ticker;
 use quorate_state::local_state::LocalState;
-use quorate_storage::checkpoint::{CheckpointError, CheckpointMeta, Checkpointer, SledCheckpoints, WorkMode};
+use quorate_storage::checkpoint::{
+    CheckpointBackend, CheckpointError, CheckpointMeta, Checkpointer, Sled, WorkMode,
+};
 use quorate_storage::data_dir::DataDirError;
 use quorate_storage::files::{DiskFiles, Files, TEMPORARY_ENDING};
-use quorate_storage::log_store::{LogError, LogOptions, LogReader, LogStore, OpenMode, WriterMode};
-use quorate_storage::snapshot_store::{OpenCheckpoints, OpenedCheckpoint, SnapshotStore, open_or_rebuild};
+use quorate_storage::log_store::{
+    LogError, LogMaintenance, LogOptions, LogReader, LogStore, OpenMode, WriterMode,
+};
+use quorate_storage::snapshot_store::{OpenedCheckpoint, SnapshotStore, open_or_rebuild};
 use quorate_storage::types::{EntryPayload, LogId, StoredMembership, Vote};
 use quorate_transport::peer::PeerTransport;
 
 use crate::bootstrap::{self, BootstrapError};
 use crate::config::ReplicaConfig;
 use crate::leadership::elector::Elector;
+use crate::leadership::machine::Event;
 use crate::leadership::timing::TimingModel;
 use crate::peers::table::PeerTable;
 use crate::raft::QuorateRaft;
 use crate::raft::network::PeerNetworkFactory;
 use crate::raft::state_machine::StateMachine;
+use crate::repair::RepairError;
+use crate::repair::reverts::{self, RevertRequests};
 use crate::snapshots::Snapshots;
+
+/// The log's directory in the data directory.
+pub(crate) const LOG: &str = "log";
+/// The checkpoint's directory in the data directory.
+pub(crate) const CHECKPOINT: &str = "checkpoint";
 
 /// An error while opening the data directory or starting Raft.
 #[derive(Debug, thiserror::Error)]
@@ -51,6 +63,9 @@ pub enum StorageError {
     /// The data directory cannot be locked.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
+    /// Damaged files cannot be repaired.
+    #[error(transparent)]
+    Repair(#[from] RepairError),
     /// The checkpoint thread cannot be spawned.
     #[error("cannot start the checkpoint thread: {0}")]
     Thread(std::io::Error),
@@ -89,7 +104,7 @@ pub struct Disk {
     /// The file system for the log, snapshot files and the bootstrap file.
     pub files: Arc<dyn Files>,
     /// Opens the checkpoint store.
-    pub checkpoints: OpenCheckpoints,
+    pub checkpoints: Arc<dyn CheckpointBackend>,
     /// Whether the log is written on its own thread or inline.
     pub writer: WriterMode,
     /// Whether checkpoints are written on a dedicated thread, or synchronously by the caller as in the
@@ -104,7 +119,7 @@ impl Disk {
     pub fn real() -> Disk {
         Disk {
             files: Arc::new(DiskFiles),
-            checkpoints: Arc::new(|path| Ok(Arc::new(SledCheckpoints::open(path)?))),
+            checkpoints: Arc::new(Sled),
             writer: WriterMode::Thread,
             work: WorkMode::Thread,
             segments: None,
@@ -120,6 +135,8 @@ pub struct Opened {
     pub applied_index: u64,
     /// The stores to pass to [`start_raft`].
     pub stores: Stores,
+    /// The damage that was repaired from the member's other files, if any.
+    pub(crate) repaired: Option<String>,
 }
 
 /// The open log, checkpoint and snapshot stores.
@@ -129,6 +146,7 @@ pub struct Stores {
     files: SnapshotStore,
     pub(super) durable: Option<CheckpointMeta>,
     disk: Arc<dyn Files>,
+    is_repairing: bool,
 }
 
 /// The result of [`start_raft`].
@@ -139,6 +157,8 @@ pub struct Started {
     /// Each member's latest boot (process start) in the log entries that are not yet applied.
     pub(crate) boots_in_log: BTreeMap<u64, Boot>,
     pub(crate) log: LogReader,
+    pub(crate) maintenance: LogMaintenance,
+    pub(crate) revert_requests: RevertRequests,
     pub(crate) ticker: Ticker,
 }
 
@@ -150,12 +170,24 @@ pub fn open(
     metrics: &Metrics,
     index_seed: u64,
 ) -> Result<Opened, StorageError> {
-    let directory = config.data_dir.join("log");
+    let directory = config.data_dir.join(LOG);
     // An interrupted bootstrap may already have created the log and stored a vote in it. A crash before the
     // first segment is durable leaves only a temporary file.
     let is_complete = |name: &String| !name.ends_with(TEMPORARY_ENDING);
     let has_begun = disk.files.list(&directory).is_ok_and(|names| names.iter().any(is_complete));
     let begin = if is_new && !has_begun { OpenMode::New } else { OpenMode::Existing };
+    open_log(config, disk, directory, begin, metrics, index_seed)
+}
+
+/// Like [`open`], for the log in `directory`.
+pub(crate) fn open_log(
+    config: &ReplicaConfig,
+    disk: &Disk,
+    directory: PathBuf,
+    begin: OpenMode,
+    metrics: &Metrics,
+    index_seed: u64,
+) -> Result<Opened, StorageError> {
     let mut options = LogOptions::new(directory);
     options.files = disk.files.clone();
     options.writer = disk.writer.clone();
@@ -168,19 +200,26 @@ pub fn open(
     if let Some((file, offset)) = opened.cut {
         tracing::info!(file = %file.display(), offset, "truncated a torn tail of the log that was never acknowledged");
     }
-    let path = config.data_dir.join("checkpoint");
+    let path = config.data_dir.join(CHECKPOINT);
     let files = SnapshotStore::open(disk.files.clone(), config.data_dir.join("snapshots"))?;
     let purged = log.reader().stats().purged;
-    let OpenedCheckpoint { store, loaded } =
-        open_or_rebuild(&disk.checkpoints, &path, &files, purged, index_seed)?;
+    let OpenedCheckpoint { store, loaded, repaired } =
+        open_or_rebuild(disk.checkpoints.as_ref(), &path, &files, purged, index_seed)?;
     let (state, durable) = match loaded {
         Some((state, meta)) => (state, Some(meta)),
         None => (State::with_index_seed(index_seed), None),
     };
     let checkpointer = Checkpointer::start(store, disk.work).map_err(StorageError::Thread)?;
     let applied_index = durable.as_ref().map_or(0, |meta| meta.applied.index);
-    let stores = Stores { log, checkpointer, files, durable, disk: disk.files.clone() };
-    Ok(Opened { state, applied_index, stores })
+    let stores = Stores {
+        log,
+        checkpointer,
+        files,
+        durable,
+        disk: disk.files.clone(),
+        is_repairing: begin == OpenMode::Repair,
+    };
+    Ok(Opened { state, applied_index, stores, repaired: repaired.or(opened.repaired) })
 }
 
 /// Starts Raft. On a new cluster, the initial member with the lowest id initializes the membership.
@@ -194,7 +233,7 @@ pub async fn start_raft(
     metrics: &Metrics,
 ) -> Result<Started, StorageError> {
     let raft_config = raft_config(config)?;
-    let Stores { mut log, checkpointer, files, durable, disk } = stores;
+    let Stores { mut log, checkpointer, files, durable, disk, is_repairing } = stores;
     if let Some(meta) = &durable {
         log.reconcile_with_checkpoint(meta.applied)
             .await
@@ -219,7 +258,10 @@ pub async fn start_raft(
     let ticker = Ticker::start();
     let elector =
         Arc::new(Elector::new(config.member.0, vote, timing.clone(), peer_table.boot_mark(), ticker));
+    elector.report(Event::Repairing(is_repairing));
+    let (reverts, revert_requests) = reverts::channel();
     let network = PeerNetworkFactory {
+        reverts,
         transport,
         snapshots: snapshots.clone(),
         cluster: bootstrapped.cluster,
@@ -228,7 +270,7 @@ pub async fn start_raft(
         elector,
         timing,
     };
-    let mut tail = log.reader();
+    let (mut tail, maintenance) = (log.reader(), log.maintenance());
     let machine = StateMachine::new(local.clone(), snapshots.clone(), metrics.clone(), applied, membership);
     let raft = QuorateRaft::new(config.member.0, Arc::new(raft_config), network.clone(), log, machine)
         .await
@@ -247,7 +289,7 @@ pub async fn start_raft(
         bootstrap::mark_as_member(disk.as_ref(), &config.data_dir, bootstrapped)?;
     }
     let boots_in_log = read_boots(&mut tail, local.progress_now().index).await?;
-    Ok(Started { raft, network, boots_in_log, log: tail, ticker })
+    Ok(Started { raft, network, boots_in_log, log: tail, maintenance, revert_requests, ticker })
 }
 
 /// Returns the stored vote. A restored data directory has a checkpoint at `applied` but no vote, so one is stored

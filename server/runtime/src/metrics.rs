@@ -29,6 +29,8 @@ pub struct Metrics {
     pub commands_per_entry: Histogram,
     /// Commands proposed by this member as leader.
     pub commands_proposed: IntCounter,
+    /// How often this member has found damaged files.
+    pub repairs: IntCounter,
     /// Requests by frontend, method and outcome.
     pub requests: IntCounterVec,
     /// Sessions that this member expired while it was the leader, because their heartbeats stopped.
@@ -138,6 +140,10 @@ impl Metrics {
                             1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0, 4096.0,
                         ]),
                 ),
+            ),
+            repairs: register(
+                &registry,
+                IntCounter::new("quorate_repairs_total", "Repairs of this member's damaged files."),
             ),
             commands_proposed: register(
                 &registry,

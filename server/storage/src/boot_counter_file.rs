@@ -6,7 +6,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use quorate_core::cluster::Boot;
 
@@ -57,12 +57,14 @@ pub enum BootCounterFileError {
 pub struct BootCounterFile {
     files: Arc<dyn Files>,
     path: PathBuf,
+    /// What this process has last written.
+    written: Arc<Mutex<Option<BootCounter>>>,
 }
 
 impl BootCounterFile {
     /// Returns a handle to the file in the data directory `directory`.
     pub fn new(files: Arc<dyn Files>, directory: &Path) -> BootCounterFile {
-        BootCounterFile { files, path: directory.join(NAME) }
+        BootCounterFile { files, path: directory.join(NAME), written: Arc::default() }
     }
 
     /// Returns the data directory.
@@ -84,6 +86,23 @@ impl BootCounterFile {
 
     /// Writes the boot counter atomically and durably.
     pub fn write(&self, counter: BootCounter) -> Result<(), BootCounterFileError> {
+        let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        self.store(*written.insert(counter))
+    }
+
+    /// Rewrites the file if it differs from what this process has written, and then returns its path.
+    pub fn repair(&self) -> Result<Option<PathBuf>, BootCounterFileError> {
+        let written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        match (*written, self.read()) {
+            (_, Err(error @ BootCounterFileError::Io { .. })) => Err(error),
+            (Some(counter), stored) if stored.as_ref().ok() != Some(&counter) => {
+                self.store(counter).map(|()| Some(self.path.clone()))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    fn store(&self, counter: BootCounter) -> Result<(), BootCounterFileError> {
         files::replace_whole(self.files.as_ref(), &self.path, show(counter).as_bytes())
             .map_err(|source| BootCounterFileError::Io { path: self.path.clone(), source })
     }

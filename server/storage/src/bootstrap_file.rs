@@ -32,6 +32,18 @@ pub struct BootstrapRecord {
     pub incarnation_ids: BTreeMap<u64, IncarnationId>,
     /// Whether this member may participate in Raft.
     pub is_member: bool,
+    /// Set while this member may lack entries that it has acknowledged. The marker is in this file so that it
+    /// cannot be lost without the member's identity, and so that releases without repairs reject the directory.
+    pub repair: Option<RepairStage>,
+}
+
+/// How far a repair from the peers has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RepairStage {
+    /// The log is being moved to the [subdirectory](crate::damaged_files) with this number.
+    Moving(u32),
+    /// The member is fetching the leader's log.
+    Fetching,
 }
 
 /// An error while reading or writing the bootstrap file.
@@ -98,6 +110,11 @@ fn show(record: &BootstrapRecord) -> String {
     for (member, incarnation_id) in &record.incarnation_ids {
         text.push_str(&format!("founder {member} {incarnation_id:032x}\n"));
     }
+    match record.repair {
+        Some(RepairStage::Moving(number)) => text.push_str(&format!("repair-moving {number}\n")),
+        Some(RepairStage::Fetching) => text.push_str("repair-fetching\n"),
+        None => {}
+    }
     let sum = crc32fast::hash(text.as_bytes());
     text.push_str(&format!("sum {sum:08x}\n"));
     text
@@ -118,6 +135,7 @@ pub fn parse(text: &str) -> Result<BootstrapRecord, usize> {
         incarnation_id: 0,
         incarnation_ids: BTreeMap::new(),
         is_member: false,
+        repair: None,
     };
     for (index, line) in body.lines().enumerate() {
         let mut words = line.split(' ');
@@ -132,6 +150,10 @@ pub fn parse(text: &str) -> Result<BootstrapRecord, usize> {
                 let member = word()?.parse().map_err(|_| index + 1)?;
                 record.incarnation_ids.insert(member, hex(word()?).ok_or(index + 1)?);
             }
+            (Some("repair-moving"), 5..) => {
+                record.repair = Some(RepairStage::Moving(word()?.parse().map_err(|_| index + 1)?));
+            }
+            (Some("repair-fetching"), 5..) => record.repair = Some(RepairStage::Fetching),
             _ => return Err(index + 1),
         }
     }
@@ -148,7 +170,14 @@ mod tests {
 
     fn record() -> BootstrapRecord {
         let incarnation_ids = BTreeMap::from([(1, 7), (2, u128::MAX)]);
-        BootstrapRecord { cluster: 0xabc, id: 1, incarnation_id: 7, incarnation_ids, is_member: true }
+        BootstrapRecord {
+            cluster: 0xabc,
+            id: 1,
+            incarnation_id: 7,
+            incarnation_ids,
+            is_member: true,
+            repair: Some(RepairStage::Moving(2)),
+        }
     }
 
     #[test]

@@ -5,12 +5,14 @@
 //! - [`snapshot_store`]: a checkpoint as a single file that can be sent to a peer;
 //! - [`data_dir`], [`bootstrap_file`], [`boot_counter_file`]: the data directory's lock and identity;
 //! - [`data_dir_copy`]: a temporary copy of a data directory, for disaster recovery;
+//! - [`damaged_files`]: what a repair has set aside;
 //! - [`files`]: the file system interface, which the simulator replaces;
 //! - [`types`]: Quorate's openraft type configuration.
 
 pub mod boot_counter_file;
 pub mod bootstrap_file;
 pub mod checkpoint;
+pub mod damaged_files;
 pub mod data_dir;
 pub mod data_dir_copy;
 pub mod files;

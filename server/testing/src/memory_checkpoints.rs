@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::ControlFlow;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use quorate_core::record::RecordWrite;
 use quorate_storage::checkpoint::{
-    CheckpointError, CheckpointMeta, CheckpointStore, RecordVisitor, Replacement, Ticket,
+    CheckpointBackend, CheckpointError, CheckpointMeta, CheckpointStore, RecordVisitor, Replacement, Ticket,
 };
 
 /// An in-memory [`CheckpointStore`]. Clones share the data, so the data survives the restart of a simulated
@@ -25,6 +25,9 @@ struct Stored {
     generation: u64,
     staged: Vec<RecordWrite>,
     failures: u32,
+    is_damaged: bool,
+    /// The number of commits since all records were replaced.
+    commits: u64,
 }
 
 impl MemoryCheckpoints {
@@ -42,6 +45,16 @@ impl MemoryCheckpoints {
         stored.staged.clear();
     }
 
+    /// Makes reads and commits fail until all records are replaced.
+    pub fn damage(&self) {
+        self.lock().is_damaged = true;
+    }
+
+    /// Returns the number of commits since all records were replaced.
+    pub fn commits(&self) -> u64 {
+        self.lock().commits
+    }
+
     /// Makes the next commit fail and leave the old checkpoint in place.
     pub fn fail_next_commit(&self) {
         self.lock().failures += 1;
@@ -57,6 +70,12 @@ impl Stored {
         if self.ticket == ticket.0 { Ok(()) } else { Err(CheckpointError::Superseded) }
     }
 
+    fn check_intact(&self) -> Result<(), CheckpointError> {
+        let damaged =
+            || CheckpointError::Damaged { directory: "memory".into(), what: "injected damage".into() };
+        if self.is_damaged { Err(damaged()) } else { Ok(()) }
+    }
+
     fn inject_failure(&mut self) -> Result<(), CheckpointError> {
         if self.failures == 0 {
             return Ok(());
@@ -67,6 +86,19 @@ impl Stored {
             path: PathBuf::from("memory"),
             source: io::Error::other("injected commit failure"),
         })
+    }
+}
+
+impl CheckpointBackend for MemoryCheckpoints {
+    fn open(&self, _directory: &Path) -> Result<Arc<dyn CheckpointStore>, CheckpointError> {
+        self.lock().check_intact()?;
+        Ok(Arc::new(self.clone()))
+    }
+
+    fn set_aside(&self, directory: &Path) -> Result<PathBuf, CheckpointError> {
+        let mut stored = self.lock();
+        *stored = Stored { ticket: stored.ticket, generation: stored.generation, ..Stored::default() };
+        Ok(directory.into())
     }
 }
 
@@ -93,6 +125,8 @@ impl CheckpointStore for MemoryCheckpoints {
         let mut stored = self.lock();
         stored.check(ticket)?;
         stored.inject_failure()?;
+        stored.check_intact()?;
+        stored.commits += 1;
         for write in std::mem::take(&mut stored.staged) {
             match write.value {
                 Some(value) => stored.records.insert(write.key, value),
@@ -104,6 +138,7 @@ impl CheckpointStore for MemoryCheckpoints {
     }
 
     fn visit(&self, visitor: RecordVisitor<'_>) -> Result<(), CheckpointError> {
+        self.lock().check_intact()?;
         let records = self.lock().records.clone();
         for (key, value) in &records {
             if visitor(key, value) == ControlFlow::Break(()) {
@@ -152,6 +187,7 @@ impl Replacement for MemoryReplacement {
         stored.inject_failure()?;
         stored.ticket += 1;
         stored.staged.clear();
+        (stored.is_damaged, stored.commits) = (false, 0);
         stored.records = self.records;
         stored.meta = self.meta;
         Ok(())

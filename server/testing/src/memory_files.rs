@@ -137,6 +137,16 @@ impl MemoryFiles {
         disk.durable_names.insert(path.to_path_buf(), node);
     }
 
+    /// Durably changes the bytes of a file, also for its open handles. Does nothing if there is no such file.
+    pub fn corrupt(&self, path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
+        if let Ok(content) = self.disk().file(path) {
+            let mut content = lock(content);
+            let mut bytes = std::mem::take(&mut content.seen);
+            change(&mut bytes);
+            *content = Content { seen: bytes.clone(), durable: bytes, ..Content::default() };
+        }
+    }
+
     fn disk(&self) -> MutexGuard<'_, Disk> {
         lock(&self.0)
     }

@@ -498,7 +498,7 @@ fn a_lost_or_corrupt_store_is_never_opened_as_empty() {
     // After `set_aside`, the store is empty and the old files are preserved.
     let copy = directory.path().join("aside");
     copy_tree(&home, &copy);
-    let kept = SledCheckpoints::set_aside(&copy).expect("moved");
+    let kept = Disk::real().checkpoints.set_aside(&copy).expect("moved");
     assert_eq!(SledCheckpoints::open(&copy).expect("fresh").meta().expect("the read succeeds"), None);
     assert!(kept.join("checkpoint-0000000001/db").exists() && kept.join("CURRENT").exists());
 }
@@ -521,31 +521,31 @@ fn a_damaged_checkpoint_is_rebuilt_only_if_nothing_is_lost() {
     let none = snapshots(&directory.path().join("none"));
     let on_disk = Disk::real().checkpoints;
 
-    let opened = open_or_rebuild(&on_disk, &home, &none, purged, 0).expect("the data is valid");
+    let opened = open_or_rebuild(&*on_disk, &home, &none, purged, 0).expect("the data is valid");
     assert_eq!(opened.loaded.map(|(_, meta)| meta), Some(expected.0.clone()));
     drop(opened.store);
     assert!(
-        open_or_rebuild(&on_disk, &home, &files, beyond, 0).is_err(),
+        open_or_rebuild(&*on_disk, &home, &files, beyond, 0).is_err(),
         "the log was purged beyond the checkpoint and the snapshot"
     );
 
     let damage = || std::fs::write(home.join("checkpoint-0000000001/db"), "").expect("written");
     damage();
-    let error = open_or_rebuild(&on_disk, &home, &none, purged, 0)
+    let error = open_or_rebuild(&*on_disk, &home, &none, purged, 0)
         .err()
         .expect("there is no snapshot to rebuild from")
         .to_string();
     assert!(error.contains("home") && error.contains("quorate cluster replace"), "{error}");
 
-    let opened = open_or_rebuild(&on_disk, &home, &files, purged, 0).expect("rebuilt from the file");
+    let opened = open_or_rebuild(&*on_disk, &home, &files, purged, 0).expect("rebuilt from the file");
     assert!(opened.loaded.expect("a state").0.all_records().eq(expected.1.iter().cloned()));
     drop(opened.store);
-    let again = open_or_rebuild(&on_disk, &home, &none, purged, 0).expect("the write succeeds");
+    let again = open_or_rebuild(&*on_disk, &home, &none, purged, 0).expect("the write succeeds");
     assert_eq!(again.loaded.map(|(_, meta)| meta), Some(expected.0));
     drop(again.store);
 
     std::fs::remove_file(home.join("CURRENT")).expect("removed");
-    let opened = open_or_rebuild(&on_disk, &home, &none, None, 0).expect("the log was never purged");
+    let opened = open_or_rebuild(&*on_disk, &home, &none, None, 0).expect("the log was never purged");
     assert!(opened.loaded.is_none());
 }
 

@@ -54,7 +54,7 @@ fn child_rebuilds() {
     let error = error.expect_err("damaged").to_string();
     assert!(error.contains("sled panicked") && error.contains("quorate cluster replace"), "{error}");
     let none = SnapshotStore::open(Arc::new(DiskFiles), directory().join("snapshots")).expect("opened");
-    let opened = open_or_rebuild(&Disk::real().checkpoints, &home, &none, None, 0).expect("rebuilt");
+    let opened = open_or_rebuild(&*Disk::real().checkpoints, &home, &none, None, 0).expect("rebuilt");
     assert!(opened.loaded.is_none(), "the state must be rebuilt from the full log");
 }
 

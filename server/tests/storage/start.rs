@@ -37,7 +37,7 @@ fn config(directory: &Path) -> Config {
 fn disk(files: impl Files) -> Disk {
     Disk {
         files: Arc::new(files),
-        checkpoints: Arc::new(|_| Ok(Arc::new(MemoryCheckpoints::new()))),
+        checkpoints: Arc::new(MemoryCheckpoints::new()),
         writer: WriterMode::Inline,
         work: WorkMode::Inline,
         // Make the preallocation large enough to take several writes.

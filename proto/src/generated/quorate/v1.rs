@@ -2021,6 +2021,22 @@ pub struct Diagnostics {
     /// Up to ten nodes that have used at least half of their sequence numbers, those with the fewest left first.
     #[prost(message, repeated, tag = "12")]
     pub low_sequences: ::prost::alloc::vec::Vec<LowSequence>,
+    /// The member's repairs of damaged files. Absent if there were none in the last week.
+    #[prost(message, optional, tag = "13")]
+    pub repairs: ::core::option::Option<Repairs>,
+}
+/// A member's repairs within the last week.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Repairs {
+    /// Their number, including one in progress.
+    #[prost(uint32, tag = "1")]
+    pub count: u32,
+    /// When the last one began, and what was damaged.
+    #[prost(string, tag = "2")]
+    pub last: ::prost::alloc::string::String,
+    /// What a repair in progress waits for. Empty if there is none.
+    #[prost(string, tag = "3")]
+    pub waits_for: ::prost::alloc::string::String,
 }
 /// A node that is running out of numbers for its sequential children.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

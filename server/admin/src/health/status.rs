@@ -142,7 +142,15 @@ impl Monitor {
             peers: peers.collect(),
             removed_running: observed.removed_running.keys().copied().collect(),
             low_sequences,
+            repairs: Some(self.repairs()).filter(|repairs| *repairs != v1::Repairs::default()),
         }
+    }
+
+    fn repairs(&self) -> v1::Repairs {
+        let replica = self.coordinator().replica();
+        let (count, last) = replica.repairs().summary().unwrap_or_default();
+        let waits_for = replica.repair_wait().borrow().map(|wait| wait.to_string()).unwrap_or_default();
+        v1::Repairs { count: count as u32, last, waits_for }
     }
 
     /// Records member `sender` as removed but still running, if it is no longer in the cluster. Call this

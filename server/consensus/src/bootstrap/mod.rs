@@ -179,6 +179,7 @@ fn create_record(
         incarnation_id,
         incarnation_ids: BTreeMap::new(),
         is_member: false,
+        repair: None,
     };
     bootstrap_file::write(files, &config.data_dir, &record)?;
     Ok(record)

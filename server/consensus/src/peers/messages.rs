@@ -109,6 +109,8 @@ pub enum PeerRequest {
     Discovery(Bytes),
     /// Asks any server, also an empty one, to describe itself.
     Identify,
+    /// Asks the leader for its last log index, which a member under repair must reach. Returns `ReadIndex`.
+    LogEnd,
 }
 
 /// The response to a [`PeerRequest`].

@@ -82,8 +82,18 @@ impl Peers {
         let Some(address) = self.address(member) else {
             return Err(PeerError::Unreachable(format!("member {member} has no known address")));
         };
-        let response =
-            self.transport.call(&address, encode(&self.envelope(member), request), timeout).await?;
+        self.call_at(&address, member, request, timeout).await
+    }
+
+    /// Like [`Peers::call_extended`], for a member that need not be in the known membership.
+    pub(crate) async fn call_at(
+        &self,
+        address: &str,
+        member: u64,
+        request: &impl Serialize,
+        timeout: Duration,
+    ) -> Result<(PeerResponse, Extension), PeerError> {
+        let response = self.transport.call(address, encode(&self.envelope(member), request), timeout).await?;
         decode_extended(&response).map(|(_, response, extension)| (response, extension))
     }
 

@@ -29,8 +29,14 @@ pub enum AppendResponse {
     HigherVote(Vote),
 }
 
-/// The extension of a conflict: samples of the follower's log, from which the leader finds the common prefix.
-pub(crate) type Hint = Vec<LogId>;
+/// The extension of a conflict.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Hint {
+    /// Samples of the follower's log, from which the leader finds the common prefix.
+    samples: Option<Vec<LogId>>,
+    /// Whether the follower is under repair, and so may lack entries that it has acknowledged.
+    pub is_repairing: bool,
+}
 
 impl AppendResponse {
     pub(crate) fn of(result: &StreamAppendResult<TypeConfig>) -> AppendResponse {
@@ -59,9 +65,12 @@ impl AppendResponse {
 /// Splits the result of an append into its released form and the extension.
 pub(crate) fn split_hint(
     mut result: AppendResult<TypeConfig>,
+    is_repairing: bool,
 ) -> (StreamAppendResult<TypeConfig>, Option<Hint>) {
     let hint = match &mut result {
-        Err(AppendError::Conflict { hint, .. }) => hint.take().map(|hint| hint.log_ids),
+        Err(AppendError::Conflict { hint, .. }) => {
+            Some(Hint { samples: hint.take().map(|hint| hint.log_ids), is_repairing })
+        }
         Ok(_) | Err(AppendError::HigherVote(_)) => None,
     };
     (result.map_err(Into::into), hint)
@@ -74,7 +83,7 @@ pub(crate) fn join_hint(
 ) -> AppendResult<TypeConfig> {
     result.map_err(|error| match error {
         StreamAppendError::Conflict(log_id) => {
-            AppendError::Conflict { log_id, hint: hint.map(ConflictHint::new) }
+            AppendError::Conflict { log_id, hint: hint.and_then(|hint| hint.samples).map(ConflictHint::new) }
         }
         StreamAppendError::HigherVote(vote) => AppendError::HigherVote(vote),
     })

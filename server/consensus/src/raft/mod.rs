@@ -14,6 +14,7 @@ use openraft::errors::Fatal;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::MemberId;
 use quorate_runtime::opaque::Opaque;
+use quorate_storage::log_store::LogMaintenance;
 use quorate_storage::types::{LogId, StoredMembership, TypeConfig, Vote};
 use tokio::sync::watch;
 
@@ -94,6 +95,12 @@ impl Node {
     /// Returns the vote and the last log id, after Raft has handled all earlier requests.
     pub async fn vote_and_log(&self) -> Result<(Vote, Option<LogId>), Fatal<TypeConfig>> {
         self.raft.with_raft_state(|state| (*state.vote_ref(), state.log_ids.last().copied())).await
+    }
+
+    /// Waits until everything that Raft has decided to write to `log` is durable.
+    pub async fn flush(&self, log: &LogMaintenance) -> std::io::Result<()> {
+        self.vote_and_log().await.map_err(std::io::Error::other)?;
+        log.flush().await
     }
 
     /// Waits until Raft has stopped, and returns the cause.

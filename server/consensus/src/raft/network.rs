@@ -18,7 +18,9 @@ use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, v2::RaftNetworkV2};
-use openraft::raft::{AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse};
+use openraft::raft::{
+    AppendEntriesRequest, AppendResult, SnapshotResponse, StreamAppendResult, VoteRequest, VoteResponse,
+};
 use openraft::{AnyError, OptionalSend};
 use quorate_storage::types::{MemberAddress, TypeConfig, Vote};
 use quorate_transport::peer::{Inbound, PeerError, PeerTransport, StreamKind};
@@ -30,8 +32,9 @@ use crate::leadership::timing::TimingModel;
 use crate::peers::messages::{
     Envelope, Extension, PeerRequest, PeerResponse, SnapshotOffer, decode, decode_extended, encode,
 };
-use crate::peers::raft_messages::{self, join_hint};
+use crate::peers::raft_messages::{self, Hint, join_hint};
 use crate::peers::table::PeerTable;
+use crate::repair::reverts::Reverts;
 use crate::snapshots::{SnapshotHandle, Snapshots};
 
 /// A larger append needs a stream, because a call does not report its progress.
@@ -54,6 +57,8 @@ pub(crate) struct PeerNetworkFactory {
     pub timing: Arc<TimingModel>,
     /// Blocks outgoing Raft messages while this member is suspended, so that the others elect a new leader.
     pub elector: Arc<Elector>,
+    /// Prepares Raft for the conflicts of a member under repair.
+    pub reverts: Reverts,
 }
 
 /// openraft's client for one peer.
@@ -87,6 +92,23 @@ impl PeerNetwork {
         Ok(self.shared.peer_table.address_of(self.envelope.to, &self.stored_address))
     }
 
+    /// Converts the response to an append into Raft's form.
+    async fn accept(
+        &self,
+        result: StreamAppendResult<TypeConfig>,
+        hint: Option<Hint>,
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        if hint.as_ref().is_some_and(|hint| hint.is_repairing) {
+            // Raft may be waiting for this task to end.
+            let allowed =
+                tokio::time::timeout(self.timeouts().request(), self.shared.reverts.allow(self.envelope.to));
+            if Box::pin(allowed).await != Ok(true) {
+                return Err(unreachable(PeerError::rejected("the member under repair has another leader")));
+            }
+        }
+        Ok(join_hint(result, hint))
+    }
+
     async fn call(
         &self,
         request: Bytes,
@@ -111,7 +133,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         let request = encode(&self.envelope, &(PeerRequest::Append(rpc), status));
         let (response, hint) = self.call(request, self.timeouts().stall()).await?;
         let PeerResponse::Append(appended) = response else { return Err(unexpected(&response)) };
-        Ok(join_hint(appended.result(previous, last).ok_or_else(|| unexpected(&response))?, hint.read()))
+        self.accept(appended.result(previous, last).ok_or_else(|| unexpected(&response))?, hint.read()).await
     }
 
     fn stream_append<'s, S>(
@@ -160,8 +182,8 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
                 .stream(&address, StreamKind::Append, Box::pin(outbound), self.timeouts().quorum_round())
                 .await
                 .map_err(unreachable)?;
-            let (PeerNetworkFactory { transport, timing, .. }, peer) =
-                (&self.shared, Arc::<str>::from(address));
+            let (PeerNetworkFactory { transport, timing, .. }, network, peer) =
+                (&self.shared, &*self, Arc::<str>::from(address));
             let responses = futures_util::stream::unfold(Some((inbound, 0_u64)), move |state| {
                 let (sent, peer) = (sent.clone(), peer.clone());
                 async move {
@@ -176,9 +198,9 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
                         None => None,
                         Some(Ok(bytes)) => match decode_extended(&bytes) {
                             Ok((_, result, hint)) => {
-                                let result = join_hint(result, hint.read());
-                                let next = result.is_ok().then_some((inbound, received + 1));
-                                Some((Ok(result), next))
+                                let result = network.accept(result, hint.read()).await;
+                                let next = matches!(result, Ok(Ok(_))).then_some((inbound, received + 1));
+                                Some((result, next))
                             }
                             Err(error) => Some((Err(unreachable(error)), None)),
                         },

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::StreamExt;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteResponse};
-use quorate_storage::log_store::LogReader;
+use quorate_storage::log_store::{LogMaintenance, LogReader};
 use quorate_storage::types::{TypeConfig, Vote};
 use quorate_transport::peer::{Inbound, PeerError};
 use tokio::sync::mpsc;
@@ -14,11 +14,12 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::Node;
 use crate::leadership::Reason;
 use crate::leadership::elector::Elector;
-use crate::leadership::machine::{Event, LeaderStatus, Transfer};
+use crate::leadership::machine::{Event, LeaderStatus, Machine, Transfer};
 use crate::peers::Peers;
 use crate::peers::messages::{PeerResponse, SnapshotOffer, decode, encode, encode_extended, rejected};
 use crate::peers::raft_messages::{AppendResponse, Hint, VoteRequest, split_hint};
 use crate::peers::streams::{Responses, serve};
+use crate::reads::serving::StaleReason;
 use crate::snapshots::Snapshots;
 
 /// The maximum number of requests from one append stream that are queued for Raft.
@@ -31,6 +32,7 @@ pub(crate) struct RaftService {
     pub elector: Arc<Elector>,
     pub snapshots: Arc<Snapshots>,
     pub log: LogReader,
+    pub maintenance: LogMaintenance,
 }
 
 impl RaftService {
@@ -43,7 +45,9 @@ impl RaftService {
         let (leader, arrived) = (request.vote.into(), Instant::now());
         let _handling =
             self.elector.report_span(Event::Heartbeat(leader, status), Event::HeartbeatHandled(leader));
-        let (result, hint) = split_hint(self.node.raft.append_entries(request).await.map_err(rejected)?);
+        let is_repairing = self.elector.read(Machine::is_repairing);
+        let (result, hint) =
+            split_hint(self.node.raft.append_entries(request).await.map_err(rejected)?, is_repairing);
         // A leader takes the response as a sign that this member's disk works, and otherwise blames itself for
         // stalled replication. openraft responds without waiting for earlier writes, so wait for a slow one here.
         let interval = self.peers.timing.floors().heartbeat;
@@ -65,6 +69,9 @@ impl RaftService {
 
     /// Passes a request for a vote to Raft. The candidate has won a pre-vote, or was chosen by the leader.
     pub async fn vote(&self, request: VoteRequest) -> Result<PeerResponse, PeerError> {
+        if !self.elector.read(Machine::may_vote) {
+            return Err(rejected(StaleReason::Repairing));
+        }
         let _voting = self.elector.report_span(Event::VoteStarted, Event::VoteFinished);
         let (current, _) = self.node.vote_and_log().await.map_err(rejected)?;
         // Naming the current leader only skips openraft's own lease, which is too long to expire. Term and log are
@@ -101,7 +108,7 @@ impl RaftService {
     /// Responds whether this member still accepts the leader: it has not stored a vote higher than the leader's.
     pub async fn confirm(&self, leader: Vote) -> Result<PeerResponse, PeerError> {
         let (vote, _) = self.node.vote_and_log().await.map_err(rejected)?;
-        Ok(PeerResponse::Confirmed(vote <= leader))
+        Ok(PeerResponse::Confirmed(vote <= leader && self.elector.read(Machine::may_vote)))
     }
 
     pub fn append_stream(self: Arc<Self>, input: Inbound) -> Inbound {
@@ -160,9 +167,9 @@ impl RaftService {
         responses: Responses,
     ) -> Result<(), PeerError> {
         let mut results = std::pin::pin!(self.node.raft.stream_append(ReceiverStream::new(requests)));
-        let mut last_reported = None;
+        let (mut last_reported, is_repairing) = (None, self.elector.read(Machine::is_repairing));
         while let Some(result) = results.next().await {
-            let (result, hint) = split_hint(result.map_err(rejected)?);
+            let (result, hint) = split_hint(result.map_err(rejected)?, is_repairing);
             // Skip the response if the matched log id is unchanged: the request only advanced the
             // commit index, and the leader expects no response (see `network`).
             if let Ok(matching) = result
@@ -188,7 +195,11 @@ impl RaftService {
         self.elector.report(Event::Observed(offer.vote.into()));
         let last = snapshot.meta.last_log_id;
         match self.node.raft.install_full_snapshot(offer.vote, snapshot).await {
-            Ok(response) => Ok((envelope.from, response.vote)),
+            Ok(response) => {
+                // Only the log's purge record would reveal the loss of the new checkpoint.
+                self.node.flush(&self.maintenance).await.map_err(rejected)?;
+                Ok((envelope.from, response.vote))
+            }
             // Without an acknowledgement, the leader would send a newer snapshot after each restart.
             Err(_) if self.snapshots.unloaded().is_some_and(|id| Some(id) == last) => {
                 Ok((envelope.from, offer.vote))

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use super::Reads;
 use crate::leadership::timing::TimingModel;
+use crate::repair::RepairWait;
 
 /// The interval between the read index rounds that check whether this member is up to date.
 const ROUND_PERIOD: Duration = Duration::from_millis(500);
@@ -68,6 +69,9 @@ pub enum StaleReason {
     /// This member has just handed its leadership to a much faster majority.
     #[error("the member's links to the other members are slow; check its network")]
     SlowNetwork,
+    /// The member has found damaged files, and is fetching the state from the leader.
+    #[error("the member is repairing damaged files")]
+    Repairing,
     /// The member is shutting down.
     #[error("the member is stopping")]
     Stopping,
@@ -157,6 +161,7 @@ pub(crate) async fn run(
     reads: Arc<Reads>,
     timing: Arc<TimingModel>,
     mut suspension: watch::Receiver<Option<StaleReason>>,
+    mut repair: watch::Receiver<Option<RepairWait>>,
     ticker: Ticker,
 ) {
     let (started, mut rounds) = (Instant::now(), Rounds::default());
@@ -185,6 +190,7 @@ pub(crate) async fn run(
             }
             Ok(()) = reads.local.wait_applied(awaited.unwrap_or(0)), if awaited.is_some() => {}
             Ok(()) = suspension.changed() => {}
+            Ok(()) = repair.changed() => {}
             () = ticker.next(ROUND_PERIOD) => {}
         }
         rounds.apply(reads.local.progress_now().index);
@@ -198,6 +204,7 @@ pub(crate) async fn run(
         let previous = *serving.state.borrow();
         let state = match is_removed(&reads, rounds.current_at.is_some())
             .then_some(StaleReason::Removed)
+            .or(repair.borrow().map(|_| StaleReason::Repairing))
             .or(*suspension.borrow())
         {
             Some(reason) => Serving::Stale(reason),

@@ -43,6 +43,7 @@ use crate::raft::service::RaftService;
 use crate::reads::Reads;
 use crate::reads::serving::{Serving, ServingState, StaleReason};
 use crate::reads::session_touches::Touches;
+use crate::repair::{RepairHistory, RepairWait};
 use crate::snapshots::Snapshots;
 use crate::snapshots::export::Exporter;
 
@@ -67,6 +68,8 @@ struct Parts {
     serving: ServingState,
     membership: Membership,
     snapshots: Arc<Snapshots>,
+    repairs: Arc<RepairHistory>,
+    repair_wait: watch::Receiver<Option<RepairWait>>,
     local: Arc<LocalState>,
     workers: Executor,
     ticker: Ticker,
@@ -314,9 +317,15 @@ impl Replica {
         }
     }
 
-    /// Returns whether the failure is resolved by starting the member again at once.
-    pub fn needs_restart(&self) -> bool {
-        self.parts.snapshots.unloaded().is_some()
+    /// Returns the purpose of starting the member again at once, if that resolves the failure.
+    pub fn restart_purpose(&self) -> Option<&'static str> {
+        let unloaded = self.parts.snapshots.unloaded();
+        (unloaded.map(|_| "to load a snapshot, because its memory cannot hold two trees")).or(self
+            .parts
+            .raft
+            .log
+            .is_damaged()
+            .then_some("to repair its damaged log"))
     }
 
     /// Gives up the leadership and any further campaign, because this member is about to stop.

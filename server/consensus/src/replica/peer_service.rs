@@ -18,6 +18,7 @@ use crate::peers::messages::{
 };
 use crate::peers::routes::Topic;
 use crate::proposals::forwarding::ForwardedStream;
+use crate::repair::catch_up::confirm_log_end;
 
 /// The [`PeerHandler`] of a running member.
 #[derive(Clone, Debug)]
@@ -100,12 +101,16 @@ impl PeerService {
             PeerRequest::ReadIndex
             | PeerRequest::Touch(_)
             | PeerRequest::LinkLags
+            | PeerRequest::LogEnd
             | PeerRequest::ResetLearner(_)
                 if !parts.node.leads() =>
             {
                 return Err(rejected(format_args!("member {} is not the leader", parts.node.member)));
             }
             PeerRequest::ReadIndex => PeerResponse::ReadIndex(parts.reads.index().await.map_err(rejected)?),
+            PeerRequest::LogEnd => {
+                PeerResponse::ReadIndex(confirm_log_end(&parts.node, &parts.reads).await.map_err(rejected)?)
+            }
             PeerRequest::Touch(sessions) => {
                 PeerResponse::Touch(parts.touches.touch_on_leader(&sessions).await.map_err(rejected)?)
             }

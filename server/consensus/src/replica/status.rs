@@ -7,10 +7,12 @@ use std::sync::Arc;
 use openraft::async_runtime::watch::WatchReceiver;
 use quorate_core::id::MemberId;
 use quorate_storage::checkpoint::DiskBudget;
+use tokio::sync::watch;
 
 use super::{Parts, Replica};
 use crate::leadership::machine::Machine;
 use crate::peers::messages::MemberStatus;
+use crate::repair::{RepairHistory, RepairWait};
 use crate::{Capacity, membership};
 
 /// The state of the log on a leader.
@@ -89,7 +91,18 @@ impl Replica {
             .chain(self.write_rejection())
             .chain(disk)
             .chain(suspended)
+            .chain(self.parts.snapshots.unrepaired_damage())
             .collect()
+    }
+
+    /// Subscribes to what this member's repair waits for. The value is `None` unless it is under repair.
+    pub fn repair_wait(&self) -> watch::Receiver<Option<RepairWait>> {
+        self.parts.repair_wait.clone()
+    }
+
+    /// Returns this member's recent repairs.
+    pub fn repairs(&self) -> &RepairHistory {
+        &self.parts.repairs
     }
 
     /// Returns the budget of this member's disk. The caller keeps its measurement current.

@@ -16,9 +16,9 @@ use quorate_storage::bootstrap_file::IncarnationId;
 use tokio::sync::watch;
 
 use super::{Parts, Replica};
-use crate::bootstrap::BootstrapError;
 use crate::leadership::Leadership;
 use crate::leadership::driver::Driver;
+use crate::leadership::machine::Machine;
 use crate::leadership::watchdog::Watchdog;
 use crate::membership::{Membership, addresses, reconfiguration};
 use crate::peers::Peers;
@@ -36,7 +36,10 @@ use crate::raft::service::RaftService;
 use crate::reads::serving::{self, ServingState};
 use crate::reads::session_touches::{SessionTouches, Touches};
 use crate::reads::{Reads, rounds};
-use crate::snapshots::run_checkpoints;
+use crate::repair::catch_up::CatchUp;
+use crate::repair::verifier::Verifier;
+use crate::repair::{RepairHistory, RepairWait};
+use crate::snapshots::schedule::run_checkpoints;
 use crate::startup::Started;
 
 /// The components from which a [`Replica`] is built.
@@ -57,6 +60,8 @@ pub struct Wiring {
     pub name_id: u128,
     /// The file with this member's boot counter.
     pub boot_counter_file: BootCounterFile,
+    /// The recent repairs of the data directory.
+    pub repairs: Arc<RepairHistory>,
     /// Clock and randomness.
     pub environment: Environment,
     /// The member's metrics.
@@ -67,9 +72,18 @@ impl Wiring {
     /// Builds the replica and spawns its background tasks. Dropping the guards stops them.
     pub fn start(self) -> (Replica, Vec<TaskGuard>) {
         let Wiring { local, workers, environment, metrics, incarnation_ids, name_id, .. } = self;
-        let Started { raft, network, boots_in_log: in_log, log, ticker } = self.started;
-        let PeerNetworkFactory { transport, snapshots, cluster, member, peer_table: table, timing, elector } =
-            network;
+        let Started { raft, network, boots_in_log: in_log, log, maintenance, revert_requests, ticker } =
+            self.started;
+        let PeerNetworkFactory {
+            transport,
+            snapshots,
+            cluster,
+            member,
+            peer_table: table,
+            timing,
+            elector,
+            ..
+        } = network;
         let (published, leadership) = watch::channel(Leadership::default());
         let node = Node { member: MemberId(member), raft: Opaque::new(raft), leadership };
         let peers = Arc::new(Peers {
@@ -114,7 +128,36 @@ impl Wiring {
             metrics,
         };
         let rounds = rounds::run(reads.clone(), peers.clone(), elector.clone(), proposals.clone());
-        let freshness = serving::run(serving.clone(), reads.clone(), timing, elector.suspension(), ticker);
+        let (wait, repair_wait) =
+            watch::channel(elector.read(Machine::is_repairing).then_some(RepairWait::Quorum));
+        let catch_up = CatchUp {
+            peers: peers.clone(),
+            elector: elector.clone(),
+            local: local.clone(),
+            log: maintenance.clone(),
+            history: self.repairs.clone(),
+            wait,
+        };
+        let verifier = Verifier {
+            node: node.clone(),
+            local: local.clone(),
+            snapshots: snapshots.clone(),
+            log: maintenance.clone(),
+            boot_counter: boots.file.clone(),
+            history: self.repairs.clone(),
+        };
+        let repair = async {
+            catch_up.run().await?;
+            verifier.run().await
+        };
+        let freshness = serving::run(
+            serving.clone(),
+            reads.clone(),
+            timing,
+            elector.suspension(),
+            repair_wait.clone(),
+            ticker,
+        );
         let checkpoints = run_checkpoints(snapshots.clone(), node.clone(), ticker);
         let handshakes = handshaker::run(handshaker.clone(), ticker);
         let boot = record_boot(boots, peers.clone(), reads.clone(), queue);
@@ -130,6 +173,8 @@ impl Wiring {
             TaskGuard::spawn("checkpoints", checkpoints),
             TaskGuard::spawn("handshakes", stop_on_error(handshakes, fatal.clone())),
             TaskGuard::spawn("boot counter", stop_on_error(boot, fatal.clone())),
+            TaskGuard::spawn("repair", stop_on_error(repair, fatal.clone())),
+            TaskGuard::spawn("log reverts", revert_requests.run(node.clone())),
         ];
 
         let parts = Parts {
@@ -139,6 +184,7 @@ impl Wiring {
                 elector: elector.clone(),
                 snapshots: snapshots.clone(),
                 log,
+                maintenance,
             }),
             membership: Membership {
                 node: node.clone(),
@@ -154,6 +200,8 @@ impl Wiring {
             },
             touches: Touches { peers: peers.clone(), reads: reads.clone(), receiver: self.touches },
             routes: Routes::default(),
+            repairs: self.repairs,
+            repair_wait,
             node,
             peers,
             handshaker,
@@ -174,7 +222,7 @@ impl Wiring {
 
 /// Stops the member if `task` fails.
 async fn stop_on_error(
-    task: impl Future<Output = Result<(), BootstrapError>>,
+    task: impl Future<Output = Result<(), impl ToString>>,
     fatal: watch::Sender<Option<String>>,
 ) {
     if let Err(error) = task.await {

@@ -16,10 +16,12 @@
 //! file verifies each chunk, writes a new checkpoint next to its own, and then switches to it. If its memory
 //! cannot hold two trees, it restarts to switch: freeing the old tree first would expose an empty one to clients.
 
+mod damage;
 pub mod export;
 mod log_retention;
 pub mod recover;
 pub mod restore;
+pub(crate) mod schedule;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -28,13 +30,11 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
-use openraft::async_runtime::watch::WatchReceiver;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::record::{Record, RecordWrite};
 use quorate_core::state::State;
 use quorate_runtime::memory::{self, Memory};
 use quorate_runtime::threads::blocking_io;
-use quorate_runtime::ticker::Ticker;
 use quorate_state::local_state::LocalState;
 use quorate_storage::checkpoint::{
     CheckpointError, CheckpointMeta, CheckpointStore, Checkpointer, DiskBudget, FrozenSource, FullSource,
@@ -44,26 +44,16 @@ use quorate_storage::log_store::LogReader;
 use quorate_storage::snapshot_store::{ReceivedSnapshot, SnapshotReceiver, SnapshotStore};
 use quorate_storage::types::{Entry, LogId, SnapshotMeta, TypeConfig};
 use quorate_transport::peer::Inbound;
-use tokio::time::{Duration, Instant};
+use tokio::time::{Duration, timeout};
 
-use self::log_retention::{Log, LogHolds, Transfer};
+use self::damage::Damage;
+use self::log_retention::{LogHolds, Transfer};
 use crate::config::Checkpoints;
-use crate::raft::Node;
 
-/// How often to check whether a checkpoint is due.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How often a warning is logged while a checkpoint is still being written.
-const SLOW_CHECKPOINT: Duration = Duration::from_secs(60);
-/// How often a warning is logged while a compaction does not fit on the disk.
-const SHORTFALL_WARNING_INTERVAL: Duration = Duration::from_secs(60);
-
+/// How long a snapshot waits for a damaged checkpoint to be rewritten.
+const REWRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The approximate number of log bytes read at once.
 const ENTRIES_BYTES: usize = 1 << 20;
-
-/// Checkpoints are this many times less frequent during a bulk import of the whole znode tree: their
-/// threshold, [`Checkpoints::log_bytes`], is multiplied by this factor. Frequent checkpoints would slow the
-/// import down.
-const IMPORT_FACTOR: u64 = 4;
 
 /// Building a snapshot file for an export must leave `disk_reserve_bytes / EXPORT_RESERVE_DIVISOR` bytes of
 /// disk space free. This keeps a margin above `disk_reserve_bytes / 4`, below which all writes are rejected.
@@ -123,6 +113,7 @@ pub struct Snapshots {
     /// The metadata of the durable checkpoint.
     durable: Mutex<Option<CheckpointMeta>>,
     unloaded: OnceLock<LogId>,
+    damage: Damage,
 }
 
 impl std::fmt::Debug for Snapshots {
@@ -154,6 +145,7 @@ impl Snapshots {
             frozen: Mutex::new(None),
             durable: Mutex::new(durable),
             unloaded: OnceLock::new(),
+            damage: Damage::default(),
         }
     }
 
@@ -162,7 +154,11 @@ impl Snapshots {
     /// ensure that no log entry is applied during the call.
     pub fn freeze(&self, meta: &SnapshotMeta) -> bool {
         let Some(applied) = meta.last_log_id.filter(|_| lock(&self.frozen).is_none()) else { return false };
-        let is_compaction = self.should_compact();
+        let is_rewrite = self.damage.begin_checkpoint();
+        if is_rewrite && !self.budget.can_compact(self.live_bytes()) {
+            return false;
+        }
+        let is_compaction = is_rewrite || self.should_compact();
         // Do not hold `frozen` while waiting for the state, because the consensus thread reads it.
         let frozen = self.local.with_state_mut(|state| {
             state.freeze();
@@ -189,13 +185,21 @@ impl Snapshots {
             Ok(done) => done,
             // A snapshot was installed meanwhile and has become the checkpoint.
             Err(CheckpointError::Superseded) => None,
-            Err(error) => return Err(io::Error::other(error)),
+            Err(error) => {
+                // The log is kept until the rewrite, because `durable` does not advance.
+                self.damage.record(error).map_err(io::Error::other)?;
+                *lock(&self.frozen) = None;
+                None
+            }
         };
         let mut frozen = lock(&self.frozen);
         // If a snapshot was installed meanwhile, `frozen` may belong to a newer checkpoint.
         if let Some(done) = done
             && frozen.as_ref() == Some(&done)
         {
+            if self.damage.is_rewriting() {
+                self.damage.clear();
+            }
             *frozen = None;
             *lock(&self.durable) = Some(done);
         }
@@ -219,6 +223,7 @@ impl Snapshots {
         }
         let (state, meta) = installed.and_then(|installed| installed).map_err(io::Error::other)?;
         *lock(&self.durable) = Some(meta);
+        self.damage.clear();
         Ok(state)
     }
 
@@ -291,6 +296,15 @@ impl Snapshots {
     /// Builds a snapshot file from the durable checkpoint, and opens it as a stream of chunks. Fails if that
     /// would leave less than `disk_reserve_bytes / divisor` bytes of free disk space.
     async fn open_file(&self, divisor: u64) -> Result<(CheckpointMeta, Chunks), CheckpointError> {
+        match self.build_file(divisor).await {
+            Err(error) => self.damage.record(error)?,
+            opened => return opened,
+        }
+        let _ = timeout(REWRITE_TIMEOUT, self.damage.cleared()).await;
+        self.build_file(divisor).await
+    }
+
+    async fn build_file(&self, divisor: u64) -> Result<(CheckpointMeta, Chunks), CheckpointError> {
         let (files, reserve) = (self.files.clone(), self.disk_reserve_bytes);
         let (budget, live) = (self.budget.clone(), self.live_bytes());
         let built = self.checkpointer.run(move |store| {
@@ -326,7 +340,12 @@ impl Snapshots {
         }
     }
 
-    fn live_bytes(&self) -> u64 {
+    /// Returns the longest time between two checkpoints.
+    pub(crate) fn interval(&self) -> Duration {
+        self.policy.interval
+    }
+
+    pub(crate) fn live_bytes(&self) -> u64 {
         self.local.summary().record_bytes
     }
 
@@ -413,6 +432,10 @@ impl FullSource for Snapshots {
         self.local.with_state_mut(|state| state.full_view_chunk(bytes_max))
     }
 
+    fn is_required(&self) -> bool {
+        self.damage.is_rewriting()
+    }
+
     fn discard(&self) {
         self.local.with_state_mut(State::discard_full_view);
     }
@@ -429,78 +452,4 @@ fn source() -> PathBuf {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Triggers checkpoints when they are due and purges the log after them, until shutdown.
-pub(super) async fn run_checkpoints(snapshots: Arc<Snapshots>, node: Node, ticker: Ticker) {
-    let mut written = (snapshots.log.stats().bytes_written, Instant::now());
-    // Purge only up to the previous checkpoint, so that the latest checkpoint can be rebuilt from the log if
-    // it turns out to be corrupt. A nearly full disk overrides this.
-    let (mut before, mut last) = (snapshots.purged_index(), snapshots.durable_index());
-    let mut purged = before;
-    let mut warned_at = Duration::ZERO;
-    let (mut files_removed_before, mut next_shortfall_warning) = (0, Instant::now());
-    loop {
-        ticker.next(POLL_INTERVAL).await;
-        let durable = snapshots.durable_index();
-        if durable > last {
-            (before, last) = (last, durable);
-        }
-        let (log, pressure) = (snapshots.log.stats(), snapshots.budget.pressure(snapshots.live_bytes()));
-        let (appended, is_low_on_disk) = (log.bytes_written, pressure == Pressure::Severe);
-        // A purge cannot free the active segment.
-        let needs_space = is_low_on_disk && log.segments > 1;
-        let purgeable = if needs_space { last } else { before };
-        let limit =
-            snapshots.holds.limit(Log { purgeable, checkpoint: last, needs_space, matched: &node.matched() });
-        // Raft defers a purge while it is sending the affected entries to a follower. So request a new purge
-        // only after the previous one has finished. Otherwise the purge index would keep advancing into the
-        // entries that a lagging follower is receiving, and nothing would ever be purged.
-        if limit > purged && snapshots.purged_index() >= purged {
-            if node.raft.trigger().purge_log(limit).await.is_err() {
-                return;
-            }
-            purged = limit;
-        }
-        let applied = snapshots.local.progress_now().index;
-        let is_postponed = !is_low_on_disk && snapshots.local.cluster().imports.contains("/");
-        let factor = if is_postponed { IMPORT_FACTOR } else { 1 };
-        let is_in_flight = lock(&snapshots.frozen).is_some();
-        let has_waited = written.1.elapsed() >= snapshots.policy.interval;
-        // An early checkpoint lets the rest of the log be purged, but must itself fit on the disk.
-        let frees_log = needs_space
-            && log.purged.map_or(0, |id| id.index) >= last
-            && snapshots.budget.free() > log.disk_bytes;
-        let is_due = appended.saturating_sub(written.0) >= snapshots.policy.log_bytes.saturating_mul(factor)
-            || ((has_waited || frees_log) && applied > durable)
-            || ((has_waited || is_low_on_disk) && snapshots.should_compact());
-        if !is_in_flight {
-            // A snapshot file is useless without the log that follows it.
-            let obsolete = if pressure == Pressure::None { snapshots.purged_index() } else { u64::MAX };
-            if std::mem::replace(&mut files_removed_before, obsolete) != obsolete {
-                snapshots.remove_files_before(obsolete).await;
-            }
-            if Instant::now() >= next_shortfall_warning && snapshots.warn_of_shortfall() {
-                next_shortfall_warning = Instant::now() + SHORTFALL_WARNING_INTERVAL;
-            }
-        }
-        if is_due && !is_in_flight {
-            written = (appended, Instant::now());
-            warned_at = Duration::ZERO;
-            if node.raft.trigger().snapshot().await.is_err() {
-                return;
-            }
-        }
-        let took = written.1.elapsed();
-        if is_in_flight && took >= warned_at + SLOW_CHECKPOINT {
-            warned_at = took;
-            tracing::warn!(
-                seconds = took.as_secs(),
-                "a checkpoint is still being written, and the log cannot be purged until it completes; check whether the disk is slow"
-            );
-        }
-        if node.raft.metrics().borrow_watched().running_state.is_err() {
-            return;
-        }
-    }
 }

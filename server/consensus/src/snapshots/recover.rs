@@ -5,7 +5,7 @@
 //! and the surviving directory is only read.
 
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use futures_util::FutureExt;
 use openraft::type_config::alias::LogIdOf;
@@ -13,15 +13,17 @@ use quorate_core::id::{Timestamp, Zxid};
 use quorate_core::operations::batch::Batch;
 use quorate_core::state::State;
 use quorate_runtime::metrics::Metrics;
-use quorate_storage::bootstrap_file;
+use quorate_storage::bootstrap_file::{self, BootstrapRecord};
+use quorate_storage::damaged_files;
 use quorate_storage::data_dir_copy::DataDirCopy;
 use quorate_storage::files::DiskFiles;
-use quorate_storage::log_store::{LogReader, WriterMode};
+use quorate_storage::log_store::{LogReader, OpenMode, WriterMode};
 use quorate_storage::types::{EntryPayload, TypeConfig};
 
 use crate::bootstrap::BootstrapError;
 use crate::config::ReplicaConfig;
-use crate::startup::{self, Disk, StorageError};
+use crate::repair::RepairError;
+use crate::startup::{self, Disk, LOG, StorageError};
 
 /// The approximate number of log bytes read at once.
 const READ_BYTES: usize = 4 << 20;
@@ -53,6 +55,8 @@ pub struct LogEnd {
     pub zxid: Zxid,
     /// The timestamp of the recovered state, according to the leader's clock as recorded in the log entries.
     pub time: Timestamp,
+    /// Whether the member was under repair, and so may lack entries that it has acknowledged.
+    pub is_damaged: bool,
 }
 
 /// Loads the checkpoint in `config.data_dir` and applies the whole log to it. Meanwhile, the directory `scratch`
@@ -81,9 +85,38 @@ fn read(config: &ReplicaConfig, directory: &Path) -> Result<Survivor, StorageErr
     let record = bootstrap_file::read(&DiskFiles, &config.data_dir).map_err(BootstrapError::from)?;
     let record = record.filter(|record| record.is_member);
     let record = record.ok_or_else(|| StorageError::NoMember { directory: directory.into() })?;
+    let log = config.data_dir.join(LOG);
+    let mut newest = replay(config, &record, log.clone(), directory);
+    if record.repair.is_none() {
+        return newest;
+    }
+    // An unfinished repair may have fetched less than it has set aside.
+    let numbers = damaged_files::numbers(&DiskFiles, &log).map_err(RepairError::io(&log))?;
+    let position = |survivor: &Survivor| (survivor.log_end.term, survivor.log_end.index);
+    newest = newest.and_then(|survivor| match position(&survivor) {
+        (0, 0) => Err(StorageError::NoMember { directory: directory.into() }),
+        _ => Ok(survivor),
+    });
+    for number in numbers {
+        newest = match (newest, replay(config, &record, damaged_files::path(&log, number), directory)) {
+            (Ok(one), Ok(other)) => Ok(std::cmp::max_by_key(one, other, position)),
+            (Ok(one), Err(_)) => Ok(one),
+            (Err(_), other) => other,
+        };
+    }
+    newest
+}
+
+/// Loads the checkpoint, and applies the log in the directory `log` to it.
+fn replay(
+    config: &ReplicaConfig,
+    record: &BootstrapRecord,
+    log: PathBuf,
+    directory: &Path,
+) -> Result<Survivor, StorageError> {
     let disk = Disk { writer: WriterMode::Inline, ..Disk::real() };
-    let startup::Opened { mut state, applied_index, mut stores } =
-        startup::open(config, &disk, false, &Metrics::new(), 0)?;
+    let startup::Opened { mut state, applied_index, mut stores, .. } =
+        startup::open_log(config, &disk, log, OpenMode::Existing, &Metrics::new(), 0)?;
     let mut last = stores.durable.as_ref().map(|meta| meta.applied);
     if let Some(applied) = last {
         let settled = stores
@@ -106,6 +139,7 @@ fn read(config: &ReplicaConfig, directory: &Path) -> Result<Survivor, StorageErr
         unconfirmed: index.saturating_sub(confirmed),
         zxid: state.zxid(),
         time: state.time(),
+        is_damaged: record.repair.is_some(),
     };
     Ok(Survivor { state, log_end })
 }

@@ -103,7 +103,14 @@ fn write(
     load_state(&store, &directory, 0)?;
     begin_log(config.data_dir.join("log"), applied)?;
     // Write the bootstrap file last, because no member starts from a directory without it.
-    let record = BootstrapRecord { cluster, id: member, incarnation_id, incarnation_ids, is_member: true };
+    let record = BootstrapRecord {
+        cluster,
+        id: member,
+        incarnation_id,
+        incarnation_ids,
+        is_member: true,
+        repair: None,
+    };
     bootstrap_file::write(&DiskFiles, &config.data_dir, &record).map_err(BootstrapError::from)?;
     Ok(restored)
 }

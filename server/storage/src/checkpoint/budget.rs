@@ -87,8 +87,13 @@ impl DiskBudget {
 
     /// Returns whether a compaction is worthwhile and fits on the disk.
     pub fn should_compact(&self, live: u64, stored: u64) -> bool {
+        self.can_compact(live) && self.shortfall(live, stored).is_some()
+    }
+
+    /// Returns whether a compaction fits on the disk.
+    pub fn can_compact(&self, live: u64) -> bool {
         let is_delayed = self.usage().failed_at.is_some_and(|at| at.elapsed() < RETRY_DELAY);
-        !is_delayed && self.shortfall(live, stored) == Some(0)
+        !is_delayed && self.missing(live) == 0
     }
 
     /// Returns how many more free bytes a compaction needs, or `None` if it would reclaim too little.
@@ -99,9 +104,13 @@ impl DiskBudget {
             Pressure::Moderate => (live / 2).max(32 << 20),
             Pressure::Severe => (live / 16).max(8 << 20),
         };
-        let (full, usage) = (full_bytes(live), self.usage());
-        let needed = full + self.configured / LOG_RESERVE_DIVISOR;
-        (stored > full + usage.overhead + garbage_min).then_some(needed.saturating_sub(usage.free))
+        let overhead = self.usage().overhead;
+        (stored > full_bytes(live) + overhead + garbage_min).then(|| self.missing(live))
+    }
+
+    /// Returns how many more free bytes a compaction needs.
+    pub fn missing(&self, live: u64) -> u64 {
+        (full_bytes(live) + self.configured / LOG_RESERVE_DIVISOR).saturating_sub(self.free())
     }
 
     pub(super) fn directory(&self) -> &Path {

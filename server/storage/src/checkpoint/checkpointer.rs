@@ -98,9 +98,8 @@ impl Checkpointer {
     ///
     /// # Errors
     ///
-    /// After an `Io` or `Damaged` error, the member must stop, because the contents of the disk are unknown.
-    /// A retry would not be safe either: the in-memory state may no longer track which records the failed
-    /// checkpoint had to write.
+    /// After [damage](CheckpointError::damage), the next checkpoint must be a full one. After any other `Io` error,
+    /// the member must stop, because the contents of the disk are unknown.
     ///
     /// A `Superseded` error is harmless. It means that a snapshot has replaced both the checkpoint and the
     /// state.
@@ -167,28 +166,35 @@ fn write_checkpoint(
     source: &dyn FrozenSource,
 ) -> Result<Option<CheckpointMeta>, CheckpointError> {
     let Some(meta) = source.begin() else { return Ok(None) };
-    match drain(store, source, &meta) {
-        Ok(()) => Ok(Some(meta)),
-        Err(error) => {
-            source.abandon();
-            Err(error)
-        }
-    }
-}
-
-fn drain(
-    store: &dyn CheckpointStore,
-    source: &dyn FrozenSource,
-    meta: &CheckpointMeta,
-) -> Result<(), CheckpointError> {
-    if let Some(full) = source.full()
-        && compact(store, full, meta)?
-    {
-        // The new checkpoint includes the changed records. Reading them marks them as clean.
+    let written = write(store, source, &meta);
+    if written.as_ref().is_err_and(|error| error.damage().is_none()) {
+        source.abandon();
+    } else if !matches!(written, Ok(Written::Changes)) {
+        // A full checkpoint includes the changed records, or will. Reading them marks them as clean.
         while !source.chunk(CHUNK).is_empty() {
             std::thread::yield_now();
         }
-        return Ok(());
+    }
+    written.map(|_| Some(meta))
+}
+
+enum Written {
+    Changes,
+    Everything,
+}
+
+fn write(
+    store: &dyn CheckpointStore,
+    source: &dyn FrozenSource,
+    meta: &CheckpointMeta,
+) -> Result<Written, CheckpointError> {
+    if let Some(full) = source.full() {
+        if compact(store, full, meta)? {
+            return Ok(Written::Everything);
+        }
+        if full.is_required() {
+            return Err(CheckpointError::damaged(full.budget().directory(), "no space to rewrite it"));
+        }
     }
     let ticket = store.begin()?;
     loop {
@@ -198,5 +204,5 @@ fn drain(
         }
         store.stage(ticket, writes)?;
     }
-    store.commit(ticket, meta)
+    store.commit(ticket, meta).map(|()| Written::Changes)
 }

@@ -24,6 +24,11 @@ pub trait FullSource {
     /// Returns about `bytes_max` bytes of the next records in key order, or `None` after the last.
     fn records(&self, bytes_max: usize) -> Option<Vec<Record>>;
 
+    /// Returns whether the stored checkpoint is damaged, so that adding the changes to it is no alternative.
+    fn is_required(&self) -> bool {
+        false
+    }
+
     /// Discards the view, which may be partly read.
     fn discard(&self);
 }

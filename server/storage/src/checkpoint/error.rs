@@ -91,6 +91,22 @@ pub enum CheckpointError {
 }
 
 impl CheckpointError {
+    /// Describes the damage without advice, if the error means that stored data is corrupt or missing.
+    pub fn damage(&self) -> Option<String> {
+        match self {
+            CheckpointError::Damaged { directory, what } => {
+                Some(format!("the checkpoint in {} is damaged: {what}", directory.display()))
+            }
+            CheckpointError::DamagedFile { path, offset, what } => {
+                Some(format!("{} is damaged at offset {offset}: {what}", path.display()))
+            }
+            CheckpointError::Io { source, .. } => {
+                crate::files::is_data_lost(source).then(|| self.to_string())
+            }
+            _ => None,
+        }
+    }
+
     pub(crate) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> CheckpointError {
         let path = path.to_path_buf();
         move |source| CheckpointError::Io { action, path, source }

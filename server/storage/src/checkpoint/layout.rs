@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use super::database::{Database, sync_directory};
 use super::error::CheckpointError;
 use super::{manifest, runs};
+use crate::damaged_files;
 use crate::files::{self, DiskFiles, Files};
 
 pub(super) const CURRENT: &str = "CURRENT";
@@ -25,8 +26,11 @@ pub(super) fn remove_unfinished(path: &Path) {
     }
 }
 
-pub(super) fn is_ours(name: &str) -> bool {
-    name == CURRENT || name == manifest::NAME || name.starts_with("checkpoint-")
+/// Moves the store's files to a new subdirectory, and returns its path.
+pub(super) fn set_aside(directory: &Path) -> io::Result<PathBuf> {
+    let is_ours = |name: &str| name == CURRENT || name == manifest::NAME || name.starts_with("checkpoint-");
+    let target = damaged_files::path(directory, damaged_files::next_number(&DiskFiles, directory)?);
+    damaged_files::set_aside(&DiskFiles, directory, &target, is_ours).map(|()| target)
 }
 
 pub(super) fn name_of(number: u64) -> String {

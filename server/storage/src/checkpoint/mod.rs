@@ -30,7 +30,8 @@ mod runs;
 mod sled_store;
 
 use std::ops::ControlFlow;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use quorate_core::record::RecordWrite;
 
@@ -96,6 +97,11 @@ pub trait CheckpointStore: Send + Sync + 'static {
     /// Visits the durable checkpoint's records in the order of their keys.
     fn visit(&self, visitor: RecordVisitor<'_>) -> Result<(), CheckpointError>;
 
+    /// Reads the durable checkpoint from the disk, and fails if it is damaged.
+    fn verify(&self) -> Result<(), CheckpointError> {
+        self.visit(&mut |_, _| ControlFlow::Continue(()))
+    }
+
     /// Returns the disk space that the durable checkpoint takes, including overwritten and deleted records.
     fn disk_bytes(&self) -> u64 {
         0
@@ -112,6 +118,29 @@ pub trait CheckpointStore: Send + Sync + 'static {
     /// Begins a complete new checkpoint next to the current one, for example to receive a snapshot from a
     /// peer.
     fn begin_replacement(&self) -> Result<Box<dyn Replacement>, CheckpointError>;
+}
+
+/// A kind of [`CheckpointStore`].
+pub trait CheckpointBackend: Send + Sync {
+    /// Opens or creates the store in `directory`.
+    fn open(&self, directory: &Path) -> Result<Arc<dyn CheckpointStore>, CheckpointError>;
+
+    /// Empties the closed store in `directory`, and returns where its files are kept.
+    fn set_aside(&self, directory: &Path) -> Result<PathBuf, CheckpointError>;
+}
+
+/// The backend of [`SledCheckpoints`].
+#[derive(Clone, Copy, Debug)]
+pub struct Sled;
+
+impl CheckpointBackend for Sled {
+    fn open(&self, directory: &Path) -> Result<Arc<dyn CheckpointStore>, CheckpointError> {
+        Ok(Arc::new(SledCheckpoints::open(directory)?))
+    }
+
+    fn set_aside(&self, directory: &Path) -> Result<PathBuf, CheckpointError> {
+        layout::set_aside(directory).map_err(CheckpointError::io("set aside the files in", directory))
+    }
 }
 
 /// A complete new checkpoint under construction. The current checkpoint is unaffected until

@@ -29,8 +29,8 @@ use super::database::{Database, collect_garbage, sync_directory};
 use super::error::CheckpointError;
 use super::full_writer::FullWriter;
 use super::layout::{
-    CURRENT, begin_first, checkpoints_in, is_ours, make_directory, name_of, publish_run, read_current,
-    remove_others, remove_unfinished, write_current,
+    CURRENT, begin_first, checkpoints_in, make_directory, name_of, publish_run, read_current, remove_others,
+    remove_unfinished, write_current,
 };
 use super::manifest::{self, Manifest};
 use super::runs::{self, RUNS_MAX, RunWriter};
@@ -66,6 +66,9 @@ struct Current {
     number: u64,
     /// The metadata of the last committed checkpoint.
     meta: Option<CheckpointMeta>,
+    /// The metadata in sled, which is older if there are runs. sled hides some damage by reverting to an earlier
+    /// state, which changes this.
+    sled_meta: Option<CheckpointMeta>,
     /// The numbers of the sorted run files, whose changes override the records in sled.
     runs: Range<u32>,
     /// The total size of the database and the runs.
@@ -121,11 +124,10 @@ impl SledCheckpoints {
         runs::remove_all_but(directory, &runs)?;
         remove_others(directory, number)?;
         let database = Database::open(&path)?;
-        let meta = match manifest {
-            Some(manifest) => Some(manifest.meta),
-            None => database.meta()?,
-        };
-        let current = Current { number, meta, runs, disk_bytes: 0, ticket: 0, staged: Staged::default() };
+        let sled_meta = database.meta()?;
+        let meta = manifest.map(|manifest| manifest.meta).or_else(|| sled_meta.clone());
+        let current =
+            Current { number, meta, sled_meta, runs, disk_bytes: 0, ticket: 0, staged: Staged::default() };
         let shared = Shared {
             directory: directory.to_path_buf(),
             open: Mutex::new(Some(Arc::new(database))),
@@ -135,23 +137,6 @@ impl SledCheckpoints {
         };
         shared.measure()?;
         Ok(SledCheckpoints(Arc::new(shared)))
-    }
-
-    /// Moves the store's files to a new `damaged-<n>` subdirectory and returns its path. The store is then
-    /// empty, so use this only if the state can be rebuilt. The subdirectory is never deleted automatically.
-    /// The store must not be open.
-    pub fn set_aside(directory: &Path) -> Result<PathBuf, CheckpointError> {
-        let free = (1_u32..).map(|number| directory.join(format!("damaged-{number}")));
-        let aside = free.into_iter().find(|path| !path.exists()).expect("an unused directory name exists");
-        DiskFiles.create_directory(&aside).map_err(CheckpointError::io("create", &aside))?;
-        let names = DiskFiles.list(directory).map_err(CheckpointError::io("list", directory))?;
-        for name in names.iter().filter(|name| is_ours(name)) {
-            let path = directory.join(name);
-            DiskFiles.rename(&path, &aside.join(name)).map_err(CheckpointError::io("move aside", &path))?;
-        }
-        sync_directory(&aside)?;
-        sync_directory(directory)?;
-        Ok(aside)
     }
 
     fn current(&self) -> MutexGuard<'_, Current> {
@@ -166,7 +151,8 @@ impl SledCheckpoints {
             let database = shared.database()?;
             if let Some(writes) = plan(&database, &staged.changes, shared.batch_bytes)? {
                 database.commit(writes, meta)?;
-                self.current().meta = Some(meta.clone());
+                let mut current = self.current();
+                (current.meta, current.sled_meta) = (Some(meta.clone()), Some(meta.clone()));
                 return Ok(());
             }
         }
@@ -218,13 +204,13 @@ impl Shared {
         if let Some(database) = &*open {
             return Ok(database.clone());
         }
-        let (number, meta, runs) = {
+        let (number, meta) = {
             let current = self.current();
-            (current.number, current.meta.clone(), current.runs.clone())
+            (current.number, current.sled_meta.clone())
         };
         let path = self.directory.join(name_of(number));
         let database = Database::open(&path)?;
-        if runs.is_empty() && database.meta()? != meta {
+        if database.meta()? != meta {
             return Err(CheckpointError::damaged(
                 &path,
                 "the checkpoint's metadata changed while the database was closed",
@@ -374,6 +360,21 @@ impl CheckpointStore for SledCheckpoints {
         })
     }
 
+    fn verify(&self) -> Result<(), CheckpointError> {
+        self.release_resources();
+        for path in self.paths() {
+            DiskFiles.open(&path).map_err(CheckpointError::io("open", &path))?.evict_cache();
+        }
+        let directory = &self.0.directory;
+        let (number, manifest) = (read_current(directory)?, Manifest::read(directory)?);
+        let current = self.current();
+        if number != Some(current.number) || manifest.is_some_and(|stored| stored.runs != current.runs) {
+            return Err(CheckpointError::damaged(directory, "its list of files is outdated"));
+        }
+        drop(current);
+        self.visit(&mut |_, _| ControlFlow::Continue(()))
+    }
+
     fn release_resources(&self) {
         // Drop the database outside the lock: closing sled writes to disk and waits for its threads.
         let database = self.0.open().take();
@@ -384,7 +385,7 @@ impl CheckpointStore for SledCheckpoints {
     fn begin_replacement(&self) -> Result<Box<dyn Replacement>, CheckpointError> {
         let directory = &self.0.directory;
         let newest = checkpoints_in(directory)?.into_keys().max().unwrap_or(0);
-        let number = newest + 1;
+        let number = newest.max(self.current().number) + 1;
         let path = directory.join(name_of(number));
         let writer = Some(FullWriter::create(&path).inspect_err(|_| remove_unfinished(&path))?);
         Ok(Box::new(SledReplacement { shared: self.0.clone(), number, writer, sealed: None, is_kept: false }))
@@ -426,7 +427,7 @@ impl Replacement for SledReplacement {
         let old = {
             let mut current = self.shared.current();
             current.ticket += 1;
-            (current.meta, current.runs) = (Some(meta), runs.clone());
+            (current.sled_meta, current.meta, current.runs) = (Some(meta.clone()), Some(meta), runs.clone());
             std::mem::replace(&mut current.number, self.number)
         };
         if runs.is_empty() {

@@ -50,11 +50,20 @@ pub trait File: Send + Sync {
     /// Returns the file's length in bytes.
     fn length(&self) -> io::Result<u64>;
     /// Reads at `offset` until `buffer` is full or the file ends. Returns the number of bytes read.
+    /// Fails with `InvalidData` if a sector is unreadable.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize>;
     /// Writes all of `bytes` at `offset`, growing the file as needed.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
     /// Makes everything written so far durable.
     fn sync(&self) -> io::Result<()>;
+    /// Drops the file from the page cache if possible, so that the next read shows what the disk holds.
+    fn evict_cache(&self) {}
+}
+
+/// Returns whether `error` means that stored data is gone: its file is missing, too short or unreadable.
+pub fn is_data_lost(error: &io::Error) -> bool {
+    use io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
+    matches!(error.kind(), NotFound | UnexpectedEof | InvalidData)
 }
 
 /// Reads exactly `length` bytes at `offset`, or fails with `UnexpectedEof`.

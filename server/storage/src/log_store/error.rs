@@ -82,6 +82,21 @@ pub enum LogError {
 }
 
 impl LogError {
+    /// Describes the damage without advice, if the error means that stored data is corrupt or missing.
+    pub fn damage(&self) -> Option<String> {
+        match self {
+            LogError::Damaged { path, offset, what } => {
+                Some(format!("{} is damaged at offset {offset}: {what}", path.display()))
+            }
+            LogError::Shortened { path, offset, .. } => {
+                Some(format!("{} is damaged at offset {offset}: the log has lost its end", path.display()))
+            }
+            LogError::Missing { path, .. } => Some(format!("{} is missing", path.display())),
+            LogError::Io { source, .. } => crate::files::is_data_lost(source).then(|| self.to_string()),
+            LogError::UnknownFormat { .. } | LogError::NotEmpty { .. } => None,
+        }
+    }
+
     pub(super) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> LogError {
         let path = path.to_path_buf();
         move |source| LogError::Io { action, path, source }

@@ -10,19 +10,21 @@
 //!
 //! - Nothing is reported as durable before it has been synced. A vote is not even readable until then.
 //! - After a failed write or sync, nothing more is written and every later write returns that error.
-//! - A log that ends before its recorded [`synced_end`] does not open.
+//! - A log that ends before its recorded [synced end](side_files) does not open.
 //! - Indexes are contiguous. An append that would leave a gap or overwrite an entry is rejected.
 //! - The disk holds only the segments that contain unpurged entries, plus at most one other segment.
 
 pub mod error;
 pub mod format;
 mod locations;
+mod maintenance;
 mod reader;
 mod recovery;
+mod sector_file;
 mod segment;
+mod side_files;
 mod state;
 mod sync_times;
-mod synced_end;
 mod tail;
 mod view;
 mod window;
@@ -40,14 +42,16 @@ use prometheus::Histogram;
 use tokio::sync::{mpsc, oneshot};
 
 pub use error::LogError;
+pub use maintenance::{DamagedSegment, LogMaintenance};
 pub use reader::{LogReader, LogStats};
-pub use synced_end::synced_end_path;
+pub use side_files::{synced_end_path, vote_path};
 
 use self::format::SegmentHeader;
+use self::side_files::SideFiles;
 use self::state::State;
-use self::synced_end::SyncedEnd;
 use self::view::View;
 use self::writer::{Job, Writer, begin_segment, lock};
+use crate::damaged_files;
 use crate::files::{DiskFiles, Files};
 use crate::types::{Entry, IoFlushed, LogId, LogState, TypeConfig, Vote};
 
@@ -110,6 +114,8 @@ pub enum OpenMode {
     /// Open an existing member's log. Fails if the log is missing or empty, because that means that the
     /// member has lost its vote and entries.
     Existing,
+    /// Open the log of a member under repair. If there is none, create one with the vote from the vote file.
+    Repair,
 }
 
 impl LogOptions {
@@ -133,11 +139,14 @@ pub struct LogOpened {
     /// The file and offset at which a torn batch was truncated, if any. That batch was never reported as
     /// durable.
     pub cut: Option<(PathBuf, u64)>,
+    /// The damage to the vote file, if it was rewritten from the log.
+    pub repaired: Option<String>,
 }
 
 /// A member's log. Implements openraft's [`RaftLogStorage`].
 pub struct LogStore {
     view: Arc<Mutex<View>>,
+    side_files: Arc<SideFiles>,
     worker: Worker,
 }
 
@@ -158,33 +167,50 @@ impl LogStore {
     pub fn open(options: LogOptions, begin: OpenMode) -> Result<(LogStore, LogOpened), LogError> {
         let files = options.files.clone();
         let directory = options.directory.clone();
-        let recovered = recovery::recover(files.as_ref(), &directory, options.growth_bytes)?;
-        let mut opened = LogOpened::default();
-        let (state, locations, mut segments, active, next_sequence) = match (recovered, begin) {
-            (Some(_), OpenMode::New) => return Err(LogError::NotEmpty { path: directory }),
-            (None, OpenMode::Existing) => {
+        let side_files = Arc::new(SideFiles::new(&files, &directory));
+        let synced = side_files.read_synced_end()?;
+        let recovered = recovery::recover(files.as_ref(), &directory, options.growth_bytes, synced)?;
+        let (copied_vote, repaired) = match side_files.read_vote() {
+            Ok(vote) => (vote, None),
+            Err(error) => (None, Some(error.damage().ok_or(error)?)),
+        };
+        let mut opened = LogOpened { cut: None, repaired };
+        let (state, locations, mut segments, active, next_sequence) = match (recovered, begin, copied_vote) {
+            (Some(_), OpenMode::New, _) => return Err(LogError::NotEmpty { path: directory }),
+            (None, OpenMode::Existing, _) | (None, OpenMode::Repair, None) => {
                 let what =
                     "this member is already initialised, so it must have a log with its votes and entries"
                         .into();
                 return Err(LogError::Missing { path: directory, what });
             }
-            (Some(found), OpenMode::Existing) => {
+            (Some(found), ..) => {
                 opened.cut = found.cut;
                 (found.state, found.locations, found.sealed, found.active, found.next_sequence)
             }
-            (None, OpenMode::New) => {
+            (None, _, vote) => {
                 make_directory(files.as_ref(), &directory)?;
-                let header = SegmentHeader { number: 1, first_sequence: 1 };
-                let active = begin_segment(&options, header, &State::default())?;
-                (State::default(), Default::default(), Default::default(), active, 2)
+                let state = State { vote, ..State::default() };
+                let active = begin_segment(&options, SegmentHeader { number: 1, first_sequence: 1 }, &state)?;
+                (state, Default::default(), Default::default(), active, 2)
             }
         };
         segments.push_back(active.segment.clone());
         let view = View::new(state.clone(), locations, segments, options.cache_bytes);
         let view = Arc::new(Mutex::new(view));
         let mode = options.writer.clone();
-        let synced_end = SyncedEnd::create(files.as_ref(), &directory, next_sequence - 1)?;
-        let writer = Writer::new(options, view.clone(), active, state, next_sequence, synced_end);
+        // A crash can leave either copy of the vote behind the other.
+        let newer_vote = copied_vote.filter(|_| copied_vote > state.vote);
+        side_files.synced_end.set([next_sequence - 1])?;
+        side_files.synced_end.create()?;
+        side_files.set_vote(newer_vote.or(state.vote))?;
+        if copied_vote.is_some() || opened.repaired.is_some() {
+            side_files.vote.create()?;
+        }
+        let mut writer = Writer::new(options, view.clone(), active, state, next_sequence, side_files.clone());
+        if let Some(vote) = newer_vote {
+            writer.process(&mut vec![Job::Vote { vote, done: oneshot::channel().0 }]);
+            lock(&view).check().map_err(LogError::io("store the vote in", &directory))?;
+        }
         let worker = match mode {
             WriterMode::Inline => Worker::Inline(Box::new(Mutex::new(writer))),
             WriterMode::Task(TaskHooks { spawn, pause }) => {
@@ -201,12 +227,31 @@ impl LogStore {
                 Worker::Thread { queue: Some(sender), thread: Some(thread) }
             }
         };
-        Ok((LogStore { view, worker }, opened))
+        Ok((LogStore { view, side_files, worker }, opened))
     }
 
     /// Returns a reader for the log's entries and statistics.
     pub fn reader(&self) -> LogReader {
         LogReader { view: self.view.clone() }
+    }
+
+    /// Returns a handle that remains usable while Raft owns the log.
+    pub fn maintenance(&self) -> LogMaintenance {
+        let queue = self.queue().map(mpsc::Sender::downgrade);
+        LogMaintenance { view: self.view.clone(), side_files: self.side_files.clone(), queue }
+    }
+
+    /// Returns whether the closed log in `directory` has an intact vote file.
+    pub fn has_vote_file(files: &Arc<dyn Files>, directory: &Path) -> bool {
+        matches!(SideFiles::new(files, directory).read_vote(), Ok(Some(_)))
+    }
+
+    /// Moves the segments of the closed log in `directory` to `target`. Repeat this after a crash.
+    pub fn set_aside(files: &Arc<dyn Files>, directory: &Path, target: &Path) -> Result<(), LogError> {
+        let is_segment = |name: &str| segment::parse_file_name(name).is_some();
+        damaged_files::set_aside(files.as_ref(), directory, target, is_segment)
+            .map_err(LogError::io("move the log to", target))?;
+        SideFiles::new(files, directory).synced_end.create()
     }
 
     /// Persists the commit index now, instead of with the next append. Call this on graceful shutdown: at the
@@ -263,14 +308,9 @@ impl LogStore {
     ///
     /// If the future is dropped, either both steps have happened or neither has.
     async fn send(&mut self, job: Job, accept: impl FnOnce(&mut View) -> io::Result<()>) -> io::Result<()> {
-        let queue = match &self.worker {
-            Worker::Thread { queue, .. } => queue.as_ref(),
-            Worker::Task(queue) => Some(queue),
-            Worker::Inline(_) => None,
-        };
         match &self.worker {
             Worker::Thread { .. } | Worker::Task(_) => {
-                let queue = queue.ok_or_else(writer_gone)?;
+                let queue = self.queue().ok_or_else(writer_gone)?;
                 let permit = queue.reserve().await.map_err(|_| writer_gone())?;
                 self.accept(accept)?;
                 permit.send(job);
@@ -282,6 +322,14 @@ impl LogStore {
             }
         }
         Ok(())
+    }
+
+    fn queue(&self) -> Option<&mpsc::Sender<Job>> {
+        match &self.worker {
+            Worker::Thread { queue, .. } => queue.as_ref(),
+            Worker::Task(queue) => Some(queue),
+            Worker::Inline(_) => None,
+        }
     }
 
     /// Applies `change` to the in-memory view of the log that readers use. Fails if an earlier write has

@@ -99,13 +99,19 @@ impl LogReader {
     /// least one entry if any is available.
     pub fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let found = lock(&self.view).find(range, bytes_max)?;
-        load(found)
+        Ok(load(found)?)
     }
 
     /// Like [`LogReader::read`], but does not block the calling thread.
     pub async fn fetch(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let found = lock(&self.view).find(range, bytes_max)?;
-        if found.on_disk.is_empty() { load(found) } else { blocking_io(|| load(found)).await }
+        let loaded = if found.on_disk.is_empty() { load(found) } else { blocking_io(|| load(found)).await };
+        Ok(loaded.inspect_err(|error| lock(&self.view).is_damaged |= error.damage().is_some())?)
+    }
+
+    /// Returns whether [`LogReader::fetch`] has found damage, which stops Raft.
+    pub fn is_damaged(&self) -> bool {
+        lock(&self.view).is_damaged
     }
 
     fn vote(&self) -> Option<Vote> {
@@ -122,7 +128,7 @@ impl LogReader {
     }
 }
 
-fn load(found: Found) -> io::Result<Vec<Entry>> {
+fn load(found: Found) -> Result<Vec<Entry>, LogError> {
     let mut entries = Vec::with_capacity(found.on_disk.len() + found.cached.len());
     let mut rest = found.on_disk.as_slice();
     while let Some((segment, first)) = rest.first() {

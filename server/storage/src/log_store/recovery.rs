@@ -9,7 +9,7 @@
 //! - A crash occurred after a segment was created, but before the previous one received its *seal*, the
 //!   record that ends a segment. The new segment holds no acknowledged data and is removed.
 //!
-//! [`super::tail`] explains how a torn write is distinguished from corruption, and [`super::synced_end`] how it
+//! [`super::tail`] explains how a torn write is distinguished from corruption, and [`super::side_files`] how it
 //! is distinguished from a lost end.
 //!
 //! Recovered data may exist only in the page cache, if the previous process was killed before a sync or its
@@ -36,7 +36,6 @@ use super::format::{
 use super::locations::{Location, Locations};
 use super::segment::{self, ActiveSegment, PAGE, Segment};
 use super::state::State;
-use super::synced_end::SyncedEnd;
 use super::tail::{self, Tail};
 use super::window::Window;
 use crate::files::Files;
@@ -57,8 +56,13 @@ pub struct Recovered {
     pub cut: Option<(PathBuf, u64)>,
 }
 
-/// Recovers the log in `directory`. Returns `None` if there are no segments.
-pub fn recover(files: &dyn Files, directory: &Path, growth: u64) -> Result<Option<Recovered>, LogError> {
+/// Recovers the log in `directory`. It must include batch `synced`. Returns `None` if there are no segments.
+pub fn recover(
+    files: &dyn Files,
+    directory: &Path,
+    growth: u64,
+    synced: u64,
+) -> Result<Option<Recovered>, LogError> {
     let mut segments = open_segments(files, directory)?;
     let mut replay = Replay::default();
     let mut cut = None;
@@ -68,6 +72,7 @@ pub fn recover(files: &dyn Files, directory: &Path, growth: u64) -> Result<Optio
         let is_before_last = position + 2 == segments.len();
         let segment = &mut segments[position];
         replay.segment(segment)?;
+        segment.end = replay.end;
         if replay.sealed {
             if is_last {
                 let path = directory.join(segment::file_name(segment.number + 1));
@@ -86,9 +91,7 @@ pub fn recover(files: &dyn Files, directory: &Path, growth: u64) -> Result<Optio
         }
         let tail = tail::classify(segment, replay.end, replay.next_sequence)?;
         // Check this before the tail is cleared, which would destroy what is left of the lost batches.
-        if let Some(synced) = SyncedEnd::read(files, directory)?
-            && synced >= replay.next_sequence
-        {
+        if synced >= replay.next_sequence {
             let last = replay.next_sequence - 1;
             return Err(LogError::Shortened { path: segment.path.clone(), offset: replay.end, last, synced });
         }
@@ -116,8 +119,23 @@ pub fn recover(files: &dyn Files, directory: &Path, growth: u64) -> Result<Optio
     }
     let Some(last) = segments.pop() else { return Ok(None) };
     files.sync_directory(directory).map_err(LogError::io("sync", directory))?;
-    let active = ActiveSegment { segment: last, end: replay.end, growth };
+    let active = ActiveSegment { segment: last, growth };
     replay.finish(directory, segments.into(), active, cut).map(Some)
+}
+
+/// Checks that the disk holds all batches that were written to `segment`. Later ones may be in progress.
+pub fn verify(segment: &mut Segment) -> Result<(), LogError> {
+    let length = segment.file.length().map_err(LogError::io("get the size of", &segment.path))?;
+    if length < segment.length {
+        return Err(LogError::damaged(&segment.path, length, "the file is truncated"));
+    }
+    segment.file.evict_cache();
+    let mut replay = Replay::default();
+    replay.segment(segment)?;
+    if replay.end < segment.end {
+        return Err(LogError::damaged(&segment.path, replay.end, "a synced batch is invalid"));
+    }
+    Ok(())
 }
 
 fn open_segments(files: &dyn Files, directory: &Path) -> Result<Vec<Segment>, LogError> {
@@ -138,7 +156,7 @@ fn open_segments(files: &dyn Files, directory: &Path) -> Result<Vec<Segment>, Lo
         }
         let file = files.open(&path).map_err(LogError::io("open", &path))?;
         let length = file.length().map_err(LogError::io("get the size of", &path))?;
-        segments.push(Segment { number, path, file, length, highest_index: None });
+        segments.push(Segment { number, path, file, length, end: 0, highest_index: None });
     }
     Ok(segments)
 }

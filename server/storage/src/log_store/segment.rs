@@ -41,6 +41,8 @@ pub struct Segment {
     pub file: Arc<dyn File>,
     /// The file's length in bytes, including preallocated zeros.
     pub length: u64,
+    /// The offset after the last batch. All later bytes are zero.
+    pub end: u64,
     /// The highest index of any entry written to this segment, including truncated entries.
     pub highest_index: Option<u64>,
 }
@@ -56,8 +58,6 @@ impl Segment {
 pub struct ActiveSegment {
     /// The underlying segment file.
     pub segment: Segment,
-    /// The offset of the next batch. All later bytes are zero.
-    pub end: u64,
     /// The file grows in steps of this many bytes.
     pub growth: u64,
 }
@@ -81,10 +81,10 @@ impl ActiveSegment {
             _ => {}
         }
         let file = files.create(&unfinished).map_err(LogError::io("create", &unfinished))?;
-        let segment = Segment { number: header.number, path, file, length: 0, highest_index: None };
-        let mut active = ActiveSegment { segment, end: 0, growth };
+        let segment = Segment { number: header.number, path, file, length: 0, end: 0, highest_index: None };
+        let mut active = ActiveSegment { segment, growth };
         active.append(&header.encode()).map_err(LogError::io("write", &active.segment.path))?;
-        debug_assert_eq!(active.end, SEGMENT_HEADER as u64);
+        debug_assert_eq!(active.segment.end, SEGMENT_HEADER as u64);
         Ok(active)
     }
 
@@ -104,7 +104,7 @@ impl ActiveSegment {
     /// If necessary, the file is first extended with zeros to a multiple of [`PAGE`]. A torn write therefore
     /// leaves zeros in place of the missing bytes, which lets recovery distinguish it from corruption.
     pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let end = self.end + bytes.len() as u64;
+        let end = self.segment.end + bytes.len() as u64;
         // Round up, so that the file length is a multiple of `PAGE` for any configured step.
         let growth = self.growth.next_multiple_of(PAGE).max(PAGE);
         let length =
@@ -114,8 +114,8 @@ impl ActiveSegment {
             self.segment.file.write_at(self.segment.length, &ZERO_BYTES[..count as usize])?;
             self.segment.length += count;
         }
-        self.segment.file.write_at(self.end, bytes)?;
-        self.end = end;
+        self.segment.file.write_at(self.segment.end, bytes)?;
+        self.segment.end = end;
         Ok(())
     }
 }

@@ -35,6 +35,8 @@ pub struct View {
     pub segments: VecDeque<Segment>,
     /// The write error that made the log unwritable, if any.
     pub failure: Option<Arc<str>>,
+    /// Whether a read has found a damaged entry.
+    pub is_damaged: bool,
     /// Bytes written since the log was opened.
     pub bytes_written: u64,
     /// When the writer began the batch that it is working on.
@@ -72,6 +74,7 @@ impl View {
             locations,
             segments,
             failure: None,
+            is_damaged: false,
             bytes_written: 0,
             writing: None,
             sync_times: SyncTimes::default(),

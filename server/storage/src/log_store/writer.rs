@@ -15,14 +15,14 @@ use quorate_runtime::log_throttle::SlowLog;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::LogOptions;
 use super::error::LogError;
 use super::format::{Batch, Control, Malformed, SegmentHeader};
 use super::locations::Location;
 use super::segment::{ActiveSegment, Segment};
+use super::side_files::SideFiles;
 use super::state::State;
-use super::synced_end::SyncedEnd;
 use super::view::View;
+use super::{LogOptions, WriterMode};
 use crate::types::{Entry, EntryPayload, IoFlushed, LogId, Vote};
 
 /// No more jobs are added to a batch once it has this many payload bytes. The limit bounds how long the
@@ -53,6 +53,8 @@ pub enum Job {
     Purge { upto: LogId },
     /// Persists the latest commit index without waiting for the next append. `done` receives the result.
     Flush { done: oneshot::Sender<io::Result<()>> },
+    /// Starts a new segment. `done` receives the result.
+    Rotate { done: oneshot::Sender<io::Result<()>> },
 }
 
 impl Job {
@@ -73,7 +75,7 @@ impl Job {
         match self {
             Job::Append { done, .. } => done.io_completed(result()),
             // Sending fails only if the caller has stopped waiting.
-            Job::Vote { done, .. } | Job::Flush { done } => drop(done.send(result())),
+            Job::Vote { done, .. } | Job::Flush { done } | Job::Rotate { done } => drop(done.send(result())),
             Job::Truncate { .. } | Job::Purge { .. } => {}
         }
     }
@@ -96,7 +98,7 @@ pub struct Writer {
     /// The log state after the last written batch. A new segment starts with this state.
     state: State,
     next_sequence: u64,
-    synced_end: Arc<SyncedEnd>,
+    side_files: Arc<SideFiles>,
     batch: Batch,
     effects: Vec<Effect>,
     slow: SlowLog,
@@ -110,7 +112,7 @@ impl Writer {
         active: ActiveSegment,
         state: State,
         next_sequence: u64,
-        synced_end: SyncedEnd,
+        side_files: Arc<SideFiles>,
     ) -> Writer {
         Writer {
             options,
@@ -118,7 +120,7 @@ impl Writer {
             active,
             state,
             next_sequence,
-            synced_end: Arc::new(synced_end),
+            side_files,
             batch: Batch::new(),
             effects: Vec::new(),
             slow: SlowLog::default(),
@@ -131,11 +133,11 @@ impl Writer {
     /// of milliseconds for a segment. A second thread closes deleted segments and syncs the record of the
     /// synced end, so that appends are not delayed.
     pub fn run(mut self, mut queue: mpsc::Receiver<Job>) {
-        let (synced_end, view) = (self.synced_end.clone(), self.view.clone());
+        let (side_files, view) = (self.side_files.clone(), self.view.clone());
         std::thread::scope(|scope| {
             let (closing, deleted) = std::sync::mpsc::sync_channel(CLOSING_MAX);
             let closer = std::thread::Builder::new().name("quorate-purge".into());
-            if let Err(error) = closer.spawn_scoped(scope, || run_background(deleted, &synced_end, &view)) {
+            if let Err(error) = closer.spawn_scoped(scope, || run_background(deleted, &side_files, &view)) {
                 tracing::warn!(%error, "failed to start the thread that closes purged log segments; purging will delay writes");
             }
             while let Some(job) = queue.blocking_recv() {
@@ -194,18 +196,24 @@ impl Writer {
         if self.next_sequence == first_sequence || is_injected(InjectedBug::SkipFsync) {
             return Ok(());
         }
-        self.synced_end.advance(self.next_sequence - 1)
+        self.side_files.synced_end.set([self.next_sequence - 1]).map(drop)
     }
 
     fn write(&mut self, jobs: &[Job]) -> Result<(), LogError> {
-        if self.active.end >= self.options.segment_bytes {
+        if self.active.segment.end >= self.options.segment_bytes
+            || jobs.iter().any(|job| matches!(job, Job::Rotate { .. }))
+        {
             self.rotate()?;
         }
         self.batch.clear(BUFFER_KEPT);
         self.batch.reserve(jobs.iter().map(Job::bytes).sum::<usize>() + BUFFER_SPARE);
         self.effects.clear();
         self.encode(jobs).map_err(|Malformed(what)| self.unencodable(what))?;
-        if !self.batch.is_empty() {
+        if jobs.iter().any(|job| matches!(job, Job::Vote { .. }))
+            && self.side_files.set_vote(self.state.vote)?
+        {
+            self.commit_batch_and_vote()?;
+        } else if !self.batch.is_empty() {
             self.commit_batch()?;
         }
         let mut view = lock(&self.view);
@@ -235,7 +243,7 @@ impl Writer {
     }
 
     fn encode(&mut self, jobs: &[Job]) -> Result<(), Malformed> {
-        let base = self.active.end;
+        let base = self.active.segment.end;
         for job in jobs {
             match job {
                 Job::Append { entries, .. } => {
@@ -274,7 +282,7 @@ impl Writer {
                         self.effects.push(Effect::PurgedBelow(upto.index + 1));
                     }
                 }
-                Job::Flush { .. } => {}
+                Job::Flush { .. } | Job::Rotate { .. } => {}
             }
         }
         let committed = lock(&self.view).state.committed;
@@ -289,13 +297,28 @@ impl Writer {
         Ok(())
     }
 
+    /// Syncs the batch and the vote file at the same time, so that an election on a slow disk waits for one sync.
+    fn commit_batch_and_vote(&mut self) -> Result<(), LogError> {
+        let side_files = self.side_files.clone();
+        std::thread::scope(|scope| {
+            let sync = || side_files.vote.sync();
+            let has_threads = matches!(self.options.writer, WriterMode::Thread);
+            let thread = has_threads.then(|| std::thread::Builder::new().spawn_scoped(scope, sync).ok());
+            self.commit_batch()?;
+            match thread.flatten() {
+                Some(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+                None => sync(),
+            }
+        })
+    }
+
     fn commit_batch(&mut self) -> Result<(), LogError> {
         let number = self.active.segment.number;
         let path = self.active.segment.path.clone();
         let bytes = self
             .batch
             .finish(number, self.next_sequence)
-            .map_err(|Malformed(what)| LogError::damaged(&path, self.active.end, what))?;
+            .map_err(|Malformed(what)| LogError::damaged(&path, self.active.segment.end, what))?;
         let timer = self.options.sync_histogram.as_ref().map(Histogram::start_timer);
         self.active.append(bytes).map_err(LogError::io("write", &path))?;
         if !is_injected(InjectedBug::SkipFsync) {
@@ -361,13 +384,13 @@ impl Writer {
     }
 }
 
-/// Closes `deleted` segments, and syncs `synced_end` periodically and when the writer stops.
-fn run_background(deleted: Receiver<Segment>, synced_end: &SyncedEnd, view: &Mutex<View>) {
+/// Closes `deleted` segments, and syncs the synced end periodically and when the writer stops.
+fn run_background(deleted: Receiver<Segment>, side_files: &SideFiles, view: &Mutex<View>) {
     let mut is_running = true;
     while is_running {
         is_running =
             deleted.recv_timeout(SYNCED_END_INTERVAL).map(drop) != Err(RecvTimeoutError::Disconnected);
-        if let Err(error) = synced_end.sync() {
+        if let Err(error) = side_files.synced_end.sync() {
             fail(view, error);
         }
     }

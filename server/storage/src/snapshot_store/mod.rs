@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use reader::SnapshotReader;
-pub use rebuild::{OpenCheckpoints, OpenedCheckpoint, open_or_rebuild};
+pub use rebuild::{OpenedCheckpoint, open_or_rebuild};
 pub use receiver::{ReceivedSnapshot, SnapshotReceiver};
 
 use crate::checkpoint::{CheckpointError, CheckpointMeta, CheckpointStore, DiskBudget, try_visit};
@@ -87,8 +87,8 @@ impl SnapshotStore {
             match self.verify(&path) {
                 Ok(found) if found == meta => return Ok(SnapshotFile { path, meta }),
                 // The existing file is different or corrupt, so replace it.
-                Ok(_) | Err(CheckpointError::DamagedFile { .. }) => {}
-                Err(error) => return Err(error),
+                Ok(_) => {}
+                Err(error) => _ = error.damage().ok_or(error)?,
             }
         }
         let temporary = files::temporary_name(&path);
@@ -126,7 +126,7 @@ impl SnapshotStore {
             let path = self.directory.join(name);
             match self.verify(&path) {
                 Ok(meta) => return Ok(Some(SnapshotFile { path, meta })),
-                Err(error @ CheckpointError::DamagedFile { .. }) => {
+                Err(error) if error.damage().is_some() => {
                     tracing::warn!("skipping a corrupt snapshot: {error}")
                 }
                 Err(error) => return Err(error),

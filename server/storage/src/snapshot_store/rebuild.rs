@@ -11,13 +11,9 @@ use quorate_core::state::State;
 
 use super::{SnapshotReceiver, SnapshotStore};
 use crate::checkpoint::{
-    CheckpointError, CheckpointMeta, CheckpointStore, SledCheckpoints, check_covers_purged, load_state,
+    CheckpointBackend, CheckpointError, CheckpointMeta, CheckpointStore, check_covers_purged, load_state,
 };
 use crate::types::LogId;
-
-/// A function that opens the checkpoint store in a directory.
-pub type OpenCheckpoints =
-    Arc<dyn Fn(&Path) -> Result<Arc<dyn CheckpointStore>, CheckpointError> + Send + Sync>;
 
 /// An open checkpoint store and the state loaded from it.
 pub struct OpenedCheckpoint {
@@ -25,6 +21,8 @@ pub struct OpenedCheckpoint {
     pub store: Arc<dyn CheckpointStore>,
     /// The loaded state and its metadata, or `None` if there is no checkpoint yet.
     pub loaded: Option<(State, CheckpointMeta)>,
+    /// The damage, if the checkpoint was rebuilt.
+    pub repaired: Option<String>,
 }
 
 /// Opens and loads the checkpoint in `directory`, rebuilding it if it is corrupt. `log_purged` is the last
@@ -36,7 +34,7 @@ pub struct OpenedCheckpoint {
 /// Fails with `Damaged` or `DamagedFile` if the checkpoint is corrupt or older than `log_purged`, and cannot
 /// be rebuilt.
 pub fn open_or_rebuild(
-    checkpoints: &OpenCheckpoints,
+    checkpoints: &dyn CheckpointBackend,
     directory: &Path,
     snapshots: &SnapshotStore,
     log_purged: Option<LogId>,
@@ -44,21 +42,21 @@ pub fn open_or_rebuild(
 ) -> Result<OpenedCheckpoint, CheckpointError> {
     let error = match open(checkpoints, directory, log_purged, index_seed) {
         Ok(opened) => return Ok(opened),
-        Err(error @ (CheckpointError::Damaged { .. } | CheckpointError::DamagedFile { .. })) => error,
-        Err(error) => return Err(error),
+        Err(error) => error,
     };
+    let Some(damage) = error.damage() else { return Err(error) };
     let file = snapshots
         .newest()?
         .filter(|file| check_covers_purged(Some(&file.meta), log_purged, directory).is_ok());
     if file.is_none() && log_purged.is_some() {
         return Err(error);
     }
-    let aside = SledCheckpoints::set_aside(directory)?;
-    tracing::error!(kept = %aside.display(), "moved a damaged checkpoint aside: {error}");
-    let store = checkpoints(directory)?;
+    let aside = checkpoints.set_aside(directory)?;
+    tracing::error!(kept = %aside.display(), "moved a damaged checkpoint aside: {damage}");
+    let store = checkpoints.open(directory)?;
     let Some(file) = file else {
-        tracing::warn!("rebuilding the state by replaying the full log");
-        return Ok(OpenedCheckpoint { store, loaded: None });
+        tracing::warn!("rebuilding the state from the start of the log");
+        return Ok(OpenedCheckpoint { store, loaded: None, repaired: Some(damage) });
     };
     tracing::warn!(file = %file.path.display(), "rebuilding the state from a snapshot and the log entries after it");
     let mut reader = snapshots.reader(&file.path)?;
@@ -68,17 +66,17 @@ pub fn open_or_rebuild(
         receiver.piece(piece)?;
     }
     let loaded = receiver.finish()?.install()?;
-    Ok(OpenedCheckpoint { store, loaded: Some(loaded) })
+    Ok(OpenedCheckpoint { store, loaded: Some(loaded), repaired: Some(damage) })
 }
 
 fn open(
-    checkpoints: &OpenCheckpoints,
+    checkpoints: &dyn CheckpointBackend,
     directory: &Path,
     log_purged: Option<LogId>,
     index_seed: u64,
 ) -> Result<OpenedCheckpoint, CheckpointError> {
-    let store = checkpoints(directory)?;
+    let store = checkpoints.open(directory)?;
     let loaded = load_state(store.as_ref(), directory, index_seed)?;
     check_covers_purged(loaded.as_ref().map(|(_, meta)| meta), log_purged, directory)?;
-    Ok(OpenedCheckpoint { store, loaded })
+    Ok(OpenedCheckpoint { store, loaded, repaired: None })
 }

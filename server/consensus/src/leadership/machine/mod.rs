@@ -11,7 +11,8 @@
 //!     Leading: sends heartbeats. A hand-over or a suspension pauses it, and it resumes unless it was replaced.
 //! ```
 //!
-//! Raft grants, stores and counts the real votes, so a wrong decision here can only cause or delay an election.
+//! Raft grants, stores and counts the real votes, so a wrong decision here can only cause or delay an election. The
+//! exception is a member under [repair](crate::repair), which must neither vote nor campaign.
 //!
 //! - [`Machine::poll`] returns a deadline in every state.
 //! - The log position, the voters and the timeouts come from the caller's [`View`] each time.
@@ -63,6 +64,7 @@ pub(crate) struct Machine {
     suspension: Option<(StaleReason, Time)>,
     cooldown_until: Time,
     is_retired: bool,
+    is_repairing: bool,
     /// The votes that wait for this member's disk. That delay is its own, and no reason to suspect another member.
     pending_votes: u32,
     /// The reason for this member's latest or next candidacy.
@@ -94,6 +96,7 @@ impl Machine {
             suspension: None,
             cooldown_until: Time::ZERO,
             is_retired: false,
+            is_repairing: false,
             pending_votes: 0,
             reason: Reason::Startup,
             announced: Ballot::default(),
@@ -167,6 +170,7 @@ impl Machine {
                 }
             }
             Event::Recovered => self.suspension = None,
+            Event::Repairing(is_repairing) => self.is_repairing = is_repairing,
             Event::Retire => self.is_retired = true,
         }
         (self.ballot, self.suspension()) != before || !self.actions.is_empty() || self.is_campaigning()
@@ -203,6 +207,7 @@ impl Machine {
             Role::Following | Role::Leading(_) => view.last_log,
         };
         if view.is_disk_stalled
+            || !self.may_vote()
             || self.pending_votes > 0
             || request.last_log < required
             || request.ballot < self.ballot
@@ -254,6 +259,16 @@ impl Machine {
         self.lease.as_ref().is_some_and(|lease| lease.receiving_at.is_some())
     }
 
+    /// Returns whether this member may lack entries that it has acknowledged.
+    pub fn is_repairing(&self) -> bool {
+        self.is_repairing
+    }
+
+    /// Returns whether this member may vote for a candidate, or confirm a leader.
+    pub fn may_vote(&self) -> bool {
+        !self.is_repairing || is_injected(InjectedBug::DamagedMemberVotes)
+    }
+
     /// Returns why this member is suspended, if it is.
     pub fn suspension(&self) -> Option<StaleReason> {
         self.suspension.map(|(reason, _)| reason)
@@ -268,6 +283,7 @@ impl Machine {
     /// Returns why this member must not become the leader, if it must not.
     pub fn unfitness(&self, is_disk_stalled: bool) -> Option<StaleReason> {
         (self.suspension())
+            .or(self.is_repairing.then_some(StaleReason::Repairing))
             .or(self.is_retired.then_some(StaleReason::Stopping))
             .or(is_disk_stalled.then_some(StaleReason::DiskStalled))
     }

@@ -106,6 +106,8 @@ pub(crate) enum Event {
     WritesLost { leader: u64 },
     /// An [`Action::Probe`] has succeeded.
     Recovered,
+    /// This member may lack entries that it has acknowledged (`true`), or has them again (`false`).
+    Repairing(bool),
     /// This member is about to stop.
     Retire,
 }

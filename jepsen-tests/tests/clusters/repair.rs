@@ -1,0 +1,146 @@
+//! Members with damaged files repair themselves from memory or from their peers.
+
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use jepsen_tests::cluster::admin::{http_get, metric, status};
+use jepsen_tests::cluster::{Binaries, Cluster, Options};
+use jepsen_tests::run_local;
+use jepsen_tests::scenarios::Failure;
+use tokio::time::{sleep, timeout};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const SEGMENT: &str = "log/log-0000000000000001.seg";
+
+async fn wait_until(what: &str, mut is_done: impl AsyncFnMut() -> bool) {
+    let done = async {
+        while !is_done().await {
+            sleep(Duration::from_millis(50)).await;
+        }
+    };
+    timeout(TIMEOUT, done).await.unwrap_or_else(|_| panic!("timed out until {what}"));
+}
+
+async fn start(options: Options) -> Result<Cluster, Failure> {
+    let cluster = Cluster::start(options).await?;
+    let has_vote_file = |id| file(&cluster, id, "log.vote").exists();
+    wait_until("repairs are enabled", async || cluster.ids().into_iter().all(has_vote_file)).await;
+    Ok(cluster)
+}
+
+fn file(cluster: &Cluster, id: u64, name: &str) -> PathBuf {
+    cluster.member(id).data_dir.join(name)
+}
+
+/// Overwrites the start of a file, which a member may have open.
+fn corrupt(path: &Path) -> std::io::Result<()> {
+    fs::File::options().write(true).open(path)?.write_all_at(b"garbage", 8)
+}
+
+async fn output(cluster: &Cluster, arguments: &[&str]) -> String {
+    let output = cluster.quorate(arguments).await.expect("the CLI runs");
+    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into()
+}
+
+/// Writes until member `id` cannot rebuild its checkpoint from its log.
+async fn write_until_purged(cluster: &Cluster, id: u64) {
+    wait_until("the log is purged", async || {
+        output(cluster, &["set", "/", "value"]).await;
+        status(&cluster.member(id).client).await.is_ok_and(|status| status.purged_index > 0)
+    })
+    .await;
+}
+
+/// Starts a member that must refuse to run, and returns its last words.
+async fn refusal(cluster: &mut Cluster, id: u64) -> Result<String, Failure> {
+    cluster.launch(id)?;
+    assert_eq!(cluster.reap(id, TIMEOUT).await?.code(), Some(1));
+    Ok(cluster.member(id).log_tail(2))
+}
+
+#[test]
+fn a_member_with_a_shortened_log_waits_for_the_one_that_has_its_writes() -> Result<(), Failure> {
+    run_local(async {
+        let mut cluster = start(Options::members(3)).await?;
+        cluster.terminate(2, TIMEOUT).await?;
+        output(&cluster, &["create", "/early"]).await;
+        output(&cluster, &["create", "/acknowledged", &"x".repeat(20_000)]).await;
+        cluster.terminate(3, TIMEOUT).await?;
+        cluster.kill(1)?;
+        fs::File::options().write(true).open(file(&cluster, 3, SEGMENT))?.set_len(16_384)?;
+        cluster.launch(2)?;
+        for _restart in 0..2 {
+            cluster.launch(3)?;
+            let check = ["cluster", "check"];
+            wait_until("the repair is reported", async || {
+                let report = output(&cluster, &check).await;
+                report.contains("member 3 is repairing") && report.contains("there is no leader")
+            })
+            .await;
+            let (code, reason) = http_get(&cluster.member(3).http, "/readyz").await.expect("it responds");
+            assert!(code == 503 && reason.contains("waits for a leader"), "{reason}");
+            cluster.kill(3)?;
+        }
+
+        // The remedy for a lost quorum reads the log that was set aside.
+        let mut recover = std::process::Command::new(Binaries::find()?.quorated);
+        let recovered =
+            recover.args(["recover", "--dry-run", "--from"]).arg(file(&cluster, 3, "")).output()?;
+        assert!(String::from_utf8_lossy(&recovered.stdout).contains("was damaged"), "{recovered:?}");
+
+        cluster.launch(3)?;
+        cluster.launch(1)?;
+        cluster.wait_all_ready().await?;
+        cluster.wait_digests_agree(TIMEOUT).await?;
+        assert!(output(&cluster, &["cluster", "check"]).await.contains("member 3 needed a repair"));
+        cluster.kill(1)?;
+        assert!(output(&cluster, &["ls", "/"]).await.contains("acknowledged"), "member 3 votes again");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_member_repairs_itself_three_times_and_only_with_its_vote() -> Result<(), Failure> {
+    run_local(async {
+        let mut cluster = start(Options::members(3).flag("--checkpoint-seconds", 1)).await?;
+        write_until_purged(&cluster, 3).await;
+        for name in ["checkpoint/CURRENT", SEGMENT, "log.synced"] {
+            cluster.kill(3)?;
+            corrupt(&file(&cluster, 3, name))?;
+            cluster.restart(3).await?;
+            cluster.wait_digests_agree(TIMEOUT).await?;
+            assert_eq!(metric(&cluster.member(3).http, "quorate_repairs_total").await, Some(1), "{name}");
+        }
+        assert!(file(&cluster, 3, "checkpoint/damaged-1/CURRENT").exists());
+        cluster.kill(3)?;
+        fs::remove_dir_all(file(&cluster, 3, "log"))?;
+        assert!(refusal(&mut cluster, 3).await?.contains("has damaged files 4 times"));
+        fs::remove_file(file(&cluster, 3, "repairs"))?;
+        cluster.restart(3).await?;
+
+        cluster.kill(3)?;
+        [SEGMENT, "log.vote"].iter().try_for_each(|name| corrupt(&file(&cluster, 3, name)))?;
+        assert!(refusal(&mut cluster, 3).await?.contains("quorate cluster replace"));
+        Ok(())
+    })
+}
+
+#[test]
+fn a_running_member_without_peers_rewrites_damaged_files_from_memory() -> Result<(), Failure> {
+    run_local(async {
+        let mut cluster = Cluster::start(Options::members(1).flag("--checkpoint-seconds", 1)).await?;
+        output(&cluster, &["create", "/kept"]).await;
+        write_until_purged(&cluster, 1).await;
+        for (count, name) in (1..).zip(["checkpoint/checkpoint-0000000001/conf", SEGMENT, "founding"]) {
+            corrupt(&file(&cluster, 1, name))?;
+            let repairs = async || metric(&cluster.member(1).http, "quorate_repairs_total").await;
+            wait_until(&format!("{name} is repaired"), async || repairs().await == Some(count)).await;
+        }
+        cluster.kill(1)?;
+        cluster.restart(1).await?;
+        assert!(output(&cluster, &["ls", "/"]).await.contains("kept"));
+        Ok(())
+    })
+}

@@ -1,0 +1,142 @@
+//! Verifies a running member's files in the background, and rewrites damaged ones from memory.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_runtime::backoff::Backoff;
+use quorate_runtime::threads::blocking_io;
+use quorate_state::local_state::LocalState;
+use quorate_storage::boot_counter_file::BootCounterFile;
+use quorate_storage::bootstrap_file::{self, BootstrapFileError, BootstrapRecord};
+use quorate_storage::checkpoint::Pressure;
+use quorate_storage::damaged_files;
+use quorate_storage::log_store::{DamagedSegment, LogMaintenance};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{RepairError, RepairHistory, opening};
+use crate::raft::Node;
+use crate::snapshots::Snapshots;
+use crate::startup::{CHECKPOINT, LOG};
+
+/// The pause between two passes grows with the data, so that on average no more than this is read.
+const BYTES_PER_SECOND: u64 = 256 << 10;
+/// The minimum pause between two checks of the cluster version.
+const VERSION_POLL_DELAY: Duration = Duration::from_millis(50);
+
+/// The task of a member that is not under repair.
+pub(crate) struct Verifier {
+    pub node: Node,
+    pub local: Arc<LocalState>,
+    pub snapshots: Arc<Snapshots>,
+    pub log: LogMaintenance,
+    pub boot_counter: BootCounterFile,
+    pub history: Arc<RepairHistory>,
+}
+
+impl Verifier {
+    /// Returns only if this member must stop.
+    pub async fn run(self) -> Result<(), RepairError> {
+        let verifier = Arc::new(self);
+        tokio::try_join!(biased; verifier.create_vote_file(), verifier.run_passes()).map(drop)
+    }
+
+    /// Creates the vote file, and thereby permits repairs, once the cluster supports them and has another voter.
+    async fn create_vote_file(self: &Arc<Self>) -> Result<(), RepairError> {
+        let mut progress = self.local.progress();
+        loop {
+            progress.mark_unchanged();
+            if self.local.cluster().cluster_version.supports_repair()
+                && !self.node.voters().except(self.node.member.0).is_empty()
+                // Older releases ignore the file. The commit index makes them stop at the upgrade before they vote.
+                && self.log.flush().await.is_ok()
+            {
+                return Ok(self.blocking(|verifier| verifier.log.create_vote_file()).await?);
+            }
+            sleep(VERSION_POLL_DELAY).await;
+            if progress.changed().await.is_err() {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn run_passes(self: &Arc<Self>) -> Result<(), RepairError> {
+        let record = self.blocking(|verifier| opening::read_record(&verifier.history)).await?;
+        let (mut verified_at, mut rewrites) = (Instant::now(), self.snapshots.rewritten());
+        loop {
+            let bytes = self.snapshots.live_bytes() + self.snapshots.log_bytes();
+            let repaired = match timeout(self.snapshots.interval(), rewrites.changed()).await {
+                Ok(_) => Some(rewrites.borrow().clone()),
+                Err(_) if verified_at.elapsed().as_secs() < bytes / BYTES_PER_SECOND => None,
+                Err(_) => {
+                    verified_at = Instant::now();
+                    let verified = self.verify(record.clone()).await;
+                    verified
+                        .inspect_err(|error| tracing::warn!(%error, "failed to verify this member's files"))
+                        .ok()
+                        .flatten()
+                }
+            };
+            if let Some(damage) = repaired {
+                tracing::warn!("repaired damage from memory: {damage}");
+                self.blocking(move |verifier| verifier.history.record(&damage)).await?;
+            }
+            self.blocking(Verifier::remove_damaged_files).await;
+        }
+    }
+
+    /// Returns the damage that was repaired. [`Snapshots`] rewrites a damaged checkpoint by itself.
+    async fn verify(self: &Arc<Self>, record: BootstrapRecord) -> Result<Option<String>, RepairError> {
+        self.snapshots.verify().await;
+        let small = self.blocking(move |verifier| verifier.repair_small_files(&record)).await?;
+        let Some(segment) = self.blocking(|verifier| verifier.log.verify()).await? else { return Ok(small) };
+        tracing::error!("replacing a log file with a checkpoint: {}", segment.damage);
+        self.purge(&segment).await?;
+        Ok(Some(segment.damage))
+    }
+
+    fn repair_small_files(&self, record: &BootstrapRecord) -> Result<Option<String>, RepairError> {
+        let (files, directory) = (self.history.files.as_ref(), &self.history.directory);
+        let mut repaired = self.log.repair_side_files()?.or(self.boot_counter.repair()?);
+        if let Err(BootstrapFileError::Damaged { path, .. }) = bootstrap_file::read(files, directory) {
+            bootstrap_file::write(files, directory, record)?;
+            repaired = Some(path);
+        }
+        Ok(repaired.map(|path| format!("{} is damaged or missing", path.display())))
+    }
+
+    /// Writes checkpoints and purges the log until `segment` is gone.
+    async fn purge(&self, segment: &DamagedSegment) -> Result<(), RepairError> {
+        self.log.rotate().await.map_err(RepairError::io(&segment.path))?;
+        let (trigger, mut backoff) = (self.node.raft.trigger(), Backoff::BACKGROUND);
+        while self.snapshots.paths().contains(&segment.path) {
+            // Both fail only while the member stops.
+            if self.local.progress_now().index > self.snapshots.durable_index() {
+                let _ = trigger.snapshot().await;
+            }
+            backoff.wait().await;
+            let _ = trigger.purge_log(self.snapshots.durable_index()).await;
+        }
+        Ok(())
+    }
+
+    /// Removes what repairs have set aside, once it is a week old or its space is needed.
+    fn remove_damaged_files(&self) {
+        let pressure = self.snapshots.budget.pressure(self.snapshots.live_bytes());
+        if self.history.summary().is_some() && pressure == Pressure::None {
+            return;
+        }
+        for directory in [LOG, CHECKPOINT].map(|name| self.history.directory.join(name)) {
+            if let Err(error) = damaged_files::remove_all(self.history.files.as_ref(), &directory) {
+                tracing::warn!(%error, directory = %directory.display(), "failed to remove damaged files");
+            }
+        }
+    }
+
+    async fn blocking<T: Send + 'static>(
+        self: &Arc<Self>,
+        io: impl FnOnce(&Verifier) -> T + Send + 'static,
+    ) -> T {
+        let verifier = self.clone();
+        blocking_io(move || io(&verifier)).await
+    }
+}

@@ -1,0 +1,99 @@
+//! Decides when to write a checkpoint, and how far to purge the log.
+
+use std::sync::Arc;
+
+use openraft::async_runtime::watch::WatchReceiver;
+use quorate_runtime::ticker::Ticker;
+use quorate_storage::checkpoint::Pressure;
+use tokio::time::{Duration, Instant};
+
+use super::log_retention::Log;
+use super::{Snapshots, lock};
+use crate::raft::Node;
+
+/// How often to check whether a checkpoint is due.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How often a warning is logged while a checkpoint is still being written.
+const SLOW_CHECKPOINT: Duration = Duration::from_secs(60);
+/// How often a warning is logged while a compaction does not fit on the disk.
+const SHORTFALL_WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Checkpoints are this many times less frequent during a bulk import of the whole znode tree: their
+/// threshold, [`Checkpoints::log_bytes`], is multiplied by this factor. Frequent checkpoints would slow the
+/// import down.
+const IMPORT_FACTOR: u64 = 4;
+
+/// Triggers checkpoints when they are due and purges the log after them, until shutdown.
+pub(crate) async fn run_checkpoints(snapshots: Arc<Snapshots>, node: Node, ticker: Ticker) {
+    let mut written = (snapshots.log.stats().bytes_written, Instant::now());
+    // Purge only up to the previous checkpoint, so that the latest checkpoint can be rebuilt from the log if
+    // it turns out to be corrupt. A nearly full disk overrides this.
+    let (mut before, mut last) = (snapshots.purged_index(), snapshots.durable_index());
+    let mut purged = before;
+    let mut warned_at = Duration::ZERO;
+    let (mut files_removed_before, mut next_shortfall_warning) = (0, Instant::now());
+    loop {
+        ticker.next(POLL_INTERVAL).await;
+        let durable = snapshots.durable_index();
+        if durable > last {
+            (before, last) = (last, durable);
+        }
+        let (log, pressure) = (snapshots.log.stats(), snapshots.budget.pressure(snapshots.live_bytes()));
+        let (appended, is_low_on_disk) = (log.bytes_written, pressure == Pressure::Severe);
+        // A purge cannot free the active segment.
+        let needs_space = is_low_on_disk && log.segments > 1;
+        let purgeable = if needs_space { last } else { before };
+        let limit =
+            snapshots.holds.limit(Log { purgeable, checkpoint: last, needs_space, matched: &node.matched() });
+        // Raft defers a purge while it is sending the affected entries to a follower. So request a new purge
+        // only after the previous one has finished. Otherwise the purge index would keep advancing into the
+        // entries that a lagging follower is receiving, and nothing would ever be purged.
+        if limit > purged && snapshots.purged_index() >= purged {
+            if node.raft.trigger().purge_log(limit).await.is_err() {
+                return;
+            }
+            purged = limit;
+        }
+        let applied = snapshots.local.progress_now().index;
+        let is_postponed = !is_low_on_disk && snapshots.local.cluster().imports.contains("/");
+        let factor = if is_postponed { IMPORT_FACTOR } else { 1 };
+        let is_in_flight = lock(&snapshots.frozen).is_some();
+        let has_waited = written.1.elapsed() >= snapshots.policy.interval;
+        // An early checkpoint lets the rest of the log be purged, but must itself fit on the disk.
+        let frees_log = needs_space
+            && log.purged.map_or(0, |id| id.index) >= last
+            && snapshots.budget.free() > log.disk_bytes;
+        let is_due = appended.saturating_sub(written.0) >= snapshots.policy.log_bytes.saturating_mul(factor)
+            || snapshots.damage.is_found()
+            || ((has_waited || frees_log) && applied > durable)
+            || ((has_waited || is_low_on_disk) && snapshots.should_compact());
+        if !is_in_flight {
+            // A snapshot file is useless without the log that follows it.
+            let obsolete = if pressure == Pressure::None { snapshots.purged_index() } else { u64::MAX };
+            if std::mem::replace(&mut files_removed_before, obsolete) != obsolete {
+                snapshots.remove_files_before(obsolete).await;
+            }
+            if Instant::now() >= next_shortfall_warning && snapshots.warn_of_shortfall() {
+                next_shortfall_warning = Instant::now() + SHORTFALL_WARNING_INTERVAL;
+            }
+        }
+        if is_due && !is_in_flight {
+            written = (appended, Instant::now());
+            warned_at = Duration::ZERO;
+            if node.raft.trigger().snapshot().await.is_err() {
+                return;
+            }
+        }
+        let took = written.1.elapsed();
+        if is_in_flight && took >= warned_at + SLOW_CHECKPOINT {
+            warned_at = took;
+            tracing::warn!(
+                seconds = took.as_secs(),
+                "a checkpoint is still being written, and the log cannot be purged until it completes; check whether the disk is slow"
+            );
+        }
+        if node.raft.metrics().borrow_watched().running_state.is_err() {
+            return;
+        }
+    }
+}
