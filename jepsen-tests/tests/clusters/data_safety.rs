@@ -134,6 +134,32 @@ fn members_of_the_old_cluster_do_not_serve_beside_a_restored_one() -> Result<(),
 }
 
 #[test]
+fn a_restored_member_does_not_serve_beside_a_quorum_and_stops_no_healthy_member() -> Result<(), Failure> {
+    run_local(async {
+        let mut cluster = Cluster::start(Options::members(3)).await?;
+        assert!(cluster.quorate(&["cluster", "upgrade"]).await?.status.success());
+        let backup = cluster.base_dir().join("backup").display().to_string();
+        assert!(cluster.quorate(&["snapshot", "save", &backup]).await?.status.success());
+        cluster.kill(3)?;
+        cluster.wipe(3)?;
+        let directory = cluster.member(3).data_dir.display().to_string();
+        let restore = ["snapshot", "restore", "--data-dir", &directory, &backup, "--", "--member-id", "3"];
+        assert!(cluster.quorate(&restore).await?.status.success());
+        cluster.launch(3)?;
+        expect_startup_failure(&mut cluster, 3, &["still runs with a quorum"]).await?;
+
+        cluster.kill(2)?;
+        eventually("member 1 has lost its quorum", async || {
+            admin::status(&cluster.member(1).client).await.is_ok_and(|status| !status.reaches_leader())
+        })
+        .await;
+        cluster.restart(3).await?;
+        assert!(cluster.member(3).log_tail(50).contains("cannot check a configured peer"));
+        Ok(cluster.restart(2).await?)
+    })
+}
+
+#[test]
 fn recover_creates_a_cluster_from_the_last_surviving_member() -> Result<(), Failure> {
     run_local(async {
         let mut cluster = Cluster::start(Options::members(3)).await?;

@@ -101,6 +101,21 @@ pub enum BootstrapError {
         /// The peer address of the restored member.
         address: String,
     },
+    /// This member was restored or recovered, but its configured peers still run a cluster.
+    #[error(
+        "this member was restored as a new cluster, but cluster {cluster:032x} still runs with a quorum at {address}. \
+         Both would grant the same locks. Choose:\n  \
+         to bring back one member, which needs no restore, empty this directory and replace the member: quorate \
+         cluster replace, or with peers: quorate cluster reconcile;\n  \
+         to continue with the restored data, stop all members of that cluster first;\n  \
+         for a drill, use other addresses, and list none of that cluster in initial_cluster or peers"
+    )]
+    PredecessorRuns {
+        /// The id of the running cluster.
+        cluster: u128,
+        /// The peer address of one of its members.
+        address: String,
+    },
     /// The initial members disagree about the cluster's name or initial membership.
     #[error(
         "member {peer} is not bootstrapping the same cluster: {reason}; check cluster_name and initial_cluster on both"

@@ -4,8 +4,8 @@
 //! counter (number of starts) stored on its disk. There are four outcomes:
 //!
 //! - The peer knows of a later boot. The member's disk was rolled back to an older copy, so the member stops.
-//! - The peer was restored from a backup of this cluster, and now forms a new one. The member fails to start,
-//!   and the operator must choose which of the two clusters to keep.
+//! - The peer was restored from a backup of this cluster, and now forms a new one. If such peers outnumber
+//!   the running ones of its own cluster, the member fails to start, and the operator must choose one cluster.
 //! - The peer belongs to another cluster. The two exchange no messages, and both cluster ids are logged.
 //! - Otherwise, the two may exchange Raft messages.
 //!
@@ -30,6 +30,7 @@ use tokio::time::{Instant, sleep_until};
 use super::Peers;
 use super::boots::Boots;
 use super::handshake::{self, Greeting, MemberVersion};
+use super::messages::{PeerRequest, PeerResponse};
 use crate::bootstrap::BootstrapError;
 use crate::leadership::timeouts::{MEASURING_INTERVAL, RESPONSE_WAIT_MAX};
 use crate::proposals::cluster_clock::ClusterClock;
@@ -219,6 +220,14 @@ impl Handshaker {
         }
     }
 
+    /// Counts the peers that have finished their own start: only those respond with a full report.
+    async fn count_running_peers(&self) -> usize {
+        let request = &PeerRequest::Report(Bytes::new());
+        let reports = self.peers.others().into_keys().map(|member| self.peers.query(member, request));
+        let reports = futures_util::future::join_all(reports).await;
+        reports.iter().filter(|report| matches!(report, Ok(PeerResponse::Report(_)))).count()
+    }
+
     /// Attempts one handshake with every peer. The member does not serve before this returns.
     ///
     /// # Errors
@@ -227,8 +236,15 @@ impl Handshaker {
         let handshakes = self.peers.others().into_iter().map(|(member, addresses)| {
             self.handshake_with(member, addresses, self.peers.timing.of_peer(member).request())
         });
+        let mut restored = Vec::new();
         for outcome in futures_util::future::join_all(handshakes).await {
-            outcome?;
+            match outcome {
+                Err(error @ BootstrapError::ClusterRestored { .. }) => restored.push(error),
+                outcome => _ = outcome?,
+            }
+        }
+        if !restored.is_empty() && restored.len() > self.count_running_peers().await {
+            return Err(restored.swap_remove(0));
         }
         let missing = self.peers.table.peers_missing();
         if missing > 0 {
