@@ -82,8 +82,7 @@ fn to_text(log_end: &LogEnd, made: Option<(&Config, u64)>) -> String {
         "Member {member} of cluster {cluster:032x} has data up to {time} UTC, transaction {zxid} (term {term}, log entry {index}).\n"
     );
     if *is_damaged {
-        text +=
-            "It was damaged and its repair is unfinished, so it may lack writes that it has acknowledged.\n";
+        text += "Its log was damaged, so it may lack writes that it has acknowledged.\n";
     }
     if *unconfirmed > 0 {
         text += &format!(

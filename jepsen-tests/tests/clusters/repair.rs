@@ -39,6 +39,14 @@ fn corrupt(path: &Path) -> std::io::Result<()> {
     fs::File::options().write(true).open(path)?.write_all_at(b"garbage", 8)
 }
 
+/// Overwrites the entry in member 1's log that contains `text`.
+fn corrupt_entry(cluster: &Cluster, text: &[u8]) -> std::io::Result<()> {
+    let path = file(cluster, 1, SEGMENT);
+    let offset =
+        fs::read(&path)?.windows(text.len()).position(|bytes| bytes == text).expect("it is in the log");
+    fs::File::options().write(true).open(path)?.write_all_at(b"?", offset as u64)
+}
+
 async fn output(cluster: &Cluster, arguments: &[&str]) -> String {
     let output = cluster.quorate(arguments).await.expect("the CLI runs");
     String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into()
@@ -64,6 +72,9 @@ async fn refusal(cluster: &mut Cluster, id: u64) -> Result<String, Failure> {
 fn a_member_with_a_shortened_log_waits_for_the_one_that_has_its_writes() -> Result<(), Failure> {
     run_local(async {
         let mut cluster = start(Options::members(3)).await?;
+        // Member 2 will take the damaged member for its leader, and must not conclude that it was removed.
+        output(&cluster, &["cluster", "transfer", "3"]).await;
+        cluster.wait_digests_agree(TIMEOUT).await?;
         cluster.terminate(2, TIMEOUT).await?;
         output(&cluster, &["create", "/early"]).await;
         output(&cluster, &["create", "/acknowledged", &"x".repeat(20_000)]).await;
@@ -141,6 +152,57 @@ fn a_running_member_without_peers_rewrites_damaged_files_from_memory() -> Result
         cluster.kill(1)?;
         cluster.restart(1).await?;
         assert!(output(&cluster, &["ls", "/"]).await.contains("kept"));
+        Ok(())
+    })
+}
+
+#[test]
+fn a_leader_that_cannot_read_its_log_sends_a_snapshot_from_memory() -> Result<(), Failure> {
+    run_local(async {
+        let mut cluster = start(Options::members(3).flag("--checkpoint-seconds", 3600)).await?;
+        cluster.kill(3)?;
+        output(&cluster, &["create", "/unreadable"]).await;
+        // The restart empties the cache of entries.
+        cluster.kill(1)?;
+        cluster.restart(1).await?;
+        output(&cluster, &["cluster", "transfer", "1"]).await;
+        corrupt_entry(&cluster, b"/unreadable")?;
+        cluster.kill(2)?;
+        cluster.restart(3).await?;
+        assert!(output(&cluster, &["ls", "/"]).await.contains("unreadable"));
+        Ok(())
+    })
+}
+
+#[test]
+fn recovery_skips_damage_that_the_checkpoint_covers_and_ends_at_later_damage() -> Result<(), Failure> {
+    run_local(async {
+        let mut cluster = Cluster::start(Options::members(1).flag("--checkpoint-seconds", 3600)).await?;
+        output(&cluster, &["create", "/covered"]).await;
+        // Saving a snapshot writes a checkpoint.
+        output(&cluster, &["snapshot", "save", "-"]).await;
+        for path in ["/intact", "/damaged", "/later"] {
+            output(&cluster, &["create", path]).await;
+        }
+        cluster.kill(1)?;
+        [b"/covered", b"/damaged"].iter().try_for_each(|path| corrupt_entry(&cluster, *path))?;
+        assert!(refusal(&mut cluster, 1).await?.contains("quorated recover"));
+        let (new, old) = (cluster.member(1).data_dir.clone(), cluster.base_dir().join("old"));
+        fs::rename(&new, &old)?;
+        let mut recover = std::process::Command::new(Binaries::find()?.quorated);
+        let recovered = recover
+            .args(["recover", "--member-id=1", "--from"])
+            .arg(old)
+            .arg("--data-dir")
+            .arg(new)
+            .output()?;
+        assert!(recovered.status.success(), "{recovered:?}");
+        cluster.restart(1).await?;
+        let names = output(&cluster, &["ls", "/"]).await;
+        assert_eq!(
+            ["covered", "intact", "damaged", "later"].map(|name| names.contains(name)),
+            [true, true, false, false]
+        );
         Ok(())
     })
 }

@@ -50,6 +50,8 @@ use crate::snapshots::Snapshots;
 pub(crate) const LOG: &str = "log";
 /// The checkpoint's directory in the data directory.
 pub(crate) const CHECKPOINT: &str = "checkpoint";
+/// The directory of the snapshot files in the data directory.
+pub(crate) const SNAPSHOTS: &str = "snapshots";
 
 /// An error while opening the data directory or starting Raft.
 #[derive(Debug, thiserror::Error)]
@@ -176,19 +178,18 @@ pub fn open(
     let is_complete = |name: &String| !name.ends_with(TEMPORARY_ENDING);
     let has_begun = disk.files.list(&directory).is_ok_and(|names| names.iter().any(is_complete));
     let begin = if is_new && !has_begun { OpenMode::New } else { OpenMode::Existing };
-    open_log(config, disk, directory, begin, metrics, index_seed)
+    open_as(config, disk, begin, metrics, index_seed)
 }
 
-/// Like [`open`], for the log in `directory`.
-pub(crate) fn open_log(
+/// Like [`open`], with a given mode for the log.
+pub(crate) fn open_as(
     config: &ReplicaConfig,
     disk: &Disk,
-    directory: PathBuf,
     begin: OpenMode,
     metrics: &Metrics,
     index_seed: u64,
 ) -> Result<Opened, StorageError> {
-    let mut options = LogOptions::new(directory);
+    let mut options = LogOptions::new(config.data_dir.join(LOG));
     options.files = disk.files.clone();
     options.writer = disk.writer.clone();
     options.sync_histogram = Some(metrics.fsync.clone());
@@ -201,7 +202,7 @@ pub(crate) fn open_log(
         tracing::info!(file = %file.display(), offset, "truncated a torn tail of the log that was never acknowledged");
     }
     let path = config.data_dir.join(CHECKPOINT);
-    let files = SnapshotStore::open(disk.files.clone(), config.data_dir.join("snapshots"))?;
+    let files = SnapshotStore::open(disk.files.clone(), config.data_dir.join(SNAPSHOTS))?;
     let purged = log.reader().stats().purged;
     let OpenedCheckpoint { store, loaded, repaired } =
         open_or_rebuild(disk.checkpoints.as_ref(), &path, &files, purged, index_seed)?;
@@ -262,6 +263,7 @@ pub async fn start_raft(
     let (reverts, revert_requests) = reverts::channel();
     let network = PeerNetworkFactory {
         reverts,
+        unreadable_from: log.reader().unreadable_from(),
         transport,
         snapshots: snapshots.clone(),
         cluster: bootstrapped.cluster,

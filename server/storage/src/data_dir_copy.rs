@@ -8,9 +8,8 @@ use std::path::{Path, PathBuf};
 use crate::bootstrap_file;
 use crate::data_dir::{DataDirError, LOCK};
 
-/// The subdirectories that hold a member's state. The record of the log's synced end is left out, so that recovery
-/// can use what remains of a shortened log.
-const DIRECTORIES: [&str; 3] = ["log", "checkpoint", "snapshots"];
+/// The files and subdirectories that hold a member's state.
+const NAMES: [&str; 5] = ["log", "log.synced", "checkpoint", "snapshots", bootstrap_file::NAME];
 
 /// A copy of a data directory, which is deleted on drop.
 #[derive(Debug)]
@@ -34,7 +33,7 @@ impl DataDirCopy {
         let created = crate::data_dir::make(scratch).and_then(|()| private_directory(&path));
         created.map_err(DataDirError::io("create", &path))?;
         let copy = DataDirCopy { path };
-        for name in DIRECTORIES.into_iter().chain([bootstrap_file::NAME]) {
+        for name in NAMES {
             let (from, to) = (original.join(name), copy.path.join(name));
             if from.exists() {
                 copy_all(&from, &to)?;

@@ -79,7 +79,8 @@ impl Monitor {
             committed_index: replica.committed_index(),
             problems,
             certificate_end_ms: certificates.map(|own| own.active().ends * 1000),
-            administration_is_open: !self.coordinator().authorizer().requires_roles(),
+            administration_is_open: !self.coordinator().authorizer().requires_roles()
+                && replica.repair_wait().borrow().is_none(),
             rules_version: self.coordinator().view().with_state(|state| state.cluster_version().0),
             rules_version_known: cluster_version::NEWEST_VERSION.0,
             counts: Some(v1::StateCounts {

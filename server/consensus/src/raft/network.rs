@@ -10,7 +10,7 @@
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,6 +24,7 @@ use openraft::raft::{
 use openraft::{AnyError, OptionalSend};
 use quorate_storage::types::{MemberAddress, TypeConfig, Vote};
 use quorate_transport::peer::{Inbound, PeerError, PeerTransport, StreamKind};
+use tokio::sync::watch;
 
 use crate::leadership::elector::Elector;
 use crate::leadership::machine::Machine;
@@ -59,6 +60,8 @@ pub(crate) struct PeerNetworkFactory {
     pub elector: Arc<Elector>,
     /// Prepares Raft for the conflicts of a member under repair.
     pub reverts: Reverts,
+    /// The highest index from which damage has kept entries from being replicated.
+    pub unreadable_from: watch::Receiver<Option<u64>>,
 }
 
 /// openraft's client for one peer.
@@ -163,6 +166,21 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
                 return Ok(Box::pin(futures_util::stream::iter([Ok(result)])));
             }
             let input = futures_util::stream::once(std::future::ready(first)).chain(input);
+            // Raft purges no entries that a stream has yet to send. So a stream that is stuck at damaged entries
+            // must fail, and the follower then gets a snapshot.
+            let (unreadable_from, is_stuck) =
+                (self.shared.unreadable_from.clone(), Arc::new(AtomicBool::new(false)));
+            let flag = is_stuck.clone();
+            let input = input.take_while(move |request| {
+                let next = request.prev_log_id.map_or(0, |id| id.index + 1);
+                let is_stuck = request.entries.is_empty() && Some(next) <= *unreadable_from.borrow();
+                flag.store(is_stuck, Ordering::Relaxed);
+                std::future::ready(!is_stuck)
+            });
+            let failure = futures_util::stream::iter(std::iter::from_fn(move || {
+                let damaged = || Err(unreachable(PeerError::rejected("the leader's log is damaged")));
+                is_stuck.swap(false, Ordering::Relaxed).then(damaged)
+            }));
             let address = self.address().await.map_err(unreachable)?;
             let envelope = self.envelope;
             let sent = Arc::new(AtomicU64::new(0));
@@ -212,7 +230,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             // on the follower, whereas a closed stream triggers an early election.
             let mut suspension = self.shared.elector.suspension();
             let suspended = async move { _ = suspension.wait_for(Option::is_some).await };
-            let responses: BoxStream<'s, _> = Box::pin(responses.take_until(suspended));
+            let responses: BoxStream<'s, _> = Box::pin(responses.chain(failure).take_until(suspended));
             Ok(responses)
         })
     }

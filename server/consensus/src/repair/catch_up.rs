@@ -13,6 +13,7 @@ use quorate_runtime::threads::blocking_io;
 use quorate_state::local_state::LocalState;
 use quorate_storage::log_store::LogMaintenance;
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 use super::{RepairError, RepairHistory, opening};
 use crate::leadership::elector::Elector;
@@ -21,6 +22,7 @@ use crate::peers::Peers;
 use crate::peers::messages::{PeerRequest, PeerResponse};
 use crate::raft::Node;
 use crate::reads::Reads;
+use crate::snapshots::Snapshots;
 
 /// What a member under repair waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -41,6 +43,7 @@ pub(crate) struct CatchUp {
     pub peers: Arc<Peers>,
     pub elector: Arc<Elector>,
     pub local: Arc<LocalState>,
+    pub snapshots: Arc<Snapshots>,
     pub log: LogMaintenance,
     pub history: Arc<RepairHistory>,
     /// `None` unless this member is under repair.
@@ -80,6 +83,14 @@ impl CatchUp {
             return None;
         };
         self.set_wait(RepairWait::Data(leader));
+        let mut backoff = Backoff::BACKGROUND;
+        while timeout(backoff.next_delay(), self.local.wait_applied(index)).await.is_err() {
+            // The damaged files are not the last copy while an intact quorum runs.
+            if self.snapshots.is_short_of_space() && self.confirmed_end(Some(leader)).await.is_some() {
+                let history = self.history.clone();
+                blocking_io(move || opening::remove_damaged_files(&history)).await;
+            }
+        }
         self.local.wait_applied(index).await.ok()?;
         self.peers.node.flush(&self.log).await.ok().map(|()| index)
     }

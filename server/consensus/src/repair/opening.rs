@@ -10,7 +10,7 @@ use quorate_storage::log_store::{LogStore, OpenMode};
 
 use super::{RepairError, RepairHistory};
 use crate::config::ReplicaConfig;
-use crate::startup::{self, Disk, LOG, Opened, StorageError};
+use crate::startup::{self, CHECKPOINT, Disk, LOG, Opened, StorageError};
 
 /// Like [`startup::open`] for an existing member, but replaces damaged files if the member's vote is intact.
 ///
@@ -25,7 +25,7 @@ pub fn open(
 ) -> Result<Opened, StorageError> {
     history.check()?;
     let log = config.data_dir.join(LOG);
-    let open = |mode| startup::open_log(config, disk, log.clone(), mode, metrics, index_seed);
+    let open = |mode| startup::open_as(config, disk, mode, metrics, index_seed);
     let mode = match read_record(history)?.repair {
         None => OpenMode::Existing,
         Some(RepairStage::Moving(number)) => set_log_aside(history, number).map(|()| OpenMode::Repair)?,
@@ -70,6 +70,15 @@ fn set_log_aside(history: &RepairHistory, number: u32) -> Result<(), RepairError
     let log = history.directory.join(LOG);
     LogStore::set_aside(&history.files, &log, &damaged_files::path(&log, number))?;
     set_stage(history, Some(RepairStage::Fetching))
+}
+
+/// Removes what repairs have set aside. Call this only if this member or a quorum has the data.
+pub(super) fn remove_damaged_files(history: &RepairHistory) {
+    for directory in [LOG, CHECKPOINT].map(|name| history.directory.join(name)) {
+        if let Err(error) = damaged_files::remove_all(history.files.as_ref(), &directory) {
+            tracing::warn!(%error, directory = %directory.display(), "failed to remove damaged files");
+        }
+    }
 }
 
 /// Durably sets or removes the marker.

@@ -8,15 +8,13 @@ use quorate_runtime::threads::blocking_io;
 use quorate_state::local_state::LocalState;
 use quorate_storage::boot_counter_file::BootCounterFile;
 use quorate_storage::bootstrap_file::{self, BootstrapFileError, BootstrapRecord};
-use quorate_storage::checkpoint::Pressure;
-use quorate_storage::damaged_files;
 use quorate_storage::log_store::{DamagedSegment, LogMaintenance};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
 
 use super::{RepairError, RepairHistory, opening};
 use crate::raft::Node;
 use crate::snapshots::Snapshots;
-use crate::startup::{CHECKPOINT, LOG};
 
 /// The pause between two passes grows with the data, so that on average no more than this is read.
 const BYTES_PER_SECOND: u64 = 256 << 10;
@@ -29,6 +27,8 @@ pub(crate) struct Verifier {
     pub local: Arc<LocalState>,
     pub snapshots: Arc<Snapshots>,
     pub log: LogMaintenance,
+    /// Changes when replication finds damage in the log.
+    pub unreadable_from: watch::Receiver<Option<u64>>,
     pub boot_counter: BootCounterFile,
     pub history: Arc<RepairHistory>,
 }
@@ -62,25 +62,37 @@ impl Verifier {
     async fn run_passes(self: &Arc<Self>) -> Result<(), RepairError> {
         let record = self.blocking(|verifier| opening::read_record(&verifier.history)).await?;
         let (mut verified_at, mut rewrites) = (Instant::now(), self.snapshots.rewritten());
+        let mut unreadable_from = self.unreadable_from.clone();
         loop {
             let bytes = self.snapshots.live_bytes() + self.snapshots.log_bytes();
-            let repaired = match timeout(self.snapshots.interval(), rewrites.changed()).await {
-                Ok(_) => Some(rewrites.borrow().clone()),
-                Err(_) if verified_at.elapsed().as_secs() < bytes / BYTES_PER_SECOND => None,
-                Err(_) => {
-                    verified_at = Instant::now();
-                    let verified = self.verify(record.clone()).await;
-                    verified
-                        .inspect_err(|error| tracing::warn!(%error, "failed to verify this member's files"))
-                        .ok()
-                        .flatten()
+            let mut repaired = None;
+            let is_due = tokio::select! {
+                biased;
+                Ok(()) = rewrites.changed() => {
+                    rewrites.mark_changed();
+                    true
                 }
+                Ok(()) = unreadable_from.changed() => true,
+                () = sleep(self.snapshots.interval()) => verified_at.elapsed().as_secs() >= bytes / BYTES_PER_SECOND,
             };
+            if is_due {
+                verified_at = Instant::now();
+                match self.verify(record.clone()).await {
+                    Ok(damage) => repaired = damage,
+                    Err(error) => tracing::warn!(%error, "failed to verify this member's files"),
+                }
+            }
+            // Everything that one pass finds counts as one repair.
+            if rewrites.has_changed().unwrap_or(false) {
+                repaired = Some(rewrites.borrow_and_update().clone());
+            }
             if let Some(damage) = repaired {
                 tracing::warn!("repaired damage from memory: {damage}");
                 self.blocking(move |verifier| verifier.history.record(&damage)).await?;
             }
-            self.blocking(Verifier::remove_damaged_files).await;
+            if self.history.summary().is_none() || self.snapshots.is_short_of_space() {
+                self.blocking(|verifier| opening::remove_damaged_files(&verifier.history)).await;
+            }
         }
     }
 
@@ -117,19 +129,6 @@ impl Verifier {
             let _ = trigger.purge_log(self.snapshots.durable_index()).await;
         }
         Ok(())
-    }
-
-    /// Removes what repairs have set aside, once it is a week old or its space is needed.
-    fn remove_damaged_files(&self) {
-        let pressure = self.snapshots.budget.pressure(self.snapshots.live_bytes());
-        if self.history.summary().is_some() && pressure == Pressure::None {
-            return;
-        }
-        for directory in [LOG, CHECKPOINT].map(|name| self.history.directory.join(name)) {
-            if let Err(error) = damaged_files::remove_all(self.history.files.as_ref(), &directory) {
-                tracing::warn!(%error, directory = %directory.display(), "failed to remove damaged files");
-            }
-        }
     }
 
     async fn blocking<T: Send + 'static>(

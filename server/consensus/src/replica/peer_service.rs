@@ -97,7 +97,10 @@ impl PeerService {
             PeerRequest::TransferLeader(request) => PeerResponse::TransferLeader(
                 parts.raft.transfer(request, extension.read().unwrap_or_default()).await,
             ),
-            PeerRequest::ReadIndex if !parts.node.is_member(from) => PeerResponse::NotMember,
+            // A member under repair may have lost the membership.
+            PeerRequest::ReadIndex if !parts.node.is_member(from) && parts.repair_wait.borrow().is_none() => {
+                PeerResponse::NotMember
+            }
             PeerRequest::ReadIndex
             | PeerRequest::Touch(_)
             | PeerRequest::LinkLags

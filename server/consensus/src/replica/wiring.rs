@@ -136,6 +136,7 @@ impl Wiring {
             local: local.clone(),
             log: maintenance.clone(),
             history: self.repairs.clone(),
+            snapshots: snapshots.clone(),
             wait,
         };
         let verifier = Verifier {
@@ -143,6 +144,7 @@ impl Wiring {
             local: local.clone(),
             snapshots: snapshots.clone(),
             log: maintenance.clone(),
+            unreadable_from: log.unreadable_from(),
             boot_counter: boots.file.clone(),
             history: self.repairs.clone(),
         };

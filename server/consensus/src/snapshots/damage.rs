@@ -4,8 +4,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_storage::checkpoint::CheckpointError;
 use tokio::sync::watch;
+use tokio::time::{Duration, timeout};
 
 use super::Snapshots;
+
+/// How long to wait for a rewrite, which may not fit on the disk.
+const REWRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What is known of damage to the checkpoint.
 #[derive(Default)]
@@ -48,8 +52,9 @@ impl Damage {
         }
     }
 
+    /// Waits for a limited time until no damage is known.
     pub async fn cleared(&self) {
-        let _ = self.found.subscribe().wait_for(Option::is_none).await;
+        let _ = timeout(REWRITE_TIMEOUT, self.found.subscribe().wait_for(Option::is_none)).await;
     }
 }
 
@@ -61,6 +66,7 @@ impl Snapshots {
         {
             tracing::warn!(%error, "failed to verify the checkpoint");
         }
+        self.damage.cleared().await;
     }
 
     /// Subscribes to the damage of each checkpoint that has been rewritten.

@@ -44,14 +44,12 @@ use quorate_storage::log_store::LogReader;
 use quorate_storage::snapshot_store::{ReceivedSnapshot, SnapshotReceiver, SnapshotStore};
 use quorate_storage::types::{Entry, LogId, SnapshotMeta, TypeConfig};
 use quorate_transport::peer::Inbound;
-use tokio::time::{Duration, timeout};
+use tokio::time::Duration;
 
 use self::damage::Damage;
 use self::log_retention::{LogHolds, Transfer};
 use crate::config::Checkpoints;
 
-/// How long a snapshot waits for a damaged checkpoint to be rewritten.
-const REWRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The approximate number of log bytes read at once.
 const ENTRIES_BYTES: usize = 1 << 20;
 
@@ -300,7 +298,7 @@ impl Snapshots {
             Err(error) => self.damage.record(error)?,
             opened => return opened,
         }
-        let _ = timeout(REWRITE_TIMEOUT, self.damage.cleared()).await;
+        self.damage.cleared().await;
         self.build_file(divisor).await
     }
 
@@ -343,6 +341,10 @@ impl Snapshots {
     /// Returns the longest time between two checkpoints.
     pub(crate) fn interval(&self) -> Duration {
         self.policy.interval
+    }
+
+    pub(crate) fn is_short_of_space(&self) -> bool {
+        self.budget.pressure(self.live_bytes()) > Pressure::None
     }
 
     pub(crate) fn live_bytes(&self) -> u64 {

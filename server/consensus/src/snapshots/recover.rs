@@ -4,26 +4,27 @@
 //! acknowledged to a client. Opening a log or a checkpoint writes to it, so recovery opens a temporary copy,
 //! and the surviving directory is only read.
 
-use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use futures_util::FutureExt;
-use openraft::type_config::alias::LogIdOf;
 use quorate_core::id::{Timestamp, Zxid};
 use quorate_core::operations::batch::Batch;
 use quorate_core::state::State;
 use quorate_runtime::metrics::Metrics;
 use quorate_storage::bootstrap_file::{self, BootstrapRecord};
+use quorate_storage::checkpoint::Sled;
 use quorate_storage::damaged_files;
 use quorate_storage::data_dir_copy::DataDirCopy;
 use quorate_storage::files::DiskFiles;
-use quorate_storage::log_store::{LogReader, OpenMode, WriterMode};
-use quorate_storage::types::{EntryPayload, TypeConfig};
+use quorate_storage::log_store::{WriterMode, salvage};
+use quorate_storage::snapshot_store::{SnapshotStore, open_or_rebuild};
+use quorate_storage::types::{Entry, EntryPayload, LogId};
 
 use crate::bootstrap::BootstrapError;
 use crate::config::ReplicaConfig;
 use crate::repair::RepairError;
-use crate::startup::{self, Disk, LOG, StorageError};
+use crate::startup::{self, CHECKPOINT, Disk, LOG, Opened, SNAPSHOTS, StorageError};
 
 /// The approximate number of log bytes read at once.
 const READ_BYTES: usize = 4 << 20;
@@ -55,7 +56,7 @@ pub struct LogEnd {
     pub zxid: Zxid,
     /// The timestamp of the recovered state, according to the leader's clock as recorded in the log entries.
     pub time: Timestamp,
-    /// Whether the member was under repair, and so may lack entries that it has acknowledged.
+    /// Whether the log was damaged, and so may lack entries that the member has acknowledged.
     pub is_damaged: bool,
 }
 
@@ -86,87 +87,101 @@ fn read(config: &ReplicaConfig, directory: &Path) -> Result<Survivor, StorageErr
     let record = record.filter(|record| record.is_member);
     let record = record.ok_or_else(|| StorageError::NoMember { directory: directory.into() })?;
     let log = config.data_dir.join(LOG);
-    let mut newest = replay(config, &record, log.clone(), directory);
-    if record.repair.is_none() {
-        return newest;
+    let disk = Disk { writer: WriterMode::Inline, ..Disk::real() };
+    match startup::open(config, &disk, false, &Metrics::new(), 0) {
+        Ok(opened) if record.repair.is_none() => return replay(opened, &record, directory),
+        Ok(opened) => drop(opened),
+        Err(StorageError::Log(error)) if error.damage().is_some() => {}
+        Err(error) => return Err(error),
     }
-    // An unfinished repair may have fetched less than it has set aside.
-    let numbers = damaged_files::numbers(&DiskFiles, &log).map_err(RepairError::io(&log))?;
-    let position = |survivor: &Survivor| (survivor.log_end.term, survivor.log_end.index);
-    newest = newest.and_then(|survivor| match position(&survivor) {
-        (0, 0) => Err(StorageError::NoMember { directory: directory.into() }),
-        _ => Ok(survivor),
-    });
-    for number in numbers {
-        newest = match (newest, replay(config, &record, damaged_files::path(&log, number), directory)) {
-            (Ok(one), Ok(other)) => Ok(std::cmp::max_by_key(one, other, position)),
-            (Ok(one), Err(_)) => Ok(one),
-            (Err(_), other) => other,
-        };
+    let mut logs = vec![log.clone()];
+    if record.repair.is_some() {
+        // An unfinished repair may have fetched less than it has set aside.
+        let numbers = damaged_files::numbers(&DiskFiles, &log).map_err(RepairError::io(&log))?;
+        logs.extend(numbers.into_iter().map(|number| damaged_files::path(&log, number)));
     }
-    newest
+    salvage_newest(config, &logs, &record, directory)
 }
 
-/// Loads the checkpoint, and applies the log in the directory `log` to it.
-fn replay(
+/// Applies an intact log to the checkpoint.
+fn replay(opened: Opened, record: &BootstrapRecord, directory: &Path) -> Result<Survivor, StorageError> {
+    let Opened { state, mut stores, .. } = opened;
+    let failed = |error: std::io::Error| StorageError::State(error.to_string());
+    let applied = stores.durable.as_ref().map(|meta| meta.applied);
+    if let Some(applied) = applied {
+        let settled = stores.log.reconcile_with_checkpoint(applied).now_or_never();
+        settled.expect("an inline writer does not wait").map_err(failed)?;
+    }
+    let (reader, mut replayed) = (stores.log.reader(), Replayed { state, last: applied });
+    loop {
+        let next = replayed.last.map_or(0, |last| last.index + 1);
+        let entries = reader.read(next..u64::MAX, READ_BYTES).map_err(failed)?;
+        if entries.is_empty() {
+            let confirmed = reader.stats().committed.max(applied.map(|applied| applied.index));
+            return Ok(replayed.finish(record, confirmed, false));
+        }
+        replayed.apply(entries, directory)?;
+    }
+}
+
+/// Applies the usable entries of the most recent of several damaged `logs` to the checkpoint.
+fn salvage_newest(
     config: &ReplicaConfig,
+    logs: &[PathBuf],
     record: &BootstrapRecord,
-    log: PathBuf,
     directory: &Path,
 ) -> Result<Survivor, StorageError> {
-    let disk = Disk { writer: WriterMode::Inline, ..Disk::real() };
-    let startup::Opened { mut state, applied_index, mut stores, .. } =
-        startup::open_log(config, &disk, log, OpenMode::Existing, &Metrics::new(), 0)?;
-    let mut last = stores.durable.as_ref().map(|meta| meta.applied);
-    if let Some(applied) = last {
-        let settled = stores
-            .log
-            .reconcile_with_checkpoint(applied)
-            .now_or_never()
-            .expect("an inline writer does not wait");
-        settled.map_err(|error| StorageError::State(error.to_string()))?;
+    let snapshots = SnapshotStore::open(Arc::new(DiskFiles), config.data_dir.join(SNAPSHOTS))?;
+    let loaded = open_or_rebuild(&Sled, &config.data_dir.join(CHECKPOINT), &snapshots, None, 0)?.loaded;
+    let (state, applied) =
+        loaded.map_or_else(|| (State::new(), None), |(state, meta)| (state, Some(meta.applied)));
+    let salvaged = logs.iter().map(|log| salvage(&DiskFiles, log, applied)).collect::<Result<Vec<_>, _>>()?;
+    let newest = salvaged.into_iter().max_by_key(|entries| entries.last().map(|entry| entry.log_id));
+    let mut replayed = Replayed { state, last: applied };
+    replayed.apply(newest.unwrap_or_default(), directory)?;
+    if replayed.last.is_none() {
+        return Err(StorageError::State(format!(
+            "{}: neither a checkpoint nor the start of the log is intact; recover from another member, or restore a backup",
+            directory.display()
+        )));
     }
-    let reader = stores.log.reader();
-    let confirmed = reader.stats().committed.unwrap_or(0).max(applied_index);
-    let first = if last.is_some() { applied_index + 1 } else { 0 };
-    apply(&reader, first..u64::MAX, &mut state, &mut last, directory)?;
-    let (term, index) = last.map_or((0, 0), |last| (last.leader_id.term, last.index));
-    let log_end = LogEnd {
-        member: record.id,
-        cluster: record.cluster,
-        term,
-        index,
-        unconfirmed: index.saturating_sub(confirmed),
-        zxid: state.zxid(),
-        time: state.time(),
-        is_damaged: record.repair.is_some(),
-    };
-    Ok(Survivor { state, log_end })
+    Ok(replayed.finish(record, applied.map(|applied| applied.index), true))
 }
 
-/// Applies the log entries in `range` to `state`, and stores the id of the last one in `last`.
-fn apply(
-    reader: &LogReader,
-    mut range: Range<u64>,
-    state: &mut State,
-    last: &mut Option<LogIdOf<TypeConfig>>,
-    directory: &Path,
-) -> Result<(), StorageError> {
-    loop {
-        let entries =
-            reader.read(range.clone(), READ_BYTES).map_err(|error| StorageError::State(error.to_string()))?;
-        let Some(end) = entries.last().map(|entry| entry.log_id) else { return Ok(()) };
+/// A state, and the last entry that was applied to it.
+struct Replayed {
+    state: State,
+    last: Option<LogId>,
+}
+
+impl Replayed {
+    fn apply(&mut self, entries: Vec<Entry>, directory: &Path) -> Result<(), StorageError> {
         for entry in entries {
+            self.last = Some(entry.log_id);
             let EntryPayload::Normal(payload) = &entry.payload else { continue };
             let (header, commands) = Batch::decode_all(&payload.0).map_err(|error| {
                 let (index, path) = (entry.log_id.index, directory.display());
                 StorageError::State(format!("{path}: log entry {index} cannot be applied: {error}"))
             })?;
             for command in &commands {
-                state.apply(&header, command);
+                self.state.apply(&header, command);
             }
         }
-        *last = Some(end);
-        range.start = end.index + 1;
+        Ok(())
+    }
+
+    fn finish(self, record: &BootstrapRecord, confirmed: Option<u64>, is_damaged: bool) -> Survivor {
+        let (term, index) = self.last.map_or((0, 0), |last| (last.leader_id.term, last.index));
+        let log_end = LogEnd {
+            member: record.id,
+            cluster: record.cluster,
+            term,
+            index,
+            unconfirmed: index.saturating_sub(confirmed.unwrap_or(0)),
+            zxid: self.state.zxid(),
+            time: self.state.time(),
+            is_damaged,
+        };
+        Survivor { state: self.state, log_end }
     }
 }

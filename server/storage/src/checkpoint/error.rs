@@ -7,9 +7,9 @@ use quorate_core::cluster::version::VersionPrefixError;
 
 /// Recovery advice for a corrupt checkpoint that cannot be rebuilt.
 const ADVICE: &str = "The member cannot start: rebuilding its state requires either the full log, or a \
-     valid snapshot and all log entries after it, and it has neither. Keep the directory for diagnosis, and \
-     add the member again under a new id with `quorate cluster replace` while the other members have a \
-     quorum";
+     valid snapshot and all log entries after it, and it has neither. Move the directory aside, and \
+     add the member again under a new id with `quorate cluster replace`, or with the setting peers \
+     `quorate cluster reconcile`. If no quorum is left, recover from another member or restore a backup";
 
 /// An error while reading or writing a checkpoint. It is local to this member and never sent to a client.
 #[derive(Debug, thiserror::Error)]

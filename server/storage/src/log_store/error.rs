@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 
 /// Recovery advice for a corrupt or incomplete log.
 const ADVICE: &str = "The member cannot start, because running with an incomplete Raft log could lose \
-     acknowledged writes. Keep the directory for diagnosis, and add the member again under a new id with \
-     `quorate cluster replace` while the other members have a quorum. Restore a copy of the directory only \
-     if it was taken after this member last stopped";
+     acknowledged writes. Move the directory aside, and add the member again under a new id with `quorate cluster \
+     replace`, or with the setting peers `quorate cluster reconcile`. If no quorum is left, `quorated recover` \
+     creates a new cluster from the most complete member";
 
 /// An error while opening or using the log. It is local to this member and never sent to a client.
 #[derive(Debug, thiserror::Error)]
@@ -34,8 +34,7 @@ pub enum LogError {
     },
     /// The log ends before a batch that is known to have been synced.
     #[error(
-        "{} is damaged at offset {offset}: the log ends with batch {last}, but batch {synced} was synced. {ADVICE}. If \
-         no quorum is left, `quorated recover` creates a new cluster from the most complete member",
+        "{} is damaged at offset {offset}: the log ends with batch {last}, but batch {synced} was synced. {ADVICE}",
         path.display()
     )]
     Shortened {

@@ -20,6 +20,7 @@ mod locations;
 mod maintenance;
 mod reader;
 mod recovery;
+mod salvage;
 mod sector_file;
 mod segment;
 mod side_files;
@@ -44,6 +45,7 @@ use tokio::sync::{mpsc, oneshot};
 pub use error::LogError;
 pub use maintenance::{DamagedSegment, LogMaintenance};
 pub use reader::{LogReader, LogStats};
+pub use salvage::salvage;
 pub use side_files::{synced_end_path, vote_path};
 
 use self::format::SegmentHeader;

@@ -19,6 +19,7 @@ use futures_util::stream;
 use openraft::errors::LeaderChanged;
 use openraft::storage::{LeaderBoundedStreamError, LeaderBoundedStreamResult, RaftLogReader};
 use quorate_runtime::threads::blocking_io;
+use tokio::sync::watch;
 
 use super::error::LogError;
 use super::format::{self, Malformed};
@@ -105,13 +106,19 @@ impl LogReader {
     /// Like [`LogReader::read`], but does not block the calling thread.
     pub async fn fetch(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let found = lock(&self.view).find(range, bytes_max)?;
-        let loaded = if found.on_disk.is_empty() { load(found) } else { blocking_io(|| load(found)).await };
-        Ok(loaded.inspect_err(|error| lock(&self.view).is_damaged |= error.damage().is_some())?)
+        Ok(load_in_background(found)
+            .await
+            .inspect_err(|error| lock(&self.view).is_damaged |= error.damage().is_some())?)
     }
 
     /// Returns whether [`LogReader::fetch`] has found damage, which stops Raft.
     pub fn is_damaged(&self) -> bool {
         lock(&self.view).is_damaged
+    }
+
+    /// Subscribes to the highest index from which damage has kept entries from being replicated.
+    pub fn unreadable_from(&self) -> watch::Receiver<Option<u64>> {
+        lock(&self.view).unreadable_from.subscribe()
     }
 
     fn vote(&self) -> Option<Vote> {
@@ -126,6 +133,10 @@ impl LogReader {
             vote => Err(LeaderChanged::new(leader, vote).into()),
         }
     }
+}
+
+async fn load_in_background(found: Found) -> Result<Vec<Entry>, LogError> {
+    if found.on_disk.is_empty() { load(found) } else { blocking_io(|| load(found)).await }
 }
 
 fn load(found: Found) -> Result<Vec<Entry>, LogError> {
@@ -176,8 +187,17 @@ impl RaftLogReader<TypeConfig> for LogReader {
         self.fetch(half_open(&range), usize::MAX).await
     }
 
+    /// Reads entries for a follower. An error would stop Raft, and lose a state that may now be intact only in
+    /// memory. So damage gives no entries, for which openraft sends an empty request (`read_log_entries`).
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        self.fetch(start..end, CHUNK).await
+        let found = lock(&self.view).find(start..end, CHUNK)?;
+        match load_in_background(found).await {
+            Err(error) if error.damage().is_some() => {
+                lock(&self.view).unreadable_from.send_modify(|from| *from = Some(start).max(*from));
+                Ok(Vec::new())
+            }
+            loaded => Ok(loaded?),
+        }
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {

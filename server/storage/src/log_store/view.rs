@@ -8,6 +8,7 @@
 //!   `locations` until the truncation is written. Readers never use these stale locations, because each
 //!   truncated index is either past the end of the log or served from the cache.
 
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use std::collections::VecDeque;
@@ -35,8 +36,10 @@ pub struct View {
     pub segments: VecDeque<Segment>,
     /// The write error that made the log unwritable, if any.
     pub failure: Option<Arc<str>>,
-    /// Whether a read has found a damaged entry.
+    /// Whether Raft has been given an error for a damaged entry.
     pub is_damaged: bool,
+    /// The highest index from which damage has kept entries from being replicated.
+    pub unreadable_from: watch::Sender<Option<u64>>,
     /// Bytes written since the log was opened.
     pub bytes_written: u64,
     /// When the writer began the batch that it is working on.
@@ -75,6 +78,7 @@ impl View {
             segments,
             failure: None,
             is_damaged: false,
+            unreadable_from: watch::Sender::new(None),
             bytes_written: 0,
             writing: None,
             sync_times: SyncTimes::default(),
