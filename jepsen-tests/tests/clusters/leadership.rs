@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use jepsen_tests::simulation::disk_latency::DiskFault;
 use jepsen_tests::simulation::host::Host;
 use jepsen_tests::simulation::link_faults::{LinkChange, Port};
-use jepsen_tests::simulation::workload::spawn_writers;
+use jepsen_tests::simulation::workload::{spawn_writers, write_bytes};
 use quorate_consensus::Capacity;
 use quorate_consensus::leadership::Reason;
 use quorate_consensus::membership::MembershipChange;
@@ -178,6 +178,21 @@ async fn a_leader_that_serves_only_its_established_connections_is_replaced() {
     let transfer = MembershipChange::Transfer { to: leader.node };
     coordinator(former).replica().membership().change(transfer).await.expect("the calls still work");
     timeout(15 * SECOND, write_through(third)).await.expect("the followers elect a leader");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_with_little_bandwidth_is_replaced_only_by_a_faster_majority() {
+    for is_only_leader in [true, false] {
+        let cluster = Cluster::start().await;
+        let [leader, first, second] = roles(&cluster).await;
+        let links = [(leader, first), (leader, second), (first, second), (second, first)];
+        for (from, to) in &links[..if is_only_leader { 2 } else { 4 }] {
+            cluster.network.change_link((from.node, to.node), LinkChange::Bandwidth(Some(16_000)));
+        }
+        let _ = timeout(SECOND, write_bytes(&coordinator(leader), 400_000)).await;
+        write_through(first).await;
+        assert_eq!(leader.leads(), !is_only_leader);
+    }
 }
 
 #[tokio::test(start_paused = true)]

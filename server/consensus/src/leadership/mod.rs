@@ -5,6 +5,7 @@
 //! The `watchdog` reports faults that heartbeats do not show. [`timing`] turns the measured `delays` into
 //! [`timeouts`].
 
+pub(crate) mod congestion;
 mod delays;
 pub(crate) mod driver;
 pub(crate) mod elector;

@@ -3,6 +3,7 @@
 //!
 //! - A leader is suspended if its commits have stalled while the other voters could commit without it. It has
 //!   entries that no follower has, so it cannot transfer its leadership, and it would win the next election.
+//! - So is a leader with [too little bandwidth](super::congestion).
 //! - A leader that reaches too few voters to know that only reports the stall to them. They replace it if they can.
 //! - A follower is suspended if the leader receives its small requests, but not its forwarded writes. If the other
 //!   voters receive large messages, the fault is on the leader's side, and the follower asks to take over.
@@ -25,6 +26,7 @@ use quorate_runtime::ticker::Ticker;
 use quorate_storage::log_store::LogReader;
 use quorate_transport::peer::{PeerError, StreamKind, StreamProgress};
 
+use super::congestion::Congestion;
 use super::elector::Elector;
 use super::machine::Event;
 use crate::membership::voters::Voters;
@@ -142,6 +144,7 @@ impl Watchdog {
     async fn monitor_leading(&self) -> StaleReason {
         let (peers, node) = (&self.peers, &self.peers.node);
         let mut followers: BTreeMap<u64, Follower> = BTreeMap::new();
+        let mut congestion = Congestion::default();
         loop {
             self.ticker.next(POLL).await;
             let (voters, responding, matched) = (node.voters(), peers.responding_followers(), node.matched());
@@ -166,6 +169,9 @@ impl Watchdog {
             }
             let leader = (!is_disk_stalled).then_some(node.member.0);
             self.elector.report(Event::Stalled(!commits(leader, &voters, &followers, timeout)));
+            if congestion.check(peers, 2 * timeout).await {
+                return StaleReason::SlowNetwork;
+            }
         }
     }
 

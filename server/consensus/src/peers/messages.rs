@@ -111,6 +111,8 @@ pub enum PeerRequest {
     Identify,
     /// Asks the leader for its last log index, which a member under repair must reach. Returns `ReadIndex`.
     LogEnd,
+    /// Asks a voter whether it could lead, and send this many bytes per second to a quorum. Returns `Confirmed`.
+    Bandwidth(u64),
 }
 
 /// The response to a [`PeerRequest`].

@@ -66,7 +66,7 @@ pub enum StaleReason {
         "the member cannot forward writes to the leader, although small requests arrive; check the network's MTU"
     )]
     CannotForward,
-    /// This member has just handed its leadership to a much faster majority.
+    /// This member has just left its leadership to a much faster majority.
     #[error("the member's links to the other members are slow; check its network")]
     SlowNetwork,
     /// The member has found damaged files, and is fetching the state from the leader.

@@ -11,6 +11,7 @@ use quorate_transport::peer::{Inbound, PeerError, PeerHandler, StreamKind};
 use super::Replica;
 use crate::Capacity;
 use crate::leadership::Reason;
+use crate::leadership::congestion::reaches_quorum_at;
 use crate::leadership::machine::Event;
 use crate::membership::{IfHealthy, MembershipChange};
 use crate::peers::messages::{
@@ -119,6 +120,11 @@ impl PeerService {
             }
             PeerRequest::Handshake(message) => {
                 PeerResponse::Handshake(parts.handshaker.handle(from, &message)?)
+            }
+            PeerRequest::Bandwidth(rate) => {
+                let is_fit = *parts.proposals.capacity.borrow() == Capacity::Sufficient
+                    && parts.elector.unfitness().is_none();
+                PeerResponse::Confirmed(is_fit && reaches_quorum_at(&parts.peers, from, rate).await)
             }
             PeerRequest::Echo(bytes) => PeerResponse::Echo(bytes),
             PeerRequest::Status => return Ok(encode(&back, &(status(), parts.membership.fitness()))),
