@@ -1,14 +1,13 @@
 //! `quorate-bench backup`: measures the time to back up and restore a large tree, and the overhead of a
 //! continuous backup under write load.
 
-use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use clap::Args;
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::processes::cpu_micros;
+use crate::cluster::processes::{cpu_micros, dir_size_mib, peak_resident_mib};
 use crate::cluster::{Cluster, Programs};
 use crate::failure::Outcome;
 use crate::targets::Protocol;
@@ -33,10 +32,12 @@ pub struct Backups {
     seconds: f64,
 }
 
-/// Wall-clock and CPU time used by a child process.
-struct Timing {
+/// The time and memory that a child process has used.
+pub struct Timing {
     time: Duration,
     cpu: Duration,
+    /// The peak resident set size.
+    pub peak_mib: f64,
 }
 
 impl Backups {
@@ -67,7 +68,7 @@ impl Backups {
             command
         };
         let first = run_timed(archive(&["--once"])).await?;
-        println!("backup   {first}, {:.1} MiB on disk", dir_size_mib(&store)?);
+        println!("backup   {first}, {:.1} MiB on disk", dir_size_mib(&store));
         let mut restore = Command::new(&quorate);
         restore
             .args(["backup", "restore", "--from"])
@@ -88,7 +89,7 @@ impl Backups {
         // Back up all earlier writes first, so that the continuous backup started below stores only the
         // writes of the measured load.
         run_timed(archive(&["--once"])).await?;
-        let before = dir_size_mib(&store)?;
+        let before = dir_size_mib(&store);
         let mut archiver = Process(archive(&[]).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?);
         let cpu = cpu_micros(&[archiver.0.id()]);
         let stats = load().await?;
@@ -98,7 +99,7 @@ impl Backups {
         sleep(BACKUP_INTERVAL).await;
         let cpu = cpu_micros(&[archiver.0.id()]) - cpu;
         archiver.stop()?;
-        let bytes = (dir_size_mib(&store)? - before) * f64::from(1 << 20);
+        let bytes = (dir_size_mib(&store) - before) * f64::from(1 << 20);
         println!("  during a backup, {}", summary(&stats));
         println!(
             "  the backup uses {:.1} µs of CPU and {:.0} bytes per set",
@@ -138,34 +139,20 @@ impl Drop for Process {
     }
 }
 
-async fn run_timed(mut command: Command) -> Outcome<Timing> {
+/// Runs a command, which must succeed.
+pub async fn run_timed(mut command: Command) -> Outcome<Timing> {
     let began = Instant::now();
     let mut process = Process(command.stdout(Stdio::null()).spawn()?);
-    let mut cpu = 0;
+    let (mut cpu, mut peak_mib) = (0, 0.0);
     loop {
         cpu = cpu.max(cpu_micros(&[process.0.id()]));
+        peak_mib = peak_resident_mib(process.0.id()).unwrap_or(peak_mib);
         match process.0.try_wait()? {
             None => sleep(POLL_INTERVAL).await,
             Some(status) if status.success() => {
-                return Ok(Timing { time: began.elapsed(), cpu: Duration::from_micros(cpu) });
+                return Ok(Timing { time: began.elapsed(), cpu: Duration::from_micros(cpu), peak_mib });
             }
             Some(status) => return Err(format!("{command:?} failed: {status}").into()),
         }
     }
-}
-
-/// Returns the total size of the files under a directory, in MiB.
-fn dir_size_mib(dir: &Path) -> Outcome<f64> {
-    let mut bytes = 0;
-    let mut dirs: Vec<PathBuf> = vec![dir.to_owned()];
-    while let Some(dir) = dirs.pop() {
-        for entry in std::fs::read_dir(dir)? {
-            let entry = entry?;
-            match entry.file_type()?.is_dir() {
-                true => dirs.push(entry.path()),
-                false => bytes += entry.metadata()?.len(),
-            }
-        }
-    }
-    Ok(bytes as f64 / f64::from(1 << 20))
 }

@@ -9,11 +9,13 @@
 //! - `scale` measures how costs change when the number of sessions, watches or other resources grows tenfold.
 //! - `followers` measures the cost of pushing a service change to many subscribers.
 //! - `backup` measures backup and restore of a large tree, and the overhead of a continuous backup.
+//! - `age` measures disk space, writes and memory while the same amount of data is rewritten again and again.
 //! - `train` generates the load for profile-guided optimisation (deploy/tune.sh).
 //! - `floor` measures the baseline performance of the disk, of replication and of gRPC.
 //!
 //! `targets` contains the clients, and `cluster` manages the server processes.
 
+mod age;
 mod backups;
 mod cluster;
 mod compare;
@@ -39,6 +41,7 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use crate::age::Age;
 use crate::backups::Backups;
 use crate::compare::Comparison;
 use crate::failure::Outcome;
@@ -91,6 +94,8 @@ enum Command {
     Followers(Followers),
     /// Measure backup and restore of a large tree, and the overhead of a continuous backup.
     Backup(Backups),
+    /// Measure disk space, writes and memory while the data is overwritten, deleted and refilled.
+    Age(Age),
     /// Run a mixed load for profile-guided optimisation (used by deploy/tune.sh).
     Train,
     /// Measure the baseline performance of fsync, of a replicated write and of gRPC echo.
@@ -183,6 +188,7 @@ async fn run(command: Command) -> Outcome<ExitCode> {
             backups.run().await?;
             Ok(ExitCode::SUCCESS)
         }
+        Command::Age(age) => age.run().await.map(|()| ExitCode::SUCCESS),
         Command::Train => training::run().await.map(|()| ExitCode::SUCCESS),
         Command::Floor { seconds } => {
             let floor = floor::run(Duration::from_secs_f64(seconds.clamp(0.1, 3600.0))).await?;

@@ -1,6 +1,7 @@
-//! Reads the CPU time and resident memory of processes from the kernel.
+//! Reads the CPU time, memory and disk usage of processes from the kernel.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use quorate_testing::launcher::status_field;
 
@@ -37,6 +38,22 @@ pub fn resident_mib(pids: &[u32]) -> Option<f64> {
 /// Returns the peak resident set size of a process, in MiB.
 pub fn peak_resident_mib(pid: u32) -> Option<f64> {
     Some(status_field(pid, "VmHWM:")? as f64 / 1024.0)
+}
+
+/// Returns the bytes that a process has read from disks, and written to them.
+pub fn disk_bytes(pid: u32) -> Outcome<[u64; 2]> {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/io"))?;
+    let field = |name| text.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().parse();
+    Ok([field("read_bytes: ")?, field("write_bytes: ")?])
+}
+
+/// Returns the total size of the files under a directory, in MiB. Skips those that are deleted meanwhile.
+pub fn dir_size_mib(dir: &Path) -> f64 {
+    let size = |entry: std::fs::DirEntry| match entry.metadata() {
+        Ok(found) if found.is_dir() => dir_size_mib(&entry.path()),
+        found => found.map_or(0.0, |found| found.len() as f64 / f64::from(1 << 20)),
+    };
+    std::fs::read_dir(dir).into_iter().flatten().flatten().map(size).sum()
 }
 
 /// Returns the one-minute load average. A value above the CPU count means that tasks had to wait.

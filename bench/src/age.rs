@@ -1,0 +1,170 @@
+//! `quorate-bench age`: rewrites a constant amount of data many times, and measures what that costs a member.
+//!
+//! Each round writes all data once. Every third round deletes it first. One follower is down during the second
+//! quarter of the rounds, and then needs a snapshot. A rejected write fails the run.
+
+use std::cell::Cell;
+use std::process::Command;
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::Args;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use quorate::Client;
+use tokio::time::sleep;
+
+use crate::backups::run_timed;
+use crate::cluster::processes::{cpu_micros, dir_size_mib, disk_bytes, peak_resident_mib, resident_mib};
+use crate::cluster::{Cluster, MEMBERS, Programs, tls};
+use crate::failure::Outcome;
+use crate::progress::{progress_bar, show_step};
+use crate::targets::Protocol;
+
+/// The approximate size of one transaction.
+const TRANSACTION_BYTES: usize = 100_000;
+const TRANSACTIONS_IN_FLIGHT: usize = 8;
+/// What the manual's sizing advice counts for a node besides its value.
+const NODE_BYTES: usize = 150;
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Options of the ageing benchmark, which starts a three-member cluster for each size.
+#[derive(Args)]
+pub struct Age {
+    /// Amounts of data, in megabytes.
+    #[arg(long, value_delimiter = ',', default_value = "100,1000")]
+    megabytes: Vec<u16>,
+    /// Sizes of a value, in bytes.
+    #[arg(long, value_delimiter = ',', default_value = "1000,100000")]
+    value_bytes: Vec<usize>,
+    /// How often the data is written again.
+    #[arg(long, default_value_t = 10)]
+    rounds: u16,
+    /// Duration of an idle period, in seconds. It should include a checkpoint.
+    #[arg(long, default_value_t = 65)]
+    idle_seconds: u16,
+}
+
+#[derive(Clone, Copy)]
+enum Pass {
+    Create,
+    Overwrite,
+    Delete,
+}
+
+/// The nodes under test.
+struct Data {
+    client: Client,
+    nodes: usize,
+    value: Bytes,
+}
+
+impl Age {
+    /// Prints the measurements for each amount of data and size of a value.
+    pub async fn run(self) -> Outcome<()> {
+        let programs = Programs::find()?;
+        for megabytes in &self.megabytes {
+            for value_bytes in &self.value_bytes {
+                println!("{megabytes} MB in values of {value_bytes} bytes, {} rounds", self.rounds);
+                self.measure(&programs, usize::from(*megabytes) * 1_000_000, *value_bytes).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn measure(&self, programs: &Programs, bytes: usize, value_bytes: usize) -> Outcome<()> {
+        let mut cluster = Cluster::start(Protocol::Quorate, programs).await?;
+        let leader = cluster.leader().await?;
+        let data = Data {
+            client: tls::client(&[cluster.endpoint(leader).to_owned()]).connect().await?,
+            nodes: bytes / (value_bytes + NODE_BYTES),
+            value: std::iter::repeat_with(|| fastrand::u8(..)).take(value_bytes).collect(),
+        };
+        let (pid, home, peak) = (cluster.pids()[leader], cluster.directory().to_owned(), Cell::new(0.0_f64));
+        let largest =
+            || (1..=MEMBERS).map(|id| dir_size_mib(&home.join(format!("member-{id}")))).fold(0.0, f64::max);
+        let sample = async {
+            loop {
+                peak.set(peak.get().max(largest()));
+                sleep(SAMPLE_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            () = sample => {}
+            aged = self.rewrite(&mut cluster, &data, (leader + 1) % MEMBERS) => aged?,
+        }
+        let (data_mib, idle) =
+            (bytes as f64 / f64::from(1 << 20), Duration::from_secs(self.idle_seconds.into()));
+        sleep(idle).await;
+        let (io, cpu) = (disk_bytes(pid)?, cpu_micros(&[pid]));
+        let sent = data.nodes * value_bytes * (usize::from(self.rounds) + 1);
+        println!("  largest directory  {:.0} MiB, {:.1} × the data", peak.get(), peak.get() / data_mib);
+        println!("  written            {:.2} bytes per byte of values", io[1] as f64 / sent as f64);
+        let (highest, resident) =
+            peak_resident_mib(pid).zip(resident_mib(&[pid])).ok_or("the member has exited")?;
+        println!("  memory             {resident:.0} MiB at rest, {highest:.0} MiB at its peak");
+
+        sleep(idle).await;
+        let per_second = |amount: u64| amount as f64 / 1000.0 / idle.as_secs_f64();
+        let ([read, written], cpu) = (disk_bytes(pid)?, per_second(cpu_micros(&[pid]) - cpu));
+        let (read, written) = (per_second(read - io[0]), per_second(written - io[1]));
+        println!("  idle, per second   {cpu:.1} ms of CPU, {read:.0} kB read, {written:.0} kB written");
+
+        let mut save = Command::new(programs.quorated.with_file_name("quorate"));
+        save.current_dir(&home).args(["--endpoints", cluster.endpoint(leader), "snapshot", "save", "saved"]);
+        run_timed(save).await?;
+        let mut restore = Command::new(&programs.quorated);
+        restore.current_dir(&home).args([
+            "restore",
+            "--snapshot=saved",
+            "--member-id=1",
+            "--data-dir=restored",
+        ]);
+        println!("  restore            {:.0} MiB at its peak", run_timed(restore).await?.peak_mib);
+
+        data.write(Pass::Delete).await?;
+        sleep(2 * idle).await;
+        println!("  after deletion     {:.0} MiB on disk", largest());
+        Ok(())
+    }
+
+    async fn rewrite(&self, cluster: &mut Cluster, data: &Data, follower: usize) -> Outcome<()> {
+        let bar = progress_bar(self.rounds.into());
+        data.client.create("/age", "").await?;
+        data.write(Pass::Create).await?;
+        for round in 0..self.rounds {
+            show_step(&bar, &format!("round {}", round + 1));
+            if round == self.rounds / 4 {
+                cluster.kill(follower);
+            }
+            if round == self.rounds / 2 {
+                cluster.launch(follower)?;
+            }
+            if round % 3 == 2 {
+                data.write(Pass::Delete).await?;
+                data.write(Pass::Create).await?;
+            } else {
+                data.write(Pass::Overwrite).await?;
+            }
+            bar.inc(1);
+        }
+        bar.finish_and_clear();
+        cluster.wait_ready(follower).await
+    }
+}
+
+impl Data {
+    async fn write(&self, pass: Pass) -> Outcome<()> {
+        let step = TRANSACTION_BYTES.div_ceil(self.value.len() + NODE_BYTES);
+        let commit = |first: usize| async move {
+            let paths = (first..self.nodes.min(first + step)).map(|node| format!("/age/{node}"));
+            let transaction = paths.fold(self.client.transaction(), |transaction, path| match pass {
+                Pass::Create => transaction.create(&path, self.value.clone()),
+                Pass::Overwrite => transaction.set(&path, self.value.clone()),
+                Pass::Delete => transaction.delete(&path),
+            });
+            transaction.send().await.map(drop)
+        };
+        let commits = stream::iter((0..self.nodes).step_by(step)).map(commit);
+        Ok(commits.buffered(TRANSACTIONS_IN_FLIGHT).try_collect().await?)
+    }
+}
