@@ -6,7 +6,7 @@
 //!
 //! Replies to writes, including [`Error::detail`], are cached in the replicated state, which must be
 //! identical on all members. Rewording an error that the state machine can return therefore requires a new
-//! [cluster version](crate::cluster::version). `state/released_errors.rs` holds the texts that older cluster
+//! [cluster version](crate::cluster::version). `codec/error_texts.rs` holds the texts that older cluster
 //! versions still use.
 
 use std::fmt;

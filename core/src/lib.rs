@@ -6,10 +6,12 @@
 //!
 //! [`state`] applies [`operations`] to the [`tree`], the sessions and the [`watches`], under the rules of
 //! [`access`] and of the [`cluster`]'s version, and stores the result as [`record`]s. The [`registry`] and the
-//! [`ring`], like the [`kv`] store, interpret nodes of the tree.
+//! [`ring`], like the [`kv`] store, interpret nodes of the tree. The [`codec`] fits newer types into released
+//! formats.
 
 pub mod access;
 pub mod cluster;
+pub mod codec;
 pub mod error;
 pub mod health;
 pub mod id;
@@ -25,4 +27,4 @@ pub mod text;
 pub mod tree;
 pub mod watches;
 
-pub use record::codec::DecodeError;
+pub use codec::primitives::DecodeError;

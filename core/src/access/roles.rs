@@ -17,6 +17,7 @@ use crate::access::acl::{self, AclEntry, Identity, Permissions};
 use crate::cluster::version::{ClusterVersion, NEWEST_VERSION};
 use crate::error::Error;
 use crate::operations::command::Operation;
+use crate::operations::step::Step;
 use crate::registry::layout::LINKS;
 use crate::tree::path::{self, is_within};
 
@@ -154,13 +155,11 @@ pub fn admin_only_below(path: &str) -> impl Iterator<Item = &'static str> {
 
 /// Returns whether a write may change an admin-only node (see [`is_admin_only`]).
 pub fn touches_admin_only(operation: &Operation) -> bool {
-    match operation {
+    operation.steps().filter(Step::is_client_write).any(|step| {
         // A reserved node, such as the root, cannot be deleted by any caller.
-        Operation::DeleteRecursive { path, .. } if !path::is_reserved(path) => {
-            is_admin_only(path) || admin_only_below(path).next().is_some()
-        }
-        other => other.paths().any(is_admin_only),
-    }
+        let reaches_below = step.is_recursive() && !path::is_reserved(step.path);
+        is_admin_only(step.path) || reaches_below && admin_only_below(step.path).next().is_some()
+    })
 }
 
 /// Returns whether a write may change a quota.

@@ -14,10 +14,10 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::cluster::version::ClusterVersion;
+use crate::codec::primitives::DecodeError;
 use crate::error::{Error, ErrorKind};
 use crate::id::Zxid;
 use crate::operations::bulk::RETIREMENT_MARK;
-use crate::record::codec::DecodeError;
 
 /// Identifies one boot of a member from its data directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -6,15 +6,11 @@
 pub mod layout;
 pub mod session;
 
-use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use self::session::KvSessionId;
-use crate::error::{Error, ErrorKind};
 use crate::id::Zxid;
-use crate::operations::reply::WriteResult;
-use crate::tree::znode::Stat;
 
 /// Operations that are applied atomically, under one zxid. Each sees the effects of the earlier ones.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -138,37 +134,3 @@ pub enum Conflict {
 
 /// A transaction's entries, or the index and conflict of each operation that failed.
 pub type KvOutcome = Result<Vec<KvEntry>, Vec<(usize, Conflict)>>;
-
-/// Packs an outcome into the result of a write. [`WriteResult`] cannot get a variant for it, because programs
-/// that use the SDK may match it exhaustively.
-pub(crate) fn pack(outcome: KvOutcome) -> Result<WriteResult, Error> {
-    const INFALLIBLE: &str = "an outcome is always serializable";
-    match outcome {
-        Ok(entries) if entries.is_empty() => Ok(WriteResult::Done),
-        Ok(entries) => {
-            let path = BASE64_STANDARD.encode(postcard::to_stdvec(&entries).expect(INFALLIBLE));
-            Ok(WriteResult::Created { path, stat: Stat::default() })
-        }
-        Err(conflicts) => {
-            Err(Error::new(ErrorKind::GuardFailed, serde_json::to_string(&conflicts).expect(INFALLIBLE)))
-        }
-    }
-}
-
-/// Returns the outcome of a [`KvTransaction`], given the result of its write.
-///
-/// # Errors
-/// The write's error, unless it is a conflict.
-pub fn unpack(result: Result<WriteResult, Error>) -> Result<KvOutcome, Error> {
-    let outcome = match result {
-        Ok(WriteResult::Created { path, .. }) => {
-            BASE64_STANDARD.decode(path).ok().and_then(|bytes| postcard::from_bytes(&bytes).ok()).map(Ok)
-        }
-        Ok(_) => Some(Ok(Vec::new())),
-        Err(error) if error.kind == ErrorKind::GuardFailed => {
-            serde_json::from_str(&error.detail).ok().map(Err)
-        }
-        Err(error) => return Err(error),
-    };
-    outcome.ok_or_else(|| Error::new(ErrorKind::Internal, "the result of a KV transaction is malformed"))
-}

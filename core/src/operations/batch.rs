@@ -6,9 +6,9 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::cluster::version::{ClusterVersion, NEWEST_VERSION, UnsupportedClusterVersion};
+use crate::codec::primitives::{DecodeError, Reader};
 use crate::id::Timestamp;
 use crate::operations::command::{Command, EntryHeader, Operation};
-use crate::record::codec::{DecodeError, Reader};
 
 /// The payload format version that this code writes, and the only one it reads.
 const VERSION: u8 = 1;

@@ -292,16 +292,9 @@ fn merged_version(image: i32, live: i32, is_changed: bool) -> i32 {
 }
 
 /// Returns the indexes of the operations that a bulk write skipped, given the write's `result`.
-///
-/// A bulk write that skips nothing returns `WriteResult::Done`. Otherwise it returns `WriteResult::Multi`
-/// with one result per operation, in which `Checked` means skipped and `Done` means applied.
 pub fn skipped(result: &WriteResult) -> Vec<u32> {
-    let WriteResult::Multi(results) = result else { return Vec::new() };
-    (0..)
-        .zip(results)
-        .filter(|(_, result)| **result == WriteResult::Checked)
-        .map(|(index, _)| index)
-        .collect()
+    let WriteResult::Bulk { applied } = result else { return Vec::new() };
+    (0..).zip(applied).filter(|(_, is_applied)| !**is_applied).map(|(index, _)| index).collect()
 }
 
 #[cfg(test)]

@@ -12,12 +12,12 @@ use serde::{Deserialize, Serialize};
 use crate::access::acl::{AclEntry, Identity};
 use crate::cluster::Boot;
 use crate::cluster::settings::Setting;
+use crate::codec::primitives::DecodeError;
 use crate::error::Error;
 use crate::id::{AttachEpoch, MemberId, SessionId, Timestamp, WriteNumber, Zxid};
 use crate::kv::KvTransaction;
 use crate::kv::session::KvSessionOptions;
 use crate::operations::bulk::BulkWrite;
-use crate::record::codec::DecodeError;
 use crate::tree::znode::CreateMode;
 
 /// The header of a log entry: the time and randomness that the leader supplies for the entry's commands.
@@ -208,48 +208,6 @@ pub enum Operation {
     },
 }
 
-impl Operation {
-    /// Returns the path that a create, delete, `SetData` or `SetAcl` modifies. For a multi, returns the first
-    /// path that it modifies. Returns `None` for all other operations.
-    pub fn path(&self) -> Option<&str> {
-        self.paths().next()
-    }
-
-    /// Returns the paths that a create, delete, `SetData`, `SetAcl`, multi or KV transaction modifies. Paths that
-    /// it only checks are omitted. All other operations, including bulk writes, yield no paths.
-    pub fn paths(&self) -> impl Iterator<Item = &str> {
-        let (own, parts): (_, &[MultiOperation]) = match self {
-            Operation::Create(Create { path, .. })
-            | Operation::Delete { path, .. }
-            | Operation::DeleteRecursive { path, .. }
-            | Operation::SetData { path, .. }
-            | Operation::SetAcl { path, .. } => (Some(path.as_str()), &[]),
-            Operation::Multi(parts) => (None, parts),
-            _ => (None, &[]),
-        };
-        let keys = if let Operation::Kv(write) = self { &write.operations[..] } else { &[] };
-        let keys = keys.iter().filter(|part| part.action.is_write()).map(|part| part.path.as_str());
-        own.into_iter().chain(parts.iter().filter_map(MultiOperation::written_path)).chain(keys)
-    }
-
-    /// Returns each path that a create, `SetData` or multi stores data in, with that data. Null data is empty.
-    pub fn written_data(&self) -> impl Iterator<Item = (&str, &[u8])> {
-        let (own, parts): (_, &[MultiOperation]) = match self {
-            Operation::Create(Create { path, data, .. }) | Operation::SetData { path, data, .. } => {
-                (Some((path, data)), &[])
-            }
-            Operation::Multi(parts) => (None, parts),
-            _ => (None, &[]),
-        };
-        let parts = parts.iter().filter_map(|part| match part {
-            MultiOperation::Create(Create { path, data, .. })
-            | MultiOperation::SetData { path, data, .. } => Some((path, data)),
-            _ => None,
-        });
-        own.into_iter().chain(parts).map(|(path, data)| (path.as_str(), data.as_deref().unwrap_or_default()))
-    }
-}
-
 /// Why a session ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CloseReason {
@@ -311,18 +269,6 @@ pub enum MultiOperation {
     },
     /// Check a condition that ZooKeeper's `check` cannot express.
     Guard(Guard),
-}
-
-impl MultiOperation {
-    /// Returns the path that the operation modifies, or `None` for a check or guard.
-    fn written_path(&self) -> Option<&str> {
-        match self {
-            MultiOperation::Create(Create { path, .. })
-            | MultiOperation::Delete { path, .. }
-            | MultiOperation::SetData { path, .. } => Some(path),
-            MultiOperation::Check { .. } | MultiOperation::Guard(_) => None,
-        }
-    }
 }
 
 /// The name prefix of a lock's contenders, which are the child nodes that clients create to queue for the

@@ -4,13 +4,13 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::access::acl::{AclEntry, Identity};
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::id::{AttachEpoch, SessionId, WriteNumber, Zxid};
-use crate::record::codec::{put_bytes, put_u64};
+use crate::kv::KvOutcome;
 use crate::tree::znode::Stat;
 
 /// The reply to a write. The state machine caches it, so that a retry of the write gets the same reply.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WriteReply {
     /// The zxid of the transaction. A retry returns the zxid of the original attempt.
     pub zxid: Zxid,
@@ -19,6 +19,15 @@ pub struct WriteReply {
 }
 
 impl WriteReply {
+    /// Returns why the write had no effect, or `None` if it succeeded.
+    pub fn failure(&self) -> Option<ErrorKind> {
+        match &self.result {
+            Err(error) => Some(error.kind),
+            Ok(WriteResult::Kv(Err(_))) => Some(ErrorKind::GuardFailed),
+            Ok(_) => None,
+        }
+    }
+
     /// Returns the number of results: one per operation for a successful multi, otherwise 1.
     pub(crate) fn results(&self) -> u32 {
         match &self.result {
@@ -26,39 +35,12 @@ impl WriteReply {
             _ => 1,
         }
     }
-
-    /// Returns the number of results in an encoded reply. A successful multi has one per operation, and any
-    /// other reply has one. A malformed reply also counts as one; the code that loads the state from disk
-    /// rejects it separately.
-    pub(crate) fn results_in(bytes: &[u8]) -> u32 {
-        postcard::from_bytes(bytes).map_or(1, |reply: WriteReply| reply.results())
-    }
-
-    /// Appends the reply in postcard encoding. The common variants are encoded by hand for speed.
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        put_u64(out, self.zxid.0);
-        match &self.result {
-            Ok(WriteResult::Created { path, stat }) => {
-                out.extend_from_slice(&[0, 0]);
-                put_bytes(out, path.as_bytes());
-                stat.encode(out);
-            }
-            Ok(WriteResult::DataSet(stat)) => {
-                out.extend_from_slice(&[0, 3]);
-                stat.encode(out);
-            }
-            result => {
-                let encoded = postcard::to_extend(result, std::mem::take(out));
-                *out = encoded.expect("a reply is always serializable");
-            }
-        }
-    }
 }
 
-/// The result of a successful write.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The result of a write that was executed. It may gain variants, because the stored state and the SDK have
+/// [their own type](crate::codec::released).
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WriteResult {
-    // The order of the variants is part of the stored format. Add new variants only at the end.
     /// A node was created.
     Created {
         /// The full path, including the sequence number of a sequential node.
@@ -89,6 +71,13 @@ pub enum WriteResult {
     SessionClosed,
     /// The operation succeeded and has no result.
     Done,
+    /// A bulk write was applied.
+    Bulk {
+        /// Whether each operation was applied or skipped.
+        applied: Vec<bool>,
+    },
+    /// A KV transaction was applied, or was rolled back because of conflicts.
+    Kv(KvOutcome),
 }
 
 /// The session parameters returned when a session is opened or resumed.
@@ -185,40 +174,4 @@ pub struct SessionInfo {
     pub timeout_ms: u32,
     /// The number of ephemeral nodes that the session owns.
     pub ephemerals: u32,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::error::ErrorKind;
-    use crate::id::Timestamp;
-
-    #[test]
-    fn the_hand_written_encoding_matches_postcard() {
-        let stat = Stat {
-            czxid: Zxid(300),
-            mzxid: Zxid(u64::MAX),
-            pzxid: Zxid(0),
-            ctime: Timestamp(-1),
-            mtime: Timestamp(1 << 40),
-            version: -7,
-            cversion: i32::MIN,
-            aversion: 130,
-            ephemeral_owner: SessionId(1 << 60),
-            data_length: 5,
-            num_children: i32::MAX,
-        };
-        for result in [
-            Ok(WriteResult::Created { path: "/a".into(), stat }),
-            Ok(WriteResult::Deleted),
-            Ok(WriteResult::DataSet(stat)),
-            Ok(WriteResult::Multi(vec![WriteResult::AclSet(stat), WriteResult::Checked])),
-            Err(Error::new(ErrorKind::BadVersion, "/a").at_operation(3)),
-        ] {
-            let reply = WriteReply { zxid: Zxid(12345), result };
-            let mut encoded = Vec::new();
-            reply.encode(&mut encoded);
-            assert_eq!(encoded, postcard::to_stdvec(&reply).expect("replies encode"));
-        }
-    }
 }

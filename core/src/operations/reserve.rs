@@ -16,22 +16,19 @@ use bytes::Bytes;
 use crate::access::acl::Identity;
 use crate::access::roles::{Role, is_admin_only};
 use crate::access::tenants::QUOTA_ROOT;
-use crate::error::{Error, ErrorKind};
-use crate::kv::Action;
-use crate::operations::bulk::{BulkOperation, BulkWrite};
+use crate::codec::reason::shortage_error;
+use crate::error::Error;
+use crate::operations::bulk::BulkOperation;
 use crate::operations::command::{Command, Create, MultiOperation, Operation};
 use crate::operations::reply::ReadResult;
 use crate::operations::request::ReadRequest;
+use crate::operations::step::Effect;
 use crate::registry::instance::TEXT_BYTES_MAX;
 use crate::registry::layout::{RegistryPath, classify};
 use crate::registry::registration::is_status_change;
 use crate::state::{Caller, State};
 use crate::tree::path::{is_reserved, is_within};
 use crate::tree::znode::CreateMode;
-
-const LOW_DISK: &str = "disk: free space on the leader is below its reserve (disk_reserve_mb); delete data or free up disk space there";
-const LOW_MEMORY: &str =
-    "memory: the leader is almost out of memory; delete data or give the members more memory";
 
 /// The resource that the leader is running out of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,45 +55,29 @@ pub enum Source {
 /// Returns `Overloaded` if the command can make the tree larger, unless it is one of the essential writes
 /// that the module documentation lists, such as an admin's change to a quota.
 pub fn check(state: &State, command: &Command, source: Source, shortage: Shortage) -> Result<(), Error> {
-    let is_accepted = !can_grow_tree(&command.operation)
+    let is_accepted = !command.operation.can_grow_tree()
+        || aborts_migration(&command.operation)
         || (source == Source::Leader && shortage == Shortage::Disk)
         || changes_only_roles_or_links(&command.operation)
         || is_admin_repair(state, command)
         || marks_imports_stale(command)
         || changes_only_status(state, command);
-    match shortage {
-        _ if is_accepted => Ok(()),
-        Shortage::Disk => Err(Error::new(ErrorKind::Overloaded, LOW_DISK)),
-        Shortage::Memory => Err(Error::new(ErrorKind::Overloaded, LOW_MEMORY)),
-    }
+    if is_accepted { Ok(()) } else { Err(shortage_error(shortage)) }
 }
 
-fn can_grow_tree(operation: &Operation) -> bool {
-    match operation {
-        Operation::Create(_) | Operation::SetData { .. } | Operation::SetAcl { .. } => true,
-        Operation::Multi(operations) => operations
-            .iter()
-            .any(|operation| matches!(operation, MultiOperation::Create(_) | MultiOperation::SetData { .. })),
-        Operation::Bulk(write) => imports_nodes(write),
-        Operation::Kv(write) => write.operations.iter().any(|part| matches!(part.action, Action::Put(_))),
-        _ => false,
-    }
-}
-
-/// Returns whether a bulk write (an admin's transaction that writes nodes with their metadata) can add data
-/// to the tree.
+/// Returns whether a bulk write stores only what the abort of a data migration needs.
 ///
-/// An operator must be able to abort a data migration on a full disk. The two operations that an abort needs
-/// therefore do not count: replacing a reserved system node, and replacing the node whose version is checked
-/// at the start of `write`.
-fn imports_nodes(write: &BulkWrite) -> bool {
+/// An operator must be able to abort on a full disk. An abort replaces reserved system nodes, and the node whose
+/// version is checked at the start of the write.
+fn aborts_migration(operation: &Operation) -> bool {
+    let Operation::Bulk(write) = operation else { return false };
     let guard = match write.operations.first() {
         Some(BulkOperation::Check { path, version: Some(_) }) => Some(path),
         _ => None,
     };
-    write.operations.iter().any(|operation| match operation {
-        BulkOperation::Replace { node } => guard != Some(&node.path) && !is_reserved(&node.path),
-        other => matches!(other, BulkOperation::Put { .. }),
+    write.operations.iter().zip(operation.steps()).all(|(part, step)| match part {
+        BulkOperation::Replace { node } => guard == Some(&node.path) || is_reserved(&node.path),
+        _ => step.effect != Effect::Grow,
     })
 }
 

@@ -4,7 +4,6 @@
 //! A record holds, for example, one znode, one session, or a batch of recent znode changes. A value above 32
 //! KiB is split into parts, each with its own key, so that no stored value is large.
 
-pub(crate) mod codec;
 pub mod file;
 pub mod snapshot_summary;
 
@@ -12,9 +11,9 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::access::acl_table::AclId;
+use crate::codec::primitives::{DecodeError, Reader};
 use crate::id::{SessionId, Timestamp};
 use crate::operations::command::RequestId;
-use crate::record::codec::{DecodeError, Reader};
 use crate::tree::node::Slot;
 
 /// Stored values are split into parts of this many bytes.

@@ -2,9 +2,9 @@
 //! records, without loading the whole state.
 
 use crate::cluster::ClusterRecord;
+use crate::codec::primitives::{DecodeError, Reader};
 use crate::id::Timestamp;
 use crate::record::RecordId;
-use crate::record::codec::{DecodeError, Reader};
 
 /// The byte offset of the timestamp in a snapshot's metadata record. The format version (1 byte) and the zxid
 /// (8 bytes) precede it.

@@ -22,6 +22,10 @@ use serde::{Deserialize, Serialize};
 use super::instance::{METADATA_BYTES_MAX, METADATA_ENTRIES_MAX, TEXT_BYTES_MAX};
 use super::names::{bad, check_count, check_range, check_text};
 use super::{HealthCheck, Instance, Mode};
+use crate::codec::attributes::{
+    ALIAS, CHECKS, MAINTENANCE_REASON, NO_PANIC, RESERVED_KEYS, TAGS, WITHHELD, decode_tags, encode_tags,
+    to_json,
+};
 use crate::error::Error;
 
 /// The maximum number of tags of an instance.
@@ -30,24 +34,6 @@ pub const TAGS_MAX: usize = 1024;
 pub const TAG_BYTES_MAX: usize = METADATA_BYTES_MAX;
 /// The number of metadata entries that fit beside all reserved keys.
 pub const USER_ENTRIES_MAX: usize = METADATA_ENTRIES_MAX - RESERVED_KEYS.len();
-
-/// The metadata key for an instance's tags. In its value, each tag is written as its length in bytes, a colon
-/// and its text.
-pub(super) const TAGS: &str = "quorate:tags";
-/// The metadata key for an instance's health checks and their states, as JSON.
-pub(super) const CHECKS: &str = "quorate:checks";
-/// The metadata key for an instance's [`Alias`], as JSON.
-const ALIAS: &str = "quorate:alias";
-/// The metadata key for the reason that an operator gave for putting the instance into maintenance.
-const MAINTENANCE_REASON: &str = "quorate:maintenance";
-/// The metadata key that is present if the instance must not receive traffic while it is critical, even in
-/// panic mode.
-const NO_PANIC: &str = "quorate:no-panic";
-/// The metadata key that marks the stored record of a [withheld](super::withheld) instance: a critical
-/// instance that gets no traffic even in panic mode. Decoding removes the key.
-pub(super) const WITHHELD: &str = "quorate:withheld";
-
-const RESERVED_KEYS: [&str; 6] = [TAGS, CHECKS, ALIAS, MAINTENANCE_REASON, NO_PANIC, WITHHELD];
 
 /// The original names of an instance that was registered through Consul's API. The registry requires names to
 /// be DNS labels, but Consul does not. So the instance is stored under names converted with
@@ -230,40 +216,6 @@ pub fn is_reserved_key(key: &str) -> bool {
 /// Returns the error for user metadata that has a reserved key.
 pub fn reserved_key_error(key: &str) -> Error {
     bad("instance.metadata", &format!("has the reserved key {key:?}"))
-}
-
-/// Encodes `value` as JSON without control characters, which metadata must not contain.
-pub(super) fn to_json(value: &impl Serialize) -> String {
-    let json = serde_json::to_string(value).expect("an extension is always serializable");
-    // serde_json escapes only the control characters below U+0020.
-    let mut escaped = String::with_capacity(json.len());
-    for character in json.chars() {
-        match character.is_control() {
-            true => escaped.push_str(&format!("\\u{:04x}", u32::from(character))),
-            false => escaped.push(character),
-        }
-    }
-    escaped
-}
-
-/// Encodes a list of tags. Returns `None` for an empty list.
-pub(super) fn encode_tags(tags: impl IntoIterator<Item = impl AsRef<str>>) -> Option<String> {
-    let mut encoded = String::new();
-    for tag in tags {
-        let tag = tag.as_ref();
-        encoded.push_str(&format!("{}:{tag}", tag.len()));
-    }
-    (!encoded.is_empty()).then_some(encoded)
-}
-
-/// Decodes a list of tags, up to the first malformed one.
-pub(super) fn decode_tags(mut encoded: &str) -> impl Iterator<Item = &str> {
-    std::iter::from_fn(move || {
-        let (length, rest) = encoded.split_once(':')?;
-        let (tag, rest) = rest.split_at_checked(length.parse().ok()?)?;
-        encoded = rest;
-        Some(tag)
-    })
 }
 
 #[cfg(test)]

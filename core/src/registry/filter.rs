@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Instance;
-use super::extensions::{TAGS, decode_tags, encode_tags};
+use crate::codec::attributes::{TAGS, decode_tags, encode_tags};
 
 /// Selects the instances that match all of the given criteria.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

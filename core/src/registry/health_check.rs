@@ -9,12 +9,12 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::extensions::{CHECKS, to_json};
 use super::instance::{CONSECUTIVE_RESULTS_MAX, INTERVAL_MS, TEXT_BYTES_MAX};
 use super::names::{bad, check_count, check_range, check_text};
 use super::probe::{HttpProbe, Probe, ProbeTls, VALUE_BYTES_MAX, check_length};
 use super::withheld::UNCHECKED;
 use super::{Check, CheckKind, Health, Instance};
+use crate::codec::attributes::{CHECKS, to_json};
 use crate::error::Error;
 
 /// The maximum number of health checks of an instance.

@@ -69,7 +69,7 @@ impl KeyOptions {
 
     /// Encodes the options as znode data. Returns `None` for the defaults, which need no znode.
     pub fn encode(&self) -> Option<Bytes> {
-        (*self != KeyOptions::default()).then(|| super::extensions::to_json(self).into())
+        (*self != KeyOptions::default()).then(|| crate::codec::attributes::to_json(self).into())
     }
 
     /// Reads a znode's data. Invalid data counts as the defaults.

@@ -22,9 +22,9 @@
 
 use std::borrow::Cow;
 
-use super::extensions::WITHHELD;
 use super::health_check::{CheckState, HealthCheck};
 use super::{Health, Instance, Mode, Status};
+use crate::codec::attributes::WITHHELD;
 
 /// The `reason` text of an instance that has never passed its health checks, but is still eligible for
 /// traffic in panic mode (not yet withheld).

@@ -9,11 +9,11 @@ pub(crate) mod request_table;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use crate::codec::primitives::{DecodeError, Reader, put_bytes, put_u64};
+use crate::codec::reply::results_in;
 use crate::id::{AttachEpoch, MemberId, SessionId, WriteNumber};
 use crate::injected_bugs::{InjectedBug, is_injected};
 use crate::kv::session::KvSession;
-use crate::operations::reply::WriteReply;
-use crate::record::codec::{DecodeError, Reader, put_bytes, put_u64};
 use crate::record::{ELEMENT_REPLY, RecordId, element_hash};
 use crate::tree::node::{Mark, Slot};
 
@@ -241,7 +241,7 @@ impl Session {
         let mut scratch = Vec::new();
         for _ in 0..count {
             let reply = reader.bytes()?;
-            let results = WriteReply::results_in(reply);
+            let results = results_in(reply);
             session.applied(id, results, |out| out.extend_from_slice(reply), &mut scratch);
         }
         if !reader.is_empty() {

@@ -19,10 +19,10 @@ use std::ops::Bound;
 use sha2::{Digest as _, Sha256};
 
 use crate::access::acl::Identity;
+use crate::codec::primitives::DecodeError;
+use crate::codec::reply::StoredReply;
 use crate::id::Timestamp;
 use crate::operations::command::RequestId;
-use crate::operations::reply::WriteReply;
-use crate::record::codec::DecodeError;
 use crate::record::{RecordId, element_hash};
 use crate::tree::node::Mark;
 
@@ -231,7 +231,7 @@ impl RequestTable {
     /// Decodes an entry that was read from storage, and inserts it under `id`.
     pub fn load(&mut self, id: RequestId, value: &[u8]) -> Result<(), DecodeError> {
         let malformed = || DecodeError::new("cached reply of a request id");
-        let owner = match postcard::take_from_bytes::<WriteReply>(value).map_err(|_| malformed())? {
+        let owner = match postcard::take_from_bytes::<StoredReply>(value).map_err(|_| malformed())? {
             (_, []) => None,
             (_, rest) => Some(Owner::decode(rest).ok_or_else(malformed)?),
         };

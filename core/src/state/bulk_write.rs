@@ -55,7 +55,7 @@ impl State {
         if write.operations.iter().any(|operation| super::kv::is_indexed(operation.path())) {
             self.raise_index(|indexes| indexes.restored = transaction.zxid);
         }
-        let mut results = Vec::with_capacity(write.operations.len());
+        let mut applied = Vec::with_capacity(write.operations.len());
         for operation in &write.operations {
             let is_applied = match operation {
                 BulkOperation::Put { node, updates_parent } => {
@@ -87,13 +87,9 @@ impl State {
                     true
                 }
             };
-            results.push(if is_applied { WriteResult::Done } else { WriteResult::Checked });
+            applied.push(is_applied);
         }
-        Ok(if results.contains(&WriteResult::Checked) {
-            WriteResult::Multi(results)
-        } else {
-            WriteResult::Done
-        })
+        Ok(WriteResult::Bulk { applied })
     }
 
     /// Validates all operations of a bulk write. Returns the highest zxid among `write.zxid_floor` and the

@@ -8,7 +8,8 @@
 use super::State;
 use crate::access::acl::Identity;
 use crate::error::{Error, ErrorKind};
-use crate::operations::command::{CloseReason, Guard, MultiOperation, Operation};
+use crate::operations::command::{CloseReason, Operation};
+use crate::operations::step::Rights;
 use crate::tree::path::{self, is_within};
 
 /// The system subtrees that stay accessible while the whole tree is being imported.
@@ -47,23 +48,28 @@ impl State {
         if self.cluster.imports.is_empty() {
             return Ok(());
         }
-        let check = |path: &str| self.check_imported_path(path, identities);
-        match operation {
+        if matches!(operation, Operation::OpenSession { .. } | Operation::Attach { .. })
+            && self.is_importing_all()
+        {
             // Not `Unavailable`, which makes a frontend wait for a leader and try again.
-            Operation::OpenSession { .. } | Operation::Attach { .. } if self.is_importing_all() => {
-                Err(self.closed(ErrorKind::Overloaded, "/"))
-            }
-            Operation::DeleteRecursive { path, .. } => {
-                check(path)?;
-                self.cluster
-                    .imports
-                    .iter()
-                    .filter(|root| is_within(root, path))
-                    .try_for_each(|root| check(root))
-            }
-            Operation::Multi(parts) => parts.iter().try_for_each(|part| check(path_of(part))),
-            other => other.paths().try_for_each(check),
+            return Err(self.closed(ErrorKind::Overloaded, "/"));
         }
+        for step in operation.steps() {
+            let is_checked = match step.rights {
+                Rights::Node(_) | Rights::Precondition => true,
+                // A key that is only read is checked when the transaction reaches it.
+                Rights::Key(action) => action.is_write(),
+                Rights::Bulk | Rights::Cluster => false,
+            };
+            if is_checked {
+                self.check_imported_path(step.path, identities)?;
+                let roots = self.cluster.imports.iter();
+                roots
+                    .filter(|root| step.is_recursive() && is_within(root, step.path))
+                    .try_for_each(|root| self.check_imported_path(root, identities))?;
+            }
+        }
+        Ok(())
     }
 
     fn closed(&self, kind: ErrorKind, root: &str) -> Error {
@@ -85,21 +91,6 @@ impl State {
             }
             _ => Ok(()),
         }
-    }
-}
-
-fn path_of(operation: &MultiOperation) -> &str {
-    match operation {
-        MultiOperation::Create(create) => &create.path,
-        MultiOperation::Delete { path, .. }
-        | MultiOperation::SetData { path, .. }
-        | MultiOperation::Check { path, .. }
-        | MultiOperation::Guard(
-            Guard::Lock { path, .. }
-            | Guard::Modified { path, .. }
-            | Guard::Created { path, .. }
-            | Guard::Absent { path },
-        ) => path,
     }
 }
 

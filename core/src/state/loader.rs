@@ -11,12 +11,12 @@ use super::{CONFIG, QUOTA, State, ZOOKEEPER};
 use crate::access::acl::AclEntry;
 use crate::access::acl_table::ID_LOADED_MAX;
 use crate::cluster::ClusterRecord;
-use crate::record::codec::{DecodeError, Reader};
+use crate::codec::primitives::{DecodeError, Reader};
 use crate::tree::path::CONFIG_PATH;
 use crate::watches::change_log::ChangeLog;
 
+use crate::codec::reply::StoredReply;
 use crate::id::{Position, SessionId, Timestamp, Zxid};
-use crate::operations::reply::WriteReply;
 use crate::record::{ELEMENT_CHANGE, PART_BYTES, RecordId, element_hash};
 use crate::sessions::Session;
 use crate::sessions::request_table::RequestTable;
@@ -200,7 +200,7 @@ impl StateLoader {
             RecordId::Session(id) => {
                 let session = Session::decode(id, &value)?;
                 for (_, reply) in session.replies_after(crate::id::WriteNumber(0)) {
-                    from_postcard::<WriteReply>(reply, "cached reply of a session")?;
+                    from_postcard::<StoredReply>(reply, "cached reply of a session")?;
                 }
                 self.state.sessions.insert(id, session);
                 Ok(())

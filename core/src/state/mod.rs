@@ -34,7 +34,6 @@ mod quota;
 mod quota_access;
 mod read;
 mod records;
-mod released_errors;
 #[cfg(test)]
 mod request_tests;
 mod requests;
@@ -57,6 +56,7 @@ use crate::access::acl_table::AclTable;
 use crate::cluster::ClusterRecord;
 use crate::cluster::settings::Settings;
 use crate::cluster::version::ClusterVersion;
+use crate::codec::error_texts::restore_released_text;
 use crate::error::{Error, ErrorKind};
 use crate::id::{Position, SessionId, Timestamp, Zxid};
 use crate::injected_bugs::{InjectedBug, is_injected};
@@ -220,7 +220,7 @@ impl State {
             }
             Err(mut outcome) => {
                 if let CommandOutcome::Stale(error) = &mut outcome {
-                    self.restore_released_text(error);
+                    restore_released_text(error, self.cluster_version());
                 }
                 Applied { zxid, outcome, changes: Vec::new(), ended_session: None }
             }
@@ -326,7 +326,7 @@ impl State {
         if let Err(error) = &mut executed.reply.result
             && !matches!(command.operation, Operation::Rejected(_))
         {
-            self.restore_released_text(error);
+            restore_released_text(error, self.cluster_version());
         }
         executed
     }
@@ -337,20 +337,6 @@ impl State {
             Origin::Call { .. } | Origin::Internal => None,
         };
         let operation = &command.operation;
-        let is_for_sessions = !matches!(
-            operation,
-            Operation::OpenSession { .. }
-                | Operation::Attach { .. }
-                | Operation::ExpireNode { .. }
-                | Operation::Set(_)
-                | Operation::PublishConfig { .. }
-                | Operation::DigestMark
-                | Operation::Upgrade { .. }
-                | Operation::Started { .. }
-                | Operation::Bulk(_)
-                | Operation::Kv(_)
-                | Operation::OpenKvSession { .. }
-        );
         if session.is_none() {
             if self.is_paused(operation) {
                 return self.without_transaction(Ok(WriteResult::Done));
@@ -380,7 +366,7 @@ impl State {
             ended_session: None,
             counted: 0,
         };
-        let result = if session.is_some() && !is_for_sessions {
+        let result = if session.is_some() && !operation.describe().is_for_sessions {
             Err(Error::bad_arguments("this operation cannot be sent in a session"))
         } else {
             self.transact(&mut transaction, header, command)
@@ -441,9 +427,4 @@ impl State {
             )),
         }
     }
-}
-
-/// Decodes a cached reply, which is known to be valid.
-fn decode_reply(bytes: &[u8]) -> WriteReply {
-    postcard::from_bytes(bytes).expect("cached replies are always validly encoded")
 }

@@ -8,7 +8,8 @@ use crate::access::acl::{Identity, Permissions};
 use crate::access::roles::{self, Role};
 use crate::access::tenants::deepest;
 use crate::error::{Error, ErrorKind};
-use crate::operations::command::{MultiOperation, Operation};
+use crate::operations::command::Operation;
+use crate::operations::step::Rights;
 use crate::tree::path::{self, ancestors};
 
 impl State {
@@ -21,29 +22,12 @@ impl State {
     /// # Errors
     /// Returns the error that the write would get if it were applied now, which is usually `NoAuth`.
     pub fn authorize_write(&self, operation: &Operation, identities: &[Identity]) -> Result<(), Error> {
-        let check = |path: &str, permission| self.authorize_path(path, permission, identities);
-        match operation {
-            Operation::Create(create) => check(&create.path, Permissions::CREATE),
-            Operation::Delete { path, .. } | Operation::DeleteRecursive { path, .. } => {
-                check(path, Permissions::DELETE)
-            }
-            Operation::SetData { path, .. } => check(path, Permissions::WRITE),
-            Operation::SetAcl { path, .. } => check(path, Permissions::ADMIN),
-            Operation::Kv(write) => write
-                .operations
-                .iter()
-                .try_for_each(|part| self.authorize_kv(&part.path, &part.action, identities)),
-            Operation::Multi(parts) => (0..).zip(parts).try_for_each(|(index, part)| {
-                let checked = match part {
-                    MultiOperation::Create(create) => check(&create.path, Permissions::CREATE),
-                    MultiOperation::Delete { path, .. } => check(path, Permissions::DELETE),
-                    MultiOperation::SetData { path, .. } => check(path, Permissions::WRITE),
-                    MultiOperation::Check { .. } | MultiOperation::Guard(_) => Ok(()),
-                };
-                checked.map_err(|error| error.at_operation(index))
-            }),
-            _ => Ok(()),
-        }
+        operation.steps().check(|step| match step.rights {
+            Rights::Node(permission) => self.authorize_path(step.path, permission, identities),
+            Rights::Key(action) => self.authorize_kv(step.path, action, identities),
+            Rights::Bulk => self.authorize_bulk_write(identities),
+            Rights::Precondition | Rights::Cluster => Ok(()),
+        })
     }
 
     /// Checks that the caller may add a watch on `path` if a watch quota covers that path, so that

@@ -1,8 +1,9 @@
 //! Applies writes that have a request id at most once, using the [request table](crate::sessions::request_table).
 
-use super::{CommandOutcome, Executed, State, decode_reply};
+use super::{CommandOutcome, Executed, State};
 use crate::access::acl::Identity;
 use crate::access::roles::Role;
+use crate::codec;
 use crate::error::{Error, ErrorKind};
 use crate::operations::command::{Command, EntryHeader, Operation, RequestId};
 use crate::operations::reply::WriteReply;
@@ -18,7 +19,7 @@ impl State {
         request: &RequestId,
     ) -> Result<Executed, CommandOutcome> {
         if let Some(known) = self.requests.get(request) {
-            return Err(CommandOutcome::Repeat(decode_reply(&known.reply)));
+            return Err(CommandOutcome::Repeat(codec::reply::decode_for(&command.operation, &known.reply)));
         }
         let owner = self.cluster_version().shares_request_table().then(|| Owner::of(&command.identities));
         self.admit_request(command, request, owner).map_err(CommandOutcome::Stale)?;
@@ -78,7 +79,7 @@ impl State {
 
     fn request_entry(&self, reply: &WriteReply, owner: Option<Owner>) -> CachedRequest {
         let mut encoded = Vec::with_capacity(128);
-        reply.encode(&mut encoded);
+        codec::reply::encode(reply, &mut encoded);
         if let Some(owner) = owner {
             owner.encode(&mut encoded);
         }
@@ -90,7 +91,7 @@ impl State {
     /// retry gets the original error without its detail text.
     fn drop_reply(&mut self, id: &RequestId) {
         let Some(old) = self.requests.get(id) else { return };
-        let WriteReply { zxid, result } = decode_reply(&old.reply);
+        let WriteReply { zxid, result } = codec::reply::decode(&old.reply);
         let error = match result {
             Ok(_) => {
                 let detail =

@@ -3,7 +3,8 @@
 use sha2::{Digest as _, Sha256};
 
 use super::transaction::Transaction;
-use super::{CommandOutcome, Executed, SessionView, State, decode_reply};
+use super::{CommandOutcome, Executed, SessionView, State};
+use crate::codec;
 use crate::error::{Error, ErrorKind};
 use crate::id::{AttachEpoch, MemberId, SessionId, WriteNumber};
 use crate::injected_bugs::{InjectedBug, is_injected};
@@ -39,7 +40,7 @@ impl State {
     pub fn replies_after(&self, id: SessionId, after: WriteNumber) -> Vec<(WriteNumber, WriteReply)> {
         let session = self.sessions.get(&id);
         let replies = session.into_iter().flat_map(|session| session.replies_after(after));
-        replies.map(|(number, reply)| (number, decode_reply(reply))).collect()
+        replies.map(|(number, reply)| (number, codec::reply::decode(reply))).collect()
     }
 
     /// Returns whether the session has so many unacknowledged replies that it must not submit more writes.
@@ -77,7 +78,7 @@ impl State {
         }
         if number < expected {
             return Err(match session.reply(number) {
-                Some(reply) => CommandOutcome::Repeat(decode_reply(reply)),
+                Some(reply) => CommandOutcome::Repeat(codec::reply::decode(reply)),
                 None => CommandOutcome::Forgotten,
             });
         }
@@ -88,7 +89,7 @@ impl State {
         let reply = &executed.reply;
         self.edit_session(id, |session, scratch| {
             session.acknowledge(id, acknowledged, scratch);
-            session.applied(id, reply.results(), |out| reply.encode(out), scratch);
+            session.applied(id, reply.results(), |out| codec::reply::encode(reply, out), scratch);
         });
         Ok(executed)
     }

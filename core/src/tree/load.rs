@@ -6,8 +6,8 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::index::NameIndex;
 use super::node::{DataStorage, INLINE_DATA_MAX, Kind, NO_SLOT, Slot};
 use super::{Large, ROOT, Tree};
+use crate::codec::primitives::{DecodeError, Reader};
 use crate::id::{SessionId, Timestamp, Zxid};
-use crate::record::codec::{DecodeError, Reader};
 
 /// The highest slot accepted when loading. Linking the nodes iterates over every slot up to the highest one
 /// in use, so a corrupt slot number could otherwise make loading very slow.

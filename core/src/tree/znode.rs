@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::codec::primitives::VarintBuffer;
 use crate::id::{SessionId, Timestamp, Zxid};
-use crate::record::codec::VarintBuffer;
 
 /// The kind of node to create, and whether its name gets a sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

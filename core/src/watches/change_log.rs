@@ -13,10 +13,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::access::acl_table::{AclId, AclTable};
+use crate::codec::primitives::{DecodeError, Reader, VarintBuffer, put_bytes, put_u64};
 use crate::id::{Position, SessionId, Timestamp, Zxid};
 use crate::injected_bugs::{InjectedBug, is_injected};
 use crate::record::PART_BYTES;
-use crate::record::codec::{DecodeError, Reader, VarintBuffer, put_bytes, put_u64};
 use crate::tree::path::PATH_BYTES_MAX;
 use crate::tree::znode::Stat;
 use crate::watches::change::{Change, ChangeKind, Value};

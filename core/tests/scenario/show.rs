@@ -58,6 +58,7 @@ fn write_result(result: &WriteResult, detail: Detail) -> String {
         WriteResult::Attached(attached) => format!("attached {}", attachment(attached)),
         WriteResult::SessionClosed => "session closed".into(),
         WriteResult::Done => "done".into(),
+        WriteResult::Bulk { .. } | WriteResult::Kv(_) => format!("{result:?}"),
     }
 }
 

@@ -35,6 +35,8 @@ impl From<WriteResult> for v1::WriteResult {
             WriteResult::Done | WriteResult::SessionOpened(_) | WriteResult::Attached(_) => {
                 WireWrite::Done(v1::Done {})
             }
+            // These have responses of their own, and no session or multi can contain them.
+            WriteResult::Bulk { .. } | WriteResult::Kv(_) => WireWrite::Done(v1::Done {}),
         };
         v1::WriteResult { result: Some(result) }
     }

@@ -14,6 +14,7 @@ use quorate_coordination::auth::{BASIC, merge_identities, split_password};
 use quorate_core::access::accounts::{CREDENTIAL, TOKEN, Token};
 use quorate_core::access::acl::Identity;
 use quorate_core::access::roles::Role;
+use quorate_core::codec::reason::Reason;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::operations::command::Operation;
 use quorate_core::operations::reply::{Child, ReadResult};
@@ -278,23 +279,23 @@ impl IntoResponse for ApiError {
             kind if kind.is_retryable() => StatusCode::SERVICE_UNAVAILABLE,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
-        let message = match (error.kind, error.detail) {
-            (kind, detail) if detail.is_empty() => format!("{kind:?}"),
+        let message = match (error.kind, Reason::of(&error)) {
+            (kind, _) if error.detail.is_empty() => format!("{kind:?}"),
             // The state machine's errors carry only the node's path, so add a description.
-            (ErrorKind::NoNode, path) if path.starts_with('/') => format!("node {path} does not exist"),
-            (ErrorKind::NoAuth, path) if path.starts_with('/') => {
+            (ErrorKind::NoNode, Reason::Node(path)) => format!("node {path} does not exist"),
+            (ErrorKind::NoAuth, Reason::Node(path)) => {
                 format!("permission denied for node {path}")
             }
-            (ErrorKind::BadVersion, detail) => {
-                format!("conflict with a concurrent change; reload and retry: {detail}")
+            (ErrorKind::BadVersion, _) => {
+                format!("conflict with a concurrent change; reload and retry: {}", error.detail)
             }
-            (ErrorKind::NodeExists, path) if path.starts_with('/') => {
+            (ErrorKind::NodeExists, Reason::Node(path)) => {
                 format!("node {path} already exists")
             }
-            (ErrorKind::NotEmpty, path) if path.starts_with('/') => {
+            (ErrorKind::NotEmpty, Reason::Node(path)) => {
                 format!("cannot delete {path}: the node has children")
             }
-            (_, detail) => detail,
+            _ => error.detail,
         };
         (status, Extension(error.kind), Json(ErrorJson { code: name_of(code(error.kind)), message }))
             .into_response()

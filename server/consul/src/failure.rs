@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use quorate_core::codec::reason::Reason;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_runtime::backoff::Backoff;
 use tokio::time::Instant;
@@ -102,7 +103,7 @@ impl From<Error> for Failure {
                 return Failure::new(StatusCode::FORBIDDEN, format!("ACL not found: {}", error.detail));
             }
             // The path was resolved from an id, and may name a service that the caller cannot read.
-            ErrorKind::NoAuth if error.detail.starts_with('/') => {
+            ErrorKind::NoAuth if matches!(Reason::of(&error), Reason::Node(_)) => {
                 return Failure::denied();
             }
             ErrorKind::NoAuth => {
@@ -122,8 +123,7 @@ impl From<Error> for Failure {
             ErrorKind::Unimplemented => StatusCode::NOT_IMPLEMENTED,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
-        // A lack of disk space or memory does not pass by itself.
-        let is_shortage = ["disk:", "memory:"].iter().any(|prefix| error.detail.starts_with(prefix));
+        let is_shortage = matches!(Reason::of(&error), Reason::Shortage(_));
         let is_transient = matches!(error.kind, ErrorKind::Throttled | ErrorKind::Overloaded) && !is_shortage;
         Failure { status, message: error.to_string(), is_transient }
     }

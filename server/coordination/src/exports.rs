@@ -10,6 +10,7 @@ use quorate_core::error::{Error, ErrorKind};
 use quorate_core::operations::command::Operation;
 use quorate_core::operations::reply::ReadResult;
 use quorate_core::operations::request::ReadRequest;
+use quorate_core::operations::step::Step;
 use quorate_core::registry::ServiceName;
 use quorate_core::registry::configuration::ROOT as CONFIGURATION;
 use quorate_core::registry::layout::{self, RegistryPath};
@@ -56,8 +57,16 @@ impl Authorizer<'_> {
         operation: &Operation,
         identities: &[Identity],
     ) -> Result<(), Error> {
-        operation.paths().try_for_each(|path| self.authorize_export(path, identities))?;
-        let Operation::DeleteRecursive { path, .. } = operation else { return Ok(()) };
+        for step in operation.steps().filter(Step::is_client_write) {
+            self.authorize_export(step.path, identities)?;
+            if step.is_recursive() {
+                self.authorize_exports_below(step.path, identities)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn authorize_exports_below(self, path: &str, identities: &[Identity]) -> Result<(), Error> {
         let is_deleted = |node: &str| is_within(node, path);
         if !is_deleted(CONFIGURATION_EXPORTS) && !is_within(path, CONFIGURATION_EXPORTS) {
             return Ok(());

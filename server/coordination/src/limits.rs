@@ -5,8 +5,10 @@
 //! [`quorate_core`].
 
 use quorate_core::error::{Error, ErrorKind};
-use quorate_core::kv::{Action, layout};
-use quorate_core::operations::command::{Create, MultiOperation, Operation};
+use quorate_core::kv::layout;
+use quorate_core::operations::command::Operation;
+use quorate_core::operations::description::Steps;
+use quorate_core::operations::step::{Effect, Extent, Rights, Step};
 
 use crate::acl_ids;
 use crate::check_targets::CheckTargets;
@@ -79,38 +81,11 @@ impl Limits {
     /// # Errors
     /// `TooLarge` or `BadArguments`, naming the field and the limit.
     pub fn check(&self, operation: &Operation) -> Result<(), Error> {
-        match operation {
-            Operation::Create(create) => self.check_create(create),
-            Operation::SetData { path, data, .. } => {
-                self.check_path(path)?;
-                self.check_data(data.as_ref().map_or(0, |data| data.len()))
-            }
-            Operation::Delete { path, .. } => self.check_path(path),
-            Operation::DeleteRecursive { path, limit, .. } => {
-                if *limit > DELETE_LIMIT_MAX {
-                    return Err(too_large("limit", *limit as usize, DELETE_LIMIT_MAX as usize));
-                }
-                self.check_path(path)
-            }
-            Operation::SetAcl { path, acl, .. } => {
-                self.check_path(path)?;
-                self.check_acl(acl.len())?;
-                acl_ids::check(acl)
-            }
-            Operation::Kv(write) => write.operations.iter().try_for_each(|part| match &part.action {
-                // The key's metadata nodes must be within the limits too, or a backup could not be restored.
-                Action::Put(put) => self
-                    .check_path(&format!("{}/{}", part.path, layout::DELAY))
-                    .and(self.check_data(put.value.len())),
-                _ => self.check_path(&part.path),
-            }),
-            Operation::Multi(operations) => {
-                operations.iter().enumerate().try_for_each(|(index, operation)| {
-                    self.check_part(operation).map_err(|error| error.at_operation(index as u32))
-                })
-            }
-            _ => Ok(()),
+        let steps = operation.steps();
+        if let Steps::Bulk(parts) = steps {
+            self.check_operations(parts.len())?;
         }
+        steps.check(|step| self.check_step(step))
     }
 
     /// Rejects a transaction with too many operations. Frontends call this before they decode the operations.
@@ -139,27 +114,31 @@ impl Limits {
         Ok(())
     }
 
-    fn check_part(&self, operation: &MultiOperation) -> Result<(), Error> {
-        match operation {
-            MultiOperation::Create(create) => self.check_create(create),
-            MultiOperation::SetData { path, data, .. } => {
-                self.check_path(path)?;
-                self.check_data(data.as_ref().map_or(0, |data| data.len()))
+    fn check_step(
+        &self,
+        Step { path, extent, rights, effect, data, acl, .. }: Step<'_>,
+    ) -> Result<(), Error> {
+        match extent {
+            _ if effect == Effect::Guard => {}
+            Extent::Subtree { limit } if limit > DELETE_LIMIT_MAX => {
+                return Err(too_large("limit", limit, DELETE_LIMIT_MAX as usize));
             }
-            MultiOperation::Delete { path, .. } | MultiOperation::Check { path, .. } => self.check_path(path),
-            MultiOperation::Guard(_) => Ok(()),
+            // The key's metadata nodes must be within the limits too, or a backup could not be restored.
+            Extent::Key if effect == Effect::Grow => self.check_path(&format!("{path}/{}", layout::DELAY))?,
+            Extent::Node | Extent::Subtree { .. } | Extent::Key | Extent::KeyPrefix => {
+                self.check_path(path)?
+            }
+            Extent::Sequential => {
+                self.check_path(path)?;
+                self.check_path_length(path.len() + COUNTER_BYTES)?;
+            }
         }
-    }
-
-    fn check_create(&self, create: &Create) -> Result<(), Error> {
-        self.check_path(&create.path)?;
-        if create.mode.is_sequential() {
-            // The path must still be within the limit once the sequence number is appended.
-            self.check_path_length(create.path.len() + COUNTER_BYTES)?;
+        self.check_acl(acl.len())?;
+        // A copy keeps the ids that its source has accepted.
+        if rights != Rights::Bulk {
+            acl_ids::check(acl)?;
         }
-        self.check_acl(create.acl.len())?;
-        acl_ids::check(&create.acl)?;
-        self.check_data(create.data.as_ref().map_or(0, |data| data.len()))
+        self.check_data(data.map_or(0, <[u8]>::len))
     }
 
     fn check_path_length(&self, bytes: usize) -> Result<(), Error> {
@@ -169,7 +148,7 @@ impl Limits {
         Ok(())
     }
 
-    pub(super) fn check_data(&self, bytes: usize) -> Result<(), Error> {
+    fn check_data(&self, bytes: usize) -> Result<(), Error> {
         if bytes > self.znode_bytes {
             return Err(too_large(
                 "the node's data has more bytes than the znode_bytes limit",
@@ -180,7 +159,7 @@ impl Limits {
         Ok(())
     }
 
-    pub(super) fn check_acl(&self, entries: usize) -> Result<(), Error> {
+    fn check_acl(&self, entries: usize) -> Result<(), Error> {
         if entries > self.acl_entries {
             return Err(too_large("the ACL has too many entries", entries, self.acl_entries));
         }

@@ -18,8 +18,8 @@ use quorate_core::access::roles::{self, Role};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, SessionId, WriteNumber};
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
-use quorate_core::operations::bulk::{BulkOperation, BulkWrite};
 use quorate_core::operations::command::{Command, Operation, Origin, RequestId};
+use quorate_core::operations::description::Feature;
 use quorate_core::registry::sets_fixed_points;
 use quorate_runtime::traces::TARGET;
 use quorate_state::local_state::{AttachParams, CallResult};
@@ -61,16 +61,15 @@ impl Writes<'_> {
 
     /// Rejects a write that exceeds a limit, or lacks a required role or cluster version, before it reaches the log.
     async fn admit(self, operation: &Operation, identities: &[Identity]) -> Result<(), Error> {
+        // An operation that older members cannot decode must not reach the log before the upgrade.
+        match operation.describe().feature {
+            Feature::Base => {}
+            Feature::Bulk => {
+                self.0.shared.local.with_state(|state| state.authorize_bulk_write(identities))?
+            }
+            Feature::Kv => self.0.shared.local.with_state(|state| state.require_kv())?,
+        }
         self.0.shared.limits.check(operation)?;
-        if let Operation::Bulk(write) = operation {
-            // Older members cannot decode a bulk write, so it must not reach the log before the upgrade.
-            self.0.shared.local.with_state(|state| state.authorize_bulk_write(identities))?;
-            self.check_bulk(write)?;
-        }
-        if matches!(operation, Operation::Kv(_) | Operation::OpenKvSession { .. }) {
-            // Nor can they decode these.
-            self.0.shared.local.with_state(|state| state.require_kv())?;
-        }
         self.0.authorizer().authorize_export_changes(operation, identities)?;
         if roles::touches_admin_only(operation) {
             // Box this rarely used future, because it would otherwise enlarge the future of every write.
@@ -83,23 +82,6 @@ impl Writes<'_> {
             self.check_admin(identities, "quotas")?;
         }
         Ok(())
-    }
-
-    /// Checks a bulk write (one transaction that changes many znodes) against the limits of ordinary writes:
-    /// the number of operations, and the size of each path, ACL and data value.
-    fn check_bulk(self, write: &BulkWrite) -> Result<(), Error> {
-        let limits = &self.0.shared.limits;
-        limits.check_operations(write.operations.len())?;
-        (0..).zip(&write.operations).try_for_each(|(index, operation)| {
-            let checked = limits.check_path(operation.path()).and_then(|()| match operation {
-                BulkOperation::Put { node, .. } | BulkOperation::Replace { node } => {
-                    limits.check_acl(node.acl.len())?;
-                    limits.check_data(node.data.as_ref().map_or(0, |data| data.len()))
-                }
-                _ => Ok(()),
-            });
-            checked.map_err(|error| error.at_operation(index))
-        })
     }
 
     /// Rejects a caller without the `admin` role, if this member requires roles for administration.

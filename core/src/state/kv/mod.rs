@@ -19,7 +19,7 @@ use super::transaction::Transaction;
 use crate::access::acl::{Identity, Permissions};
 use crate::error::{Error, ErrorKind};
 use crate::id::Zxid;
-use crate::kv::{self, Action, Condition, Conflict, KvEntry, KvOperation, KvOutcome, KvTransaction, layout};
+use crate::kv::{Action, Condition, Conflict, KvEntry, KvOperation, KvOutcome, KvTransaction, layout};
 use crate::operations::reply::WriteResult;
 use crate::registry;
 use crate::tree::node::Slot;
@@ -89,11 +89,11 @@ impl State {
     ) -> Result<WriteResult, Error> {
         self.require_kv()?;
         transaction.undo = Some(Vec::new());
-        let result = self.kv_apply(transaction, write).and_then(kv::pack);
-        if result.is_err() {
+        let result = self.kv_apply(transaction, write);
+        if !matches!(result, Ok(Ok(_))) {
             self.roll_back(transaction);
         }
-        result
+        result.map(WriteResult::Kv)
     }
 
     /// Applies the operations. As in Consul, it continues after a conflict, to report all of them.

@@ -29,7 +29,10 @@ fn at_version(cluster_version: u32) -> State {
 
 fn write(state: &mut State, time: i64, key: &[u8], action: Action) -> Result<KvOutcome, Error> {
     let operations = vec![KvOperation { path: layout::path_of(key), condition: Condition::None, action }];
-    kv::unpack(apply(state, time, Operation::Kv(KvTransaction { operations, returns_entries: false })))
+    match apply(state, time, Operation::Kv(KvTransaction { operations, returns_entries: false }))? {
+        WriteResult::Kv(outcome) => Ok(outcome),
+        other => panic!("not a KV result: {other:?}"),
+    }
 }
 
 fn put(lock: LockChange) -> Action {

@@ -20,11 +20,11 @@ use quorate_core::access::Access;
 use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{MemberId, SessionId, Timestamp};
-use quorate_core::kv::{Action, KvOperation, LockChange};
-use quorate_core::operations::bulk::BulkOperation;
-use quorate_core::operations::command::{CloseReason, Command, Create, MultiOperation, Operation, Origin};
+use quorate_core::operations::command::{Command, Operation, Origin};
+use quorate_core::operations::description::{Description, Steps};
 use quorate_core::operations::reply::ReadReply;
 use quorate_core::operations::request::ReadRequest;
+use quorate_core::operations::step::Rights;
 use quorate_core::state::{Applied, CommandOutcome, State};
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
@@ -187,7 +187,7 @@ impl Audit {
             who: self.who(identities),
             what,
             members,
-            outcome: outcome(rejection),
+            outcome: outcome(rejection.map(|error| error.kind)),
             ..Entry::default()
         });
     }
@@ -197,13 +197,13 @@ impl ApplyObserver for Audit {
     fn command(&self, _member: MemberId, index: u64, state: &State, command: &Command, applied: &Applied) {
         let before = self.set_access(state.access());
         let (zxid, rejection) = match (&applied.outcome, &command.operation) {
-            (CommandOutcome::Reply(reply), _) => (Some(reply.zxid.0), reply.result.as_ref().err()),
+            (CommandOutcome::Reply(reply), _) => (Some(reply.zxid.0), reply.failure()),
             // A command that was rejected temporarily, for example by a quota, has no zxid.
-            (CommandOutcome::Stale(error), Operation::Rejected(_)) => (None, Some(error)),
+            (CommandOutcome::Stale(error), Operation::Rejected(_)) => (None, Some(error.kind)),
             // Any other command is a duplicate or has not taken effect yet, so it is not audited.
             _ => return,
         };
-        if let Some(entry) = entry(command, &rejection, state.time(), &before)
+        if let Some(entry) = entry(command, rejection, state.time(), &before)
             && !self.is_already_written(index)
         {
             let access = AccessChanges::between(&before, state.access(), &applied.changes);
@@ -241,7 +241,7 @@ impl ApplyObserver for Audit {
             what,
             path,
             operations,
-            outcome: outcome(reply.result.as_ref().err()),
+            outcome: outcome(reply.result.as_ref().err().map(|error| error.kind)),
             ..Entry::default()
         });
     }
@@ -264,7 +264,7 @@ impl Auditor for Audit {
             who: self.who(caller),
             what,
             path: path.map(shortened),
-            outcome: outcome(rejection.map(Error::from).as_ref()),
+            outcome: outcome(rejection),
             ..Entry::default()
         });
     }
@@ -279,7 +279,7 @@ impl Auditor for Audit {
             what,
             path: path.map(shortened),
             operations: parts.map(|part| Part { path: shortened(part.path), ..part }).collect(),
-            outcome: outcome(Some(rejection)),
+            outcome: outcome(Some(rejection.kind)),
             ..Entry::default()
         });
     }
@@ -289,8 +289,8 @@ fn shortened(path: &str) -> &str {
     &path[..path.floor_char_boundary(UNCHECKED_PATH_BYTES_MAX)]
 }
 
-fn outcome(rejection: Option<&Error>) -> String {
-    rejection.map_or_else(|| "done".into(), |error| format!("{:?}", error.kind))
+fn outcome(rejection: Option<ErrorKind>) -> String {
+    rejection.map_or_else(|| "done".into(), |kind| format!("{kind:?}"))
 }
 
 /// Returns the action name and path to record for a read. Returns `None` for requests that are not audited
@@ -316,35 +316,15 @@ fn describe_read(request: &ReadRequest) -> Option<(&'static str, Option<&str>)> 
 
 /// Returns the audit action and path of a write, or `None` for routine internal commands.
 fn describe_write(operation: &Operation) -> Option<(&'static str, Option<&str>)> {
-    let (what, path) = match operation {
-        Operation::Create(Create { path, .. }) => ("create", Some(path)),
-        Operation::Delete { path, .. } => ("delete", Some(path)),
-        Operation::DeleteRecursive { path, .. } => ("delete_recursive", Some(path)),
-        Operation::SetData { path, .. } => ("set", Some(path)),
-        Operation::SetAcl { path, .. } => ("set_acl", Some(path)),
-        Operation::Multi(_) => ("transaction", None),
-        Operation::Kv(write) => match &write.operations[..] {
-            [only] => (kv_part(only).what, Some(&only.path)),
-            _ => ("transaction", None),
-        },
-        Operation::Bulk(_) => ("bulk_write", None),
-        Operation::Rejected(_) => ("refused", None),
-        Operation::OpenSession { .. } | Operation::OpenKvSession { .. } => ("open_session", None),
-        Operation::Attach { .. } => ("resume_session", None),
-        Operation::CloseSession { reason: CloseReason::Expired { .. }, .. } => ("expire_session", None),
-        Operation::CloseSession { .. } => ("close_session", None),
-        Operation::ExpireNode { path, .. } => ("expire_node", Some(path)),
-        Operation::Set(_) => ("setting", None),
-        Operation::Upgrade { .. } => ("upgrade", None),
-        Operation::PublishConfig { .. } | Operation::DigestMark | Operation::Started { .. } => return None,
-    };
-    Some((what, path.map(String::as_str)))
+    let Description { name, steps, .. } = operation.describe();
+    let path = if let Steps::Single(Some(step)) = steps { Some(step.path) } else { None };
+    Some((name?, path))
 }
 
 /// Builds the audit entry for a command, or returns `None` for routine internal commands.
 fn entry<'a>(
     command: &'a Command,
-    rejection: &Option<&Error>,
+    rejection: Option<ErrorKind>,
     time: Timestamp,
     access: &Access,
 ) -> Option<Entry<'a>> {
@@ -365,61 +345,20 @@ fn entry<'a>(
         what,
         path,
         operations: parts(&command.operation),
-        outcome: outcome(*rejection),
+        outcome: outcome(rejection),
         ..Entry::default()
     })
 }
 
-/// Describes one operation of a bulk write.
-fn bulk_part(operation: &BulkOperation) -> Part<'_> {
-    let what = match operation {
-        BulkOperation::Put { .. } => "put",
-        BulkOperation::Delete { .. } => "delete",
-        BulkOperation::BeginImport { .. } => "begin_import",
-        BulkOperation::EndImport { .. } => "end_import",
-        BulkOperation::Replace { .. } => "replace",
-        BulkOperation::PutSession { .. } => "put_session",
-        BulkOperation::DeleteSession { .. } => "delete_session",
-        BulkOperation::Check { .. } => "check",
-    };
-    Part { what, path: operation.path() }
-}
-
-fn kv_part(operation: &KvOperation) -> Part<'_> {
-    let what = match &operation.action {
-        Action::Check => "check",
-        Action::Get => "get",
-        Action::GetTree => "list",
-        Action::Put(put) => match put.lock {
-            LockChange::Keep => "set",
-            LockChange::Acquire(_) => "acquire",
-            LockChange::Release(_) => "release",
-        },
-        Action::Delete => "delete",
-        Action::DeleteTree => "delete_prefix",
-    };
-    Part { what, path: &operation.path }
-}
-
+/// Describes the operations of a transaction, except a multi's preconditions.
 fn parts(operation: &Operation) -> Vec<Part<'_>> {
-    match operation {
-        Operation::Multi(operations) => operations.iter().filter_map(part).collect(),
-        Operation::Bulk(write) => write.operations.iter().map(bulk_part).collect(),
-        Operation::Kv(write) if write.operations.len() > 1 => write.operations.iter().map(kv_part).collect(),
-        _ => Vec::new(),
+    match operation.steps() {
+        Steps::Single(_) => Vec::new(),
+        steps => steps
+            .filter(|step| step.rights != Rights::Precondition)
+            .map(|step| Part { what: step.name, path: step.path })
+            .collect(),
     }
-}
-
-/// Returns the action name and path to record for one operation of a transaction. Returns `None` if the
-/// operation only checks a precondition.
-fn part(operation: &MultiOperation) -> Option<Part<'_>> {
-    let (what, path) = match operation {
-        MultiOperation::Create(Create { path, .. }) => ("create", path),
-        MultiOperation::Delete { path, .. } => ("delete", path),
-        MultiOperation::SetData { path, .. } => ("set", path),
-        MultiOperation::Check { .. } | MultiOperation::Guard(_) => return None,
-    };
-    Some(Part { what, path })
 }
 
 #[cfg(test)]
@@ -428,7 +367,7 @@ mod tests {
 
     use bytes::Bytes;
     use quorate_core::access::acl::AclEntry;
-    use quorate_core::operations::command::EntryHeader;
+    use quorate_core::operations::command::{Create, EntryHeader};
     use quorate_core::tree::znode::CreateMode;
     use serde_json::Value;
 

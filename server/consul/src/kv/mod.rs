@@ -15,10 +15,10 @@ use bytes::Bytes;
 use quorate_core::error::Error;
 use quorate_core::id::Zxid;
 use quorate_core::kv::{
-    self, Action, Condition, Conflict, KvEntry, KvOperation, KvOutcome, KvTransaction, LockChange, Put,
-    layout,
+    Action, Condition, Conflict, KvEntry, KvOperation, KvOutcome, KvTransaction, LockChange, Put, layout,
 };
 use quorate_core::operations::command::Operation;
+use quorate_core::operations::reply::WriteResult;
 use quorate_core::operations::request::Consistency;
 use quorate_core::registry::layout::NAMESPACE;
 use quorate_core::state::{KvListing, State};
@@ -192,7 +192,10 @@ async fn write(call: &Call<'_>, transaction: KvTransaction) -> Result<KvOutcome,
     check_available(call).await?;
     let reply =
         call.coordinator().writes().write(call.identities.clone(), Operation::Kv(transaction), None).await?;
-    Ok(kv::unpack(reply.result)?)
+    match reply.result? {
+        WriteResult::Kv(outcome) => Ok(outcome),
+        _ => Err(Failure::internal("a KV transaction returned the result of another operation")),
+    }
 }
 
 fn cas(index: u64) -> Condition {

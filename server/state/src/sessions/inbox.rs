@@ -6,11 +6,11 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use quorate_core::access::acl::{AclEntry, Identity};
 use quorate_core::error::Error;
 use quorate_core::id::{WriteNumber, Zxid};
-use quorate_core::operations::command::{Create, Guard, MultiOperation, Operation};
+use quorate_core::operations::command::Operation;
+use quorate_core::operations::description::Steps;
 use quorate_core::operations::request::{Consistency, ReadRequest, WatchKind};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
@@ -173,54 +173,18 @@ fn weight(incoming: &Incoming) -> usize {
 const ELEMENT_OVERHEAD: usize = 128;
 
 fn weight_of_operation(operation: &Operation) -> usize {
-    match operation {
-        Operation::Create(create) => weight_of_create(create),
-        Operation::SetData { path, data, .. } => path.len() + length(data),
-        Operation::SetAcl { path, acl, .. } => path.len() + weight_of_acl(acl),
-        Operation::Delete { path, .. } | Operation::DeleteRecursive { path, .. } => path.len(),
-        Operation::Multi(operations) => {
-            operations.iter().map(|part| ELEMENT_OVERHEAD + weight_of_part(part)).sum()
-        }
-        Operation::Rejected(error) => error.detail.len(),
-        // These operations are small or internal to the cluster.
-        Operation::OpenSession { .. }
-        | Operation::Attach { .. }
-        | Operation::CloseSession { .. }
-        | Operation::ExpireNode { .. }
-        | Operation::Set(_)
-        | Operation::PublishConfig { .. }
-        | Operation::DigestMark
-        | Operation::Upgrade { .. }
-        | Operation::Started { .. } => 0,
-        // A session never sends these.
-        Operation::Bulk(_) | Operation::Kv(_) | Operation::OpenKvSession { .. } => 0,
+    if let Operation::Rejected(error) = operation {
+        return error.detail.len();
     }
-}
-
-fn weight_of_part(part: &MultiOperation) -> usize {
-    match part {
-        MultiOperation::Create(create) => weight_of_create(create),
-        MultiOperation::SetData { path, data, .. } => path.len() + length(data),
-        MultiOperation::Delete { path, .. } | MultiOperation::Check { path, .. } => path.len(),
-        MultiOperation::Guard(
-            Guard::Lock { path, .. }
-            | Guard::Modified { path, .. }
-            | Guard::Created { path, .. }
-            | Guard::Absent { path },
-        ) => path.len(),
-    }
-}
-
-fn weight_of_create(create: &Create) -> usize {
-    create.path.len() + length(&create.data) + weight_of_acl(&create.acl)
+    let steps = operation.steps();
+    let overhead = if matches!(steps, Steps::Single(_)) { 0 } else { ELEMENT_OVERHEAD };
+    steps
+        .map(|step| overhead + step.path.len() + step.data.map_or(0, <[u8]>::len) + weight_of_acl(step.acl))
+        .sum()
 }
 
 fn weight_of_acl(acl: &[AclEntry]) -> usize {
     acl.iter().map(|entry| ELEMENT_OVERHEAD + entry.scheme.len() + entry.id.len()).sum()
-}
-
-fn length(data: &Option<Bytes>) -> usize {
-    data.as_ref().map_or(0, Bytes::len)
 }
 
 fn weight_of_read(request: &ReadRequest) -> usize {
@@ -244,6 +208,7 @@ fn weight_of_read(request: &ReadRequest) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use quorate_core::id::WriteNumber;
 
     use super::*;

@@ -4,7 +4,7 @@
 //! error text at the same cluster version. The code that rejects a command always uses the new text. While
 //! the cluster version is below 3, the state machine then replaces it with the old text from [`REWORDED`].
 
-use super::State;
+use crate::cluster::version::ClusterVersion;
 use crate::error::Error;
 use crate::error::ErrorKind::{self, BadArguments, InvalidAcl, OutcomeUnknown, SessionExpired, TooLarge};
 
@@ -52,20 +52,18 @@ const REWORDED: &[(ErrorKind, &str, &str)] = &[
     ),
 ];
 
-impl State {
-    /// Replaces the text of `error` with the wording that earlier releases used, if the cluster version is
-    /// below 3. Replies are cached in the replicated state, so all members must produce the same text.
-    pub(super) fn restore_released_text(&self, error: &mut Error) {
-        if self.cluster_version().rewords_errors() {
-            return;
-        }
-        let mut rows = REWORDED.iter().filter(|(kind, ..)| *kind == error.kind);
-        let restored = rows.find_map(|(_, current, released)| {
-            error.detail.strip_suffix(*current).map(|start| format!("{start}{released}"))
-        });
-        if let Some(detail) = restored {
-            error.detail = detail;
-        }
+/// Replaces the text of `error` with the wording that earlier releases used, if the cluster version is
+/// below 3. Replies are cached in the replicated state, so all members must produce the same text.
+pub(crate) fn restore_released_text(error: &mut Error, cluster_version: ClusterVersion) {
+    if cluster_version.rewords_errors() {
+        return;
+    }
+    let mut rows = REWORDED.iter().filter(|(kind, ..)| *kind == error.kind);
+    let restored = rows.find_map(|(_, current, released)| {
+        error.detail.strip_suffix(*current).map(|start| format!("{start}{released}"))
+    });
+    if let Some(detail) = restored {
+        error.detail = detail;
     }
 }
 
@@ -77,7 +75,7 @@ mod tests {
     use crate::operations::command::{
         CloseReason, Command, Create, EntryHeader, MultiOperation, Operation, Origin, RequestId,
     };
-    use crate::state::{CommandOutcome, StateLoader};
+    use crate::state::{CommandOutcome, State, StateLoader};
     use crate::tree::znode::CreateMode;
 
     /// Returns a command with a request id, so that its reply is cached.

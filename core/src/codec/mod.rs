@@ -1,0 +1,16 @@
+//! Fits the state machine's types into the formats of earlier releases, whose bytes and digests must not change.
+//!
+//! - [`released`]: the result of a write as it is stored, and as the SDK exports it;
+//! - `reply`: encodes cached replies;
+//! - [`reason`]: what an error says beyond its kind; `error_texts`: the wording of older cluster versions;
+//! - `attributes`: an instance's tags, checks and alias, stored as metadata;
+//! - `primitives`: integers and byte strings.
+//!
+//! No other module packs data into a field that was meant for something else.
+
+pub(crate) mod attributes;
+pub(crate) mod error_texts;
+pub(crate) mod primitives;
+pub mod reason;
+pub mod released;
+pub(crate) mod reply;
