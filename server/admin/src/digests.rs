@@ -141,7 +141,7 @@ impl ClusterAdmin {
     /// Commits a `DigestMark` command, and collects the state digest that each member recorded when it
     /// applied that command. With `recompute`, members also hash their whole state again.
     pub async fn compare_digests(&self, recompute: bool, timeout: Duration) -> Result<Comparison, Error> {
-        let ticket = self.coordinator.next_ticket();
+        let ticket = self.coordinator.writes().next_ticket();
         let reply =
             self.coordinator.writes().call(ticket, Vec::new(), Operation::DigestMark, None, None).await?;
         reply.result?;

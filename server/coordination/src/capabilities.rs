@@ -1,68 +1,101 @@
 //! The parts of a [`Coordinator`], by what callers need. The architecture test lists which frontend may use which.
+//!
+//! Each part lists its own state first, and then what it uses. It uses only the parts that precede it in this file.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use quorate_consensus::Replica;
+use quorate_core::id::MemberId;
+use quorate_runtime::metrics::Metrics;
+use quorate_runtime::opaque::Opaque;
+use quorate_state::local_state::LocalState;
+use tokio::sync::{Semaphore, watch};
 
 use crate::Coordinator;
-
-/// Checks credentials and rights, and audits reads.
-#[derive(Clone, Copy, Debug)]
-pub struct Authorizer<'a>(pub(crate) &'a Coordinator);
-
-/// Opens, renews and ends sessions.
-#[derive(Clone, Copy, Debug)]
-pub struct Sessions<'a>(pub(crate) &'a Coordinator);
-
-/// Reads nodes with a client's rights.
-#[derive(Clone, Copy, Debug)]
-pub struct Reads<'a>(pub(crate) &'a Coordinator);
-
-/// Proposes writes with a client's rights.
-#[derive(Clone, Copy, Debug)]
-pub struct Writes<'a>(pub(crate) &'a Coordinator);
-
-/// Reports whether this member may serve clients.
-#[derive(Clone, Copy, Debug)]
-pub struct Availability<'a>(pub(crate) &'a Coordinator);
+use crate::access::AccessControl;
+use crate::deadlines::Deadlines;
+use crate::heartbeat::Heartbeats;
+use crate::limits::Limits;
 
 /// Inspects this member's state. The caller checks freshness and rights.
-#[derive(Clone, Copy, Debug)]
-pub struct View<'a>(pub(crate) &'a Coordinator);
+#[derive(Debug)]
+pub struct View {
+    pub(crate) local: Opaque<Arc<LocalState>>,
+    pub(crate) replica: Replica,
+}
+
+/// Reports whether this member may serve clients.
+#[derive(Debug)]
+pub struct Availability {
+    /// Whether this member is ready for clients.
+    pub(crate) is_ready: watch::Sender<bool>,
+    pub(crate) view: Opaque<View>,
+    pub(crate) local: Opaque<Arc<LocalState>>,
+    pub(crate) replica: Replica,
+    pub(crate) metrics: Opaque<Metrics>,
+}
+
+/// Checks credentials and rights, and audits reads.
+#[derive(Debug)]
+pub struct Authorizer {
+    pub(crate) access: Opaque<AccessControl>,
+    pub(crate) view: Opaque<View>,
+    pub(crate) availability: Opaque<Availability>,
+    pub(crate) member: MemberId,
+    pub(crate) local: Opaque<Arc<LocalState>>,
+    pub(crate) replica: Replica,
+    pub(crate) limits: Opaque<Limits>,
+}
+
+/// Reads nodes with a client's rights.
+#[derive(Debug)]
+pub struct Reads {
+    /// Ensures that only one slow read, such as counting all descendants of a znode, runs at a time.
+    pub(crate) long_read: Semaphore,
+    pub(crate) availability: Opaque<Availability>,
+    pub(crate) authorizer: Opaque<Authorizer>,
+    pub(crate) local: Opaque<Arc<LocalState>>,
+    pub(crate) replica: Replica,
+    pub(crate) limits: Opaque<Limits>,
+    pub(crate) metrics: Opaque<Metrics>,
+}
+
+/// Proposes writes with a client's rights.
+#[derive(Clone, Debug)]
+pub struct Writes {
+    /// The last [ticket](Writes::next_ticket) issued. The counter starts at a random value, so that entries from
+    /// before a restart do not match new callers.
+    pub(crate) ticket: Arc<AtomicU64>,
+    /// If set, writes are appended to the log only while this member is the leader of this Raft term. See the
+    /// `leader` module.
+    pub(crate) fence: Option<u64>,
+    pub(crate) view: Opaque<View>,
+    pub(crate) availability: Opaque<Availability>,
+    pub(crate) authorizer: Opaque<Authorizer>,
+    pub(crate) reads: Opaque<Reads>,
+    pub(crate) member: MemberId,
+    pub(crate) local: Opaque<Arc<LocalState>>,
+    pub(crate) replica: Replica,
+    pub(crate) limits: Opaque<Limits>,
+    pub(crate) metrics: Opaque<Metrics>,
+}
+
+/// Opens, renews and ends sessions.
+#[derive(Clone, Debug)]
+pub struct Sessions {
+    pub(crate) heartbeats: Opaque<Heartbeats>,
+    pub(crate) deadlines: Arc<Deadlines>,
+    pub(crate) availability: Opaque<Availability>,
+    pub(crate) reads: Opaque<Reads>,
+    pub(crate) writes: Opaque<Writes>,
+    pub(crate) member: MemberId,
+    pub(crate) local: Opaque<Arc<LocalState>>,
+    pub(crate) replica: Replica,
+    pub(crate) limits: Opaque<Limits>,
+    pub(crate) metrics: Opaque<Metrics>,
+}
 
 /// Does the server's own work: leader-only tasks, and the nodes that it maintains.
 #[derive(Clone, Copy, Debug)]
 pub struct System<'a>(pub(crate) &'a Coordinator);
-
-impl Coordinator {
-    /// Checks credentials and rights, and audits reads.
-    pub fn authorizer(&self) -> Authorizer<'_> {
-        Authorizer(self)
-    }
-
-    /// Opens, renews and ends sessions.
-    pub fn sessions(&self) -> Sessions<'_> {
-        Sessions(self)
-    }
-
-    /// Reads nodes with a client's rights.
-    pub fn reads(&self) -> Reads<'_> {
-        Reads(self)
-    }
-
-    /// Proposes writes with a client's rights.
-    pub fn writes(&self) -> Writes<'_> {
-        Writes(self)
-    }
-
-    /// Reports whether this member may serve clients.
-    pub fn availability(&self) -> Availability<'_> {
-        Availability(self)
-    }
-
-    /// Inspects this member's state. The caller checks freshness and rights.
-    pub fn view(&self) -> View<'_> {
-        View(self)
-    }
-
-    /// Does the server's own work: leader-only tasks, and the nodes that it maintains.
-    pub fn system(&self) -> System<'_> {
-        System(self)
-    }
-}

@@ -32,9 +32,9 @@ use quorate_state::sessions::outbox::{Outbox, OutboxReader, Outgoing, RESERVED_R
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::Sessions;
 use crate::auth::merge_identities;
 use crate::read::{check_paths, required_consistency};
-use crate::{Coordinator, Sessions};
 
 /// Maximum number of requests taken from an inbox in one batch.
 const BATCH_MAX: usize = 512;
@@ -87,7 +87,7 @@ pub struct Connection {
 /// Stops a connection's task and detaches its session when dropped.
 #[derive(Debug)]
 pub struct ConnectionGuard {
-    coordinator: Coordinator,
+    sessions: Arc<Sessions>,
     session: SessionId,
     epoch: AttachEpoch,
     _task: TaskGuard,
@@ -95,28 +95,27 @@ pub struct ConnectionGuard {
 
 impl Drop for ConnectionGuard {
     fn drop(&mut self) {
-        self.coordinator.shared.local.detach(self.session, self.epoch);
+        self.sessions.local.detach(self.session, self.epoch);
     }
 }
 
-impl Sessions<'_> {
+impl Sessions {
     /// Opens or resumes a session on a new connection.
     ///
     /// # Errors
     /// `MemberBehind` if the client has seen a later zxid than this member has applied; `SessionExpired` for
     /// an unknown session or a wrong password; `Unavailable` without a quorum; `Overloaded` if a new
     /// session would exceed a limit.
-    pub async fn connect(self, connect: Connect) -> Result<Connection, Error> {
-        self.0.availability().ensure_serving().await?;
-        self.0
-            .reads()
+    pub async fn connect(self: &Arc<Self>, connect: Connect) -> Result<Connection, Error> {
+        self.availability.ensure_serving().await?;
+        self.reads
             .wait_zxid(
                 connect.last_zxid_seen,
-                CATCH_UP_TIMEOUT + self.0.shared.replica.timing().of_quorum().network_delay(),
+                CATCH_UP_TIMEOUT + self.replica.timing().of_quorum().network_delay(),
             )
             .await?;
-        let timeout_ms = self.0.shared.limits.session_timeout_ms(connect.timeout_ms);
-        let member = self.0.shared.member;
+        let timeout_ms = self.limits.session_timeout_ms(connect.timeout_ms);
+        let member = self.member;
         let operation = match connect.resume {
             None => self.new_session(timeout_ms, &connect.identities)?,
             Some((session, password)) => {
@@ -124,9 +123,9 @@ impl Sessions<'_> {
                 Operation::Attach { session, password, member, timeout_ms }
             }
         };
-        let backlog = self.0.shared.local.backlog().for_client(client_of(&connect.identities));
+        let backlog = self.local.backlog().for_client(client_of(&connect.identities));
         let (outbox, outbox_reader) =
-            client_outbox(Some(&self.0.shared.metrics.slow_clients_disconnected), backlog.clone());
+            client_outbox(Some(&self.metrics.slow_clients_disconnected), backlog.clone());
         let progress = Arc::new(Notify::new());
         // Count the session's timeout from now. That is safe, because the leader starts its own timer later,
         // when it applies the attach.
@@ -139,9 +138,8 @@ impl Sessions<'_> {
             progress: progress.clone(),
         };
         let reply = self
-            .0
-            .writes()
-            .call(self.0.next_ticket(), connect.identities.clone(), operation, None, Some(attaching))
+            .writes
+            .call(self.writes.next_ticket(), connect.identities.clone(), operation, None, Some(attaching))
             .await?;
         let attachment = match reply.result? {
             WriteResult::SessionOpened(attachment) | WriteResult::Attached(attachment) => attachment,
@@ -155,7 +153,7 @@ impl Sessions<'_> {
         let (inbox, requests) = inbox(backlog);
         let closer = outbox.clone();
         let session = SessionLoop {
-            coordinator: self.0.clone(),
+            sessions: self.clone(),
             id: (attachment.session, attachment.epoch),
             timeout: Duration::from_millis(attachment.timeout_ms.into()),
             identities: connect.identities,
@@ -164,29 +162,28 @@ impl Sessions<'_> {
             submitted: attachment.last_applied,
         };
         let guard = ConnectionGuard {
-            coordinator: self.0.clone(),
+            sessions: self.clone(),
             session: attachment.session,
             epoch: attachment.epoch,
             _task: TaskGuard::spawn("session", session.run(requests)),
         };
-        let zxid = self.0.shared.local.progress_now().zxid;
+        let zxid = self.local.progress_now().zxid;
         Ok(Connection { attachment, zxid, inbox, outbox: outbox_reader, confirmed_at, closer, guard })
     }
 
     /// Opens a session without attaching it to a connection, and returns its id and password. Retries with
     /// the same request id return the same session.
     pub async fn open_session_once(
-        self,
+        &self,
         timeout_ms: u32,
         identities: Vec<Identity>,
         request: RequestId,
     ) -> Result<(SessionId, [u8; 16]), Error> {
-        let timeout_ms = self.0.shared.limits.session_timeout_ms(timeout_ms);
+        let timeout_ms = self.limits.session_timeout_ms(timeout_ms);
         let operation = self.new_session(timeout_ms, &identities)?;
         match self
-            .0
-            .writes()
-            .call(self.0.next_ticket(), identities, operation, Some(request), None)
+            .writes
+            .call(self.writes.next_ticket(), identities, operation, Some(request), None)
             .await?
             .result?
         {
@@ -199,70 +196,66 @@ impl Sessions<'_> {
     }
 
     /// Returns the timeout that ZooKeeper granted to an imported session, which this member's limits do not change.
-    fn imported_timeout_ms(self, session: SessionId) -> Option<u32> {
+    fn imported_timeout_ms(&self, session: SessionId) -> Option<u32> {
         // The cluster counts its own ids from 1. ZooKeeper's start with a server id and a time.
         let imported = (session.0 >> 32 != 0).then_some(session)?;
-        self.0.shared.local.with_state(|state| Some(state.session(imported)?.timeout_ms))
+        self.local.with_state(|state| Some(state.session(imported)?.timeout_ms))
     }
 
     /// Returns the operation that opens a session, if the limits allow the caller another one.
-    fn new_session(self, timeout_ms: u32, identities: &[Identity]) -> Result<Operation, Error> {
-        let admitted = self.0.shared.local.admit_session(identities);
-        admitted.inspect_err(|_| self.0.shared.metrics.sessions_rejected.inc())?;
-        Ok(Operation::OpenSession { timeout_ms, member: self.0.shared.member })
+    fn new_session(&self, timeout_ms: u32, identities: &[Identity]) -> Result<Operation, Error> {
+        let admitted = self.local.admit_session(identities);
+        admitted.inspect_err(|_| self.metrics.sessions_rejected.inc())?;
+        Ok(Operation::OpenSession { timeout_ms, member: self.member })
     }
 
     /// Closes a session, authorized by its password, and returns the zxid of the close.
-    pub async fn close_session(self, session: SessionId, password: [u8; 16]) -> Result<Zxid, Error> {
+    pub async fn close_session(&self, session: SessionId, password: [u8; 16]) -> Result<Zxid, Error> {
         let reason = CloseReason::ByPassword(password);
-        let reply =
-            self.0.writes().write(Vec::new(), Operation::CloseSession { session, reason }, None).await?;
+        let reply = self.writes.write(Vec::new(), Operation::CloseSession { session, reason }, None).await?;
         reply.result.map(|_| reply.zxid)
     }
 
     /// Proposes to close a session without waiting for the result. If the proposal is lost, the session
     /// expires after its timeout instead.
-    pub fn abandon_session(self, session: SessionId, password: [u8; 16]) {
+    pub fn abandon_session(&self, session: SessionId, password: [u8; 16]) {
         let reason = CloseReason::ByPassword(password);
-        if let Err(error) =
-            self.0.writes().propose_without_waiting(Operation::CloseSession { session, reason })
-        {
+        if let Err(error) = self.writes.propose_without_waiting(Operation::CloseSession { session, reason }) {
             tracing::debug!(%session, %error, "failed to close an abandoned session; it will expire");
         }
     }
 
     /// Records that the session's client is alive, so that the session does not expire. Unlike a heartbeat,
     /// this sends no response.
-    pub fn touch(self, session: SessionId, epoch: AttachEpoch) {
-        self.0.shared.heartbeats.touch(session, epoch);
+    pub fn touch(&self, session: SessionId, epoch: AttachEpoch) {
+        self.heartbeats.touch(session, epoch);
     }
 
     /// Queues a client's heartbeat. The response is sent once the leader has received the heartbeat. It
     /// follows all watch events queued until then, but does not wait for the session's pending requests.
-    pub fn heartbeat(self, session: SessionId, epoch: AttachEpoch, sequence: u64) {
-        self.0.shared.heartbeats.queue_heartbeat(session, epoch, sequence);
+    pub fn heartbeat(&self, session: SessionId, epoch: AttachEpoch, sequence: u64) {
+        self.heartbeats.queue_heartbeat(session, epoch, sequence);
     }
 
     /// Renews a session that has no connection, such as a lease, and returns its timeout in milliseconds.
     ///
     /// # Errors
     /// `SessionExpired` for an unknown session or a wrong password; `Unavailable` without a quorum.
-    pub async fn keep_alive(self, session: SessionId, password: [u8; 16]) -> Result<u32, Error> {
-        self.0.reads().wait_fresh(Consistency::Linearizable).await?;
-        let known =
-            self.0.shared.local.with_state(|state| {
-                state.session(session).filter(|_| state.check_password(session, &password))
-            });
+    pub async fn keep_alive(&self, session: SessionId, password: [u8; 16]) -> Result<u32, Error> {
+        self.reads.wait_fresh(Consistency::Linearizable).await?;
+        let known = self
+            .local
+            .with_state(|state| state.session(session).filter(|_| state.check_password(session, &password)));
         let Some(known) = known else {
             return Err(Error::new(ErrorKind::SessionExpired, "unknown session or wrong password"));
         };
-        let touched = self.0.shared.replica.touch(vec![(session, known.epoch)]).await?;
+        let touched = self.replica.touch(vec![(session, known.epoch)]).await?;
         if !touched.ending.is_empty() {
             return Err(Error::new(ErrorKind::Unavailable, "the session is being closed; try again"));
         }
-        self.0.shared.local.wait_applied(touched.index).await?;
-        self.0.shared.local.cluster().check_active()?;
-        if self.0.shared.local.with_state(|state| state.session(session).is_none()) {
+        self.local.wait_applied(touched.index).await?;
+        self.local.cluster().check_active()?;
+        if self.local.with_state(|state| state.session(session).is_none()) {
             return Err(Error::new(ErrorKind::SessionExpired, "the session has expired or was closed"));
         }
         Ok(known.timeout_ms)
@@ -271,7 +264,7 @@ impl Sessions<'_> {
 
 /// Serves the requests of one attached session, in order.
 struct SessionLoop {
-    coordinator: Coordinator,
+    sessions: Arc<Sessions>,
     id: (SessionId, AttachEpoch),
     timeout: Duration,
     identities: Vec<Identity>,
@@ -294,15 +287,14 @@ impl SessionLoop {
     }
 
     async fn serve(&mut self, mut requests: InboxReceiver) -> Result<(), Detached> {
-        let (coordinator, (session, epoch), touch_interval) =
-            (self.coordinator.clone(), self.id, self.timeout / 3);
+        let (sessions, (session, epoch), touch_interval) = (self.sessions.clone(), self.id, self.timeout / 3);
         let mut taken = Vec::new();
         while requests.recv_many(&mut taken, BATCH_MAX).await > 0 {
             // Stop serving a client that no longer receives responses.
             if self.outbox.is_closed() {
                 return Err(Detached);
             }
-            coordinator.sessions().touch(session, epoch);
+            sessions.touch(session, epoch);
             // The client's heartbeats may be stuck in the inbox behind this batch, so keep renewing the
             // session until the batch has been served.
             let began = Instant::now();
@@ -311,12 +303,12 @@ impl SessionLoop {
             loop {
                 match timeout(touch_interval, &mut serving).await {
                     Ok(served) => break served?,
-                    Err(_) => coordinator.sessions().touch(session, epoch),
+                    Err(_) => sessions.touch(session, epoch),
                 }
             }
             // The timer cannot fire during one long read. A ZooKeeper client's response needs a recent renewal.
             if began.elapsed() > touch_interval / 2 {
-                coordinator.sessions().touch(session, epoch);
+                sessions.touch(session, epoch);
             }
         }
         Ok(())
@@ -335,16 +327,14 @@ impl SessionLoop {
                     self.serve_reads(&mut reads).await?;
                     self.submit(number, acknowledged, operation).await?;
                 }
-                Incoming::Heartbeat { sequence } => {
-                    self.coordinator.sessions().heartbeat(session, epoch, sequence)
-                }
+                Incoming::Heartbeat { sequence } => self.sessions.heartbeat(session, epoch, sequence),
                 Incoming::Rearm { xid, since, watches } => {
                     self.serve_reads(&mut reads).await?;
                     self.wait_in_flight(0, 0).await?;
-                    let limits = self.coordinator.limits();
+                    let limits = &self.sessions.limits;
                     let checked = watches.iter().try_for_each(|(_, path)| limits.check_path(path));
                     if checked.is_ok() {
-                        let local = &self.coordinator.shared.local;
+                        let local = &self.sessions.local;
                         for (step, watches) in watches.chunks(REARM_STEP).enumerate() {
                             if step > 0 {
                                 tokio::task::yield_now().await;
@@ -358,7 +348,7 @@ impl SessionLoop {
                     self.serve_reads(&mut reads).await?;
                     self.wait_in_flight(0, 0).await?;
                     let merged = merge_identities(&mut self.identities, &identities);
-                    self.coordinator.shared.local.identify(session, epoch, &self.identities);
+                    self.sessions.local.identify(session, epoch, &self.identities);
                     self.respond_to_read(xid, merged.map(|()| ReadResult::Identities(identities)));
                 }
                 Incoming::Rejected { xid, error } => {
@@ -388,15 +378,15 @@ impl SessionLoop {
             )));
             return Err(Detached);
         }
-        self.coordinator.availability().ensure_serving().await.map_err(|error| self.end(error))?;
-        let limits = self.coordinator.limits();
+        self.sessions.availability.ensure_serving().await.map_err(|error| self.end(error))?;
+        let limits = &self.sessions.limits;
         let bytes =
             if self.outbox.backlog().is_full() { SHORT_QUEUE_BYTES } else { limits.session_write_bytes };
         self.wait_in_flight(limits.session_writes - 1, bytes).await?;
         self.submitted = number;
         let accepted = self
-            .coordinator
-            .writes()
+            .sessions
+            .writes
             .write_for_session(self.id, &self.identities, number, acknowledged, operation)
             .await;
         if accepted { Ok(()) } else { Err(Detached) }
@@ -425,17 +415,17 @@ impl SessionLoop {
         }
         let mut fresh = Ok(());
         if is_linearizable {
-            fresh = self.coordinator.reads().wait_fresh(Consistency::Linearizable).await;
+            fresh = self.sessions.reads.wait_fresh(Consistency::Linearizable).await;
         }
         if let (Ok(()), Some(zxid)) = (&fresh, at_least) {
-            fresh = self.coordinator.reads().wait_fresh(Consistency::AtLeast(zxid)).await;
+            fresh = self.sessions.reads.wait_fresh(Consistency::AtLeast(zxid)).await;
         }
-        if let (Err(_), Serving::Stale(reason)) = (&fresh, self.coordinator.availability().serving()) {
+        if let (Err(_), Serving::Stale(reason)) = (&fresh, self.sessions.availability.serving()) {
             // Disconnect, so that the client retries the reads on another member.
             return Err(self.end(reason.into()));
         }
-        let local = &self.coordinator.shared.local;
-        let waiting_max = (RESERVED_REPLY_BYTES / self.coordinator.limits().znode_bytes.max(1)).max(1);
+        let local = &self.sessions.local;
+        let waiting_max = (RESERVED_REPLY_BYTES / self.sessions.limits.znode_bytes.max(1)).max(1);
         let mut slice_end = Instant::now() + TIME_SLICE;
         let backlog_deadline = slice_end + self.timeout / 3;
         for (xid, request, consistency, _permit) in reads.drain(..) {
@@ -446,7 +436,7 @@ impl SessionLoop {
                 Err(error) if required_consistency(&request, consistency) != Consistency::Session => {
                     Some(error.clone())
                 }
-                _ => check_paths(&self.coordinator, &request).err(),
+                _ => check_paths(&self.sessions.limits, &request).err(),
             };
             match rejection {
                 None => {
@@ -454,7 +444,7 @@ impl SessionLoop {
                         Box::pin(self.wait_backlog(&request, backlog_deadline)).await;
                     }
                     let read = || local.read_for_session(self.id, xid, &request, waiting_max);
-                    while !self.coordinator.reads().run_read(&request, read).await {
+                    while !self.sessions.reads.run_read(&request, read).await {
                         self.progress.notified().await;
                     }
                 }
@@ -477,8 +467,8 @@ impl SessionLoop {
     async fn wait_backlog(&self, request: &ReadRequest, deadline: Instant) {
         let backlog = self.outbox.backlog();
         let caller = Caller { identities: &self.identities, session: Some(self.id.0) };
-        let is_admitted = || self.coordinator.shared.local.admits_read(backlog, &caller, request);
-        if !self.coordinator.reads().run_read(request, is_admitted).await {
+        let is_admitted = || self.sessions.local.admits_read(backlog, &caller, request);
+        if !self.sessions.reads.run_read(request, is_admitted).await {
             // After a timeout, the read itself reports the overload.
             let _ = timeout_at(deadline, backlog.wait_for_capacity()).await;
         }
@@ -513,7 +503,7 @@ impl SessionLoop {
     }
 
     fn respond_to_read(&self, xid: u64, result: Result<ReadResult, Error>) {
-        let zxid = self.coordinator.shared.local.progress_now().zxid;
+        let zxid = self.sessions.local.progress_now().zxid;
         self.outbox.push(Outgoing::Read { xid, reply: ReadReply { zxid, result } });
     }
 
@@ -522,7 +512,7 @@ impl SessionLoop {
     async fn wait_in_flight(&self, count_max: usize, weight_max: usize) -> Result<(), Detached> {
         let (session, epoch) = self.id;
         loop {
-            match self.coordinator.shared.local.in_flight(session, epoch) {
+            match self.sessions.local.in_flight(session, epoch) {
                 None => return Err(Detached),
                 Some((count, weight)) if count <= count_max && weight <= weight_max => return Ok(()),
                 Some(_) => self.progress.notified().await,

@@ -21,15 +21,15 @@ const SESSION_TICK: Duration = Duration::from_millis(200);
 /// How often the leader enforces the health checks of Consul's sessions.
 const CHECKS_TICK: Duration = Duration::from_secs(1);
 
-impl Sessions<'_> {
+impl Sessions {
     /// Runs the expiry timers until the member stops. Every member tracks node ages, but only the leader
     /// expires sessions and nodes.
-    pub async fn run_expiry(self) {
+    pub async fn run_expiry(&self) {
         tokio::join!(self.run_session_expiry(), self.run_node_expiry());
     }
 
-    async fn run_session_expiry(self) {
-        let mut leadership = self.0.shared.replica.leadership();
+    async fn run_session_expiry(&self) {
+        let mut leadership = self.replica.leadership();
         leadership.mark_changed();
         let (mut term_served, mut checks_next) = (None, Instant::now());
         let (mut leads, mut outages) = (false, OutageDetector::start());
@@ -40,19 +40,18 @@ impl Sessions<'_> {
                 else => return,
             }
             let current = *leadership.borrow_and_update();
-            leads =
-                current.leader == Some(self.0.shared.member) || is_injected(InjectedBug::ExpireByLocalClock);
+            leads = current.leader == Some(self.member) || is_injected(InjectedBug::ExpireByLocalClock);
             if !leads {
                 term_served = None;
             } else if term_served != Some(current.term) {
                 // Start the timers only after a read barrier has confirmed this leader. From then on, no
                 // earlier leader can acknowledge a heartbeat.
-                if self.0.shared.replica.read_barrier().await.is_err() {
+                if self.replica.read_barrier().await.is_err() {
                     continue;
                 }
                 (term_served, outages) = (Some(current.term), OutageDetector::start());
                 if !is_injected(InjectedBug::OldDeadlines) {
-                    self.0.shared.deadlines.clear();
+                    self.deadlines.clear();
                 }
             } else {
                 self.expire_sessions(current.term, &mut outages).await;
@@ -65,9 +64,9 @@ impl Sessions<'_> {
     }
 
     /// Proposes the expiry of timed-out sessions, provided that a quorum currently responds.
-    async fn expire_sessions(self, term: u64, outages: &mut OutageDetector) {
-        let (local, deadlines) = (&self.0.shared.local, &self.0.shared.deadlines);
-        let replica = &self.0.shared.replica;
+    async fn expire_sessions(&self, term: u64, outages: &mut OutageDetector) {
+        let (local, deadlines) = (&self.local, &self.deadlines);
+        let replica = &self.replica;
         let mut observe = |contact| {
             if let Some(outage) = outages.observe(contact)
                 && !is_injected(InjectedBug::ExpireByLocalClock)
@@ -99,25 +98,21 @@ impl Sessions<'_> {
             local.with_applied_state(|index, state| deadlines.mark_timed_out(index, state.sessions()));
         for Expiry { session, .. } in expiries.iter().filter(|ending| ending.is_new) {
             tracing::info!(%session, "session timed out; expiring it");
-            self.0.shared.metrics.sessions_expired.inc();
+            self.metrics.sessions_expired.inc();
         }
         for Expiry { session, epoch, .. } in expiries {
             let reason = CloseReason::Expired { epoch };
-            if self.0.writes().propose_internal(term, Operation::CloseSession { session, reason }).is_err() {
+            if self.writes.propose_internal(term, Operation::CloseSession { session, reason }).is_err() {
                 return; // the proposal queue is full; a later scan retries
             }
         }
     }
 
     /// Returns whether a quorum currently responds. Nothing may be expired without one.
-    pub(super) async fn has_quorum(self) -> bool {
+    pub(super) async fn has_quorum(&self) -> bool {
         is_injected(InjectedBug::ExpireByLocalClock)
             || matches!(
-                timeout(
-                    self.0.shared.replica.timing().of_quorum().request(),
-                    self.0.shared.replica.touch(Vec::new())
-                )
-                .await,
+                timeout(self.replica.timing().of_quorum().request(), self.replica.touch(Vec::new())).await,
                 Ok(Ok(_))
             )
     }

@@ -27,9 +27,9 @@ pub fn is_under(name: &str, prefix: &str) -> bool {
     name.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }
 
-impl Authorizer<'_> {
+impl Authorizer {
     /// Returns whether roles and ACLs let these identities add instances to a service.
-    pub fn may_add_instances(self, service: &ServiceName, identities: &[Identity]) -> bool {
+    pub fn may_add_instances(&self, service: &ServiceName, identities: &[Identity]) -> bool {
         let acl_permits = |path: &str| self.acl_permits(path, Permissions::CREATE, identities);
         let namespace = format!("{}/{}", layout::ROOT, service.namespace());
         let nearest = [service.path().as_str(), &namespace, layout::ROOT].into_iter().find_map(acl_permits);
@@ -39,21 +39,21 @@ impl Authorizer<'_> {
     }
 
     /// Returns whether roles and ACLs let these identities create the configuration value `name`.
-    pub fn may_create_value(self, name: &str, identities: &[Identity]) -> bool {
+    pub fn may_create_value(&self, name: &str, identities: &[Identity]) -> bool {
         self.roles_permit(&format!("{CONFIGURATION}/{name}"), Permissions::CREATE, identities)
             && self.acl_permits(CONFIGURATION, Permissions::CREATE, identities) != Some(false)
     }
 
     /// Returns whether roles grant these identities one of the `requested` permissions on a path.
-    pub fn roles_permit(self, path: &str, requested: Permissions, identities: &[Identity]) -> bool {
-        self.0.view().with_state(|state| state.check_role_permissions(path, requested, identities).is_ok())
+    pub fn roles_permit(&self, path: &str, requested: Permissions, identities: &[Identity]) -> bool {
+        self.view.with_state(|state| state.check_role_permissions(path, requested, identities).is_ok())
     }
 
     /// Rejects a write that starts or stops exporting a service or configuration values to a linked cluster,
     /// unless the caller has permission to change that service or those values. Admins may change all
     /// exports.
     pub(super) fn authorize_export_changes(
-        self,
+        &self,
         operation: &Operation,
         identities: &[Identity],
     ) -> Result<(), Error> {
@@ -66,7 +66,7 @@ impl Authorizer<'_> {
         Ok(())
     }
 
-    fn authorize_exports_below(self, path: &str, identities: &[Identity]) -> Result<(), Error> {
+    fn authorize_exports_below(&self, path: &str, identities: &[Identity]) -> Result<(), Error> {
         let is_deleted = |node: &str| is_within(node, path);
         if !is_deleted(CONFIGURATION_EXPORTS) && !is_within(path, CONFIGURATION_EXPORTS) {
             return Ok(());
@@ -78,7 +78,7 @@ impl Authorizer<'_> {
             .try_for_each(|export| self.authorize_export(&export, identities))
     }
 
-    fn authorize_export(self, path: &str, identities: &[Identity]) -> Result<(), Error> {
+    fn authorize_export(&self, path: &str, identities: &[Identity]) -> Result<(), Error> {
         if !path.starts_with("/quorate/") || !path.contains("exports/") {
             return Ok(());
         }
@@ -91,7 +91,7 @@ impl Authorizer<'_> {
             }
             _ => None,
         };
-        match closed.filter(|_| !self.0.view().with_state(|state| state.has_role(identities, Role::Admin))) {
+        match closed.filter(|_| !self.view.with_state(|state| state.has_role(identities, Role::Admin))) {
             Some(closed) => {
                 let detail =
                     format!("changing this export needs the role admin, or the right to change {closed}");
@@ -101,7 +101,7 @@ impl Authorizer<'_> {
         }
     }
 
-    fn may_change_values(self, prefix: &str, identities: &[Identity]) -> bool {
+    fn may_change_values(&self, prefix: &str, identities: &[Identity]) -> bool {
         let prefix = format!("{CONFIGURATION}/{prefix}");
         let values = self.child_paths(CONFIGURATION).into_iter().filter(|value| is_under(value, &prefix));
         values.chain([prefix.clone()]).all(|path| {
@@ -111,14 +111,14 @@ impl Authorizer<'_> {
     }
 
     /// Returns whether a node's ACL grants a permission, or `None` if the node does not exist.
-    fn acl_permits(self, path: &str, requested: Permissions, identities: &[Identity]) -> Option<bool> {
-        match self.0.system().read_as_superuser(&ReadRequest::GetAcl { path: path.into() }) {
+    fn acl_permits(&self, path: &str, requested: Permissions, identities: &[Identity]) -> Option<bool> {
+        match self.view.read_as_superuser(&ReadRequest::GetAcl { path: path.into() }) {
             Ok(ReadResult::Acl { acl, .. }) => Some(acl::permits(&acl, requested, identities)),
             _ => None,
         }
     }
 
-    fn child_paths(self, path: &str) -> Vec<String> {
+    fn child_paths(&self, path: &str) -> Vec<String> {
         let (after, watch) = (None, None);
         let list = ReadRequest::List {
             path: path.into(),
@@ -128,7 +128,7 @@ impl Authorizer<'_> {
             with_data: false,
             watch,
         };
-        match self.0.system().read_as_superuser(&list) {
+        match self.view.read_as_superuser(&list) {
             Ok(ReadResult::Children { children, .. }) => {
                 children.iter().map(|child| format!("{path}/{}", child.name)).collect()
             }

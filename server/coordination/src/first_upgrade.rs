@@ -9,9 +9,9 @@ use quorate_core::operations::command::Operation;
 use quorate_transport::security::identity;
 use tokio::time::timeout;
 
-use crate::Availability;
+use crate::{Availability, Writes};
 
-impl Availability<'_> {
+impl Writes {
     /// Authorizes and validates a write to the znodes that define roles or links to other clusters. At
     /// cluster version 1, the state machine lets every client write those znodes, so the member checks the
     /// caller here.
@@ -24,24 +24,23 @@ impl Availability<'_> {
     /// at version 1 and the caller lacks a required `admin` role. Also returns the errors of
     /// [`validation::check_write`].
     pub(super) async fn authorize_role_write(
-        self,
+        &self,
         operation: &Operation,
         identities: &[Identity],
     ) -> Result<(), Error> {
-        self.wait_first_upgrade().await?;
-        if !self.0.view().cluster_version().supports_roles() {
-            self.0.writes().check_admin(identities, "role assignments and links to other clusters")?;
+        self.availability.wait_first_upgrade().await?;
+        if !self.view.cluster_version().supports_roles() {
+            self.check_admin(identities, "role assignments and links to other clusters")?;
         }
-        self.0
-            .shared
-            .local
-            .with_state(|state| validation::check_write(state, operation, identity::check_exact))
+        self.local.with_state(|state| validation::check_write(state, operation, identity::check_exact))
     }
+}
 
+impl Availability {
     /// Fails unless all members apply a ring's fixed points per weight. Otherwise they would disagree on owners.
-    pub(super) async fn require_fixed_points(self) -> Result<(), Error> {
+    pub(super) async fn require_fixed_points(&self) -> Result<(), Error> {
         self.wait_first_upgrade().await?;
-        if !self.0.view().cluster_version().supports_fixed_points() {
+        if !self.view.cluster_version().supports_fixed_points() {
             let detail = "fixed points per weight require cluster version 4; run: quorate cluster upgrade";
             return Err(Error::bad_arguments(detail));
         }
@@ -52,10 +51,10 @@ impl Availability<'_> {
     ///
     /// # Errors
     /// `Unavailable` if that does not happen in time.
-    pub async fn wait_first_upgrade(self) -> Result<(), Error> {
-        let mut applied = self.0.shared.local.progress();
+    pub async fn wait_first_upgrade(&self) -> Result<(), Error> {
+        let mut applied = self.local.progress();
         let upgraded = async { while self.awaits_first_upgrade() && applied.changed().await.is_ok() {} };
-        timeout(self.0.shared.replica.timing().of_quorum().new_leader(), upgraded).await.map_err(|_| {
+        timeout(self.replica.timing().of_quorum().new_leader(), upgraded).await.map_err(|_| {
             Error::new(
                 ErrorKind::Unavailable,
                 "cannot make this change until the new cluster has elected its first leader; try again",
@@ -64,7 +63,7 @@ impl Availability<'_> {
     }
 
     /// Returns whether this is a new cluster that has not set its cluster version yet.
-    pub fn awaits_first_upgrade(self) -> bool {
-        self.0.shared.replica.has_own_id() && self.0.view().cluster_version() == ClusterVersion::FIRST
+    pub fn awaits_first_upgrade(&self) -> bool {
+        self.replica.has_own_id() && self.view.cluster_version() == ClusterVersion::FIRST
     }
 }

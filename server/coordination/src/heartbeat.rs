@@ -64,37 +64,37 @@ impl Heartbeats {
     }
 }
 
-impl Sessions<'_> {
+impl Sessions {
     /// Returns the time since the session's last heartbeat. Only the leader knows it.
-    pub fn idle_time(self, session: SessionId) -> Option<Duration> {
-        let leads = self.0.shared.replica.leadership().borrow().leader == Some(self.0.shared.member);
-        self.0.shared.deadlines.idle_time(session).filter(|_| leads)
+    pub fn idle_time(&self, session: SessionId) -> Option<Duration> {
+        let leads = self.replica.leadership().borrow().leader == Some(self.member);
+        self.deadlines.idle_time(session).filter(|_| leads)
     }
 
     /// Sends heartbeats to the leader and catches up with it, so that any session it has already closed is detached
     /// here too.
     async fn touch_and_catch_up(
-        self,
+        &self,
         sessions: Vec<(SessionId, AttachEpoch)>,
     ) -> Result<TouchResponse, Error> {
-        let mut leadership = self.0.shared.replica.leadership();
+        let mut leadership = self.replica.leadership();
         leadership.mark_unchanged();
-        let touched = self.0.shared.replica.touch(sessions).await?;
+        let touched = self.replica.touch(sessions).await?;
         tokio::select! {
             biased;
-            applied = self.0.shared.local.wait_applied(touched.index) => applied.map(|()| touched),
+            applied = self.local.wait_applied(touched.index) => applied.map(|()| touched),
             // The index may be that of an uncommitted entry, which the next leader may not have.
             Ok(()) = leadership.changed() => Err(Error::new(ErrorKind::Unavailable, "the leader changed")),
         }
     }
 
     /// Forwards batches of heartbeats to the leader until the member stops.
-    pub async fn run_heartbeats(self) {
+    pub async fn run_heartbeats(&self) {
         let mut backoff = Backoff::default();
         loop {
-            self.0.shared.heartbeats.ready.notified().await;
+            self.heartbeats.ready.notified().await;
             sleep(BATCH_DELAY).await;
-            let waiting = self.0.shared.heartbeats.take();
+            let waiting = self.heartbeats.take();
             let mut sessions: Vec<_> = waiting.touched.into_iter().collect();
             sessions.sort_unstable();
             let sent_at = Instant::now();
@@ -102,32 +102,31 @@ impl Sessions<'_> {
                 Ok(touched) => {
                     backoff.reset();
                     // Another system now decides when these sessions expire.
-                    if let Err(retired) = self.0.shared.local.cluster().check_active() {
-                        self.0.shared.local.disconnect_all(&retired);
+                    if let Err(retired) = self.local.cluster().check_active() {
+                        self.local.disconnect_all(&retired);
                         continue;
                     }
                     sessions.retain(|session| touched.ending.binary_search(session).is_err());
-                    self.0.shared.local.confirm_sessions(&sessions, sent_at);
+                    self.local.confirm_sessions(&sessions, sent_at);
                     for (session, epoch, sequence) in waiting.awaiting_response {
                         // An expiring session gets no response. If the session survives, its client sends
                         // another heartbeat.
                         if touched.ending.binary_search(&(session, epoch)).is_err() {
-                            self.0.shared.local.queue_heartbeat_response(session, epoch, sequence);
+                            self.local.queue_heartbeat_response(session, epoch, sequence);
                         }
                     }
                 }
                 Err(error) => {
                     tracing::debug!(%error, "the leader did not confirm a batch of session heartbeats; will retry");
-                    let is_attached =
-                        |session, epoch| self.0.shared.local.in_flight(session, epoch).is_some();
+                    let is_attached = |session, epoch| self.local.in_flight(session, epoch).is_some();
                     for (session, epoch) in sessions {
                         if is_attached(session, epoch) {
-                            self.0.shared.heartbeats.touch(session, epoch);
+                            self.heartbeats.touch(session, epoch);
                         }
                     }
                     for (session, epoch, sequence) in waiting.awaiting_response {
                         if is_attached(session, epoch) {
-                            self.0.shared.heartbeats.queue_heartbeat(session, epoch, sequence);
+                            self.heartbeats.queue_heartbeat(session, epoch, sequence);
                         }
                     }
                     backoff.wait().await;

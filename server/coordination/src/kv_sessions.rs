@@ -9,26 +9,26 @@ use quorate_core::operations::reply::WriteResult;
 
 use crate::Sessions;
 
-impl Sessions<'_> {
+impl Sessions {
     /// Opens a session of Consul's API, if the limits allow the caller another one.
     pub async fn open_kv_session(
-        self,
+        &self,
         options: KvSessionOptions,
         identities: Vec<Identity>,
     ) -> Result<KvSessionId, Error> {
-        let admitted = self.0.shared.local.admit_session(&identities);
-        admitted.inspect_err(|_| self.0.shared.metrics.sessions_rejected.inc())?;
-        let open = Operation::OpenKvSession { member: self.0.shared.member, options: Box::new(options) };
-        match self.0.writes().write(identities, open, None).await?.result? {
+        let admitted = self.local.admit_session(&identities);
+        admitted.inspect_err(|_| self.metrics.sessions_rejected.inc())?;
+        let open = Operation::OpenKvSession { member: self.member, options: Box::new(options) };
+        match self.writes.write(identities, open, None).await?.result? {
             WriteResult::SessionOpened(opened) => Ok(KvSessionId::new(opened.session, &opened.password)),
             _ => Err(Error::new(ErrorKind::Internal, "opening a session returned no session")),
         }
     }
 
     /// Expires the sessions that have a failed check, and renews those that depend on checks alone.
-    pub(super) fn enforce_session_checks(self, term: u64) {
+    pub(super) fn enforce_session_checks(&self, term: u64) {
         let (mut failed, mut passing) = (Vec::new(), Vec::new());
-        self.0.shared.local.with_state(|state| {
+        self.local.with_state(|state| {
             for kv in state.kv_sessions().filter(|kv| !kv.options.checks.is_empty()) {
                 let session = state.session(kv.id.session).map(|view| (view.session, view.epoch));
                 if state.failed_check(&kv.options, kv.created).is_some() {
@@ -38,10 +38,10 @@ impl Sessions<'_> {
                 }
             }
         });
-        self.0.shared.deadlines.touch(&passing);
+        self.deadlines.touch(&passing);
         for (session, epoch) in failed {
             let reason = CloseReason::Expired { epoch };
-            if self.0.writes().propose_internal(term, Operation::CloseSession { session, reason }).is_err() {
+            if self.writes.propose_internal(term, Operation::CloseSession { session, reason }).is_err() {
                 return; // the proposal queue is full; a later scan retries
             }
         }

@@ -10,7 +10,6 @@
 //! [`quorate_consensus`] enforces it.
 
 use quorate_consensus::Leadership;
-use quorate_core::error::{Error, ErrorKind};
 use quorate_runtime::backoff::Backoff;
 
 use crate::{Coordinator, System};
@@ -19,21 +18,20 @@ impl System<'_> {
     /// If this member is the leader, returns a fenced handle, whose writes are appended only in the current
     /// term.
     pub fn as_leader(self) -> Option<Coordinator> {
-        let Leadership { leader, term } = *self.0.shared.replica.leadership().borrow();
-        (leader == Some(self.0.shared.member))
-            .then(|| Coordinator { shared: self.0.shared.clone(), fence: Some(term) })
+        let Leadership { leader, term } = *self.0.replica().leadership().borrow();
+        (leader == Some(self.0.member())).then(|| self.0.fenced(term))
     }
 
     /// Runs `task` with a fenced handle in every term in which this member is the leader, and cancels it when the term
     /// ends. The task starts once all entries of earlier terms are applied.
     pub async fn while_leader<F: Future<Output = ()>>(self, task: impl Fn(Coordinator) -> F) {
-        let mut leadership = self.0.shared.replica.leadership();
+        let mut leadership = self.0.replica().leadership();
         loop {
             leadership.mark_unchanged();
             let work = async {
                 if let Some(leader) = self.as_leader() {
                     let mut backoff = Backoff::default();
-                    while self.0.shared.replica.read_barrier().await.is_err() {
+                    while self.0.replica().read_barrier().await.is_err() {
                         backoff.wait().await;
                     }
                     task(leader).await;
@@ -46,14 +44,5 @@ impl System<'_> {
                 () = work => {}
             }
         }
-    }
-
-    /// Waits until this member is no longer the leader of `term`. Returns an `OutcomeUnknown` error, for
-    /// failing the leader-only writes of that term that are still in flight.
-    pub(super) async fn term_ended(self, term: u64) -> Error {
-        let leading = Leadership { leader: Some(self.0.shared.member), term };
-        // The channel closes when the member stops, which also ends the term.
-        let _ = self.0.shared.replica.leadership().wait_for(|current| *current != leading).await;
-        Error::new(ErrorKind::OutcomeUnknown, format!("this member is no longer the leader of term {term}"))
     }
 }

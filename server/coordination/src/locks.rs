@@ -52,19 +52,19 @@ pub struct ContenderDetails {
     pub data: Option<Bytes>,
 }
 
-impl Reads<'_> {
+impl Reads {
     /// Returns a page of the locks that the caller may READ, in path order starting after `after`, and
     /// whether more follow.
     ///
     /// # Errors
     /// The same as [`Reads::read`].
     pub async fn locks(
-        self,
+        &self,
         identities: &[Identity],
         after: &str,
         page_size: usize,
     ) -> Result<(Vec<Lock>, bool), Error> {
-        let paths = self.run_long_read(|| self.0.shared.local.with_state(|state| state.lock_paths())).await;
+        let paths = self.run_long_read(|| self.local.with_state(|state| state.lock_paths())).await;
         let mut found = Vec::new();
         for path in paths.into_iter().filter(|path| path.as_str() > after) {
             if found.len() == page_size {
@@ -85,7 +85,7 @@ impl Reads<'_> {
     ///
     /// # Errors
     /// The same as [`Reads::read`].
-    pub async fn lock(self, identities: &[Identity], path: &str) -> Result<Lock, Error> {
+    pub async fn lock(&self, identities: &[Identity], path: &str) -> Result<Lock, Error> {
         let exists = ReadRequest::Exists { path: path.into(), watch: None };
         if let ReadResult::Exists(stat) = self.read_local(identities, &exists).await?
             && stat.num_children > CHILDREN_MAX

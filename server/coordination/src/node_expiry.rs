@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use quorate_consensus::Leadership;
 use quorate_core::operations::command::Operation;
 use quorate_core::state::{ExpirableNode, State};
 use tokio::time::{Instant, sleep};
@@ -24,10 +25,10 @@ const CHANGES_PER_STEP: usize = 512;
 /// proposal queue.
 const REMOVALS_PER_TICK_MAX: usize = 3_000;
 
-impl Sessions<'_> {
+impl Sessions {
     /// Runs the timers of TTL and container nodes until the member stops.
-    pub(super) async fn run_node_expiry(self) {
-        let (local, replica) = (&self.0.shared.local, &self.0.shared.replica);
+    pub(super) async fn run_node_expiry(&self) {
+        let (local, replica) = (&self.local, &self.replica);
         let (mut deadlines, mut clock) =
             (NodeDeadlines::default(), QuorumClock::start(Contact::latest(replica)));
         let mut containers_next = Instant::now();
@@ -41,7 +42,10 @@ impl Sessions<'_> {
                     .with_state_mut(|state| deadlines.take_changes(state, CHANGES_PER_STEP, clock.elapsed()));
                 tokio::task::yield_now().await;
             }
-            let Some(term) = self.0.system().as_leader().and_then(|leader| leader.fence) else { continue };
+            let Leadership { leader, term } = *replica.leadership().borrow();
+            if leader != Some(self.member) {
+                continue;
+            }
             let now = Instant::now();
             if now >= containers_next
                 && self.expire_nodes(term, &mut deadlines, Queue::Containers, &clock).await
@@ -54,7 +58,7 @@ impl Sessions<'_> {
 
     /// Proposes the removal of the nodes that are due. Returns `false` if some may be left for a later tick.
     async fn expire_nodes(
-        self,
+        &self,
         term: u64,
         deadlines: &mut NodeDeadlines,
         queue: Queue,
@@ -66,13 +70,13 @@ impl Sessions<'_> {
         if !self.has_quorum().await {
             return false;
         }
-        let local = &self.0.shared.local;
+        let local = &self.local;
         let due =
             local.with_state(|state| deadlines.due(state, queue, REMOVALS_PER_TICK_MAX, clock.elapsed()));
         let is_all = due.len() < REMOVALS_PER_TICK_MAX;
         for ExpirableNode { path, czxid, mzxid, pzxid, .. } in due {
             let operation = Operation::ExpireNode { path, czxid, mzxid, pzxid };
-            if self.0.writes().propose_internal(term, operation).is_err() {
+            if self.writes.propose_internal(term, operation).is_err() {
                 return false; // the proposal queue is full
             }
         }

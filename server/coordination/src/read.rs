@@ -19,27 +19,28 @@ use quorate_runtime::traces::TARGET;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{Instrument, trace_span};
 
-use crate::{Coordinator, Reads};
+use crate::Reads;
+use crate::limits::Limits;
 
 /// The resolution of tokio's timers. Shorter pauses yield instead of sleeping.
 const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
 
-impl Reads<'_> {
+impl Reads {
     /// Executes a read without a session.
     ///
     /// # Errors
     /// `Unavailable` or `MemberBehind` if the requested consistency could not be reached in time. Errors of
     /// the state machine, such as `NoNode`, are inside the reply.
     pub async fn read(
-        self,
+        &self,
         identities: &[Identity],
         request: &ReadRequest,
         consistency: Consistency,
     ) -> Result<ReadReply, Error> {
-        let _started = self.0.shared.metrics.read.start_timer();
-        check_paths(self.0, request)?;
+        let _started = self.metrics.read.start_timer();
+        check_paths(&self.limits, request)?;
         self.wait_fresh(required_consistency(request, consistency)).await?;
-        Ok(self.run_read(request, || self.0.shared.local.read(identities, request)).await)
+        Ok(self.run_read(request, || self.local.read(identities, request)).await)
     }
 
     /// Reads this member's local state, which may be stale. Works without a quorum.
@@ -48,7 +49,7 @@ impl Reads<'_> {
     /// The errors of [`Reads::read`]. Errors of the state machine, such as `NoNode`, are returned
     /// directly too.
     pub async fn read_local(
-        self,
+        &self,
         identities: &[Identity],
         request: &ReadRequest,
     ) -> Result<ReadResult, Error> {
@@ -58,18 +59,18 @@ impl Reads<'_> {
     /// Calls `read`, the closure that executes `request`. If the request is expensive, the call is treated as
     /// blocking work, so that it does not stall other async tasks. A request that scans a whole subtree is
     /// also [throttled](Self::run_long_read).
-    pub(super) async fn run_read<T>(self, request: &ReadRequest, read: impl FnOnce() -> T) -> T {
+    pub(super) async fn run_read<T>(&self, request: &ReadRequest, read: impl FnOnce() -> T) -> T {
         match request {
             ReadRequest::CountDescendants { .. } => self.run_long_read(read).await,
-            _ if self.0.shared.local.is_expensive(request) => long_work(read).await,
+            _ if self.local.is_expensive(request) => long_work(read).await,
             _ => read(),
         }
     }
 
     /// Runs long reads one at a time. Each is followed by a pause as long as the read itself, so that writes
     /// and other reads get the state lock at least half of the time.
-    pub async fn run_long_read<T>(self, read: impl FnOnce() -> T) -> T {
-        let _permit = self.0.shared.long_read.acquire().await;
+    pub async fn run_long_read<T>(&self, read: impl FnOnce() -> T) -> T {
+        let _permit = self.long_read.acquire().await;
         let (found, took) = long_work(|| {
             let began = Instant::now();
             (read(), began.elapsed())
@@ -86,15 +87,12 @@ impl Reads<'_> {
     ///
     /// # Errors
     /// `Overloaded` if writes are being rejected; `Unavailable` if no quorum responds in time.
-    pub async fn wait_ready(self) -> Result<(), Error> {
-        if let Some(reason) = self.0.shared.replica.write_rejection() {
+    pub async fn wait_ready(&self) -> Result<(), Error> {
+        if let Some(reason) = self.replica.write_rejection() {
             return Err(Error::new(ErrorKind::Overloaded, reason));
         }
-        let confirmed = timeout(
-            self.0.shared.replica.timing().of_quorum().responsive(),
-            self.0.shared.replica.read_barrier(),
-        )
-        .await;
+        let confirmed =
+            timeout(self.replica.timing().of_quorum().responsive(), self.replica.read_barrier()).await;
         confirmed.unwrap_or_else(|_| {
             Err(Error::new(
                 ErrorKind::Unavailable,
@@ -104,30 +102,30 @@ impl Reads<'_> {
     }
 
     /// Waits until this member's state is fresh enough for a read at `consistency`.
-    pub async fn wait_fresh(self, consistency: Consistency) -> Result<(), Error> {
-        self.0.authorizer().wait_policy_known().await?;
+    pub async fn wait_fresh(&self, consistency: Consistency) -> Result<(), Error> {
+        self.authorizer.wait_policy_known().await?;
         match consistency {
             // A member that has applied nothing must not serve its empty tree, which was never the cluster's
             // state.
-            Consistency::Session if self.0.shared.local.progress_now().index == 0 => {
-                self.0.availability().ensure_serving().await
+            Consistency::Session if self.local.progress_now().index == 0 => {
+                self.availability.ensure_serving().await
             }
             Consistency::Session => Ok(()),
             Consistency::Linearizable if is_injected(InjectedBug::StaleReads) => Ok(()),
             Consistency::Linearizable => {
-                self.0.availability().ensure_serving().await?;
+                self.availability.ensure_serving().await?;
                 tokio::select! {
                     biased;
-                    result = self.0.shared.replica.read_barrier().instrument(trace_span!(target: TARGET, "read barrier")) => result,
-                    reason = self.0.availability().until_stale() => Err(reason.into()),
+                    result = self.replica.read_barrier().instrument(trace_span!(target: TARGET, "read barrier")) => result,
+                    reason = self.availability.until_stale() => Err(reason.into()),
                 }
             }
-            Consistency::AtLeast(zxid) if self.0.shared.local.progress_now().zxid >= zxid => Ok(()),
+            Consistency::AtLeast(zxid) if self.local.progress_now().zxid >= zxid => Ok(()),
             Consistency::AtLeast(zxid) => tokio::select! {
                 biased;
-                result = self.wait_zxid(zxid, self.0.shared.replica.timing().of_quorum().catch_up()) => result,
+                result = self.wait_zxid(zxid, self.replica.timing().of_quorum().catch_up()) => result,
                 // Stop waiting as soon as this member is stale, because it is unlikely to catch up.
-                _ = async { if self.0.availability().ensure_serving().await.is_ok() { self.0.availability().until_stale().await; } } => {
+                _ = async { if self.availability.ensure_serving().await.is_ok() { self.availability.until_stale().await; } } => {
                     self.wait_zxid(zxid, Duration::ZERO).await
                 }
             },
@@ -135,15 +133,15 @@ impl Reads<'_> {
     }
 
     /// Waits until this member has applied `zxid`.
-    pub async fn wait_zxid(self, zxid: Zxid, wait_max: Duration) -> Result<(), Error> {
-        let mut progress = self.0.shared.local.progress();
+    pub async fn wait_zxid(&self, zxid: Zxid, wait_max: Duration) -> Result<(), Error> {
+        let mut progress = self.local.progress();
         match timeout(wait_max, progress.wait_for(|progress| progress.zxid >= zxid)).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) | Err(_) => Err(Error::new(
                 ErrorKind::MemberBehind,
                 format!(
                     "this member is behind: it has applied zxid {}, but the request needs {zxid}",
-                    self.0.shared.local.progress_now().zxid
+                    self.local.progress_now().zxid
                 ),
             )),
         }
@@ -163,8 +161,7 @@ pub(super) fn required_consistency(request: &ReadRequest, requested: Consistency
 }
 
 /// Rejects a read whose paths exceed the admission limits.
-pub(super) fn check_paths(coordinator: &Coordinator, request: &ReadRequest) -> Result<(), Error> {
-    let limits = &coordinator.shared.limits;
+pub(super) fn check_paths(limits: &Limits, request: &ReadRequest) -> Result<(), Error> {
     match request {
         ReadRequest::Get { path, .. }
         | ReadRequest::Exists { path, .. }
@@ -176,9 +173,7 @@ pub(super) fn check_paths(coordinator: &Coordinator, request: &ReadRequest) -> R
         | ReadRequest::RemoveWatch { path, .. }
         | ReadRequest::CheckWatch { path, .. } => limits.check_path(path),
         ReadRequest::Ephemerals { prefix } => limits.check_path(prefix),
-        ReadRequest::Multi(requests) => {
-            requests.iter().try_for_each(|request| check_paths(coordinator, request))
-        }
+        ReadRequest::Multi(requests) => requests.iter().try_for_each(|request| check_paths(limits, request)),
         ReadRequest::WhoAmI | ReadRequest::Sessions => Ok(()),
     }
 }

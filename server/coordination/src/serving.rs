@@ -19,16 +19,16 @@ const RECOVERY_GRACE: Duration = Duration::from_millis(300);
 /// date), each recomputation also disconnects the sessions that have a watch or an in-flight write.
 const REFRESH: Duration = Duration::from_secs(1);
 
-impl Availability<'_> {
+impl Availability {
     /// Returns whether this member is up to date and serves clients, or else the reason why it is stale.
-    pub fn serving(self) -> Serving {
-        self.0.shared.replica.serving_now()
+    pub fn serving(&self) -> Serving {
+        self.replica.serving_now()
     }
 
     /// Returns an upper bound on the age of this member's data, or `None` if the member has not been up to
     /// date since it started.
-    pub fn data_age(self) -> Option<Duration> {
-        self.0.shared.replica.data_age()
+    pub fn data_age(&self) -> Option<Duration> {
+        self.replica.data_age()
     }
 
     /// Returns immediately if this member is up to date. Waits while the member is starting, and briefly if
@@ -36,7 +36,7 @@ impl Availability<'_> {
     ///
     /// # Errors
     /// `Unavailable`, with the reason why this member is stale.
-    pub async fn ensure_serving(self) -> Result<(), Error> {
+    pub async fn ensure_serving(&self) -> Result<(), Error> {
         if self.serving() == Serving::Current {
             return Ok(());
         }
@@ -53,12 +53,12 @@ impl Availability<'_> {
     }
 
     /// Resolves when this member is up to date.
-    pub async fn until_current(self) {
+    pub async fn until_current(&self) {
         self.wait_serving(|state| state == Serving::Current).await;
     }
 
     /// Resolves when this member is stale, with the reason.
-    pub async fn until_stale(self) -> StaleReason {
+    pub async fn until_stale(&self) -> StaleReason {
         match self.wait_serving(|state| state != Serving::Current).await {
             Serving::Stale(reason) => reason,
             Serving::Current => {
@@ -67,8 +67,8 @@ impl Availability<'_> {
         }
     }
 
-    async fn wait_serving(self, condition: impl Fn(Serving) -> bool) -> Serving {
-        let mut serving = self.0.shared.replica.serving();
+    async fn wait_serving(&self, condition: impl Fn(Serving) -> bool) -> Serving {
+        let mut serving = self.replica.serving();
         *serving.wait_for(|state| condition(*state)).await.expect("the replica owns the sender")
     }
 
@@ -76,42 +76,35 @@ impl Availability<'_> {
     ///
     /// # Errors
     /// This member is stale, its disk has stalled, the cluster is retired, or the leader's disk is full.
-    pub fn check_ready(self) -> Result<(), Error> {
+    pub fn check_ready(&self) -> Result<(), Error> {
         if let Serving::Stale(reason) = self.serving() {
             return Err(reason.into());
         }
-        self.0.shared.local.cluster().check_active()?;
-        let timing = self.0.shared.replica.timing();
+        self.local.cluster().check_active()?;
+        let timing = self.replica.timing();
         if timing.disk_stall() >= Some(timing.of_quorum().stale()) {
             return Err(Error::new(ErrorKind::Unavailable, StaleReason::DiskStalled.to_string()));
         }
-        self.0
-            .shared
-            .replica
-            .write_rejection()
-            .map_or(Ok(()), |why| Err(Error::new(ErrorKind::Overloaded, why)))
+        self.replica.write_rejection().map_or(Ok(()), |why| Err(Error::new(ErrorKind::Overloaded, why)))
     }
 
     /// Subscribes to the result of [`Availability::check_ready`].
-    pub fn readiness(self) -> watch::Receiver<bool> {
-        self.0.shared.is_ready.subscribe()
+    pub fn readiness(&self) -> watch::Receiver<bool> {
+        self.is_ready.subscribe()
     }
 
     /// Runs the background task that publishes and logs whether this member is ready for clients. While the
     /// member is stale (possibly out of date), the task also fails pending writes, and disconnects the
     /// sessions that have a watch or a write in flight.
-    pub async fn run_serving(self) {
-        let (mut serving, mut log) = (self.0.shared.replica.serving(), StateLog::default());
+    pub async fn run_serving(&self) {
+        let (mut serving, mut log) = (self.replica.serving(), StateLog::default());
         loop {
             let state = *serving.borrow_and_update();
             let ready = self.check_ready();
-            self.0.shared.metrics.gauges.has_leader.set(ready.is_ok().into());
-            self.0
-                .shared
-                .is_ready
-                .send_if_modified(|was| std::mem::replace(was, ready.is_ok()) != ready.is_ok());
+            self.metrics.gauges.has_leader.set(ready.is_ok().into());
+            self.is_ready.send_if_modified(|was| std::mem::replace(was, ready.is_ok()) != ready.is_ok());
             if let Serving::Stale(reason) = state {
-                self.0.shared.local.end_waiting_clients(&reason.into());
+                self.local.end_waiting_clients(&reason.into());
             }
             if !matches!(state, Serving::Stale(StaleReason::Starting | StaleReason::Stopping)) {
                 log.note(ready.as_ref().copied().map_err(|error| &*error.detail));
@@ -119,7 +112,7 @@ impl Availability<'_> {
             tokio::select! {
                 biased;
                 Ok(()) = serving.changed() => {}
-                () = self.0.replica().ticker().next(REFRESH) => {}
+                () = self.replica.ticker().next(REFRESH) => {}
             }
         }
     }

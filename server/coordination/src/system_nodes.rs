@@ -7,7 +7,6 @@ use quorate_core::error::{Error, ErrorKind};
 use quorate_core::operations::command::{Create, Operation};
 use quorate_core::operations::reply::ReadResult;
 use quorate_core::operations::request::{Consistency, ReadRequest};
-use quorate_core::state::Caller;
 use quorate_core::tree::znode::CreateMode;
 
 use crate::{System, Writes};
@@ -15,9 +14,7 @@ use crate::{System, Writes};
 impl System<'_> {
     /// Reads the local state as the superuser, without waiting for freshness.
     pub fn read_as_superuser(self, request: &ReadRequest) -> Result<ReadResult, Error> {
-        let identities = [Identity::superuser()];
-        let caller = Caller { identities: &identities, session: None };
-        self.0.shared.local.with_state(|state| state.read(request, &caller))
+        self.0.view().read_as_superuser(request)
     }
 
     /// Writes `data` to the znode at `path`, which holds the latest status that a client has reported. Skips
@@ -34,7 +31,7 @@ impl System<'_> {
         data: Option<Bytes>,
         identities: &[Identity],
     ) -> Result<(), Error> {
-        let received = self.0.shared.replica.time();
+        let received = self.0.replica().time();
         let exists = ReadRequest::Exists { path: path.to_owned(), watch: None };
         let mut is_retry = false;
         loop {
@@ -54,10 +51,10 @@ impl System<'_> {
     }
 }
 
-impl Writes<'_> {
+impl Writes {
     /// Creates a chain of nodes, each a child of the previous one. Existing nodes are left unchanged.
     pub async fn create_missing_nodes(
-        self,
+        &self,
         nodes: impl IntoIterator<Item = (String, CreateMode)>,
         identities: &[Identity],
     ) -> Result<(), Error> {
@@ -78,7 +75,7 @@ impl Writes<'_> {
         }
         let Some((path, forbidden)) = forbidden else { return Ok(()) };
         let exists = ReadRequest::Exists { path, watch: None };
-        match self.0.reads().read(identities, &exists, Consistency::Linearizable).await?.result {
+        match self.reads.read(identities, &exists, Consistency::Linearizable).await?.result {
             Err(error) if error.kind == ErrorKind::NoNode => Err(forbidden),
             _ => Ok(()),
         }

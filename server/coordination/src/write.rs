@@ -11,8 +11,10 @@
 //! The proposer in [`quorate_consensus`] sends the commands to the leader.
 
 use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use quorate_consensus::Leadership;
 use quorate_core::access::acl::Identity;
 use quorate_core::access::roles::{self, Role};
 use quorate_core::error::{Error, ErrorKind};
@@ -27,7 +29,7 @@ use quorate_state::proposal::Proposal;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{Instrument, trace_span};
 
-use crate::{Coordinator, Writes};
+use crate::Writes;
 
 /// How long a write without a session waits for its result. Afterwards, a linearizable read settles its outcome.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -37,7 +39,7 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(28);
 /// nothing has been applied for a while.
 const RESEND_TICK: Duration = Duration::from_millis(100);
 
-impl Writes<'_> {
+impl Writes {
     /// Executes a write without a session.
     ///
     /// # Errors
@@ -47,36 +49,34 @@ impl Writes<'_> {
     /// # Cancel safety
     /// Dropping the future leaves the write's outcome unknown.
     pub async fn write(
-        self,
+        &self,
         identities: Vec<Identity>,
         operation: Operation,
         request: Option<RequestId>,
     ) -> CallResult {
         let admitted = self.admit(&operation, &identities).await;
         admitted.inspect_err(|rejection| {
-            self.0.authorizer().audit_rejected_write(&operation, &identities, rejection)
+            self.authorizer.audit_rejected_write(&operation, &identities, rejection)
         })?;
-        self.call(self.0.next_ticket(), identities, operation, request, None).await
+        self.call(self.next_ticket(), identities, operation, request, None).await
     }
 
     /// Rejects a write that exceeds a limit, or lacks a required role or cluster version, before it reaches the log.
-    async fn admit(self, operation: &Operation, identities: &[Identity]) -> Result<(), Error> {
+    async fn admit(&self, operation: &Operation, identities: &[Identity]) -> Result<(), Error> {
         // An operation that older members cannot decode must not reach the log before the upgrade.
         match operation.describe().feature {
             Feature::Base => {}
-            Feature::Bulk => {
-                self.0.shared.local.with_state(|state| state.authorize_bulk_write(identities))?
-            }
-            Feature::Kv => self.0.shared.local.with_state(|state| state.require_kv())?,
+            Feature::Bulk => self.local.with_state(|state| state.authorize_bulk_write(identities))?,
+            Feature::Kv => self.local.with_state(|state| state.require_kv())?,
         }
-        self.0.shared.limits.check(operation)?;
-        self.0.authorizer().authorize_export_changes(operation, identities)?;
+        self.limits.check(operation)?;
+        self.authorizer.authorize_export_changes(operation, identities)?;
         if roles::touches_admin_only(operation) {
             // Box this rarely used future, because it would otherwise enlarge the future of every write.
-            Box::pin(self.0.availability().authorize_role_write(operation, identities)).await?;
+            Box::pin(self.authorize_role_write(operation, identities)).await?;
         }
         if sets_fixed_points(operation) {
-            Box::pin(self.0.availability().require_fixed_points()).await?;
+            Box::pin(self.availability.require_fixed_points()).await?;
         }
         if roles::touches_quotas(operation) {
             self.check_admin(identities, "quotas")?;
@@ -85,17 +85,23 @@ impl Writes<'_> {
     }
 
     /// Rejects a caller without the `admin` role, if this member requires roles for administration.
-    pub(super) fn check_admin(self, identities: &[Identity], resource: &str) -> Result<(), Error> {
-        let is_admin = || self.0.shared.local.with_state(|state| state.has_role(identities, Role::Admin));
-        if self.0.authorizer().requires_roles() && !is_admin() {
+    pub(super) fn check_admin(&self, identities: &[Identity], resource: &str) -> Result<(), Error> {
+        let is_admin = || self.local.with_state(|state| state.has_role(identities, Role::Admin));
+        if self.authorizer.requires_roles() && !is_admin() {
             return Err(Error::new(ErrorKind::NoAuth, format!("only the role admin may change {resource}")));
         }
         Ok(())
     }
 
+    /// Returns a new id for a write without a session. The id is stored in the write's log entry, so that
+    /// this member can pass the result to the waiting caller when it applies the entry.
+    pub fn next_ticket(&self) -> u64 {
+        self.ticket.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
     /// Proposes a command without a session, and waits until this member has applied it.
     pub async fn call(
-        self,
+        &self,
         ticket: u64,
         identities: Vec<Identity>,
         operation: Operation,
@@ -104,43 +110,42 @@ impl Writes<'_> {
     ) -> CallResult {
         if matches!(operation, Operation::OpenSession { .. } | Operation::Attach { .. }) {
             // Apply makes the same check. This one keeps reconnecting clients from filling the log.
-            self.0.shared.local.with_state(|state| state.check_imports(&operation, &identities))?;
+            self.local.with_state(|state| state.check_imports(&operation, &identities))?;
         }
-        let fence = self.0.fence.filter(|_| !is_injected(InjectedBug::UnfencedLeaderWrites));
+        let fence = self.fence.filter(|_| !is_injected(InjectedBug::UnfencedLeaderWrites));
         let is_resent = request.is_some() && fence.is_none();
-        let origin = Origin::Call { member: self.0.shared.member, ticket, request };
+        let origin = Origin::Call { member: self.member, ticket, request };
         let command = Command { origin, identities, operation }.encoded();
-        self.0.shared.limits.check_encoded(command.len())?;
-        self.0.availability().ensure_serving().await?;
-        if let Some(why) = self.0.shared.replica.write_rejection() {
+        self.limits.check_encoded(command.len())?;
+        self.availability.ensure_serving().await?;
+        if let Some(why) = self.replica.write_rejection() {
             return Err(Error::new(ErrorKind::Overloaded, why));
         }
-        let _started = self.0.shared.metrics.proposal.start_timer();
+        let _started = self.metrics.proposal.start_timer();
         let submitted = Instant::now();
         // However this call ends, the guard withdraws the copies that still wait on this member.
         let (proposal, _guard) = Proposal::guarded(command, submitted + APPEND_TIMEOUT);
-        let response =
-            self.0.shared.local.expect_call(ticket, attaching, is_resent.then(|| proposal.clone()));
-        let _forget = ForgetCall { coordinator: self.0, ticket };
+        let response = self.local.expect_call(ticket, attaching, is_resent.then(|| proposal.clone()));
+        let _forget = ForgetCall { writes: self, ticket };
         if let Some(term) = fence {
-            self.0.shared.replica.try_propose_as_leader(term, proposal.command)?;
+            self.replica.try_propose_as_leader(term, proposal.command)?;
             // No timeout: the write may commit as long as the term lasts, and the caller's next write must
             // not overtake it.
             return tokio::select! {
                 biased;
                 Ok(result) = response => result,
-                error = self.0.system().term_ended(term) => Err(error),
+                error = self.term_ended(term) => Err(error),
             };
         }
-        let queued = match self.0.shared.replica.try_propose(proposal.clone()) {
+        let queued = match self.replica.try_propose(proposal.clone()) {
             // Most gRPC libraries do not retry `Overloaded`. The request budget limits the calls that wait here.
             Err(full) => {
-                let queued = Box::pin(timeout(APPEND_TIMEOUT, self.0.shared.replica.propose(vec![proposal])));
+                let queued = Box::pin(timeout(APPEND_TIMEOUT, self.replica.propose(vec![proposal])));
                 queued.await.unwrap_or(Err(full))
             }
             queued => queued,
         };
-        queued.map_err(|rejection| self.0.shared.local.withdraw_call(ticket, rejection))?;
+        queued.map_err(|rejection| self.local.withdraw_call(ticket, rejection))?;
         let committed = timeout_at(submitted + CALL_TIMEOUT, response)
             .instrument(trace_span!(target: TARGET, "commit and apply"));
         match committed.await {
@@ -155,29 +160,37 @@ impl Writes<'_> {
         }
     }
 
+    /// Waits until this member is no longer the leader of `term`. Returns an `OutcomeUnknown` error, for
+    /// failing the leader-only writes of that term that are still in flight.
+    async fn term_ended(&self, term: u64) -> Error {
+        let leading = Leadership { leader: Some(self.member), term };
+        // The channel closes when the member stops, which also ends the term.
+        let _ = self.replica.leadership().wait_for(|current| *current != leading).await;
+        Error::new(ErrorKind::OutcomeUnknown, format!("this member is no longer the leader of term {term}"))
+    }
+
     /// Proposes an internal command, such as an expiry, without waiting. The command includes the version of
     /// the session or node that it is based on, so applying it late is harmless. It is appended only in
     /// `term`, because a later leader may have newer information.
-    pub(super) fn propose_internal(self, term: u64, operation: Operation) -> Result<(), Error> {
+    pub(super) fn propose_internal(&self, term: u64, operation: Operation) -> Result<(), Error> {
         let command = Command { origin: Origin::Internal, identities: Vec::new(), operation };
         if is_injected(InjectedBug::ExpireByLocalClock) {
-            return self.0.shared.replica.try_propose(command.encoded());
+            return self.replica.try_propose(command.encoded());
         }
-        self.0.shared.replica.try_propose_as_leader(term, command.encoded())
+        self.replica.try_propose_as_leader(term, command.encoded())
     }
 
     /// Proposes a command without waiting for its result.
-    pub fn propose_without_waiting(self, operation: Operation) -> Result<(), Error> {
-        let origin =
-            Origin::Call { member: self.0.shared.member, ticket: self.0.next_ticket(), request: None };
-        self.0.shared.replica.try_propose(Command { origin, identities: Vec::new(), operation }.encoded())
+    pub fn propose_without_waiting(&self, operation: Operation) -> Result<(), Error> {
+        let origin = Origin::Call { member: self.member, ticket: self.next_ticket(), request: None };
+        self.replica.try_propose(Command { origin, identities: Vec::new(), operation }.encoded())
     }
 
     /// Proposes a session's next write. If this member rejects the write, it proposes a command that carries
     /// the error instead, so that the sequence numbers of the session's writes have no gap. Returns `false`
     /// if nothing was proposed, for example because the session has moved to another connection.
     pub(super) async fn write_for_session(
-        self,
+        &self,
         (session, epoch): (SessionId, AttachEpoch),
         identities: &[Identity],
         number: WriteNumber,
@@ -187,35 +200,35 @@ impl Writes<'_> {
         let operation = match self.admit(&operation, identities).await {
             Ok(()) => operation,
             Err(rejection) => {
-                self.0.authorizer().audit_rejected_write(&operation, identities, &rejection);
+                self.authorizer.audit_rejected_write(&operation, identities, &rejection);
                 Operation::Rejected(rejection)
             }
         };
         let origin = Origin::Session { session, epoch, number, acknowledged };
         let mut command = Command { origin, identities: identities.to_vec(), operation };
         let mut encoded = command.encoded();
-        if let Err(rejection) = self.0.shared.limits.check_encoded(encoded.len()) {
+        if let Err(rejection) = self.limits.check_encoded(encoded.len()) {
             // Drop the identities too, because they may be what exceeds the limit.
             (command.identities, command.operation) = (Vec::new(), Operation::Rejected(rejection));
             encoded = command.encoded();
         }
-        self.0.shared.local.expect_write(&command, encoded.clone())
-            && self.0.shared.replica.propose(vec![encoded.into()]).await.is_ok()
+        self.local.expect_write(&command, encoded.clone())
+            && self.replica.propose(vec![encoded.into()]).await.is_ok()
     }
 
     /// Runs the background task that resends pending writes when they may have been lost, for example after a
     /// leader change. Returns when the member stops.
-    pub async fn run_resends(self) {
-        let mut leadership = self.0.shared.replica.leadership();
-        let mut lost = self.0.shared.replica.lost();
+    pub async fn run_resends(&self) {
+        let mut leadership = self.replica.leadership();
+        let mut lost = self.replica.lost();
         let mut known = *leadership.borrow_and_update();
-        let mut applied = self.0.shared.local.progress();
+        let mut applied = self.local.progress();
         let mut progress_seen = *applied.borrow_and_update();
         let (mut moved, mut stalled_since) = (Instant::now(), None);
         let mut calls_lost: VecDeque<(Instant, u64)> = VecDeque::new();
         loop {
             // A write that shows no progress for this long is resent, or fails if it has no request id.
-            let stall = self.0.shared.replica.timing().of_quorum().stall();
+            let stall = self.replica.timing().of_quorum().stall();
             let is_quiet = moved.elapsed() > stall && calls_lost.is_empty() && stalled_since.is_none();
             let pause = if is_quiet { stall } else { RESEND_TICK };
             let (changed, broken) = tokio::select! {
@@ -232,7 +245,7 @@ impl Writes<'_> {
             if progress != progress_seen {
                 (progress_seen, moved, stalled_since) = (progress, now, None);
             }
-            let mut resend = self.0.shared.local.gap_seen() || broken;
+            let mut resend = self.local.gap_seen() || broken;
             let mut may_be_lost = broken;
             if changed {
                 let current = *leadership.borrow_and_update();
@@ -247,11 +260,11 @@ impl Writes<'_> {
             if may_be_lost {
                 // Any call made so far may have been lost. Tickets increase, so a new ticket separates those
                 // calls from later ones.
-                let ticket = self.0.next_ticket();
-                self.0.shared.local.fail_connects_before(ticket);
+                let ticket = self.next_ticket();
+                self.local.fail_connects_before(ticket);
                 calls_lost.push_back((now, ticket));
             }
-            if self.0.shared.replica.has_commands_in_flight() || !self.0.shared.local.has_unapplied() {
+            if self.replica.has_commands_in_flight() || !self.local.has_unapplied() {
                 // Commands in flight are slow, not lost, and an idle period is no stall. A needless resend adds
                 // load, and turns the definite rejection of a call into an unknown outcome.
                 stalled_since = None;
@@ -261,12 +274,12 @@ impl Writes<'_> {
             while let Some((lost_at, ticket)) = calls_lost.front().copied()
                 && now >= lost_at + stall
             {
-                self.0.shared.local.fail_calls_before(ticket);
+                self.local.fail_calls_before(ticket);
                 calls_lost.pop_front();
             }
             if resend && known.leader.is_some() && !is_injected(InjectedBug::LostWritesNotResent) {
-                let commands = self.0.shared.local.unapplied();
-                if !commands.is_empty() && self.0.shared.replica.propose(commands).await.is_err() {
+                let commands = self.local.unapplied();
+                if !commands.is_empty() && self.replica.propose(commands).await.is_err() {
                     return;
                 }
             }
@@ -275,12 +288,12 @@ impl Writes<'_> {
 }
 
 struct ForgetCall<'a> {
-    coordinator: &'a Coordinator,
+    writes: &'a Writes,
     ticket: u64,
 }
 
 impl Drop for ForgetCall<'_> {
     fn drop(&mut self) {
-        self.coordinator.shared.local.forget_call(self.ticket);
+        self.writes.local.forget_call(self.ticket);
     }
 }

@@ -55,16 +55,16 @@ pub(crate) struct AccessControl {
     passwords: Passwords,
 }
 
-impl<'a> Authorizer<'a> {
+impl Authorizer {
     /// Sets the audit log. Later calls have no effect.
-    pub fn audit_to(self, auditor: Arc<dyn Auditor>) {
-        self.0.shared.access.auditor.get_or_init(|| auditor);
+    pub fn audit_to(&self, auditor: Arc<dyn Auditor>) {
+        self.access.auditor.get_or_init(|| auditor);
     }
 
     /// Marks this member as joining an existing cluster, so that [`Authorizer::wait_policy_known`] holds
     /// clients back until it has applied the cluster's access policy.
-    pub fn await_policy(self) {
-        self.0.shared.access.awaits_policy.store(true, Ordering::Relaxed);
+    pub fn await_policy(&self) {
+        self.access.awaits_policy.store(true, Ordering::Relaxed);
     }
 
     /// Waits until this member has applied the roles and the access policy that were in force when it joined.
@@ -73,15 +73,15 @@ impl<'a> Authorizer<'a> {
     ///
     /// # Errors
     /// `Unavailable` if the member has not caught up yet.
-    pub async fn wait_policy_known(self) -> Result<(), Error> {
-        let awaits_policy = &self.0.shared.access.awaits_policy;
+    pub async fn wait_policy_known(&self) -> Result<(), Error> {
+        let awaits_policy = &self.access.awaits_policy;
         if awaits_policy.load(Ordering::Relaxed) {
             // The leader publishes a member after adding it, so a state that lists this member is recent
             // enough. This lets a member that joined long ago serve local reads after a restart without a quorum.
-            let own = format!("server.{}=", self.0.shared.member.0);
-            let published = self.0.view().with_state(|state| state.published_members());
+            let own = format!("server.{}=", self.member.0);
+            let published = self.view.with_state(|state| state.published_members());
             if !published.lines().any(|line| line.starts_with(&own)) {
-                Box::pin(self.0.availability().ensure_serving()).await?;
+                Box::pin(self.availability.ensure_serving()).await?;
             }
             awaits_policy.store(false, Ordering::Relaxed);
         }
@@ -90,38 +90,38 @@ impl<'a> Authorizer<'a> {
 
     /// Returns whether this member is known to have applied the cluster's access policy, in which case
     /// [`Authorizer::wait_policy_known`] returns immediately.
-    pub fn is_policy_known(self) -> bool {
-        !self.0.shared.access.awaits_policy.load(Ordering::Relaxed)
+    pub fn is_policy_known(&self) -> bool {
+        !self.access.awaits_policy.load(Ordering::Relaxed)
     }
 
     /// Returns the current roles and policy.
-    pub fn access(self) -> Arc<Access> {
-        self.0.view().with_state(|state| state.access().clone())
+    pub fn access(&self) -> Arc<Access> {
+        self.view.with_state(|state| state.access().clone())
     }
 
     /// Returns whether this member's configuration or the policy requires roles for administration.
-    pub fn requires_roles(self) -> bool {
-        self.0.shared.limits.requires_roles || self.access().policy().requires_roles()
+    pub fn requires_roles(&self) -> bool {
+        self.limits.requires_roles || self.access().policy().requires_roles()
     }
 
     /// Returns the password hasher, which all frontends share.
-    pub fn passwords(self) -> &'a Passwords {
-        &self.0.shared.access.passwords
+    pub fn passwords(&self) -> &Passwords {
+        &self.access.passwords
     }
 
     /// Checks that the policy allows the caller's kind of connection.
     ///
     /// # Errors
     /// The same as [`check_connection`].
-    pub fn check_connection(self, caller: &Caller) -> Result<(), Error> {
-        check_connection(self.0.view().with_state(|state| state.access().policy().connections), caller)
+    pub fn check_connection(&self, caller: &Caller) -> Result<(), Error> {
+        check_connection(self.view.with_state(|state| state.access().policy().connections), caller)
     }
 
     /// Records a read of `path` in the audit log, if reads are audited. `what` names the kind of request, and
     /// `rejection` is its error, if any. Reads through [`Reads::read`](crate::Reads::read) are already audited and do not
     /// need this call.
     pub fn audit_read(
-        self,
+        &self,
         what: &'static str,
         path: &str,
         caller: &[Identity],
@@ -135,26 +135,24 @@ impl<'a> Authorizer<'a> {
     /// Records a read of the service registry in the audit log, if reads are audited. `path` returns the
     /// znode path to record. The record also says whether the caller's roles allow reading that path. Must
     /// not be called while the state is locked.
-    pub fn audit_registry_read(self, path: impl FnOnce() -> String, caller: &[Identity]) {
+    pub fn audit_registry_read(&self, path: impl FnOnce() -> String, caller: &[Identity]) {
         if let Some(auditor) = self.auditor().filter(|auditor| auditor.has_reads()) {
             let path = path();
-            let checked = self
-                .0
-                .view()
-                .with_state(|state| state.check_role_permissions(&path, Permissions::READ, caller));
+            let checked =
+                self.view.with_state(|state| state.check_role_permissions(&path, Permissions::READ, caller));
             auditor.request("discover", Some(&path), caller, checked.err().map(|error| error.kind));
         }
     }
 
     /// Records in the audit log a write that this member rejected before proposing it to Raft.
-    pub(crate) fn audit_rejected_write(self, operation: &Operation, caller: &[Identity], rejection: &Error) {
+    pub(crate) fn audit_rejected_write(&self, operation: &Operation, caller: &[Identity], rejection: &Error) {
         if let Some(auditor) = self.auditor() {
             auditor.rejected_write(operation, caller, rejection);
         }
     }
 
-    pub(crate) fn auditor(self) -> Option<&'a Arc<dyn Auditor>> {
-        self.0.shared.access.auditor.get()
+    pub(crate) fn auditor(&self) -> Option<&Arc<dyn Auditor>> {
+        self.access.auditor.get()
     }
 }
 

@@ -54,29 +54,29 @@ pub struct Grant {
     pub access: Arc<Access>,
 }
 
-impl Authorizer<'_> {
+impl Authorizer {
     /// Checks that the passwords and tokens behind these identities are still valid.
     ///
     /// # Errors
     /// `AuthFailed` if one has been revoked or has expired.
-    pub fn check_credentials(self, identities: &[Identity]) -> Result<(), Error> {
+    pub fn check_credentials(&self, identities: &[Identity]) -> Result<(), Error> {
         if !accounts::are_revocable(identities) {
             return Ok(());
         }
-        let now = self.0.view().cluster_time();
-        self.0.view().with_state(|state| state.check_credentials(identities, now))
+        let now = self.view.cluster_time();
+        self.view.with_state(|state| state.check_credentials(identities, now))
     }
 
     /// Makes a session's connection report watches that lack access, which ZooKeeper's protocol cannot.
-    pub fn report_denied_watches(self, attachment: &Attachment) {
-        self.0.shared.local.report_session_denials(attachment.session, attachment.epoch);
+    pub fn report_denied_watches(&self, attachment: &Attachment) {
+        self.local.report_session_denials(attachment.session, attachment.epoch);
     }
 
     /// Waits until the stream that `grant` describes must end, and returns the error to send to its client.
     /// The error is `AuthFailed` if a credential was revoked. It is `Unavailable` if the caller's roles have
     /// changed, so that the client reopens the stream and is authorized again.
-    pub async fn until_revoked(self, mut grant: Grant) -> Error {
-        let mut changed = self.0.shared.access.changed.subscribe();
+    pub async fn until_revoked(&self, mut grant: Grant) -> Error {
+        let mut changed = self.access.changed.subscribe();
         let is_revocable = accounts::are_revocable(&grant.identities);
         // The stream may already reflect a rule that was gained while it was being opened.
         let mut ends_on_gain = false;
@@ -85,7 +85,7 @@ impl Authorizer<'_> {
                 return error;
             }
             ends_on_gain = grant.dependency == Dependency::View;
-            let tick = async { self.0.shared.replica.ticker().next(CREDENTIAL_INTERVAL).await };
+            let tick = async { self.replica.ticker().next(CREDENTIAL_INTERVAL).await };
             tokio::select! {
                 _ = changed.changed() => {}
                 () = tick, if is_revocable => {}
@@ -93,16 +93,15 @@ impl Authorizer<'_> {
         }
     }
 
-    fn recheck(self, grant: &mut Grant, ends_on_gain: bool) -> Result<(), Error> {
+    fn recheck(&self, grant: &mut Grant, ends_on_gain: bool) -> Result<(), Error> {
         self.check_credentials(&grant.identities)?;
         let now = self.access();
         super::check_connection(now.policy().connections, &grant.caller)?;
         let before = std::mem::replace(&mut grant.access, now.clone());
-        let role =
-            |access: &Access| match self.0.shared.limits.requires_roles || access.policy().requires_roles() {
-                true => access.built_in_role(&grant.identities),
-                false => Some(Role::Admin),
-            };
+        let role = |access: &Access| match self.limits.requires_roles || access.policy().requires_roles() {
+            true => access.built_in_role(&grant.identities),
+            false => Some(Role::Admin),
+        };
         let must_end = match grant.dependency {
             _ if Arc::ptr_eq(&before, &now) => false,
             Dependency::None => false,
@@ -127,15 +126,15 @@ impl Authorizer<'_> {
 
     /// Wakes [`Authorizer::until_revoked`] when roles change, and disconnects the sessions and watchers whose
     /// credentials or watches are no longer valid. Runs until the member stops.
-    pub async fn run_revocation(self) {
+    pub async fn run_revocation(&self) {
         let notify = async {
-            let (mut applied, mut known) = (self.0.shared.local.progress(), Arc::<Access>::default());
+            let (mut applied, mut known) = (self.local.progress(), Arc::<Access>::default());
             loop {
                 let now = self.access();
                 if !Arc::ptr_eq(&known, &now) {
                     known = now;
-                    self.0.shared.access.changed.send_replace(());
-                    for () in self.0.shared.local.recheck_watches() {
+                    self.access.changed.send_replace(());
+                    for () in self.local.recheck_watches() {
                         tokio::task::yield_now().await;
                     }
                 }
@@ -147,10 +146,10 @@ impl Authorizer<'_> {
         };
         let sweep = async {
             loop {
-                self.0.shared.replica.ticker().next(CREDENTIAL_INTERVAL).await;
-                if self.0.shared.access.has_revocable_callers.load(Ordering::Relaxed) {
-                    let now = self.0.view().cluster_time();
-                    self.0.shared.local.close_watchers(|state, caller| state.check_credentials(caller, now));
+                self.replica.ticker().next(CREDENTIAL_INTERVAL).await;
+                if self.access.has_revocable_callers.load(Ordering::Relaxed) {
+                    let now = self.view.cluster_time();
+                    self.local.close_watchers(|state, caller| state.check_credentials(caller, now));
                 }
             }
         };
@@ -163,7 +162,7 @@ impl Authorizer<'_> {
     /// Records that a caller has authenticated with a credential that can be revoked: a password or a token.
     /// Until this has happened once, the member skips its periodic check of all sessions for revoked
     /// credentials.
-    pub(crate) fn note_revocable_caller(self) {
-        self.0.shared.access.has_revocable_callers.store(true, Ordering::Relaxed);
+    pub(crate) fn note_revocable_caller(&self) {
+        self.access.has_revocable_callers.store(true, Ordering::Relaxed);
     }
 }
