@@ -13,7 +13,7 @@ use quorate::Credential;
 use quorate_core::access::accounts::{TOKEN, TOKEN_PREFIX};
 use quorate_core::access::acl::AclEntry;
 use quorate_core::id::SessionId;
-use quorate_core::text::decode;
+use quorate_core::text::{HostPort, decode};
 
 use crate::failure::Failure;
 
@@ -239,8 +239,10 @@ pub fn parse_session_id(text: &str) -> Result<SessionId, String> {
 
 /// Parses HOST:PORT.
 pub fn parse_address(text: &str) -> Result<String, String> {
-    let is_good = text.rsplit_once(':').is_some_and(|(host, port)| {
-        !host.is_empty() && !host.contains('/') && port.parse::<u16>().is_ok_and(|port| port > 0)
+    let is_good = HostPort::split(text).is_some_and(|address| {
+        !address.host.is_empty()
+            && !address.host.contains('/')
+            && address.port_number().is_some_and(|port| port > 0)
     });
     if is_good { Ok(text.into()) } else { Err("expected HOST:PORT, such as 10.0.0.4:7401".into()) }
 }

@@ -1,5 +1,6 @@
 //! Binds a member's ports, and sets up TLS for them.
 
+use quorate_core::text::HostPort;
 use quorate_dns as dns;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
@@ -142,13 +143,12 @@ impl Acceptors {
 fn uses(config: &Config) -> Uses {
     let Config { tls, replica, .. } = config;
     let has_peers = replica.join || replica.initial_members.len() > 1 || replica.peers.len() > 1;
-    let (client_host, _) = replica.advertise.client.rsplit_once(':').unwrap_or_default();
     Uses {
         clients: tls.clients != TlsMode::Off
             || config.zookeeper_tls_listen.is_some()
             || tls.unifies_zookeeper_port,
         client_auth: tls.client_auth,
-        client_host: client_host.trim_matches(['[', ']']).into(),
+        client_host: HostPort::with_optional_host(&replica.advertise.client).bare_host().into(),
         members: (tls.members != TlsMode::Off).then(|| tls.member_names.clone()),
         peer_check: match has_peers {
             true if tls.members == TlsMode::Required => PeerCheck::Fail,

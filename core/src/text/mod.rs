@@ -1,12 +1,15 @@
 //! Handles untrusted text: escapes it for terminals and logs, and decodes text files that may have a byte-order
 //! mark, UTF-16 encoding, or any style of line ending.
 
+mod host_port;
 pub mod human;
 pub mod pem;
 
 use std::borrow::Cow;
 
 use thiserror::Error;
+
+pub use self::host_port::HostPort;
 
 /// Returns whether a character can move the cursor, start a line or reorder the text around it: a C0 or C1
 /// control, a Unicode line or paragraph separator, or a bidirectional control.

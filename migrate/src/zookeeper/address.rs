@@ -1,5 +1,7 @@
 //! Parses a ZooKeeper connect string: "HOST:PORT,HOST:PORT/CHROOT".
 
+use quorate_core::text::HostPort;
+
 use super::error::Error;
 
 /// ZooKeeper's default client port.
@@ -55,7 +57,7 @@ fn parse_server(text: &str) -> Option<(String, u16)> {
             let (host, rest) = rest.rsplit_once(']')?;
             (host, if rest.is_empty() { "" } else { rest.strip_prefix(':')? })
         }
-        None => text.rsplit_once(':').unwrap_or((text, "")),
+        None => HostPort::split(text).map_or((text, ""), |address| (address.host, address.port)),
     };
     let port = if port.is_empty() { PORT } else { port.parse().ok().filter(|port| *port != 0)? };
     (!host.is_empty() && !host.contains('/')).then(|| (host.to_owned(), port))

@@ -19,6 +19,7 @@ use quorate_consensus::membership::used_ids;
 use quorate_core::error::Error;
 use quorate_core::operations::command::Operation;
 use quorate_core::state::published_version;
+use quorate_core::text::HostPort;
 
 use crate::ClusterAdmin;
 
@@ -84,14 +85,14 @@ impl ClusterAdmin {
             let role = if member.is_voter { "participant" } else { "observer" };
             let (id, address) = (member.id.0, &member.address);
             // ZooKeeper's parser rejects a line with a second host, so the gRPC host is left out.
-            let client = address.client.rsplit(':').next().unwrap_or_default();
+            let client = HostPort::with_optional_host(&address.client).port;
             text.push_str(&format!("server.{id}={}:{client}:{role}", address.peer));
             let known = clients.get(&id).map(String::as_str).or(clients_of(published, id));
             let reported = reported.get(&id).map(String::as_str);
             // Keep the ZooKeeper client address as the operator wrote it, unless the member reports a
             // different port.
-            let port = |address: &str| address.rsplit(':').next().map(str::to_owned);
-            let is_right = reported.is_none_or(|reported| known.and_then(port) == port(reported));
+            let port = |address| HostPort::with_optional_host(address).port;
+            let is_right = reported.is_none_or(|reported| known.map(port) == Some(port(reported)));
             if let Some(clients) = if is_right { known } else { reported } {
                 text.push_str(&format!(";{clients}"));
             }

@@ -12,6 +12,7 @@ use axum::response::{IntoResponse, Response};
 use quorate_coordination::serving::Serving;
 use quorate_core::access::roles::Role;
 use quorate_core::registry::{Status, layout};
+use quorate_core::text::HostPort;
 use quorate_discovery::directory::Found;
 use serde_json::json;
 
@@ -57,13 +58,13 @@ pub async fn members(call: &Call<'_>) -> Result<Response, Failure> {
     let suffix =
         if call.flag("wan")? == Some(true) { format!(".{}", call.datacenter()) } else { String::new() };
     let members = call.components.backend.admin.members().into_iter().map(|member| {
-let (host, port) = member.address.peer.rsplit_once(':').unwrap_or_default();
+        let peer = HostPort::split(&member.address.peer).unwrap_or_default();
         json!({
             "Name": format!("member-{}{suffix}", member.id),
-            "Addr": host.trim_matches(['[', ']']),
-            "Port": port.parse::<u16>().unwrap_or(0),
+            "Addr": peer.bare_host(),
+            "Port": peer.port_number().unwrap_or(0),
             "Status": 1,
-            "Tags": { "role": "consul", "dc": call.datacenter(), "build": API_VERSION, "vsn": "2", "port": port },
+            "Tags": { "role": "consul", "dc": call.datacenter(), "build": API_VERSION, "vsn": "2", "port": peer.port },
         })
 });
     Ok(Json(members.collect::<Vec<_>>()).into_response())

@@ -12,6 +12,7 @@ use quorate_core::kv::layout::{percent_decode, percent_encode};
 use quorate_core::registry::instance::CONSECUTIVE_RESULTS_MAX;
 use quorate_core::registry::names::check_address;
 use quorate_core::registry::{CheckState, HealthCheck, HttpProbe, Instance, Probe, ProbeTls};
+use quorate_core::text::HostPort;
 
 use crate::failure::Failure;
 use crate::fields::Fields;
@@ -141,9 +142,7 @@ fn set_probe(check: &mut HealthCheck, fields: &mut Fields, context: &Context<'_>
         check.probe = Probe::Grpc { service: service.into() };
         ("GRPC", target.to_owned(), grpc_uses_tls)
     };
-    let parts = target
-        .rsplit_once(':')
-        .and_then(|(host, port)| Some((host.trim_matches(['[', ']']), port.parse::<u16>().ok()?)));
+    let parts = HostPort::split(&target).and_then(|target| Some((target.bare_host(), target.port_number()?)));
     let Some((host, port @ 1..)) = parts else {
         return Err(fields.invalid(field, "must name a host and a port from 1 to 65535"));
     };

@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use axum::http::HeaderMap;
 use quorate_coordination::auth::ip_identity;
 use quorate_core::access::roles;
+use quorate_core::text::HostPort;
 use quorate_frontends::Backend;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -68,7 +69,7 @@ fn client_address(settings: &ConsulSettings, remote: IpAddr, headers: &HeaderMap
 /// Returns the host part of this member's peer address, or `None` if it is a loopback address.
 fn member_host(backend: &Backend) -> Option<String> {
     let own = backend.admin.members().into_iter().find(|member| member.id == backend.coordinator.member())?;
-    let host = own.address.peer.rsplit_once(':')?.0.trim_matches(['[', ']']);
+    let host = HostPort::split(&own.address.peer)?.bare_host();
     let is_loopback = host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback());
     (!is_loopback).then(|| host.to_owned())
 }

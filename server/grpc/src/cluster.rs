@@ -14,6 +14,7 @@ use quorate_core::error::Error;
 use quorate_core::id::SessionId;
 use quorate_core::operations::reply::ReadResult;
 use quorate_core::operations::request::{Consistency, ReadRequest};
+use quorate_core::text::HostPort;
 use quorate_frontends::Backend;
 use quorate_frontends::administration::Administration;
 use quorate_proto::v1;
@@ -351,7 +352,7 @@ fn address(member: u64, peer: String, client: String) -> Result<MemberAddress, E
 }
 
 fn check_address(field: &str, value: &str) -> Result<(), Error> {
-    if value.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok()) {
+    if HostPort::parse(value).is_some_and(|address| !address.host.is_empty()) {
         return Ok(());
     }
     Err(Error::bad_arguments(format!("{field}: {value:?} is not a valid address; expected HOST:PORT")))

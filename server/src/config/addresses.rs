@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use quorate_consensus::peers::table::AdvertisedAddress;
+use quorate_core::text::HostPort;
 use quorate_storage::types::MemberAddress;
 
 use super::ConfigError;
@@ -11,22 +12,21 @@ use super::error::invalid;
 
 /// Returns whether `host:port` is a wildcard address, which can be listened on but not connected to.
 pub(super) fn is_wildcard(address: &str) -> bool {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    let host = HostPort::with_optional_port(address).host;
     matches!(host, "" | "*" | "0.0.0.0" | "[::]" | "::")
 }
 
 /// Returns whether `address` has the form `HOST:PORT`.
 pub(super) fn is_host_and_port(address: &str) -> bool {
-    address.rsplit_once(':').is_some_and(|(host, port)| {
-        !host.is_empty() && !host.contains(['=', '/', ' ']) && port.parse::<u16>().is_ok()
-    })
+    HostPort::parse(address)
+        .is_some_and(|HostPort { host, .. }| !host.is_empty() && !host.contains(['=', '/', ' ']))
 }
 
 /// Formats a listen address as ZooKeeper advertises it: a wildcard becomes 0.0.0.0, which clients replace
 /// with the server's host.
 pub(super) fn zookeeper_address(address: &str) -> String {
-    match address.rsplit_once(':') {
-        Some((_, port)) if is_wildcard(address) => format!("0.0.0.0:{port}"),
+    match HostPort::split(address) {
+        Some(HostPort { port, .. }) if is_wildcard(address) => format!("0.0.0.0:{port}"),
         _ => address.to_owned(),
     }
 }
@@ -34,8 +34,8 @@ pub(super) fn zookeeper_address(address: &str) -> String {
 /// Returns the address to advertise for a listen address, replacing a wildcard host with the machine's host
 /// name.
 pub(super) fn advertised_address(address: &str) -> String {
-    match address.rsplit_once(':') {
-        Some((_, port)) if is_wildcard(address) => {
+    match HostPort::split(address) {
+        Some(HostPort { port, .. }) if is_wildcard(address) => {
             format!("{}:{port}", rustix::system::uname().nodename().to_string_lossy())
         }
         _ => address.to_owned(),
@@ -44,8 +44,7 @@ pub(super) fn advertised_address(address: &str) -> String {
 
 /// Returns whether `host:port` is a loopback address.
 pub(super) fn is_loopback(address: &str) -> bool {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    let host = host.trim_start_matches('[').trim_end_matches(']');
+    let host = HostPort::with_optional_port(address).bare_host();
     host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.to_canonical().is_loopback())
 }
 

@@ -11,6 +11,7 @@ use quorate_coordination::auth::{Authenticator, SecretDigest};
 use quorate_coordination::check_targets::CheckTargets;
 use quorate_coordination::limits::Limits;
 use quorate_core::id::MemberId;
+use quorate_core::text::HostPort;
 use quorate_frontends::hosts::AllowedHosts;
 use quorate_storage::types::MemberAddress;
 use quorate_transport::security::AdminAccess;
@@ -163,7 +164,7 @@ impl Settings {
                 None => AllowedHosts::any(),
             },
             console: self.console_listen.map(|listen| {
-                let own = listen.rsplit_once(':').map_or("", |(host, _)| host);
+                let own = HostPort::with_optional_host(&listen).host;
                 let named = self.console_hosts.as_deref().unwrap_or_default();
                 let hosts = AllowedHosts::named(&format!("{named},{own}"));
                 Console { listen, hosts, may_write: self.console_writes.unwrap_or(false) }

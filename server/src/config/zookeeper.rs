@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use quorate_core::text::decode;
+use quorate_core::text::{HostPort, decode};
 use quorate_zookeeper::sasl::{Mechanisms, jaas};
 use quorate_zookeeper::settings::{FRAME_BYTES_DEFAULT, ZooKeeperSettings};
 
@@ -40,7 +40,7 @@ impl Settings {
                 "sasl requires a zookeeper_jaas_file with a Server section",
             ));
         }
-        let port = |address: &Option<String>| address.as_deref()?.rsplit_once(':')?.1.parse().ok();
+        let port = |address: &Option<String>| HostPort::split(address.as_deref()?)?.port_number();
         Ok(ZooKeeperSettings {
             frame_bytes,
             commands: self

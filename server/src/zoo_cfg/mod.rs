@@ -18,7 +18,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use quorate_coordination::limits::Limits;
-use quorate_core::text::decode_latin1;
+use quorate_core::text::{HostPort, decode_latin1};
 use quorate_migrate::in_place::{Directory, RETIRED_ID_FILE, Source};
 
 pub(crate) use self::check::check;
@@ -167,11 +167,11 @@ fn convert(
     let bound = if port.is_some() { &address } else { &secure_address };
     let is_restricted =
         !["0.0.0.0", WILDCARD_ADDRESS].contains(&bound.as_str()) && given.client_listen.is_none();
-    let own_grpc_port = own.as_ref().and_then(|own| own.client.rsplit(':').next());
+    let own_grpc_port = own.as_ref().map(|own| HostPort::with_optional_host(&own.client).port);
     let restricted = own_grpc_port.filter(|_| is_restricted).map(|port| format!("{bound}:{port}"));
     let listens_on_all = file.flag("quorumListenOnAllIPs")?;
-    let listen = |address: &String| match address.rsplit_once(':') {
-        Some((_, port)) if listens_on_all => format!("{WILDCARD_ADDRESS}:{port}"),
+    let listen = |address: &String| match HostPort::split(address) {
+        Some(HostPort { port, .. }) if listens_on_all => format!("{WILDCARD_ADDRESS}:{port}"),
         _ => address.clone(),
     };
     let mut settings = Settings {
@@ -223,7 +223,7 @@ fn convert_source(
             Some(_) => &settings.zookeeper_listen,
             None => &settings.zookeeper_tls_listen,
         };
-        address.as_ref()?.rsplit(':').next().map(str::to_owned)
+        Some(HostPort::with_optional_host(address.as_ref()?).port.to_owned())
     };
     if port(given).zip(port(own)).is_some_and(|(given, own)| given != own) {
         // Put the key back, so that it gets a warning.
@@ -387,8 +387,8 @@ impl File {
             if !is_observer {
                 self.take(&key);
             }
-            let zookeeper = clients.map(|clients| match clients.rsplit_once(':') {
-                Some((address, port)) => (Some(address.trim().to_owned()), port.trim().to_owned()),
+            let zookeeper = clients.map(|clients| match HostPort::split(clients) {
+                Some(HostPort { host, port, .. }) => (Some(host.trim().to_owned()), port.trim().to_owned()),
                 None => (None, clients.trim().to_owned()),
             });
             let is_one = clients.is_none_or(|clients| !clients.contains(';'));

@@ -7,6 +7,7 @@ use std::fmt;
 
 use quorate_core::registry::ServiceName;
 use quorate_core::registry::names::to_label;
+use quorate_core::text::HostPort;
 
 /// Name of the route configuration that covers all services in an Envoy node's namespaces. The name is
 /// reserved: Envoy's bootstrap configuration also uses it for a static cluster, so it must never name the xDS
@@ -55,10 +56,7 @@ pub fn authority(service: &ServiceName) -> String {
 /// Parses the service name in a gRPC target `xds:///NAME`: `billing`, `billing.shop`, `billing.shop.svc.DOMAIN`
 /// or `shop/billing`. A trailing `:PORT` is ignored, so that a target written for another resolver also works.
 pub fn target(name: &str) -> Option<ServiceName> {
-    let name = match name.rsplit_once(':') {
-        Some((name, port)) if port.parse::<u16>().is_ok() => name,
-        _ => name,
-    };
+    let name = HostPort::parse(name).map_or(name, |address| address.host);
     let (namespace, service) = match (name.split_once('/'), &name.splitn(4, '.').collect::<Vec<_>>()[..]) {
         (Some(parts), _) => parts,
         (None, &[service]) => ("", service),

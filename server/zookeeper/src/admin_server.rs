@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, header};
 use axum::response::{Html, IntoResponse};
+use quorate_core::text::HostPort;
 use serde_json::{Value, json};
 
 use super::ZooKeeperFrontend;
@@ -71,8 +72,7 @@ async fn fields(frontend: &ZooKeeperFrontend, command: &str) -> Option<Value> {
         "leader" => {
             let leader = frontend.mode().and(frontend.admin.leader())?;
             let member = frontend.admin.members().into_iter().find(|member| member.id == leader)?;
-            let host =
-                member.address.peer.rsplit_once(':').map_or("", |(host, _)| host.trim_matches(['[', ']']));
+            let host = HostPort::with_optional_host(&member.address.peer).bare_host();
             json!({ "is_leader": leader == coordinator.member(), "leader_id": leader.0, "leader_ip": host })
         }
         "monitor" => frontend.monitor(frontend.mode()?).into_iter().collect(),

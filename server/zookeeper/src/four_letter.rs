@@ -12,7 +12,7 @@ use quorate_core::id::SessionId;
 use quorate_core::operations::reply::ReadResult;
 use quorate_core::operations::request::ReadRequest;
 use quorate_core::state::Caller;
-use quorate_core::text::escape;
+use quorate_core::text::{HostPort, escape};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::{Duration, timeout};
 
@@ -113,7 +113,7 @@ async fn configuration(frontend: &ZooKeeperFrontend, identities: &[Identity]) ->
     else {
         return text;
     };
-    let port = |address: &str| address.rsplit(':').next().unwrap_or_default().to_owned();
+    let port = |address: &str| HostPort::with_optional_host(address).port.to_owned();
     let (election, quorum, peer_type) =
         (port(&own.address.client), port(&own.address.peer), u8::from(!own.is_voter));
     let _ =

@@ -23,6 +23,7 @@ use quorate_core::access::acl::{Identity, Permissions};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::operations::request::ReadRequest;
 use quorate_core::state::{State, published_version};
+use quorate_core::text::HostPort;
 use tokio::time::timeout;
 
 use super::ZooKeeperFrontend;
@@ -254,7 +255,7 @@ pub fn parse(line: &str) -> Result<(u64, ServerSpec), Error> {
     let id =
         name.strip_prefix("server.").and_then(|id| id.parse().ok()).filter(|id| *id > 0).ok_or_else(wrong)?;
     let (members, clients) = value.split_once(';').ok_or_else(wrong)?;
-    let port = clients.rsplit(':').next().unwrap_or_default();
+    let port = HostPort::with_optional_host(clients).port;
     let mut parts = members.rsplit(':').peekable();
     let role = parts.next_if(|part| part.parse::<u16>().is_err()).unwrap_or("participant");
     let (Some(second), Some(first)) = (parts.next(), parts.next()) else { return Err(wrong()) };

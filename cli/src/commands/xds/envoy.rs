@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
+use quorate_core::text::HostPort;
 use serde_json::{Value, json};
 
 use super::bootstrap::{Node, file};
@@ -151,9 +152,9 @@ fn transport_socket<'a>(hosts: impl Iterator<Item = &'a str>, tls: &'a TlsArgume
 
 /// Splits a member's address into its host and port.
 pub(super) fn host_and_port(member: &str) -> Outcome<(&str, u16)> {
-    let (host, port) = member.rsplit_once(':').unwrap_or((member, "7400"));
-    let port = port.parse().map_err(|_| {
+    let Some(address) = HostPort::split(member) else { return Ok((member, 7400)) };
+    let port = address.port_number().ok_or_else(|| {
         Failure::usage(format!("the member address {member} has no valid port; expected HOST:PORT"))
     })?;
-    Ok((host.trim_matches(['[', ']']), port))
+    Ok((address.bare_host(), port))
 }

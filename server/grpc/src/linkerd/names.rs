@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::registry::ServiceName;
+use quorate_core::text::HostPort;
 
 /// The destination that a proxy wants to resolve.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,10 +25,7 @@ impl Target {
         if let Ok(address) = authority.parse() {
             return Ok(Target::Address(address));
         }
-        let host = match authority.rsplit_once(':') {
-            Some((host, port)) if port.parse::<u16>().is_ok() => host,
-            _ => authority,
-        };
+        let host = HostPort::parse(authority).map_or(authority, |address| address.host);
         let mut labels = host.trim_end_matches('.').split('.');
         let (service, namespace, kind) = (labels.next(), labels.next(), labels.next());
         let name = match (service, namespace, kind) {

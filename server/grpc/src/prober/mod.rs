@@ -20,6 +20,7 @@ use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use quorate_coordination::check_targets::CheckTargets;
 use quorate_core::registry::{HealthCheck, Probe, ProbeTls};
+use quorate_core::text::HostPort;
 use quorate_discovery::checks::{ProbeResult, Prober};
 use quorate_transport::connect::connect_any;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -153,8 +154,7 @@ impl Host<'_> {
 
 /// Returns the host of `host` or `host:port`, without the brackets of an IPv6 address.
 fn host_of(authority: &str) -> &str {
-    let with_port = authority.rsplit_once(':').filter(|(_, port)| !port.ends_with(']'));
-    with_port.map_or(authority, |(host, _)| host).trim_matches(['[', ']'])
+    HostPort::with_optional_port(authority).bare_host()
 }
 
 async fn grpc(host: &Host<'_>, service: &str, tls: Option<&ProbeTls>) -> Result<ProbeResult, String> {
