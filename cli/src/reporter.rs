@@ -1,9 +1,9 @@
 //! Shows a library's progress and messages on standard error.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use indicatif::ProgressBar;
+use parking_lot::Mutex;
 use quorate_tooling::{Error, Report};
 use serde::Serialize;
 
@@ -39,10 +39,6 @@ impl Reporter {
     /// Removes the bar.
     pub fn finish(&self) {
         self.bar.finish_and_clear();
-    }
-
-    fn outage(&self) -> MutexGuard<'_, Outage> {
-        self.outage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -80,10 +76,10 @@ impl Report for Reporter {
     }
 
     fn disconnected(&self, reason: Error) {
-        self.bar.suspend(|| self.outage().begin(&self.output, &Failure::from(reason)));
+        self.bar.suspend(|| self.outage.lock().begin(&self.output, &Failure::from(reason)));
     }
 
     fn connected(&self) {
-        self.bar.suspend(|| self.outage().end(&self.output));
+        self.bar.suspend(|| self.outage.lock().end(&self.output));
     }
 }

@@ -9,13 +9,14 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command as Process;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
 use openraft::vote::RaftLeaderIdExt;
+use parking_lot::Mutex;
 use quorate_core::access::acl::AclEntry;
 use quorate_core::id::{MemberId, Timestamp};
 use quorate_core::operations::command::{Command, Create, EntryHeader, Operation, Origin};
@@ -116,7 +117,7 @@ struct Source(Mutex<(State, u64)>);
 
 impl Source {
     fn create(&self, from: u64, count: u64) {
-        let mut inner = self.0.lock().expect("the lock is not poisoned");
+        let mut inner = self.0.lock();
         for number in from..from + count {
             inner.1 += 1;
             let path = format!("/n{number:010}");
@@ -131,7 +132,7 @@ impl Source {
     }
 
     fn set(&self, nodes: u64, count: u64) {
-        let mut inner = self.0.lock().expect("the lock is not poisoned");
+        let mut inner = self.0.lock();
         for step in 0..count {
             inner.1 += 1;
             let number = step.wrapping_mul(2_654_435_761) % nodes;
@@ -147,7 +148,7 @@ impl Source {
 
 impl FrozenSource for Source {
     fn begin(&self) -> Option<CheckpointMeta> {
-        let mut inner = self.0.lock().expect("the lock is not poisoned");
+        let mut inner = self.0.lock();
         inner.0.freeze();
         Some(CheckpointMeta {
             applied: id(inner.1),
@@ -159,11 +160,11 @@ impl FrozenSource for Source {
     }
 
     fn chunk(&self, bytes_max: usize) -> Vec<RecordWrite> {
-        self.0.lock().expect("the lock is not poisoned").0.frozen_chunk(bytes_max)
+        self.0.lock().0.frozen_chunk(bytes_max)
     }
 
     fn abandon(&self) {
-        self.0.lock().expect("the lock is not poisoned").0.abandon_frozen();
+        self.0.lock().0.abandon_frozen();
     }
 }
 

@@ -4,10 +4,11 @@
 //! Every session keeps writes in flight. It also sends a probe write every few milliseconds, so that recovery
 //! is detected even while the earlier writes are stuck.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
@@ -36,11 +37,11 @@ struct OutageTimer {
 
 impl OutageTimer {
     fn killed(&self, at: Instant) {
-        *self.killed_and_first.lock().unwrap_or_else(PoisonError::into_inner) = (Some(at), None);
+        *self.killed_and_first.lock() = (Some(at), None);
     }
 
     fn acknowledged(&self, sent: Instant) {
-        let mut state = self.killed_and_first.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.killed_and_first.lock();
         if let (Some(killed), None) = *state
             && sent > killed
         {
@@ -51,9 +52,7 @@ impl OutageTimer {
 
     async fn outage(&self) -> Duration {
         loop {
-            if let (Some(killed), Some(first)) =
-                *self.killed_and_first.lock().unwrap_or_else(PoisonError::into_inner)
-            {
+            if let (Some(killed), Some(first)) = *self.killed_and_first.lock() {
                 return first - killed;
             }
             self.recovered.notified().await;

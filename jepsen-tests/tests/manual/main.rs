@@ -12,9 +12,8 @@ mod configuration;
 mod page;
 mod session;
 
-use std::sync::Mutex;
-
 use jepsen_tests::cluster::Binaries;
+use parking_lot::Mutex;
 
 use page::{Page, Use};
 
@@ -22,7 +21,7 @@ use page::{Page, Use};
 fn commands_in_the_manual_run() {
     let binaries = Binaries::find().expect("the binaries are built");
     let pages = Mutex::new(page::all().into_iter());
-    let next = || pages.lock().expect("the mutex is not poisoned").next();
+    let next = || pages.lock().next();
     let run = || -> Vec<String> {
         std::iter::from_fn(next).filter_map(|page| session::run(&page, &binaries).err()).collect()
     };

@@ -2,8 +2,9 @@
 //! children under an ephemeral node.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate::{AclEntry, Permissions};
 use quorate_core::tree::path::parent;
 
@@ -27,27 +28,27 @@ impl MemoryTree {
 
     /// Creates an empty persistent node.
     pub fn put(&self, path: &str) {
-        self.nodes().insert(path.to_owned(), empty(false));
+        self.nodes.lock().insert(path.to_owned(), empty(false));
     }
 
     /// Creates empty ephemeral nodes.
     pub fn put_ephemeral(&self, paths: &[&str]) {
-        self.nodes().extend(paths.iter().map(|path| ((*path).to_owned(), empty(true))));
+        self.nodes.lock().extend(paths.iter().map(|path| ((*path).to_owned(), empty(true))));
     }
 
     pub fn paths(&self) -> Vec<String> {
-        self.nodes().keys().cloned().collect()
+        self.nodes.lock().keys().cloned().collect()
     }
 
     pub fn read(&self, path: &str) -> Option<Node> {
-        let nodes = self.nodes();
+        let nodes = self.nodes.lock();
         let mut node = nodes.get(path)?.clone();
         node.children = nodes.keys().filter_map(|below| name_below(path, below)).collect();
         Some(node)
     }
 
     pub fn create(&self, path: &str, node: &Node) -> bool {
-        let mut nodes = self.nodes();
+        let mut nodes = self.nodes.lock();
         if nodes.get(parent(path)).is_none_or(|parent| parent.is_ephemeral) {
             return false;
         }
@@ -56,16 +57,12 @@ impl MemoryTree {
     }
 
     pub fn change(&self, path: &str, change: impl FnOnce(&mut Node)) {
-        change(self.nodes().get_mut(path).expect("the node exists"));
+        change(self.nodes.lock().get_mut(path).expect("the node exists"));
     }
 
     pub fn delete(&self, path: &str) -> bool {
-        let mut nodes = self.nodes();
+        let mut nodes = self.nodes.lock();
         !nodes.keys().any(|below| name_below(path, below).is_some()) && nodes.remove(path).is_some()
-    }
-
-    fn nodes(&self) -> MutexGuard<'_, BTreeMap<String, Node>> {
-        self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

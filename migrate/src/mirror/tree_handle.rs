@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 use std::future::IntoFuture;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quorate::{AclEntry, ErrorKind};
 use quorate_core::state::State;
 use quorate_core::tree::path::{last_name, parent};
@@ -98,7 +98,7 @@ impl<'a> TreeHandle<'a> {
         if let Tree::Quorate(client) = &self.tree {
             let successor =
                 session(client).ensure_session().await.map_err(|error| Error::from_client(&error, ""))?;
-            *client.lock().unwrap_or_else(PoisonError::into_inner) = successor;
+            *client.lock() = successor;
         }
         Ok(())
     }
@@ -106,7 +106,7 @@ impl<'a> TreeHandle<'a> {
     /// Locks and returns the paths of the persistent nodes that have been read from this tree. A caller that
     /// learns that a node was deleted must remove its path from the set.
     pub fn seen(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+        self.seen.lock()
     }
 
     /// Reads a node's data, ACL and children. Returns `None` if the node does not exist.
@@ -318,7 +318,7 @@ async fn fetch_from(client: &zookeeper::Client, path: &str) -> Result<Option<Nod
 }
 
 fn session(client: &Mutex<quorate::Client>) -> quorate::Client {
-    client.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    client.lock().clone()
 }
 
 /// The advice that is shown to the user when ZooKeeper denies access to a node.

@@ -22,7 +22,7 @@ async fn import_with(
 ) -> Result<(Summary, String), Error> {
     let (files, warnings) = (ServerFiles::open(fixture.data_dir(), None)?, Warnings::default());
     let summary = import_files(cluster, &files, options, &warnings).await?;
-    Ok((summary, warnings.0.into_inner().expect("not poisoned")))
+    Ok((summary, warnings.0.into_inner()))
 }
 
 async fn import(cluster: &mut Memory, fixture: &Fixture) -> Result<(Summary, String), Error> {

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use quorate_core::error::Error as CoreError;
 use quorate_core::id::{MemberId, Zxid};
 use quorate_core::operations::bulk::{self, BulkOperation, BulkWrite, NodeImage, NodeKind};
@@ -188,7 +188,7 @@ impl Report for Warnings {
     fn note(&self, _: &str) {}
 
     fn warn(&self, text: &str) {
-        self.0.lock().expect("not poisoned").push_str(text);
+        self.0.lock().push_str(text);
     }
 }
 

@@ -9,8 +9,9 @@
 //! when two CAs share a name.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use x509_parser::error::X509Error;
 use x509_parser::num_bigint::BigUint;
 use x509_parser::oid_registry::{self as oid, Oid};
@@ -263,7 +264,7 @@ impl List {
         if !ca.is_ca || !self.issuer.matches(&ca.subject) {
             return false;
         }
-        let mut verdicts = self.verdicts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut verdicts = self.verdicts.lock();
         if verdicts.len() >= VERDICTS_MAX {
             verdicts.clear();
         }

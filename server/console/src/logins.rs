@@ -4,12 +4,13 @@
 //! browser keeps the login's key in an `HttpOnly` cookie.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
 use axum::body::Bytes;
 use axum::http::{HeaderMap, HeaderName, StatusCode, header};
+use parking_lot::{Mutex, MutexGuard};
 use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_runtime::environment::Environment;
@@ -80,7 +81,7 @@ impl Logins {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<String, Login>> {
-        self.by_key.lock().unwrap_or_else(PoisonError::into_inner)
+        self.by_key.lock()
     }
 }
 

@@ -1,10 +1,11 @@
 //! Samples throughput and latency over the last ten minutes, for the charts on the Cluster page.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Json;
+use parking_lot::{Mutex, MutexGuard};
 use prometheus::Histogram;
 use prometheus::core::Collector;
 use quorate_core::access::roles::Role;
@@ -101,7 +102,7 @@ impl Samples {
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<Sample>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -3,9 +3,9 @@
 //! Each response holds a whole service, so one registration causes many times its own work. During a burst, these
 //! responses would starve registrations and heartbeats. A query that waits here reports several changes in one response.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
@@ -43,7 +43,7 @@ impl Pacer {
     }
 
     fn add_pause(&self, pause: Duration) -> Option<Duration> {
-        let mut pending = self.pending_pause.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pending = self.pending_pause.lock();
         *pending += pause;
         (*pending >= PAUSE_MIN).then(|| std::mem::take(&mut *pending))
     }

@@ -11,11 +11,12 @@
 //!   on every change.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_coordination::client_memory::SharedCharge;
 use quorate_core::access::Access;
 use quorate_core::access::acl::Identity;
@@ -114,7 +115,7 @@ pub struct Encoded {
 impl Views {
     /// Returns the cache entry for `query`, creating an empty one if there is none.
     pub fn get(&self, query: &Query) -> Arc<View> {
-        let mut views = lock(&self.by_query);
+        let mut views = self.by_query.lock();
         if self.growth.load(Ordering::Relaxed) > GROWTH_BYTES_MAX {
             self.growth.store(0, Ordering::Relaxed);
             views.retain(|_, (view, _)| Arc::strong_count(view) > 1);
@@ -131,7 +132,7 @@ impl Views {
     pub async fn run_eviction(&self) {
         loop {
             sleep(RETENTION / 2).await;
-            lock(&self.by_query).retain(|_, (view, used)| {
+            self.by_query.lock().retain(|_, (view, used)| {
                 if Arc::strong_count(view) > 1 {
                     *used = Instant::now();
                 }
@@ -319,8 +320,4 @@ fn readable<'a>(
         Ok(()) => discovery.visible(service.name(), entries, identities),
         Err(_) => Vec::new(),
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

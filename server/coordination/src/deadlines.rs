@@ -5,9 +5,9 @@
 //! out.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_consensus::SessionTouches;
 use quorate_core::id::{AttachEpoch, SessionId};
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
@@ -63,7 +63,7 @@ impl Timer {
 impl SessionTouches for Deadlines {
     fn touch(&self, sessions: &[(SessionId, AttachEpoch)]) -> Vec<(SessionId, AttachEpoch)> {
         let now = Instant::now();
-        let timers = &mut self.lock().by_session;
+        let timers = &mut self.timers.lock().by_session;
         let mut ending = Vec::new();
         for (session, epoch) in sessions {
             // Skip sessions without a timer: they get a full timeout when the next scan finds them.
@@ -84,14 +84,14 @@ impl SessionTouches for Deadlines {
 impl Deadlines {
     /// Returns the time since the session's last heartbeat.
     pub(super) fn idle_time(&self, session: SessionId) -> Option<Duration> {
-        self.lock().by_session.get(&session).map(|timer| timer.since.elapsed())
+        self.timers.lock().by_session.get(&session).map(|timer| timer.since.elapsed())
     }
 
     /// Returns whether any session has timed out. `sessions` must be all sessions at log index `index`, in id
     /// order.
     pub(super) fn any_timed_out(&self, index: u64, sessions: impl Iterator<Item = SessionView>) -> bool {
         let mut any = false;
-        self.lock().visit_timed_out(index, sessions, |_, _| any = true);
+        self.timers.lock().visit_timed_out(index, sessions, |_, _| any = true);
         any
     }
 
@@ -103,7 +103,7 @@ impl Deadlines {
         sessions: impl Iterator<Item = SessionView>,
     ) -> Vec<Expiry> {
         let (now, mut expiries) = (Instant::now(), Vec::new());
-        self.lock().visit_timed_out(index, sessions, |session, timer| {
+        self.timers.lock().visit_timed_out(index, sessions, |session, timer| {
             let is_new = timer.ending.replace(now).is_none();
             expiries.push(Expiry { session, epoch: timer.epoch, is_new });
         });
@@ -113,18 +113,14 @@ impl Deadlines {
     /// Postpones the deadlines after an outage. A session whose expiry was already proposed is not renewed,
     /// because that proposal may still commit.
     pub(super) fn postpone(&self, outage: Outage) {
-        for timer in self.lock().by_session.values_mut().filter(|timer| timer.ending.is_none()) {
+        for timer in self.timers.lock().by_session.values_mut().filter(|timer| timer.ending.is_none()) {
             timer.since = timer.on_outage.postpone(timer.since, outage.end, outage);
         }
     }
 
     /// Discards all timers at the start of a new term.
     pub(super) fn clear(&self) {
-        *self.lock() = Timers::default();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Timers> {
-        self.timers.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.timers.lock() = Timers::default();
     }
 }
 

@@ -6,9 +6,9 @@
 //! client's deadline always comes before the leader's.
 
 use std::collections::HashSet;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_consensus::peers::messages::TouchResponse;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, SessionId};
@@ -40,13 +40,13 @@ struct Batch {
 impl Heartbeats {
     /// Records that a session's client is alive. Any request counts as a sign of life.
     pub(super) fn touch(&self, session: SessionId, epoch: AttachEpoch) {
-        self.lock().touched.insert((session, epoch));
+        self.waiting.lock().touched.insert((session, epoch));
         self.ready.notify_one();
     }
 
     /// Queues a heartbeat whose response is sent after the leader has confirmed the batch.
     pub(super) fn queue_heartbeat(&self, session: SessionId, epoch: AttachEpoch, sequence: u64) {
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.lock();
         waiting.touched.insert((session, epoch));
         if waiting.awaiting_response.len() < WAITING_MAX {
             waiting.awaiting_response.push((session, epoch, sequence));
@@ -56,11 +56,7 @@ impl Heartbeats {
     }
 
     fn take(&self) -> Batch {
-        std::mem::take(&mut *self.lock())
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, Batch> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        std::mem::take(&mut *self.waiting.lock())
     }
 }
 

@@ -5,7 +5,6 @@
 //! [`quorate_core::registry`] builds the write that registers an instance; this module retries it on
 //! conflicts.
 
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use quorate_coordination::Coordinator;
@@ -117,7 +116,7 @@ impl Drop for SessionGuard {
 impl Discovery {
     /// Rate-limits registrations per instance, to slow down an instance that is flapping.
     fn limit_registrations(&self, service: &ServiceName, id: &str) -> Result<(), Error> {
-        let mut limiter = self.shared.limiter.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut limiter = self.shared.limiter.lock();
         let key = (service.clone(), id.to_owned());
         if !limiter.can_track(&key, COUNTED_MAX) || limiter.take(key, REGISTRATIONS) {
             return Ok(());

@@ -9,10 +9,11 @@
 //! therefore drops a delayed report if the instance's znode shows that a newer one has been written.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
@@ -79,7 +80,7 @@ struct PendingReport {
 
 impl Reports {
     fn is_empty(&self) -> bool {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
+        self.waiting.lock().is_empty()
     }
 
     /// Returns whether a pending health or load report (`due`) may overwrite the instance's stored record
@@ -89,7 +90,7 @@ impl Reports {
     /// If the write is allowed, this also saves `proposal`, the record about to be written. A retry can then
     /// recognize that record as this member's own write.
     fn may_propose(&self, due: &DueReport, current: &Entry, proposal: &Instance) -> bool {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.waiting.lock();
         let pending = waiting.get_mut(&(due.service.clone(), due.id.clone()));
         let is_own =
             pending.as_ref().is_some_and(|pending| pending.proposed.as_ref() == Some(&current.instance));
@@ -181,7 +182,7 @@ impl Discovery {
         identities: &Arc<[Identity]>,
     ) -> Result<(), Error> {
         let key = (service.clone(), report.id.clone());
-        let mut waiting = self.shared.reports.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.shared.reports.waiting.lock();
         let is_change = changed(&entry.instance, &report.health, report.load).is_some();
         if !waiting.contains_key(&key) {
             if !is_change {
@@ -208,7 +209,7 @@ impl Discovery {
     /// full.
     fn requeue(&self, due: &DueReport) {
         let key = (due.service.clone(), due.id.clone());
-        let mut waiting = self.shared.reports.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.shared.reports.waiting.lock();
         if !waiting.contains_key(&key) && waiting.len() >= REPORTED_MAX {
             return;
         }
@@ -242,7 +243,7 @@ impl Discovery {
 
     fn take_due(&self) -> Vec<DueReport> {
         let now = Instant::now();
-        let mut waiting = self.shared.reports.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.shared.reports.waiting.lock();
         let mut due = Vec::new();
         waiting.retain(|(service, id), waiting| {
             if waiting.is_due(now) {

@@ -6,13 +6,14 @@
 
 use std::net::IpAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
 use http_body::Frame;
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use quorate_coordination::client_memory::{Backlog, LARGE_MESSAGE_BYTES};
 use quorate_runtime::threads::long_work;
@@ -53,7 +54,7 @@ struct BypassSlot {
 
 impl BypassSlot {
     fn lock(&self) -> MutexGuard<'_, Option<Large>> {
-        self.message.lock().unwrap_or_else(PoisonError::into_inner)
+        self.message.lock()
     }
 }
 

@@ -46,13 +46,14 @@ mod stale_streams;
 pub mod startup;
 pub mod znodes;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt};
 use linkerd2_proxy_api::destination::destination_server::DestinationServer;
 use linkerd2_proxy_api::outbound::outbound_policies_server::OutboundPoliciesServer;
+use parking_lot::Mutex;
 use quorate_coordination::Coordinator;
 use quorate_coordination::auth::Authenticator;
 use quorate_frontends::Backend;
@@ -189,9 +190,7 @@ pub async fn serve(
     let mut servers = JoinSet::new();
     loop {
         let shared = incoming.clone();
-        let incoming = futures_util::stream::poll_fn(move |context| {
-            shared.lock().unwrap_or_else(PoisonError::into_inner).poll_next_unpin(context)
-        });
+        let incoming = futures_util::stream::poll_fn(move |context| shared.lock().poll_next_unpin(context));
         let (retire, retired) = oneshot::channel::<()>();
         let (stopped, has_stopped) = oneshot::channel::<()>();
         let shutdown = retired.map(move |_| drop(stopped));

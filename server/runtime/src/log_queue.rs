@@ -4,8 +4,10 @@
 //! wait to its own thread. Lines that do not fit are dropped, and their number is logged later.
 
 use std::io::{self, Write};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// Lines are dropped while this many bytes are waiting.
 const BYTES_MAX: usize = 4 << 20;
@@ -38,13 +40,13 @@ impl LogQueue {
     /// Waits briefly until the queued lines have been written. Call this before the process exits.
     pub fn drain(&self) {
         let is_pending = |queue: &mut Queue| queue.is_writing || !queue.lines.is_empty();
-        drop(self.0.1.wait_timeout_while(self.lock(), DRAIN_TIMEOUT, is_pending));
+        self.0.1.wait_while_for(&mut self.lock(), is_pending, DRAIN_TIMEOUT);
     }
 
     fn write_to(&self, mut output: impl Write) {
         loop {
-            let waited = self.0.1.wait_while(self.lock(), |queue| queue.lines.is_empty());
-            let mut queue = waited.unwrap_or_else(PoisonError::into_inner);
+            let mut queue = self.lock();
+            self.0.1.wait_while(&mut queue, |queue| queue.lines.is_empty());
             let Queue { lines, dropped, .. } =
                 std::mem::replace(&mut *queue, Queue { is_writing: true, ..Queue::default() });
             drop(queue);
@@ -59,7 +61,7 @@ impl LogQueue {
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.0.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.0.lock()
     }
 }
 

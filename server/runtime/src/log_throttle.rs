@@ -1,9 +1,9 @@
 //! Rate-limited log messages. A persistent condition is logged when it starts, once a minute while it lasts,
 //! and when it ends. Slow operations are logged at most once a minute.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::rate_limit::{Rate, RateLimiter};
@@ -16,7 +16,7 @@ impl LogThrottle {
     /// Returns whether the message may be logged now, and counts it if so.
     pub fn admit(&self) -> bool {
         let rate = Rate { burst: 1, refill: 1, interval: Duration::from_secs(60) };
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take((), rate)
+        self.0.lock().take((), rate)
     }
 }
 

@@ -15,9 +15,10 @@
 use std::cell::Cell;
 use std::io;
 use std::num::NonZero;
-use std::sync::{Arc, Condvar, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex};
 use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 use tokio::sync::{Semaphore, oneshot};
 
@@ -106,10 +107,10 @@ impl Threads {
                 action();
                 // tokio cannot address a worker. Occupy this one, so that the other calls go to the others.
                 let (missing, arrived) = &*missing;
-                let mut missing = missing.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut missing = missing.lock();
                 *missing -= 1;
                 arrived.notify_all();
-                drop(arrived.wait_timeout_while(missing, RENDEZVOUS_TIMEOUT, |missing| *missing > 0));
+                arrived.wait_while_for(&mut missing, |missing| *missing > 0, RENDEZVOUS_TIMEOUT);
             })
         });
         futures_util::future::join_all(visits).await;

@@ -2,7 +2,9 @@
 
 use std::collections::HashMap;
 use std::hash::Hash;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
 
 /// A map of weak references that gives all concurrent users of a key the same `Arc`. Entries of dropped
 /// values are removed lazily, so the map's size is proportional to the peak number of live values.
@@ -18,7 +20,7 @@ impl<K, V> Default for WeakTable<K, V> {
 impl<K: Eq + Hash, V> WeakTable<K, V> {
     /// Returns the value that is in use for `key`, or else a new one. `create` runs while the table is locked.
     pub fn get_or_create(&self, key: K, create: impl FnOnce() -> V) -> Arc<V> {
-        let mut table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.0.lock();
         // Remove the unused keys before the table would grow. Leave it half empty, so that such scans stay rare.
         if table.len() == table.capacity() {
             table.retain(|_, value| value.strong_count() > 0);
@@ -45,7 +47,7 @@ mod tests {
         for key in 1..1000 {
             table.get_or_create(key, || "unused");
         }
-        assert!(table.0.lock().expect("the lock is not poisoned").len() < 10);
+        assert!(table.0.lock().len() < 10);
         assert_eq!(*table.get_or_create(0, || "second"), "first");
         drop(held);
         assert_eq!(*table.get_or_create(0, || "third"), "third");

@@ -2,8 +2,8 @@
 
 use std::net::TcpListener;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use quorate_coordination::limits::Limits;
 use quorate_migrate::Finding;
 use quorate_migrate::in_place::{Condition, Source};
@@ -156,7 +156,7 @@ fn check_data(
         }
         Err(error) => findings.push(error.into()),
     }
-    findings.extend(warnings.0.into_inner().unwrap_or_else(PoisonError::into_inner));
+    findings.extend(warnings.0.into_inner());
 }
 
 #[derive(Default)]
@@ -165,6 +165,6 @@ struct Warnings(Mutex<Vec<Finding>>);
 impl Report for Warnings {
     fn warn(&self, text: &str) {
         let finding = Finding::notice(text, "none is needed if ZooKeeper is running or was killed");
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(finding);
+        self.0.lock().push(finding);
     }
 }

@@ -1,8 +1,9 @@
 //! Shows the progress of a move in the log, and wherever a starting member says what it waits for.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use quorate_tooling::Report;
 use quorate_transport::peer::PeerSwitch;
 
@@ -22,7 +23,7 @@ impl Progress {
 
     pub fn show(&self, status: &str) {
         self.switch.set_waits_for(status);
-        let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.logged.lock();
         if logged.0 != status && logged.1.elapsed() >= LOG_INTERVAL {
             *logged = (status.into(), Instant::now());
             tracing::info!("{status}");

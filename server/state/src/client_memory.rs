@@ -16,10 +16,11 @@
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_runtime::pool::{Pool, Reservation};
@@ -249,7 +250,7 @@ impl Backlog {
         if data.len() < SHORT_QUEUE_BYTES {
             return Ok(data);
         }
-        let mut current = charge.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = charge.0.lock();
         if let Some(share) = current.upgrade() {
             return Ok(with_charge(data, share));
         }

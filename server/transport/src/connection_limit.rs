@@ -7,8 +7,9 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_runtime::backoff::Backoff;
 use quorate_runtime::log_throttle::LogThrottle;
 use quorate_runtime::pool::{Exhausted, Pool, Reservation};
@@ -172,7 +173,7 @@ impl ConnectionLimit {
 
     /// Counts a new connection from `address`. Returns `None` if the connection must be closed.
     pub(crate) fn admit(&self, address: Option<IpAddr>) -> Option<Permit> {
-        let (shared, mut table) = (&self.shared, self.lock());
+        let (shared, mut table) = (&self.shared, self.shared.table.lock());
         let slot = shared.slots.acquire(address).or_else(|full| {
             self.replace_oldest(&mut table, full.owner).ok_or(full)?;
             shared.slots.acquire(address)
@@ -188,7 +189,7 @@ impl ConnectionLimit {
     /// Records that a connection has completed its handshake.
     pub(crate) fn establish(&self, id: u64) {
         if self.shared.replaces == Replaces::InHandshake
-            && let Some(entry) = self.lock().open.get_mut(&id)
+            && let Some(entry) = self.shared.table.lock().open.get_mut(&id)
         {
             entry.close = None;
         }
@@ -196,7 +197,7 @@ impl ConnectionLimit {
 
     /// Stops counting a connection. Has no effect if it was replaced or released before.
     pub(crate) fn release(&self, id: u64) {
-        self.lock().open.remove(&id);
+        self.shared.table.lock().open.remove(&id);
     }
 
     /// Reserves a slot for a rejected or replaced connection until it is closed. Returns `None` if too many
@@ -236,10 +237,6 @@ impl ConnectionLimit {
                 tracing::warn!(limit, "{name} connections have reached their limit, so new ones are rejected")
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Table> {
-        self.shared.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

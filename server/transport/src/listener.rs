@@ -3,10 +3,11 @@
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_runtime::backoff::Backoff;
 use quorate_runtime::tasks::TaskGuard;
 use tokio::net::{TcpListener, TcpStream};
@@ -110,7 +111,7 @@ async fn forward(mut listener: Listener, to: Arc<Mutex<mpsc::Sender<Socket>>>) {
 }
 
 fn lock(to: &Mutex<mpsc::Sender<Socket>>) -> MutexGuard<'_, mpsc::Sender<Socket>> {
-    to.lock().unwrap_or_else(PoisonError::into_inner)
+    to.lock()
 }
 
 /// Performs a new connection's TLS handshake, if it has one. Returns `None` if the connection must be closed.

@@ -2,12 +2,13 @@
 
 use std::fmt;
 use std::pin::Pin;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::Stream;
 use futures_util::future::BoxFuture;
+use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 
 use crate::rejection::Rejection;
@@ -121,34 +122,34 @@ pub struct PeerSwitch {
 impl PeerSwitch {
     /// Routes all further peer requests to `handler`.
     pub fn set(&self, handler: Arc<dyn PeerHandler>) {
-        *self.handler.write().unwrap_or_else(PoisonError::into_inner) = Some(handler);
+        *self.handler.write() = Some(handler);
     }
 
     /// Responds to exactly this request with `response`, in all later phases of startup.
     pub fn publish(&self, request: Bytes, response: Bytes) {
-        *self.published.write().unwrap_or_else(PoisonError::into_inner) = Some((request, response));
+        *self.published.write() = Some((request, response));
     }
 
     /// Returns the [published](Self::publish) response to `request`, if there is one.
     pub(crate) fn published(&self, request: &Bytes) -> Option<Bytes> {
-        let published = self.published.read().unwrap_or_else(PoisonError::into_inner);
+        let published = self.published.read();
         published.as_ref().filter(|(known, _)| known == request).map(|(_, response)| response.clone())
     }
 
     /// Sets the status text that explains what this member's startup is waiting for.
     pub fn set_waits_for(&self, whom: &str) {
-        whom.clone_into(&mut self.waits_for.write().unwrap_or_else(PoisonError::into_inner));
+        whom.clone_into(&mut self.waits_for.write());
     }
 
     /// Returns why this member has not joined its cluster yet.
     pub fn waits_for(&self) -> String {
-        let whom = self.waits_for.read().unwrap_or_else(PoisonError::into_inner);
+        let whom = self.waits_for.read();
         if whom.is_empty() { "this member is starting".into() } else { whom.clone() }
     }
 
     /// Removes the handler, so that further peer requests fail.
     pub fn clear(&self) {
-        *self.handler.write().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.handler.write() = None;
     }
 
     /// Returns the current handler.
@@ -157,7 +158,7 @@ impl PeerSwitch {
     /// `Unreachable` if no handler is set, because this member is still starting or the cluster has rejected
     /// it.
     pub fn current(&self) -> Result<Arc<dyn PeerHandler>, PeerError> {
-        let handler = self.handler.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let handler = self.handler.read().clone();
         handler.ok_or_else(|| PeerError::Unreachable("this member is starting".into()))
     }
 }

@@ -7,8 +7,9 @@
 //! references, so resources are freed when no stream uses them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
+use parking_lot::Mutex;
 use prost::Message;
 use quorate_core::access::acl::Identity;
 use quorate_core::error::Error;
@@ -134,7 +135,7 @@ impl Cache {
     /// All clients with an equal `ClientInfo` get the same resources. `view` must therefore contain the whole
     /// service, with nothing filtered out by one client's permissions.
     fn share(&self, view: ServiceView) -> Arc<ServiceResources> {
-        let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.table.lock();
         if table.latest.len() >= table.sweep_at {
             table.latest.retain(|_, resources| resources.strong_count() > 0);
             table.sweep_at = 2 * table.latest.len() + 64;

@@ -10,9 +10,10 @@
 //! behalf. It does so only within one timeout of the client's last packet, so that the session of a frozen
 //! client with a busy watch still expires, after at most two timeouts.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -35,7 +36,7 @@ impl LastPacket {
     }
 
     fn lock(&self) -> MutexGuard<'_, Instant> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,8 +1,9 @@
 //! A connection's queue of pending requests. Each entry says how to encode the matching response.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_coordination::client_memory::IDLE_QUEUE_CAPACITY;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -35,11 +36,11 @@ struct Shared {
 
 impl PendingRequests {
     pub fn push(&self, request: PendingRequest) {
-        self.lock().push_back(request);
+        self.0.pending.lock().push_back(request);
     }
 
     pub fn take(&self) -> Option<PendingRequest> {
-        let mut pending = self.lock();
+        let mut pending = self.0.pending.lock();
         let request = pending.pop_front();
         if pending.is_empty() {
             pending.shrink_to(IDLE_QUEUE_CAPACITY);
@@ -50,17 +51,13 @@ impl PendingRequests {
 
     /// Returns whether the connection ends after the last pending response.
     pub fn is_closing(&self) -> bool {
-        self.lock().back().is_some_and(|request| request.is_last)
+        self.0.pending.lock().back().is_some_and(|request| request.is_last)
     }
 
     /// Waits until no request is pending. Supports only one waiter at a time.
     pub async fn wait_empty(&self) {
-        while !self.lock().is_empty() {
+        while !self.0.pending.lock().is_empty() {
             self.0.taken.notified().await;
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<PendingRequest>> {
-        self.0.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -19,10 +19,11 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener as Bound};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -109,15 +110,15 @@ impl Proxies {
 
     /// Records the process id of the member on this host.
     pub(super) fn set_pid(&self, host: u8, pid: u32) {
-        lock(&self.shared.processes).insert(host, pid);
+        self.shared.processes.lock().insert(host, pid);
     }
 
     pub(super) fn routes(&self) -> MutexGuard<'_, Routes> {
-        lock(&self.shared.routes)
+        self.shared.routes.lock()
     }
 
     pub(super) fn connections(&self) -> MutexGuard<'_, Connections> {
-        lock(&self.shared.connections)
+        self.shared.connections.lock()
     }
 }
 
@@ -134,12 +135,12 @@ impl Drop for Proxies {
 
 impl Shared {
     fn conditions(&self, route: (u8, u8)) -> NetworkConditions {
-        lock(&self.routes).conditions(route)
+        self.routes.lock().conditions(route)
     }
 
     /// Waits until a packet of this size can pass on this connection in this direction.
     async fn wait_until_passable(&self, id: ConnectionId, route: (u8, u8), bytes: usize) {
-        while self.conditions(route).blocks(bytes) || lock(&self.connections).is_dropped(id) {
+        while self.conditions(route).blocks(bytes) || self.connections.lock().is_dropped(id) {
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -168,7 +169,7 @@ impl Shared {
                 .filter_map(|file| std::fs::read_link(file.path()).ok())
                 .any(|link| link.to_str() == Some(socket.as_str()))
         };
-        let processes = lock(&self.processes).clone();
+        let processes = self.processes.lock().clone();
         processes.into_iter().find(|(_, pid)| holds(*pid)).map_or(HARNESS, |(host, _)| host)
     }
 }
@@ -208,10 +209,10 @@ async fn accept(shared: Arc<Shared>, front: ProxyListener) {
                     let shared = shared.clone();
                     connections.spawn(async move {
                         let id = ConnectionId { route: (shared.owner(from, address), host), port: from.port() };
-                        lock(&shared.connections).open(id);
+                        shared.connections.lock().open(id);
                         // Ignore the error: both endpoints see the failure on their own sockets.
                         let _ = proxy_connection(&shared, stream, id, upstream).await;
-                        lock(&shared.connections).close(id);
+                        shared.connections.lock().close(id);
                     });
                 }
                 // Accept errors, such as running out of file descriptors, are transient. Retry after a pause.
@@ -280,11 +281,11 @@ async fn pump(
         while let Some((due, bytes)) = late.recv().await {
             sleep_until(due).await;
             if route == id.route {
-                lock(&shared.connections).record(id, &bytes);
+                shared.connections.lock().record(id, &bytes);
             }
             shared.wait_until_passable(id, route, bytes.len()).await;
             if let Some(rate) = shared.conditions(route).bits_per_second {
-                let sent = lock(&shared.uplinks).send(route.0, bytes.len(), rate, Instant::now().into_std());
+                let sent = shared.uplinks.lock().send(route.0, bytes.len(), rate, Instant::now().into_std());
                 sleep_until(sent.into()).await;
             }
             to.write_all(&bytes).await?;
@@ -299,11 +300,6 @@ async fn pump(
 
 fn parse(address: &str) -> IpAddr {
     address.parse().expect("a constant of this file")
-}
-
-/// Locks a mutex and ignores poisoning, because the guarded values stay consistent if a holder panics.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

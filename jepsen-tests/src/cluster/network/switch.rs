@@ -10,11 +10,12 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
 use std::fs::File;
 use std::io::{Read, Write};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::HARNESS;
@@ -92,15 +93,15 @@ impl Switch {
     }
 
     pub(super) fn plug(&self, host: u8, device: File) {
-        lock(&self.shared.taps).push((host, Arc::new(device)));
+        self.shared.taps.lock().push((host, Arc::new(device)));
     }
 
     pub(super) fn routes(&self) -> MutexGuard<'_, Routes> {
-        lock(&self.shared.routes)
+        self.shared.routes.lock()
     }
 
     pub(super) fn connections(&self) -> MutexGuard<'_, Connections> {
-        lock(&self.shared.connections)
+        self.shared.connections.lock()
     }
 }
 
@@ -113,11 +114,6 @@ impl Drop for Switch {
             eprintln!("the switch thread panicked");
         }
     }
-}
-
-/// Locks a mutex and ignores poisoning, because the guarded values stay consistent if a holder panics.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A delayed frame: (due time, sequence number for ties, destination host, frame).
@@ -154,7 +150,7 @@ fn serve(shared: &Shared) {
     let mut waiting = DelayQueue::default();
     let mut frame = [0; FRAME_BYTES];
     while !shared.stop.load(Ordering::Relaxed) {
-        let taps = lock(&shared.taps).clone();
+        let taps = shared.taps.lock().clone();
         let now = Instant::now();
         while let Some(Reverse((due, _, _, _))) = waiting.heap.peek()
             && *due <= now
@@ -177,10 +173,10 @@ fn serve(shared: &Shared) {
             while is_readable && let Ok(length) = device.as_ref().read(&mut frame) {
                 if let Some(to) = destination(&frame[..length]) {
                     let is_between_members = *from != HARNESS && to != HARNESS;
-                    if is_between_members && !lock(&shared.connections).admit((*from, to), &frame[..length]) {
+                    if is_between_members && !shared.connections.lock().admit((*from, to), &frame[..length]) {
                         continue;
                     }
-                    let conditions = lock(&shared.routes).conditions((*from, to));
+                    let conditions = shared.routes.lock().conditions((*from, to));
                     forward(&taps, &mut waiting, &mut random, conditions, (*from, to), &frame[..length]);
                 }
             }

@@ -8,11 +8,12 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 
+use parking_lot::Mutex;
 use prometheus::IntCounter;
 use serde::{Deserialize, Serialize};
 
@@ -119,7 +120,7 @@ impl Writer {
             return;
         }
         self.waiting.bytes.fetch_add(line.len(), Ordering::Relaxed);
-        if let Some(lines) = &*self.lines.lock().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(lines) = &*self.lines.lock() {
             // The send cannot fail, because the writer thread runs until this `Writer` is dropped.
             let _ = lines.send(line);
         }
@@ -128,7 +129,7 @@ impl Writer {
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        *self.lines.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.lines.lock() = None;
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
             tracing::error!("the audit log's thread has panicked");
         }

@@ -11,9 +11,10 @@ mod files;
 mod names;
 
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use prometheus::IntCounter;
 use quorate_coordination::access::Auditor;
 use quorate_core::access::Access;
@@ -145,11 +146,11 @@ impl Audit {
     /// log checks callers' passwords against the hashes stored in the roles, so that it can flag unverified
     /// user names.
     pub fn set_access(&self, access: &Arc<Access>) -> Arc<Access> {
-        std::mem::replace(&mut self.access.lock().unwrap_or_else(PoisonError::into_inner), access.clone())
+        std::mem::replace(&mut self.access.lock(), access.clone())
     }
 
     fn who(&self, identities: &[Identity]) -> Who {
-        let access = self.access.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let access = self.access.lock().clone();
         Who::of(identities, &access)
     }
 

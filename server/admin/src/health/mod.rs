@@ -22,10 +22,11 @@ mod progress;
 mod status;
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_consensus::leadership::timing::TimingModel;
 use quorate_consensus::peers::routes::Topic;
 use quorate_coordination::Coordinator;
@@ -314,6 +315,6 @@ impl Monitor {
     }
 
     fn observed(&self) -> MutexGuard<'_, Observed> {
-        self.shared.observed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.observed.lock()
     }
 }

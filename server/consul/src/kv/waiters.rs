@@ -2,8 +2,8 @@
 //! other keys. A query may be woken needlessly, and must check its index.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_coordination::Coordinator;
 use quorate_coordination::outbox::Outgoing;
 use quorate_coordination::watcher::Watcher;
@@ -84,7 +84,7 @@ impl KvWaiters {
     }
 
     fn lock(&self) -> MutexGuard<'_, Tables> {
-        self.tables.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tables.lock()
     }
 }
 

@@ -10,10 +10,11 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use argon2::{Argon2, PasswordHash, PasswordHasher, PasswordVerifier};
+use parking_lot::{Mutex, MutexGuard};
 use quorate_core::access::accounts::fingerprint;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_runtime::pool::Pool;
@@ -143,7 +144,7 @@ impl Passwords {
     }
 
     fn lock(&self) -> MutexGuard<'_, Tables> {
-        self.tables.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tables.lock()
     }
 }
 
@@ -228,13 +229,13 @@ mod tests {
         let mut hashes = tokio::task::JoinSet::new();
         for host in [1; 200].into_iter().chain([2]) {
             let (passwords, order) = (passwords.clone(), order.clone());
-            let hash = move || order.lock().expect("not poisoned").push(host);
+            let hash = move || order.lock().push(host);
             hashes.spawn(async move { passwords.run(Some([10, 0, 0, host].into()), hash).await });
         }
         // Tasks start in order, so all hashes are queued when this one has run.
         tokio::spawn(async {}).await.expect("an empty task");
         drop(busy);
         assert!(hashes.join_all().await.iter().all(Result::is_ok));
-        assert_eq!(order.lock().expect("not poisoned")[..3], [1, 2, 1]);
+        assert_eq!(order.lock()[..3], [1, 2, 1]);
     }
 }

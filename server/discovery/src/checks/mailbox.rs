@@ -1,10 +1,9 @@
 //! Batches concurrent requests. Each call to another member occupies a connection, so one call per heartbeat or
 //! probe would not scale.
 
-use std::sync::{Mutex, PoisonError};
-
 use futures_util::StreamExt;
 use futures_util::stream::poll_fn;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 /// Maximum number of queued requests. Further callers wait.
@@ -43,7 +42,7 @@ impl<Request, Response> Mailbox<Request, Response> {
     where
         F: Future<Output = Vec<Response>>,
     {
-        let receiver = self.receiver.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let receiver = self.receiver.lock().take();
         let Some(mut receiver) = receiver else { return };
         let batches = poll_fn(|context| receiver.poll_recv(context)).ready_chunks(BATCH_MAX);
         let serve = |batch: Vec<Queued<Request, Response>>| {

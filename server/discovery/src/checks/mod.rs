@@ -30,11 +30,12 @@ mod scheduler;
 mod tests;
 mod tracked;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use quorate_coordination::outages::{Contact, OutageDetector};
 use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
@@ -91,12 +92,12 @@ impl Default for Checks {
 
 impl Checks {
     fn set_scheduler(&self, scheduler: Option<Scheduler>) {
-        *self.scheduler.lock().unwrap_or_else(PoisonError::into_inner) = scheduler;
+        *self.scheduler.lock() = scheduler;
     }
 
     /// Runs `action` on the scheduler. Returns `None` if this member does not run the checks.
     fn with_scheduler<T>(&self, action: impl FnOnce(&mut Scheduler) -> T) -> Option<T> {
-        self.scheduler.lock().unwrap_or_else(PoisonError::into_inner).as_mut().map(action)
+        self.scheduler.lock().as_mut().map(action)
     }
 }
 

@@ -18,10 +18,11 @@ mod tests;
 mod views;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_core::access::acl::{Identity, Permissions};
 use quorate_core::error::Error;
 use quorate_core::id::Zxid;
@@ -339,7 +340,7 @@ impl Discovery {
 
 impl Directory {
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 }
 

@@ -3,8 +3,8 @@
 //! write per second.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use quorate_consensus::peers::messages::{PeerRequest, PeerResponse};
 use quorate_consensus::peers::routes::{Route, Topic};
 use quorate_core::id::MemberId;
@@ -21,18 +21,18 @@ impl LinkLags {
     /// Records that this cluster has imported all changes that the remote cluster named `link` had published
     /// by `moment`.
     pub fn reached(&self, link: &str, moment: Instant) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(link.to_owned(), moment);
+        self.0.lock().insert(link.to_owned(), moment);
     }
 
     /// Removes all links except `links`.
     pub fn keep(&self, links: &[&str]) {
-        let mut moments = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut moments = self.0.lock();
         moments.retain(|link, _| links.contains(&link.as_str()));
     }
 
     /// Returns how far the import from each remote cluster currently lags behind, in milliseconds.
     pub fn now(&self) -> BTreeMap<String, u64> {
-        let moments = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let moments = self.0.lock();
         let lag = |moment: &Instant| u64::try_from(moment.elapsed().as_millis()).unwrap_or(u64::MAX);
         moments.iter().map(|(link, moment)| (link.clone(), lag(moment))).collect()
     }

@@ -19,7 +19,7 @@ mod wire;
 
 use std::net::IpAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -27,6 +27,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use http::{Request, Response};
 use http_body::Frame;
+use parking_lot::Mutex;
 use quorate_coordination::Coordinator;
 use quorate_coordination::client_memory::{Backlog, Charge, RequestBudget};
 use quorate_coordination::limits::request_too_large;
@@ -240,7 +241,7 @@ fn checked(
         let Some(mut message) = messages.next_request().await? else { return Ok(None) };
         let decoded = call.shared.limits.schema.check(message_type, &message.bytes).map_err(to_status)?;
         message.charge.add(decoded).map_err(to_status)?;
-        *call.message.lock().unwrap_or_else(PoisonError::into_inner) = Some(message.charge);
+        *call.message.lock() = Some(message.charge);
         Ok::<_, Status>(Some((message.bytes, (messages, call))))
     });
     let framed = checked.flat_map(|message| {

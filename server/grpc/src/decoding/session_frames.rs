@@ -6,9 +6,10 @@
 //! are kept, to identify it in the error reply.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
+use parking_lot::Mutex;
 use prost::Message as _;
 use quorate_coordination::client_memory::Charge;
 use quorate_core::error::{Error, ErrorKind};
@@ -88,8 +89,7 @@ impl SessionFrames {
     /// `LimitRequests` layer has not put it there.
     pub fn of<M>(request: &tonic::Request<M>) -> Result<SessionFrames, Status> {
         let attached = request.extensions().get::<Attached>();
-        let frames =
-            attached.and_then(|attached| attached.0.lock().unwrap_or_else(PoisonError::into_inner).take());
+        let frames = attached.and_then(|attached| attached.0.lock().take());
         frames.ok_or_else(|| {
             Status::internal(
                 "cannot open the session: the server's request-limit layer is missing; this is a bug",

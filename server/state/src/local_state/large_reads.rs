@@ -6,7 +6,7 @@
 //! permission. Only results that are the same for all permitted callers are cached.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use quorate_core::access::acl::Identity;
@@ -108,7 +108,7 @@ impl LocalState {
     /// Drops all cached results of large reads. Call this periodically, because they do not expire by
     /// themselves.
     pub fn clear_shared_reads(&self) {
-        let cached = std::mem::take(&mut *self.cache());
+        let cached = std::mem::take(&mut *self.shared_reads.lock());
         drop(cached);
     }
 
@@ -167,7 +167,7 @@ impl LocalState {
     }
 
     fn cached(&self, key: Key, backlog: &Backlog, read: impl FnOnce() -> ReadReply) -> Found {
-        if let Some((_, shared)) = self.cache().iter().find(|(known, _)| *known == key) {
+        if let Some((_, shared)) = self.shared_reads.lock().iter().find(|(known, _)| *known == key) {
             return Found::Shared(shared.clone());
         }
         let reply = read();
@@ -177,7 +177,7 @@ impl LocalState {
         }
         let share = backlog.share(weight);
         let shared = Arc::new(SharedRead { reply, weight, encodings: Default::default(), share });
-        let mut cache = self.cache();
+        let mut cache = self.shared_reads.lock();
         cache.retain(|((request, _), _)| *request != key.0);
         let bytes = |cache: &Cache| cache.iter().map(|(_, shared)| shared.weight).sum::<usize>();
         while cache.len() >= CACHED_MAX || (!cache.is_empty() && bytes(&cache) + weight > CACHED_BYTES_MAX) {
@@ -185,10 +185,6 @@ impl LocalState {
         }
         cache.push_back((key, shared.clone()));
         Found::Shared(shared)
-    }
-
-    fn cache(&self) -> MutexGuard<'_, Cache> {
-        self.shared_reads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -33,9 +33,10 @@ mod watches;
 
 use std::collections::VecDeque;
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use quorate_core::access::acl::Identity;
 use quorate_core::access::tenants::Tenants;
 use quorate_core::error::{Error, ErrorKind};
@@ -395,18 +396,18 @@ impl LocalState {
         self.published().update(state, index)
     }
 
-    /// Locks the state for reading. On Linux, the standard library's lock admits no new readers while a writer
-    /// waits, so reads cannot starve apply.
+    /// Locks the state for reading. The lock admits no new readers while a writer waits, so reads cannot
+    /// starve apply.
     fn state(&self) -> RwLockReadGuard<'_, State> {
-        self.state.read().unwrap_or_else(PoisonError::into_inner)
+        self.state.read()
     }
 
     fn state_mut(&self) -> RwLockWriteGuard<'_, State> {
-        self.state.write().unwrap_or_else(PoisonError::into_inner)
+        self.state.write()
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 }
 

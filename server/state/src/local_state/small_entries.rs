@@ -21,8 +21,8 @@ impl LocalState {
     /// Applies an entry like [`LocalState::apply`], if it is small and the locks are free. Otherwise returns
     /// false and changes nothing.
     pub fn try_apply_small(&self, index: u64, header: &EntryHeader, commands: &[Command]) -> bool {
-        let Ok(state) = self.state.try_write() else { return false };
-        let Ok(inner) = self.inner.try_lock() else { return false };
+        let Some(state) = self.state.try_write() else { return false };
+        let Some(inner) = self.inner.try_lock() else { return false };
         let is_small = is_small(commands, &state, &inner);
         if is_small {
             self.apply_locked(state, inner, index, header, commands);

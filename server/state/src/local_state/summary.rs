@@ -5,9 +5,10 @@
 //! releases the state lock, and the methods in this file lock only the copy.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, MutexGuard, PoisonError};
 
+use parking_lot::MutexGuard;
 use quorate_core::cluster::ClusterRecord;
 use quorate_core::id::{Timestamp, Zxid};
 use quorate_core::state::State;
@@ -135,6 +136,6 @@ impl LocalState {
     }
 
     pub(super) fn published(&self) -> MutexGuard<'_, Published> {
-        self.published.lock().unwrap_or_else(PoisonError::into_inner)
+        self.published.lock()
     }
 }

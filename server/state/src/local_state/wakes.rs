@@ -5,8 +5,9 @@
 //! and go back to sleep. Unless there are very few tasks, the whole list is therefore handed to one worker,
 //! which wakes them.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_core::id::{AttachEpoch, SessionId};
 use tokio::sync::{Notify, oneshot};
 
@@ -43,7 +44,7 @@ pub(super) struct WakeQueue {
 
 impl WakeQueue {
     fn lock(&self) -> MutexGuard<'_, Vec<Wake>> {
-        self.wakes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.wakes.lock()
     }
 }
 

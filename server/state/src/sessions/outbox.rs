@@ -7,9 +7,10 @@
 //! lower limits apply.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use prometheus::IntCounter;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{Position, WriteNumber, Zxid};
@@ -471,7 +472,7 @@ impl Shared {
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 }
 

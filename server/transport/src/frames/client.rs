@@ -6,13 +6,14 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, SinkExt, StreamExt};
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
 use tokio_util::codec::Framed;
@@ -194,7 +195,7 @@ impl Shared {
 
     /// Takes an idle connection that is still open from the pool.
     fn idle(&self, address: &str) -> Option<Connection> {
-        let mut pools = self.pools();
+        let mut pools = self.pools.lock();
         let idle = pools.get_mut(address)?;
         while let Some((since, mut connection)) = idle.pop() {
             // The peer never sends on an idle connection. If the connection is readable, the peer has closed
@@ -207,7 +208,7 @@ impl Shared {
     }
 
     fn return_to_pool(&self, address: &str, connection: Connection) {
-        let mut pools = self.pools();
+        let mut pools = self.pools.lock();
         for pool in pools.values_mut() {
             pool.retain(|(since, _)| since.elapsed() < IDLE_MAX);
         }
@@ -217,15 +218,11 @@ impl Shared {
     /// Drops a peer's connection pool after a failure, because the other connections to that peer are
     /// probably broken too.
     fn forget(&self, address: &str) {
-        self.pools().remove(address);
+        self.pools.lock().remove(address);
     }
 
     fn counters(&self, address: &str, kind: StreamKind) -> Arc<Counters> {
-        let mut counters = self.counters.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counters = self.counters.lock();
         counters.entry((address.to_owned(), kind)).or_default().clone()
-    }
-
-    fn pools(&self) -> MutexGuard<'_, BTreeMap<String, Pool>> {
-        self.pools.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -5,9 +5,10 @@
 //! revocation lists. A removal of trust always takes effect, but a new identity only if it passes the checks
 //! of its peers and clients.
 
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, RwLock};
 use quorate_runtime::environment::Environment;
 use rustls::pki_types::UnixTime;
 use tokio::signal::unix::Signal;
@@ -145,7 +146,7 @@ impl Certificates {
 
     /// Returns the active configuration, for new connections.
     pub fn active(&self) -> Arc<ActiveConfig> {
-        self.shared.active.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.shared.active.read().clone()
     }
 
     /// Returns what a new connection needs: the active TLS configuration, and a receiver that reports every
@@ -159,7 +160,7 @@ impl Certificates {
     /// Returns the problems that need an operator's attention: files that are rejected or incomplete, and a
     /// certificate that is unusable or near its expiry.
     pub fn problems(&self) -> Vec<String> {
-        let found = self.shared.problems.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let found = self.shared.problems.lock().clone();
         let (active, now) = (self.active(), self.shared.environment.wall_clock().0 / 1000);
         let ends = [("its certificate", Some(active.ends)), ("a CA certificate", active.ca_expiry)];
         let end = ends.into_iter().filter_map(|(certificate, end)| match end? - now {
@@ -197,7 +198,7 @@ impl Certificates {
     /// The first file that is rejected in whole or in part. The others still take effect.
     pub fn reload(&self) -> Result<(), TlsError> {
         let Shared { files, uses, .. } = &*self.shared;
-        let mut reloads = self.shared.reloads.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reloads = self.shared.reloads.lock();
         let active = self.active();
         let mut trust = active.trust.clone();
         if files.read_trust() != reloads.trust_contents {
@@ -215,7 +216,7 @@ impl Certificates {
         if renewed.is_some() || has_trust_changed {
             let next = build(uses, renewed.unwrap_or_else(|| active.identity.clone()), trust.clone(), now)?;
             tracing::info!(ends = next.ends, "reloaded the TLS certificate, key and CAs");
-            *self.shared.active.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(next);
+            *self.shared.active.write() = Arc::new(next);
             if has_trust_changed {
                 self.shared.trust.send_replace(trust.clone());
             }
@@ -301,7 +302,7 @@ impl Certificates {
         if trust.has_overdue_list(now) {
             problems.push("a revocation list in tls_crl is overdue for an update".into());
         }
-        let mut known = self.shared.problems.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.shared.problems.lock();
         for problem in problems.iter().filter(|problem| !known.contains(problem)) {
             tracing::error!("{problem}");
         }

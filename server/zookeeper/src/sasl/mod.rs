@@ -115,7 +115,7 @@ pub(super) enum Exchange {
     Challenged(String),
     /// A GSSAPI exchange is in progress.
     #[cfg(feature = "kerberos")]
-    Kerberos(Arc<std::sync::Mutex<kerberos::Acceptor>>),
+    Kerberos(Arc<parking_lot::Mutex<kerberos::Acceptor>>),
     Finished,
 }
 
@@ -174,7 +174,7 @@ impl Exchange {
     async fn step_kerberos(
         &mut self,
         mechanisms: &Mechanisms,
-        acceptor: Option<Arc<std::sync::Mutex<kerberos::Acceptor>>>,
+        acceptor: Option<Arc<parking_lot::Mutex<kerberos::Acceptor>>>,
         token: &[u8],
     ) -> Result<Step, String> {
         let (settings, token) = (mechanisms.kerberos.clone().ok_or(NO_KERBEROS)?, token.to_vec());
@@ -183,8 +183,7 @@ impl Exchange {
                 Some(acceptor) => acceptor,
                 None => Arc::new(kerberos::Acceptor::new(&settings)?.into()),
             };
-            let step =
-                acceptor.lock().unwrap_or_else(std::sync::PoisonError::into_inner).step(&settings, &token)?;
+            let step = acceptor.lock().step(&settings, &token)?;
             Ok::<_, String>((acceptor, step))
         });
         let (acceptor, step) = stepping.await.map_err(|error| error.to_string())??;
