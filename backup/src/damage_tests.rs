@@ -15,7 +15,6 @@ use quorate_core::operations::command::{Command, Create, EntryHeader, Operation,
 use quorate_core::state::{Digest, State};
 use quorate_core::text::human::hex;
 use quorate_core::tree::znode::CreateMode;
-use quorate_tooling::Silent;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::objects::{Archive, ClusterIds, Entries, EntriesMeta, Object};
@@ -23,9 +22,9 @@ use crate::partial_file::PartialFile;
 use crate::ranges::{Range, describe, exact_time, ranges};
 use crate::replay::rebuild;
 use crate::restore_point::RestorePoint;
-use crate::snapshot_file;
 use crate::store::{Location, Store};
 use crate::verify::verify;
+use crate::{Silent, snapshot_file};
 
 const SEEDS: u64 = 100;
 /// The index of the last entry in each randomly generated log.

@@ -6,10 +6,9 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use quorate_core::state::State;
-use quorate_tooling::{Error, Result};
 
 use crate::partial_file::PartialFile;
-use crate::snapshot_file;
+use crate::{Error, Result, snapshot_file};
 
 /// Receives the bytes of a download.
 pub(crate) trait Sink {

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate::admin::Admin;
 use quorate::failover::Connection;
 use quorate_core::text::human::hex;
 use quorate_proto::v1;
-use quorate_tooling::{Error, Report, Result};
 
-use crate::cluster::{Cluster, read_error};
+use crate::cluster::read_error;
 use crate::destination::{Destination, Sink};
+use crate::{Error, Report, Result};
 
 /// How long to wait for the first message of a snapshot download. The timeout is long because the member must
 /// write its state to disk before it can start sending.
@@ -30,11 +31,7 @@ pub struct Saved {
 }
 
 /// Downloads an up-to-date snapshot. Without a quorum, takes it from the member with the newest data.
-pub async fn newest(
-    cluster: &mut impl Cluster,
-    sink: &mut Destination,
-    report: &dyn Report,
-) -> Result<Saved> {
+pub async fn newest(cluster: &mut Admin, sink: &mut Destination, report: &dyn Report) -> Result<Saved> {
     match current(cluster, sink, report).await {
         Err(DownloadError::NoQuorum(error)) => {
             let member = newest_member(cluster).await.ok_or(error)?;
@@ -62,14 +59,14 @@ impl From<DownloadError> for Error {
 /// Downloads a snapshot into `sink` from a member that has just confirmed a quorum, and
 /// verifies its checksums. If that member fails, the download restarts from another member.
 pub(crate) async fn current(
-    cluster: &mut impl Cluster,
+    cluster: &mut Admin,
     sink: &mut impl Sink,
     report: &dyn Report,
 ) -> Result<Saved, DownloadError> {
     cluster.extend_timeout(SYNC_TIMEOUT_MIN);
-    let mut retries = cluster.endpoint_count();
+    let mut retries = cluster.endpoints().len();
     loop {
-        let (member, committed) = cluster.current_member().await.map_err(|failure| {
+        let (member, committed) = cluster.current_member().await.map_err(Error::from).map_err(|failure| {
             if failure.is_unavailable() {
                 DownloadError::NoQuorum(failure)
             } else {
@@ -92,9 +89,9 @@ pub(crate) async fn current(
 }
 
 /// Returns the responding member with the highest applied index.
-async fn newest_member(cluster: &impl Cluster) -> Option<Connection> {
+async fn newest_member(cluster: &Admin) -> Option<Connection> {
     let members = cluster.all_members().await.into_iter().map(async |member| {
-        let mut client = cluster.admin_client(&member);
+        let mut client = cluster.member_client(&member);
         let status = member.unless_stalled(SYNC_TIMEOUT_MIN, client.status(v1::StatusRequest {})).await;
         (status.and_then(Result::ok).map(|status| status.into_inner().applied_index), member)
     });
@@ -103,7 +100,7 @@ async fn newest_member(cluster: &impl Cluster) -> Option<Connection> {
 
 /// Downloads a snapshot from `member` into `sink`, replacing any earlier content.
 async fn receive(
-    cluster: &impl Cluster,
+    cluster: &Admin,
     member: &Connection,
     sink: &mut impl Sink,
     report: &dyn Report,
@@ -111,7 +108,7 @@ async fn receive(
     let stalled = || Error::unavailable("the snapshot download stalled; nothing was saved");
     let failed = |status| read_error(&status);
     sink.restart()?;
-    let mut client = cluster.admin_client(member);
+    let mut client = cluster.member_client(member);
     let parts = member
         .unless_stalled(FIRST_PART_TIMEOUT.max(cluster.timeout()), client.snapshot(v1::SnapshotRequest {}));
     let mut parts = parts.await.ok_or_else(stalled)?.map_err(failed)?.into_inner();

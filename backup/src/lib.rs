@@ -2,9 +2,15 @@
 //!
 //! - [`objects`] and [`snapshot_file`] define the files of a backup, and [`store`] keeps them in a directory or
 //!   an S3 bucket. [`ranges`] works out which times those files can restore.
-//! - [`download`] fetches a snapshot from a [`Cluster`], and the [`archiver`] adds snapshots and the log
+//! - [`download`] fetches a snapshot from a cluster, and the [`archiver`] adds snapshots and the log
 //!   between them to a store.
 //! - [`replay`] rebuilds the state at a [`restore_point`], and [`verify`] replays everything.
+//!
+//! The library prints nothing and chooses no exit code. It returns an [`Error`] with a remedy, and sends its
+//! progress to a [`Report`].
+
+mod error;
+mod report;
 
 pub mod objects;
 mod partial_file;
@@ -24,4 +30,13 @@ pub mod replay;
 pub mod restore_point;
 pub mod verify;
 
-pub use cluster::{AdminClient, Cluster};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+pub use error::{Cause, Error, Result};
+pub use report::{Report, Silent};
+
+/// Returns the local time in milliseconds since the Unix epoch.
+pub fn now_ms() -> i64 {
+    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(elapsed.as_millis()).unwrap_or(i64::MAX)
+}

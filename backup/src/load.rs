@@ -3,11 +3,10 @@
 use std::fmt;
 
 use quorate_core::state::State;
-use quorate_tooling::Result;
 
 use crate::objects::{ClusterIds, Entries, Object};
-use crate::snapshot_file;
 use crate::store::{Store, StoredObject};
+use crate::{Result, snapshot_file};
 
 /// A backup file that cannot be used.
 #[derive(Clone, Debug)]

@@ -7,7 +7,7 @@ use std::fs::{File, OpenOptions};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use quorate_tooling::{Error, Result};
+use crate::{Error, Result};
 
 /// A large file is synced whenever this many bytes have been appended. Syncing much more at once would stall a
 /// member that uses the same disk.
@@ -169,7 +169,7 @@ mod tests {
     fn an_invalid_target_is_a_usage_error() {
         for target in ["/no/such/folder/snapshot", "/"] {
             let error = PartialFile::create(Path::new(target)).err().expect(target);
-            assert!(matches!(*error.cause, quorate_tooling::Cause::Usage(_)));
+            assert!(matches!(*error.cause, crate::Cause::Usage(_)));
         }
     }
 }

@@ -11,13 +11,13 @@ use quorate_core::operations::batch::Batch;
 use quorate_core::operations::command::{Command, EntryHeader};
 use quorate_core::state::State;
 use quorate_core::text::human::hex;
-use quorate_tooling::{Error, Report, Result};
 
 use crate::load::{Damage, intact, load_segment, load_snapshot};
 use crate::objects::{Entries, Object};
 use crate::ranges::{describe, exact_time, gap_after, ranges};
 use crate::restore_point::RestorePoint;
 use crate::store::{Store, StoredObject};
+use crate::{Error, Report, Result};
 
 /// A state that is being rebuilt from the log.
 #[derive(Debug)]

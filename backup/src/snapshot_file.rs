@@ -19,7 +19,8 @@ use quorate_core::record::file::{
 };
 use quorate_core::record::snapshot_summary::SnapshotSummary;
 use quorate_core::state::{Digest, State, StateLoader};
-use quorate_tooling::{Error, Result};
+
+use crate::{Error, Result};
 
 /// A verified snapshot file.
 #[derive(Debug)]

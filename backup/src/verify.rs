@@ -6,7 +6,6 @@
 
 use std::collections::BTreeSet;
 
-use quorate_tooling::{Error, Report, Result};
 use serde::Serialize;
 
 use crate::load::{Damage, intact, load_segment, load_snapshot};
@@ -15,6 +14,7 @@ use crate::ranges::{Range, describe, exact_time, gap_after, gap_after_last_range
 use crate::replay::Replay;
 use crate::restore_point::RestorePoint;
 use crate::store::{Store, StoredObject};
+use crate::{Error, Report, Result};
 
 /// The maximum number of damaged files that the error lists.
 const LISTED_MAX: usize = 50;

@@ -1,110 +1,38 @@
 //! Sends individual gRPC calls to any available member, without a session.
 //!
-//! The SDK's [`Failover`] chooses the member and retries. This module adds credentials and compression, and
-//! maps errors to exit codes.
+//! The SDK's [`Admin`] chooses the member, authenticates and retries. This module builds it from the global
+//! options, and tracks the consistency of reads.
 
-use std::time::Duration;
-
-use base64::prelude::{BASE64_STANDARD, Engine};
-use bytes::Bytes;
+use quorate::admin::{self, Admin, Authorized, Headers};
 pub use quorate::failover::Retry as Call;
-use quorate::failover::{CallError, Connection, Failover, Timeouts, Unreachable, classify};
+use quorate::failover::{Connection, classify};
 use quorate::tls::{TlsFiles, explain};
-use quorate::{ClientBuilder, Credential, ErrorKind};
+use quorate::{ClientBuilder, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::operations::request::Consistency;
 use quorate_proto::keda::external_scaler_client::ExternalScalerClient;
 use quorate_proto::rpc::client::Client;
 use quorate_proto::v1;
 use quorate_proto::v1::access_client::AccessClient;
-use quorate_proto::v1::bulk_client::BulkClient;
-use quorate_proto::v1::cluster_client::ClusterClient;
 use quorate_proto::v1::links_client::LinksClient;
 use quorate_proto::v1::registry_client::RegistryClient;
 use quorate_proto::v1::ring_client::RingClient;
 use quorate_proto::v1::znodes_client::ZnodesClient;
-use tokio::time::Instant;
-use tonic::body::Body;
-use tonic::client::GrpcService;
-use tonic::codec::CompressionEncoding;
-use tonic::codegen::{Body as HttpBody, StdError};
-use tonic::metadata::{Ascii, MetadataValue};
-use tonic::service::Interceptor;
-use tonic::service::interceptor::InterceptedService;
-use tonic::transport::{Channel, Endpoint};
-use tonic::{Request, Status, Streaming};
+use tonic::transport::Endpoint;
+use tonic::{Status, Streaming};
 
-use crate::arguments::{ConsistencyArgument, DEFAULT_ENDPOINTS, GlobalArguments};
+use crate::arguments::{ConsistencyArgument, GlobalArguments};
 use crate::failure::{Failure, Outcome};
-use crate::output::human::now_ms;
 use crate::values::AuthArgument;
-
-/// Maximum size of a gRPC message, in bytes. Responses stay below this size, because members split long lists
-/// into several messages and because a node's data is limited in size.
-const MESSAGE_BYTES_MAX: usize = 128 << 20;
 
 /// A sessionless gRPC client that fails over between the configured endpoints.
 #[derive(Debug)]
 pub struct Api {
-    failover: Failover,
+    pub admin: Admin,
     tls: Option<TlsFiles>,
-    names: Vec<String>,
-    timeouts: Timeouts,
-    credentials: Vec<Credential>,
     consistency: ConsistencyArgument,
-    wire: WireOptions,
     /// The highest zxid seen in any response.
     seen: Zxid,
-    /// The cluster time in Unix milliseconds, and the local instant at which it was fetched.
-    time: Option<(i64, Instant)>,
-}
-
-/// A client for the `Cluster` administration service.
-pub type AdminClient = ClusterClient<InterceptedService<Channel, Authorization>>;
-
-/// A connection to a member that adds credentials to each call.
-type Authorized = InterceptedService<Channel, Authorization>;
-
-/// An interceptor that adds credentials to each call as `authorization` headers.
-#[derive(Clone)]
-pub struct Authorization(Vec<MetadataValue<Ascii>>);
-
-impl Interceptor for Authorization {
-    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        for value in &self.0 {
-            request.metadata_mut().append("authorization", value.clone());
-        }
-        Ok(request)
-    }
-}
-
-/// Transport options shared by all gRPC clients.
-#[derive(Clone, Copy, Debug)]
-struct WireOptions {
-    compression: Option<CompressionEncoding>,
-}
-
-impl WireOptions {
-    fn of(global: &GlobalArguments) -> WireOptions {
-        let gzip = global.gzip.then_some(CompressionEncoding::Gzip);
-        WireOptions { compression: global.zstd.then_some(CompressionEncoding::Zstd).or(gzip) }
-    }
-
-    /// Applies the message size limit and the selected compression to `client`.
-    fn client<K, T>(self, client: Client<K, T>) -> Client<K, T>
-    where
-        T: GrpcService<Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: HttpBody<Data = Bytes> + Send + 'static,
-        <T::ResponseBody as HttpBody>::Error: Into<StdError> + Send,
-    {
-        let client =
-            client.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX);
-        match self.compression {
-            Some(encoding) => client.send_compressed(encoding).accept_compressed(encoding),
-            None => client,
-        }
-    }
 }
 
 impl Api {
@@ -124,23 +52,14 @@ impl Api {
             endpoint(name, tls.as_ref())?;
         }
         let names: Vec<String> = names.into_iter().map(Into::into).collect();
-        let failover = builder(&names, tls.as_ref()).failover();
-        Ok(Api {
-            failover: failover.map_err(|error| Failure::from_client(&error, ""))?,
-            tls,
-            names,
-            timeouts: Timeouts::new(global.timeout),
-            credentials: global.auth.iter().map(|auth| auth.0.reloaded()).collect(),
-            consistency: global.consistency,
-            wire: WireOptions::of(global),
-            seen: Zxid(0),
-            time: None,
-        })
+        let admin = with_call_options(builder(&names, tls.as_ref()), global).admin(global.timeout);
+        let admin = admin.map_err(|error| Failure::from_client(&error, ""))?;
+        Ok(Api { admin, tls, consistency: global.consistency, seen: Zxid(0) })
     }
 
     /// Returns the endpoints as the user specified them.
     pub fn names(&self) -> Vec<String> {
-        self.names.clone()
+        self.admin.endpoints().to_vec()
     }
 
     /// Returns an endpoint for the single member at the client address `address`.
@@ -150,45 +69,7 @@ impl Api {
 
     /// Returns an SDK client builder with the configured endpoints and TLS files.
     pub fn builder(&self) -> ClientBuilder {
-        builder(&self.names, self.tls.as_ref())
-    }
-
-    /// Raises the timeout of later calls to at least `timeout`, for operations that block on the server.
-    pub fn extend_timeout(&mut self, timeout: Duration) {
-        if timeout > self.timeouts.total {
-            self.timeouts = Timeouts { total: timeout, attempt: timeout / 2 };
-        }
-    }
-
-    /// Fails if no member can be reached within the timeout.
-    pub async fn check_reachable(&mut self) -> Outcome {
-        let connection = self.failover.connection(self.timeouts.total).await;
-        connection.map(drop).map_err(|error| self.unreachable(error))
-    }
-
-    /// Finds an up-to-date member: one that completes a `sync`, which requires a quorum. Returns the
-    /// connection to that member and its last zxid.
-    pub async fn current_member(&mut self) -> Outcome<(Connection, Zxid)> {
-        self.call_member(Call::Read, "", Api::accounts, async |member, _| {
-            member.sync().await.map(|zxid| (member, zxid))
-        })
-        .await
-    }
-
-    /// Returns all members that respond, with or without a quorum.
-    pub async fn all_members(&self) -> Vec<Connection> {
-        self.failover.connect_all().await
-    }
-
-    /// Makes later calls prefer members other than `member`. Call this after a stream from `member` has
-    /// failed.
-    pub fn abandon(&mut self, member: &Connection) {
-        self.failover.abandon(member);
-    }
-
-    /// Returns an administration client for one member.
-    pub fn admin_client(&self, member: &Connection) -> AdminClient {
-        self.wire.client(ClusterClient::with_interceptor(member.channel(), self.authorization()))
+        builder(self.admin.endpoints(), self.tls.as_ref())
     }
 
     /// Opens a node watch stream and returns it with the member that serves it.
@@ -196,13 +77,13 @@ impl Api {
         &mut self,
         request: &v1::WatchRequest,
     ) -> Outcome<(Connection, Streaming<v1::WatchResponse>)> {
-        let wire = self.wire;
-        self.call_member(Call::Read, &request.path, Api::accounts, async |member, accounts| {
-            let client = ZnodesClient::with_interceptor(member.channel(), accounts);
-            let stream = wire.client(client).watch(request.clone()).await?;
-            Ok((member, stream.into_inner()))
-        })
-        .await
+        let open = async |member, mut client: ZnodesClient<Authorized>| {
+            Ok((member, client.watch(request.clone()).await?.into_inner()))
+        };
+        self.admin
+            .call(Call::Read, Headers::Accounts, open)
+            .await
+            .map_err(|error| about(&request.path, error))
     }
 
     /// Opens a service watch stream and returns it with the member that serves it.
@@ -210,31 +91,21 @@ impl Api {
         &mut self,
         request: &v1::WatchServiceRequest,
     ) -> Outcome<(Connection, Streaming<v1::WatchServiceResponse>)> {
-        let wire = self.wire;
-        self.call_member(Call::Read, "", Api::accounts, async |member, accounts| {
-            let mut client = wire.client(RegistryClient::with_interceptor(member.channel(), accounts));
+        let open = async |member, mut client: RegistryClient<Authorized>| {
             Ok((member, client.watch_service(request.clone()).await?.into_inner()))
-        })
-        .await
+        };
+        Ok(self.admin.call(Call::Read, Headers::Accounts, open).await?)
     }
 
-    /// Adds a credential that is sent with all later calls.
-    pub fn add_credential(&mut self, auth: &AuthArgument) {
-        self.credentials.push(auth.0.clone());
-    }
-
-    /// Returns the credentials to put into a request. Renewable accounts go only into its headers, which a retry
-    /// can replace.
+    /// Returns the credentials to put into a request.
     pub fn credentials(&self) -> Vec<v1::Credential> {
-        let fixed = self.credentials.iter().filter(|own| !(own.is_renewable() && is_account(own.scheme())));
-        fixed.map(Into::into).collect()
+        self.admin.request_credentials()
     }
 
     /// Returns whether to reopen a stream that has ended with `failure`. Opening it renews the credentials, or
     /// fails for good.
     pub fn may_reopen(&self, failure: &Failure) -> bool {
-        failure.is_unavailable()
-            || failure.is(ErrorKind::AuthFailed) && self.credentials.iter().any(Credential::is_renewable)
+        failure.is_unavailable() || failure.is(ErrorKind::AuthFailed) && self.admin.can_renew_credentials()
     }
 
     /// Returns the consistency level for reads. With `--consistency session`, the level requires the member
@@ -255,29 +126,7 @@ impl Api {
 
     /// Returns a new request id, which lets the cluster deduplicate retries of a write.
     pub async fn request_id(&mut self) -> Outcome<Option<v1::RequestId>> {
-        let mut nonce = [0; 16];
-        getrandom::fill(&mut nonce)
-            .map_err(|error| Failure::other(format!("cannot generate a random request id: {error}")))?;
-        let issued_at_ms = self.time_ms().await?;
-        Ok(Some(v1::RequestId { issued_at_ms, nonce: bytes::Bytes::copy_from_slice(&nonce) }))
-    }
-
-    /// Returns the cluster time in Unix milliseconds.
-    ///
-    /// The time comes from the cluster because the local clock may be wrong. It is fetched once and then
-    /// advanced locally. Members of release 0.1.0 have no `Time` RPC, so the local clock is used with them.
-    pub async fn time_ms(&mut self) -> Outcome<i64> {
-        if self.time.is_none() {
-            let fetched =
-                self.cluster(Call::Read, async |client| match client.time(v1::TimeRequest {}).await {
-                    Ok(response) => Ok(response.into_inner().time_ms),
-                    Err(status) if status.code() == tonic::Code::Unimplemented => Ok(now_ms()),
-                    Err(status) => Err(status),
-                });
-            self.time = Some((fetched.await?, Instant::now()));
-        }
-        let (time_ms, fetched) = self.time.unwrap_or((now_ms(), Instant::now()));
-        Ok(time_ms + i64::try_from(fetched.elapsed().as_millis()).unwrap_or(i64::MAX / 2))
+        Ok(Some(self.admin.request_id().await?))
     }
 
     /// Calls the `Znodes` service. `subject` is the path to name in error messages.
@@ -287,38 +136,7 @@ impl Api {
         subject: &str,
         send: impl AsyncFnMut(&mut ZnodesClient<Authorized>) -> Result<T, Status>,
     ) -> Outcome<T> {
-        self.call(call, subject, Api::accounts, send).await
-    }
-
-    /// Returns an interceptor that authenticates calls to the `Cluster` service, whose requests have no
-    /// credentials field.
-    pub fn authorization(&self) -> Authorization {
-        self.headers(|_| true)
-    }
-
-    /// Returns an interceptor that sends only the `user` and `token` credentials as headers.
-    ///
-    /// The request's own credentials field is not enough for these two schemes. Members accept user passwords
-    /// only in a header. A newly created token also needs the header to work on a member that has not yet
-    /// applied the token's creation.
-    fn accounts(&self) -> Authorization {
-        self.headers(is_account)
-    }
-
-    fn headers(&self, is_sent: impl Fn(&str) -> bool) -> Authorization {
-        let header = |own: &Credential| {
-            let credential = own.secret();
-            let text = match own.scheme() {
-                scheme if !is_sent(scheme) => return None,
-                "token" => format!("Bearer {}", String::from_utf8_lossy(credential)),
-                "user" => format!("Password {}", BASE64_STANDARD.encode(credential)),
-                _ => format!("Basic {}", BASE64_STANDARD.encode(credential)),
-            };
-            let mut value: MetadataValue<Ascii> = text.parse().ok()?;
-            value.set_sensitive(true);
-            Some(value)
-        };
-        Authorization(self.credentials.iter().filter_map(header).collect())
+        self.call(call, subject, Headers::Accounts, send).await
     }
 
     /// Calls the `Access` service.
@@ -327,25 +145,7 @@ impl Api {
         call: Call,
         send: impl AsyncFnMut(&mut AccessClient<Authorized>) -> Result<T, Status>,
     ) -> Outcome<T> {
-        self.call(call, "", Api::authorization, send).await
-    }
-
-    /// Calls the `Cluster` administration service.
-    pub async fn cluster<T>(
-        &mut self,
-        call: Call,
-        send: impl AsyncFnMut(&mut AdminClient) -> Result<T, Status>,
-    ) -> Outcome<T> {
-        self.call(call, "", Api::authorization, send).await
-    }
-
-    /// Calls the `Bulk` service.
-    pub async fn bulk<T>(
-        &mut self,
-        call: Call,
-        send: impl AsyncFnMut(&mut BulkClient<Authorized>) -> Result<T, Status>,
-    ) -> Outcome<T> {
-        self.call(call, "", Api::authorization, send).await
+        self.call(call, "", Headers::All, send).await
     }
 
     /// Calls the `Registry` service.
@@ -354,7 +154,7 @@ impl Api {
         call: Call,
         send: impl AsyncFnMut(&mut RegistryClient<Authorized>) -> Result<T, Status>,
     ) -> Outcome<T> {
-        self.call(call, "", Api::accounts, send).await
+        self.call(call, "", Headers::Accounts, send).await
     }
 
     /// Calls the `Links` service.
@@ -363,7 +163,7 @@ impl Api {
         call: Call,
         send: impl AsyncFnMut(&mut LinksClient<Authorized>) -> Result<T, Status>,
     ) -> Outcome<T> {
-        self.call(call, "", Api::accounts, send).await
+        self.call(call, "", Headers::Accounts, send).await
     }
 
     /// Calls the KEDA `ExternalScaler` service.
@@ -371,7 +171,7 @@ impl Api {
         &mut self,
         send: impl AsyncFnMut(&mut ExternalScalerClient<Authorized>) -> Result<T, Status>,
     ) -> Outcome<T> {
-        self.call(Call::Read, "", Api::authorization, send).await
+        self.call(Call::Read, "", Headers::All, send).await
     }
 
     /// Calls the `Ring` service.
@@ -379,68 +179,36 @@ impl Api {
         &mut self,
         send: impl AsyncFnMut(&mut RingClient<Authorized>) -> Result<T, Status>,
     ) -> Outcome<T> {
-        self.call(Call::Read, "", Api::accounts, send).await
+        self.call(Call::Read, "", Headers::Accounts, send).await
     }
 
     async fn call<K, T>(
         &mut self,
         call: Call,
         subject: &str,
-        headers: fn(&Api) -> Authorization,
+        headers: Headers,
         mut send: impl AsyncFnMut(&mut Client<K, Authorized>) -> Result<T, Status>,
     ) -> Outcome<T> {
-        let wire = self.wire;
-        self.call_member(call, subject, headers, async |member, headers| {
-            send(&mut wire.client(Client::with_interceptor(member.channel(), headers))).await
-        })
-        .await
+        let response = self.admin.call(call, headers, async |_, mut client| send(&mut client).await);
+        response.await.map_err(|error| about(subject, error))
     }
+}
 
-    /// Calls any member, and again if it rejects credentials whose files have been renewed.
-    async fn call_member<T>(
-        &mut self,
-        call: Call,
-        subject: &str,
-        headers: fn(&Api) -> Authorization,
-        mut send: impl AsyncFnMut(Connection, Authorization) -> Result<T, Status>,
-    ) -> Outcome<T> {
-        loop {
-            let headers = headers(self);
-            let attempt = async |member| send(member, headers.clone()).await;
-            let error = match self.failover.call(call, self.timeouts, attempt).await {
-                Ok(response) => return Ok(response),
-                Err(CallError::Unreachable(error)) => return Err(self.unreachable(error)),
-                Err(CallError::Failed(error)) => error,
-            };
-            if error.kind != ErrorKind::AuthFailed || !Credential::renew(&mut self.credentials).await {
-                return Err(Failure::from_cluster(&error, subject));
-            }
-        }
+/// Adds the compression and the credentials that the global options select.
+pub fn with_call_options(mut builder: ClientBuilder, global: &GlobalArguments) -> ClientBuilder {
+    if global.zstd {
+        builder = builder.zstd();
+    } else if global.gzip {
+        builder = builder.gzip();
     }
+    global.auth.iter().fold(builder, |builder, auth| builder.credential(auth.0.reloaded()))
+}
 
-    fn unreachable(&self, error: Unreachable) -> Failure {
-        match error.tls {
-            Some(reason) if quorate::tls::is_rejection(&reason) => {
-                Failure::from_cluster(&quorate_core::error::Error::new(ErrorKind::AuthFailed, reason), "")
-            }
-            Some(reason) => Failure::unavailable(format!("{}: {reason}", self.unreachable_failure())),
-            None => self.unreachable_failure(),
-        }
-    }
-
-    /// Returns the error to report when no endpoint is reachable.
-    pub fn unreachable_failure(&self) -> Failure {
-        let names = self.names.join(",");
-        let failure = Failure::unavailable(format!("cannot reach any member at {names}"));
-        if names == DEFAULT_ENDPOINTS {
-            failure.with_hint(
-                "start `quorated dev`, or select another cluster with --endpoints or QUORATE_ENDPOINTS",
-            )
-        } else {
-            failure.with_hint(
-                "check that the members are running and that --endpoints or QUORATE_ENDPOINTS lists their client addresses",
-            )
-        }
+/// Converts the error of a call about the path `subject`.
+fn about(subject: &str, error: admin::Error) -> Failure {
+    match error {
+        admin::Error::Rejected(error) => Failure::from_cluster(&error, subject),
+        other => other.into(),
     }
 }
 
@@ -453,10 +221,6 @@ pub fn stream_failure(status: &Status, subject: &str) -> Failure {
         error.kind = ErrorKind::Unavailable;
     }
     Failure::from_cluster(&error, subject)
-}
-
-fn is_account(scheme: &str) -> bool {
-    matches!(scheme, "user" | "token")
 }
 
 fn builder(names: &[String], tls: Option<&TlsFiles>) -> ClientBuilder {

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use quorate::{Client, ClientBuilder};
 
-use crate::api::Api;
+use crate::api::{Api, with_call_options};
 use crate::arguments::{GlobalArguments, TlsArguments};
 use crate::failure::{Failure, Outcome};
 use crate::output::Output;
@@ -67,7 +67,7 @@ impl Context {
             let authenticated = client.auth(auth.0.scheme(), auth.0.secret().to_vec()).await;
             authenticated.map_err(|error| Failure::from_client(&error, auth.0.scheme()))?;
         }
-        self.api.add_credential(&auth);
+        self.api.admin.add_credential(auth.0.clone());
         self.global.auth.push(auth);
         Ok(())
     }
@@ -90,17 +90,10 @@ impl Context {
     ) -> Outcome<Client> {
         // Check reachability first, because that gives a better error message when no member responds.
         let started = Instant::now();
-        self.duplicate()?.api.check_reachable().await?;
+        self.duplicate()?.api.admin.check_reachable().await?;
         let time_left = self.global.timeout.saturating_sub(started.elapsed()).max(self.global.timeout / 4);
-        let mut builder = configure(self.api.builder().connect_timeout(time_left));
-        if self.global.zstd {
-            builder = builder.zstd();
-        } else if self.global.gzip {
-            builder = builder.gzip();
-        }
-        for auth in &self.global.auth {
-            builder = builder.credential(auth.0.reloaded());
-        }
+        let builder =
+            with_call_options(configure(self.api.builder().connect_timeout(time_left)), &self.global);
         match builder.connect().await {
             Ok(client) => Ok(client),
             Err(quorate::Error::Connect(cause)) => {

@@ -5,10 +5,12 @@
 use std::fmt;
 use std::process::ExitCode;
 
+use quorate::admin;
+use quorate_backup::Cause;
 use quorate_core::error::ErrorKind;
 use serde_json::json;
 
-use crate::arguments::Format;
+use crate::arguments::{DEFAULT_ENDPOINTS, Format};
 use crate::output::human::block;
 use crate::output::style::Style;
 
@@ -193,6 +195,36 @@ impl From<std::io::Error> for Failure {
     }
 }
 
+impl From<admin::Error> for Failure {
+    fn from(error: admin::Error) -> Failure {
+        match &error {
+            admin::Error::Rejected(error) => Failure::from_cluster(error, ""),
+            admin::Error::Unreachable { tls: Some(_), .. } => Failure::unavailable(error.to_string()),
+            admin::Error::Unreachable { endpoints, .. } => {
+                Failure::unavailable(error.to_string()).with_hint(hint_of_endpoints(endpoints))
+            }
+            _ => Failure::other(error.to_string()),
+        }
+    }
+}
+
+impl From<quorate_backup::Error> for Failure {
+    fn from(quorate_backup::Error { cause, hint }: quorate_backup::Error) -> Failure {
+        let failure = match *cause {
+            Cause::Usage(message) => Failure::usage(message),
+            Cause::NotFound(message) => Failure::not_found(message),
+            Cause::Conflict(message) => Failure::conflict(message),
+            Cause::Unavailable(message) => Failure::unavailable(message),
+            Cause::Other(message) => Failure::other(message),
+            Cause::Rejected { error, subject } => Failure::from_cluster(&error, &subject),
+            Cause::Client { error, subject } => Failure::from_client(&error, &subject),
+            Cause::Admin(error) => error.into(),
+            Cause::ClosedPipe => Failure::ClosedPipe,
+        };
+        hint.into_iter().fold(failure, Failure::with_hint)
+    }
+}
+
 /// Returns the exit code for an error kind.
 pub fn exit_code_of(kind: ErrorKind) -> u8 {
     use ErrorKind::*;
@@ -263,6 +295,14 @@ fn hint_of(kind: ErrorKind) -> Option<&'static str> {
         }
         _ => return None,
     })
+}
+
+fn hint_of_endpoints(unreachable: &[String]) -> &'static str {
+    if unreachable.join(",") == DEFAULT_ENDPOINTS {
+        "start `quorated dev`, or select another cluster with --endpoints or QUORATE_ENDPOINTS"
+    } else {
+        "check that the members are running and that --endpoints or QUORATE_ENDPOINTS lists their client addresses"
+    }
 }
 
 /// Returns a hint if `path` is malformed, regardless of the error that the cluster returned.

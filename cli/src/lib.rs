@@ -5,7 +5,7 @@
 //! needs a quorum, and administration must work even when the quorum is lost. Commands for ephemeral nodes,
 //! locks and elections open a session through the SDK.
 //!
-//! Backups, copies and migrations are libraries. [`libraries`] gives them connections, and [`reporter`] shows
+//! Backups, copies and migrations are libraries, and [`reporter`] shows
 //! their progress.
 
 mod api;
@@ -19,7 +19,6 @@ mod failure;
 mod fence;
 mod home;
 mod job;
-mod libraries;
 mod outage;
 mod output;
 pub mod parsers;

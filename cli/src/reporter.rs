@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use indicatif::ProgressBar;
 use parking_lot::Mutex;
-use quorate_tooling::{Error, Report};
+use quorate_backup::{Error, Report};
 use serde::Serialize;
 
 use crate::failure::{Failure, Outcome};

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use quorate_backup::Error;
 use quorate_core::id::Zxid;
 use quorate_core::operations::bulk::{BulkOperation, NodeImage};
-use quorate_tooling::Error;
 
 /// An administrator's connection to a cluster. Reads must be linearizable, and each request must take effect
 /// at most once.

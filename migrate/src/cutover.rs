@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_tooling::{Error, Report};
+use quorate_backup::{Error, Report};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::Cluster;

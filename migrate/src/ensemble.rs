@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr, TcpStream, ToSocketAddrs};
 use std::thread;
 use std::time::Duration;
 
-use quorate_tooling::Error;
+use quorate_backup::Error;
 use serde::{Deserialize, Serialize};
 
 /// A server that does not accept or refuse a connection within this time is unreachable.

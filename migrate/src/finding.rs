@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use quorate_tooling::Error;
+use quorate_backup::Error;
 use serde::{Deserialize, Serialize};
 
 /// The maximum number of examples in one finding.

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_tooling::{Error, Report};
+use quorate_backup::{Error, Report};
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::Cluster;

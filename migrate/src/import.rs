@@ -1,8 +1,8 @@
 //! Imports the data files of a stopped ZooKeeper server. Also reports the status of an unfinished migration,
 //! or aborts that migration.
 
+use quorate_backup::{Error, Report};
 use quorate_core::id::Zxid;
-use quorate_tooling::{Error, Report};
 use serde::Serialize;
 
 use crate::cluster::Cluster;

@@ -61,5 +61,6 @@ pub use finding::Finding;
 pub use follow::{FollowOptions, follow};
 pub use import::{ImportOptions, Summary, abort, import_files, status};
 pub use loader::{BulkApi, Loader};
+pub use quorate_backup::{Error, Report, Result};
 pub use record::{Phase, RECORD_PATH, Record};
 pub use replica::DigestCheck;

@@ -6,13 +6,14 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use quorate::admin::Admin;
+use quorate_backup::{Error, Result};
 use quorate_core::access::roles;
 use quorate_core::cluster::version::ClusterVersion;
 use quorate_core::error::{Error as Rejection, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::operations::bulk::{BulkOperation, NodeImage};
 use quorate_proto::v1;
-use quorate_tooling::{Error, Result};
 
 use crate::cluster::Cluster;
 use crate::record::RECORD_PATH;
@@ -44,6 +45,35 @@ pub trait BulkApi {
     /// Must add a request id, so that retries take effect once.
     async fn write(&mut self, request: v1::BulkWriteRequest) -> Result<v1::BulkWriteResponse>;
     async fn list_sessions(&mut self) -> Result<v1::ListSessionsResponse>;
+}
+
+impl BulkApi for Admin {
+    fn extend_timeout(&mut self, timeout: Duration) {
+        Admin::extend_timeout(self, timeout);
+    }
+
+    async fn describe(&mut self) -> Result<v1::DescribeBulkResponse> {
+        Ok(self.describe_bulk().await?)
+    }
+
+    async fn read(&mut self, request: &v1::BulkReadRequest) -> Result<v1::BulkReadResponse> {
+        Ok(self.bulk_read(request.clone()).await?)
+    }
+
+    async fn list_deletions(
+        &mut self,
+        request: &v1::ListDeletionsRequest,
+    ) -> Result<v1::ListDeletionsResponse> {
+        Ok(Admin::list_deletions(self, request.clone()).await?)
+    }
+
+    async fn write(&mut self, request: v1::BulkWriteRequest) -> Result<v1::BulkWriteResponse> {
+        Ok(self.bulk_write(request).await?)
+    }
+
+    async fn list_sessions(&mut self) -> Result<v1::ListSessionsResponse> {
+        Ok(Admin::list_sessions(self).await?)
+    }
 }
 
 /// Reads nodes with their metadata, and writes them in batches, in the order in which they were pushed.

@@ -8,12 +8,12 @@
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
+use quorate_backup::{Error, Report};
 use quorate_core::access::acl::AclEntry;
 use quorate_core::error::ErrorKind;
 use quorate_core::id::{SessionId, Zxid};
 use quorate_core::operations::bulk::{BulkOperation, NodeImage};
 use quorate_core::tree::path::{CONFIG_PATH, is_reserved, is_within};
-use quorate_tooling::{Error, Report};
 
 use crate::cluster::Cluster;
 use crate::password::password_of;
@@ -296,7 +296,7 @@ impl<'a, C: Cluster> Target<'a, C> {
     }
 
     async fn write_record(&mut self) -> Result<(), Error> {
-        self.record.updated_ms = quorate_tooling::now_ms();
+        self.record.updated_ms = quorate_backup::now_ms();
         let data = serde_json::to_vec(&self.record).expect("the record has no maps");
         let version = self.version.wrapping_add(1);
         let (path, acl) = (RECORD_PATH.into(), AclEntry::open());

@@ -68,7 +68,7 @@ pub enum ServerError {
     DenyUnsupported,
     /// ZooKeeper's files cannot be imported, or contradict this member's.
     #[error("{}{}", .0, .0.hint.as_ref().map(|hint| format!("; {hint}")).unwrap_or_default())]
-    Migration(#[from] quorate_tooling::Error),
+    Migration(#[from] quorate_migrate::Error),
     /// The trace exporter cannot be started.
     #[error("cannot export traces to otlp_endpoint: {0}")]
     Traces(String),

@@ -8,16 +8,17 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate::admin::Admin;
 use quorate::failover::Connection;
 use quorate_core::error::ErrorKind;
 use quorate_proto::v1;
-use quorate_tooling::{Error, Result};
 
 use super::log_stream::next_part;
-use crate::cluster::{Cluster, respond};
+use crate::cluster::respond;
 use crate::load::load_segment;
 use crate::objects::ClusterIds;
 use crate::store::{Store, StoredObject};
+use crate::{Error, Result};
 
 /// How long to wait before requesting a member's status again, if its applied index is lower than the
 /// backup's last index. That can happen when a load balancer sends the status request to a lagging member.
@@ -68,12 +69,12 @@ impl Tail {
     pub async fn check(
         &self,
         store: &Store,
-        cluster: &impl Cluster,
+        cluster: &Admin,
         member: &Connection,
         status: &v1::StatusResponse,
     ) -> Result {
         check_status(&store.cluster(), status)?;
-        let mut client = cluster.admin_client(member);
+        let mut client = cluster.member_client(member);
         if status.applied_index < self.index {
             tokio::time::sleep(CATCH_UP_DELAY).await;
             let applied =

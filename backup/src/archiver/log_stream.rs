@@ -3,14 +3,15 @@
 
 use std::time::Duration;
 
+use quorate::admin::Admin;
 use quorate::failover::Connection;
 use quorate_core::error::ErrorKind;
 use quorate_proto::v1;
-use quorate_tooling::{Error, Result};
 use tokio::time::sleep;
 use tonic::Streaming;
 
-use crate::cluster::{Cluster, read_error, respond};
+use crate::cluster::{read_error, respond};
+use crate::{Error, Result};
 
 /// How often `backup run` checks that the member streaming the log to it still has a quorum. A partitioned
 /// member of an older release keeps the stream open, so without this check the backup would silently stall.
@@ -20,11 +21,11 @@ const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns a member that has just confirmed a quorum, and its status.
-pub async fn current_status(cluster: &mut impl Cluster) -> Result<(Connection, v1::StatusResponse)> {
-    let mut retries = cluster.endpoint_count();
+pub async fn current_status(cluster: &mut Admin) -> Result<(Connection, v1::StatusResponse)> {
+    let mut retries = cluster.endpoints().len();
     loop {
         let (member, _) = cluster.current_member().await?;
-        let mut client = cluster.admin_client(&member);
+        let mut client = cluster.member_client(&member);
         let failure = match respond(&member, cluster.timeout(), client.status(v1::StatusRequest {})).await {
             Ok(status) => return Ok((member, status)),
             // The status needs only the role `reader`, which the member's error names, but a backup needs more.

@@ -15,20 +15,21 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
+use quorate::admin::Admin;
 use quorate::failover::Backoff;
 use quorate::failover::Connection;
 use quorate_core::error::ErrorKind;
 use quorate_core::operations::batch::Batch;
 use quorate_core::text::human::{hex, size};
 use quorate_proto::v1;
-use quorate_tooling::{Error, Report, Result, now_ms};
 use serde::Serialize;
 use tokio::time::{Instant, sleep_until};
 
-use crate::cluster::{Cluster, respond};
+use crate::cluster::respond;
 use crate::objects::{ClusterIds, Entries, EntriesMeta, Object};
 use crate::ranges::{exact_time, gap_after_last_range};
 use crate::store::{Location, Store, StoredObject};
+use crate::{Error, Report, Result, now_ms};
 use continuity::{Tail, check_ids};
 use log_stream::{current_status, next_part, until_stale};
 
@@ -78,10 +79,10 @@ pub enum Event {
 }
 
 /// The state of a running backup.
-pub struct Archiver<'a, C> {
+pub struct Archiver<'a> {
     options: Options,
     store: Rc<Store>,
-    cluster: &'a mut C,
+    cluster: &'a mut Admin,
     report: &'a dyn Report,
     on_event: &'a dyn Fn(Event) -> Result,
     tail: Tail,
@@ -151,10 +152,10 @@ impl LastSnapshot {
     }
 }
 
-impl<'a, C: Cluster> Archiver<'a, C> {
+impl<'a> Archiver<'a> {
     /// Opens the backup of `cluster` at `location`, or starts a new one there.
     pub async fn open(
-        cluster: &'a mut C,
+        cluster: &'a mut Admin,
         location: Location,
         options: Options,
         report: &'a dyn Report,
@@ -202,7 +203,7 @@ impl<'a, C: Cluster> Archiver<'a, C> {
         let mut stop = std::pin::pin!(stop);
         // With --once, the command fails over at most once per endpoint, and then exits with an error instead of
         // waiting for the cluster.
-        let mut failovers_left = self.cluster.endpoint_count();
+        let mut failovers_left = self.cluster.endpoints().len();
         let mut backoff = Backoff::default();
         let ended = loop {
             let once = self.options.once;
@@ -216,7 +217,8 @@ impl<'a, C: Cluster> Archiver<'a, C> {
                 }
                 Err(failure) if failure.is_unavailable() && !once => failure,
                 Err(failure) if failure.is(ErrorKind::AuthFailed) && !once => {
-                    match self.cluster.authenticate().await {
+                    // Any call renews the credentials, if their files have changed.
+                    match self.cluster.status().await.map_err(Error::from) {
                         Err(denial) if !denial.is_unavailable() => break Err(denial),
                         _ => failure,
                     }
@@ -257,7 +259,7 @@ impl<'a, C: Cluster> Archiver<'a, C> {
             self.prune().await?;
         }
         let request = v1::LogRequest { from_index: *self.next.get_or_insert(status.applied_index + 1) };
-        let mut client = self.cluster.admin_client(&member);
+        let mut client = self.cluster.member_client(&member);
         let mut parts = match respond(&member, self.cluster.timeout(), client.log(request)).await {
             Ok(parts) => parts,
             Err(failure) => return self.interrupted(&member, failure).await,
@@ -266,7 +268,7 @@ impl<'a, C: Cluster> Archiver<'a, C> {
         let mut stale = std::pin::pin!(until_stale(&member));
         loop {
             if self.download.is_none() && self.is_snapshot_due() {
-                self.download = Some(self.begin_snapshot()?);
+                self.download = Some(self.begin_snapshot());
             }
             // With --once, finish as soon as the target index has been received. Waiting for another entry
             // could take up to a minute on an idle cluster.
@@ -400,13 +402,13 @@ impl<'a, C: Cluster> Archiver<'a, C> {
             cluster_id,
             unique_id: unique_id.unwrap_or_default(),
         };
-        match self.cluster.report_backup(request).await {
-            Ok(()) => {}
+        match self.cluster.report_backup(request).await.map_err(Error::from) {
+            Ok(_) => {}
             // A cluster that is low on disk space or memory rejects the report, but still needs its backup.
             Err(failure) if failure.is(ErrorKind::Overloaded) => {
                 let warning = format!(
                     "the backup is stored, but the cluster could not record it, so \
-                     `quorate cluster status` will not show it: {failure}"
+                     `quorate cluster status` will not show it: the cluster is overloaded: {failure}"
                 );
                 self.report.warn(&warning);
             }
@@ -432,9 +434,9 @@ impl<'a, C: Cluster> Archiver<'a, C> {
 
     /// Returns a future that downloads a snapshot into the backup. The log must keep streaming during the
     /// download, or else the member could purge the entries after the snapshot before they are archived.
-    fn begin_snapshot(&self) -> Result<SnapshotDownload<'a>> {
-        let (store, mut cluster) = (self.store.clone(), self.cluster.duplicate()?);
-        Ok(Box::pin(async move { snapshots::take(&store, &mut cluster).await }))
+    fn begin_snapshot(&self) -> SnapshotDownload<'a> {
+        let (store, mut cluster) = (self.store.clone(), self.cluster.duplicate());
+        Box::pin(async move { snapshots::take(&store, &mut cluster).await })
     }
 
     async fn finish_snapshot(&mut self, StoredObject { object, bytes }: StoredObject) -> Result {

@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use quorate_tooling::{Error, Result, Silent, now_ms};
+use quorate::admin::Admin;
 
 use super::continuity::{check_ids, check_status};
 use super::log_stream::current_status;
-use crate::cluster::Cluster;
 use crate::download;
 use crate::objects::{ClusterIds, Object};
 use crate::snapshot_file;
 use crate::store::{Store, StoredObject};
+use crate::{Error, Result, Silent, now_ms};
 
 /// Downloads a snapshot, checks that it is intact and of the backup's cluster, and stores it.
-pub async fn take(store: &Store, cluster: &mut impl Cluster) -> Result<StoredObject> {
+pub async fn take(store: &Store, cluster: &mut Admin) -> Result<StoredObject> {
     let mut partial = store.begin()?;
     let saved = download::current(cluster, &mut partial, &Silent).await?;
     let path = partial.path().to_owned();

@@ -20,11 +20,11 @@ use object_store::{
     ClientConfigKey, Error as StoreError, GetOptions, GetRange, ObjectStore, ObjectStoreExt, PutMode,
     RetryConfig, WriteMultipart,
 };
-use quorate_tooling::{Error, Result};
 
 use super::response::{Response, root_cause};
 use crate::objects::Archive;
 use crate::partial_file::PartialFile;
+use crate::{Error, Result};
 
 /// The part size of multipart uploads, in bytes. S3 allows at most 10,000 parts.
 const PART_BYTES: usize = 8 << 20;

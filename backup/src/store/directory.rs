@@ -5,10 +5,10 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use quorate_tooling::{Error, Result};
 
 use crate::objects::{Archive, Object};
 use crate::partial_file::PartialFile;
+use crate::{Error, Result};
 
 /// The directory that mkfs creates on a new file system. It does not count as content.
 pub const LOST_AND_FOUND: &str = "lost+found";

@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-use quorate_tooling::{Error, Result};
+use crate::{Error, Result};
 
 /// Where a backup is stored.
 #[derive(Debug, PartialEq, Eq)]
@@ -66,7 +66,7 @@ mod tests {
             ["gs://b", "https://h/b", "file:///b", "s3:/b", "s3:b", " s3://b", "s3://", "h:/b", "u@h:b", ""]
         {
             assert!(
-                matches!(*Location::parse(text).expect_err(text).cause, quorate_tooling::Cause::Usage(_)),
+                matches!(*Location::parse(text).expect_err(text).cause, crate::Cause::Usage(_)),
                 "{text}"
             );
         }

@@ -3,7 +3,7 @@
 //! `object_store` has typed errors for only some statuses of some requests: a denied listing, for example, is a
 //! generic error. The status and S3's error code are therefore taken from the message.
 
-use quorate_tooling::Error;
+use crate::Error;
 
 /// What is known about a failed request.
 pub struct Response {

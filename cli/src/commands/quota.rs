@@ -11,7 +11,6 @@ use serde::Serialize;
 use super::config::read;
 use super::create::{create, create_parents};
 use super::set::set;
-use crate::api::Call;
 use crate::context::Context;
 use crate::failure::{Failure, NOT_FOUND, Outcome};
 use crate::output::human::size;
@@ -193,11 +192,7 @@ async fn put(context: &mut Context, path: &str, text: String) -> Outcome {
 }
 
 async fn list(context: &mut Context) -> Outcome {
-    let response = context
-        .api
-        .cluster(Call::Read, async |client| client.list_quotas(v1::ListQuotasRequest {}).await)
-        .await?
-        .into_inner();
+    let response = context.api.admin.list_quotas().await?;
     // A cluster that enforces a quota on `/` counts at least the root itself.
     let is_uncounted =
         |quota: &v1::QuotaUse| quota.path == "/" && quota.kind == "nodes" && quota.used == Some(0);

@@ -5,7 +5,6 @@ use quorate_core::id::SessionId;
 use quorate_proto::v1;
 use serde::Serialize;
 
-use crate::api::Call;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::human::duration;
@@ -59,12 +58,7 @@ pub async fn run(arguments: SessionArguments, context: &mut Context) -> Outcome 
 }
 
 async fn list(context: &mut Context) -> Outcome {
-    let request = v1::ListSessionsRequest {};
-    let response = context
-        .api
-        .cluster(Call::Read, async |client| client.list_sessions(request).await)
-        .await?
-        .into_inner();
+    let response = context.api.admin.list_sessions().await?;
     let session = |session: v1::SessionInfo| SessionJson {
         id: SessionId(session.session_id).to_string(),
         member: session.member_id,
@@ -93,9 +87,9 @@ async fn list(context: &mut Context) -> Outcome {
 
 async fn close(context: &mut Context, id: SessionId) -> Outcome {
     let request = v1::CloseSessionRequest { session_id: id.0 };
-    let response = context.api.cluster(Call::Write, async |client| client.close_session(request).await);
-    let zxid = match response.await {
-        Ok(response) => response.into_inner().zxid,
+    let response = context.api.admin.close_session(request);
+    let zxid = match response.await.map_err(Failure::from) {
+        Ok(response) => response.zxid,
         Err(Failure::Message { kind: "session_expired", .. }) => {
             return Err(Failure::not_found(format!("no such session: {id}")));
         }

@@ -157,7 +157,7 @@ pub async fn run(arguments: WatchArguments, context: &mut Context) -> Outcome {
         if has_started && failure.is(ErrorKind::WatchGap) {
             missed = Some(position.take());
         } else if context.api.may_reopen(&failure) {
-            context.api.abandon(&member);
+            context.api.admin.abandon(&member);
             outage.begin(&context.output, &failure);
             outage.pause().await;
         } else {

@@ -1,10 +1,10 @@
 //! Formats times, sizes and data for human-readable output. Control characters in stored data are escaped, so
 //! they never reach a terminal.
 
+pub use quorate_backup::now_ms;
 use quorate_core::id::Timestamp;
 pub use quorate_core::text::human::{duration, size};
 use quorate_core::text::{escape, escape_bytes};
-pub use quorate_tooling::now_ms;
 
 /// Formats a timestamp with its age, as in "2026-11-21 08:46:54 UTC (3m 20s ago)".
 pub fn time(at: Timestamp, now_ms: i64) -> String {

@@ -37,7 +37,7 @@ pub async fn run(context: &mut Context) -> Outcome {
     let is_interactive = std::io::stdin().is_terminal();
     context.is_shell = true;
     if is_interactive {
-        context.api.check_reachable().await?;
+        context.api.admin.check_reachable().await?;
         context
             .output
             .note("Type `help` to list the commands. Use Tab to complete, and exit or Ctrl-D to leave.");

@@ -8,19 +8,19 @@ mod output;
 
 use std::path::PathBuf;
 
+use quorate::admin::Admin;
 use quorate_backup::destination::Destination;
-use quorate_backup::{download, snapshot_file};
+use quorate_backup::{Error, Report, Result, download, snapshot_file};
 use quorate_core::id::Zxid;
 use quorate_core::operations::bulk::{BulkOperation, RETIREMENT_MARK, ZXID_MAX};
 use quorate_core::state::State;
-use quorate_tooling::{Error, Report, Result};
 use serde::Serialize;
 
 use self::contents::Contents;
 use self::output::Output;
 use crate::in_place::Directory;
 use crate::replica::epoch_of;
-use crate::{BulkApi, Cluster, Finding, Loader};
+use crate::{Cluster, Finding, Loader};
 
 /// The options of the way back.
 #[derive(Clone, Debug, Default)]
@@ -52,17 +52,13 @@ pub struct Written {
 /// # Errors
 /// Checks the state, the options and the directory before it retires the cluster. After a later failure, a
 /// second call continues.
-pub async fn from_cluster(
-    cluster: &mut impl quorate_backup::Cluster,
-    api: impl BulkApi,
-    options: &Options,
-    report: &dyn Report,
-) -> Result<Written> {
+pub async fn from_cluster(admin: Admin, options: &Options, report: &dyn Report) -> Result<Written> {
     let output = Output::open(options)?;
+    let mut reader = admin.duplicate();
     let mut download = async || -> Result<State> {
         let path = output.scratch_file();
         let mut destination = Destination::file(path.clone())?;
-        download::newest(cluster, &mut destination, report).await?;
+        download::newest(&mut reader, &mut destination, report).await?;
         destination.finish()?;
         let snapshot = snapshot_file::read(&path);
         std::fs::remove_file(&path).map_err(|error| Error::in_file(&path, error))?;
@@ -80,7 +76,7 @@ pub async fn from_cluster(
         }
         drop(state);
         // The snapshot decides, because the response may be lost, or another host may have been first.
-        let retired = retire(&mut Loader::connect(api).await?).await;
+        let retired = retire(&mut Loader::connect(admin).await?).await;
         state = download().await?;
         if !state.cluster().is_retired() {
             retired?;

@@ -6,8 +6,8 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use quorate_backup::{Error, Result};
 use quorate_core::cluster::ClusterRecord;
-use quorate_tooling::{Error, Result};
 
 use super::Options;
 use super::contents::Contents;
@@ -39,7 +39,7 @@ impl Output {
                 Error::usage(format!("--data-dir {} is not a directory", directory.data_dir.display()));
             return Err(error.with_hint("pass the dataDir of zoo.cfg, or create it for a new server"));
         }
-        let name = format!("{VERSION_DIR}.new-{}-{}", quorate_tooling::now_ms(), std::process::id());
+        let name = format!("{VERSION_DIR}.new-{}-{}", quorate_backup::now_ms(), std::process::id());
         for parent in directory.log_dir.iter().chain([&directory.data_dir]) {
             let probe = parent.ancestors().find(|path| path.exists()).unwrap_or(Path::new(".")).join(&name);
             let probed = fs::create_dir(&probe).and_then(|()| fs::remove_dir(&probe));

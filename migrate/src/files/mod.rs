@@ -12,7 +12,7 @@ use std::io::ErrorKind::NotFound;
 use std::io::Seek;
 use std::path::{Path, PathBuf};
 
-use quorate_tooling::{Error, Report};
+use quorate_backup::{Error, Report};
 use serde::{Deserialize, Serialize};
 
 use self::log::{LogEntry, LogReader};

@@ -6,7 +6,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use quorate_tooling::{Error, Result};
+use quorate_backup::{Error, Result};
 use serde::{Deserialize, Serialize};
 
 use super::Plan;

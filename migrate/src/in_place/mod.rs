@@ -10,13 +10,13 @@
 pub(crate) mod directory;
 mod plan;
 
+use quorate_backup::{Error, Report, Result};
 use quorate_core::access::roles::is_admin_only;
 use quorate_core::cluster::version::NEWEST_VERSION;
 use quorate_core::operations::bulk::NodeKind;
 use quorate_core::state::State;
 use quorate_core::tree::path::is_within;
 use quorate_proto::v1::DescribeBulkResponse;
-use quorate_tooling::{Error, Report, Result};
 
 pub use self::directory::{Directory, Marker, RETIRED_ID_FILE, Stage};
 pub use self::plan::{Condition, Plan, choose};

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_tooling::{Error, Result};
+use quorate_backup::{Error, Result};
 use serde::{Deserialize, Serialize};
 
 use crate::Finding;

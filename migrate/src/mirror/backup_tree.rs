@@ -1,11 +1,11 @@
 //! A read-only tree restored from a backup.
 
 use quorate::ErrorKind;
+use quorate_backup::{Error, Result};
 use quorate_core::access::acl::Identity;
 use quorate_core::operations::reply::{Child, ReadResult};
 use quorate_core::operations::request::ReadRequest;
 use quorate_core::state::{Caller, State};
-use quorate_tooling::{Error, Result};
 
 use super::tree_handle::Node;
 

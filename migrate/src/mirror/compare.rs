@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use quorate_backup::{Error, Result};
 use quorate_core::tree::path::join;
-use quorate_tooling::{Error, Result};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::copy::is_user_path;

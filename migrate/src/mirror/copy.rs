@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, HashSet, VecDeque};
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use quorate_backup::{Error, Report, Result};
 use quorate_core::tree::path::{join, parent};
 use quorate_core::watches::change::EventKind;
-use quorate_tooling::{Error, Report, Result};
 use serde::Serialize;
 
 use super::tree_handle::{Ancestor, TreeHandle};
@@ -231,7 +231,7 @@ async fn remove_all(target: &TreeHandle<'_>, mut unread: Vec<String>, copied: &m
 
 #[cfg(test)]
 mod tests {
-    use quorate_tooling::Silent;
+    use quorate_backup::Silent;
 
     use super::super::compare::compare;
     use super::super::memory::MemoryTree;

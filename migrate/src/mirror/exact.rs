@@ -1,10 +1,10 @@
 //! The shared steps of an exact copy, which preserves node metadata as well as data and ACLs. The steps are
 //! to read the target, apply a [`Plan`] with bulk writes, and report any remaining differences.
 
+use quorate_backup::{Error, Report, Result};
 use quorate_core::error::Error as Rejection;
 use quorate_core::operations::bulk::BulkOperation;
 use quorate_core::tree::path::is_within;
-use quorate_tooling::{Error, Report, Result};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::copy::is_user_path;

@@ -10,8 +10,8 @@ use std::pin::pin;
 use std::time::Duration;
 
 use quorate::failover::Backoff;
+use quorate_backup::{Error, Report, Result};
 use quorate_core::watches::change::EventKind;
-use quorate_tooling::{Error, Report, Result};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::compare::paths_of;
@@ -178,7 +178,7 @@ async fn copy_pending(
 
 #[cfg(test)]
 mod tests {
-    use quorate_tooling::Silent;
+    use quorate_backup::Silent;
 
     use super::super::memory::MemoryTree;
     use super::*;

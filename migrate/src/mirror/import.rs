@@ -7,11 +7,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_backup::{Error, Report, Result};
 use quorate_core::error::{Error as Rejection, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::operations::bulk::{BulkOperation, IMPORTS_MAX};
 use quorate_core::tree::path::{is_within, parent};
-use quorate_tooling::{Error, Report, Result};
 
 use super::copy::{SYSTEM_ROOT, is_user_path};
 use super::exact::{self, Target};

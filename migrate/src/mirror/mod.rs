@@ -31,11 +31,11 @@ mod system_nodes;
 mod tree_handle;
 mod zookeeper_source;
 
+use quorate_backup::{Error, Result};
 use quorate_core::access::tenants::QUOTA_ROOT;
 use quorate_core::error::ErrorKind;
 use quorate_core::state::State;
 use quorate_core::tree::path::is_within;
-use quorate_tooling::{Error, Result};
 
 use crate::loader::{BulkApi, Loader};
 use crate::zookeeper::{self, KEEPER_ROOT, has_keeper_nodes};
@@ -57,12 +57,15 @@ pub enum Destination<A> {
 
 impl<A: BulkApi> Destination<A> {
     /// Uses bulk writes if the cluster allows them, and opens `session` otherwise.
-    pub async fn connect(api: A, session: impl Future<Output = Result<quorate::Client>>) -> Result<Self> {
+    pub async fn connect<E: From<Error>>(
+        api: A,
+        session: impl Future<Output = Result<quorate::Client, E>>,
+    ) -> Result<Self, E> {
         let reason = match Loader::connect(api).await {
             Ok(loader) => return Ok(Destination::Exact(Box::new(loader))),
             Err(error) if error.is(ErrorKind::Unimplemented) => Unsupported::ClusterVersion,
             Err(error) if error.is(ErrorKind::NoAuth) => Unsupported::Role,
-            Err(error) => return Err(error),
+            Err(error) => return Err(error.into()),
         };
         Ok(Destination::Plain(session.await?, reason))
     }

@@ -1,7 +1,7 @@
 //! What a copy reports: what it cannot copy, the changes of a dry run, and the result.
 
+use quorate_backup::Report;
 use quorate_core::text::escape;
-use quorate_tooling::Report;
 use serde::Serialize;
 
 use super::copy::CopyStats;

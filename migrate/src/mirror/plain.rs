@@ -1,9 +1,9 @@
 //! Copies data and ACLs with ordinary writes. Exports work this way, and so do imports and restores when an
 //! [exact] copy is not possible.
 
+use quorate_backup::Result;
 use quorate_core::cluster::version::{ClusterVersion, NEWEST_VERSION};
 use quorate_core::tree::path::parent;
-use quorate_tooling::Result;
 
 use super::exact::{self, Unsupported};
 use super::outcome::{self, Copied, Summary};

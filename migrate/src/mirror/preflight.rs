@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 
 use quorate::{AclEntry, Client, Identity, Permissions};
+use quorate_backup::{Error, Result};
 use quorate_core::access::acl;
 use quorate_core::access::roles;
 use quorate_core::cluster::version::ClusterVersion;
 use quorate_core::error::{Error as Rejection, ErrorKind};
 use quorate_core::tree::path::parent;
-use quorate_tooling::{Error, Result};
 
 use super::compare::read_tree;
 use super::outcome::{Action, Change};

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use quorate_tooling::Report;
+use quorate_backup::Report;
 use tokio::sync::oneshot;
 
 use super::copy::CopyStats;

@@ -1,12 +1,12 @@
 //! Restores a subtree exactly: with its Stats, sequence counters, kinds and ACLs.
 
+use quorate_backup::Result;
 use quorate_core::access::tenants::QUOTA_ROOT;
 use quorate_core::id::Zxid;
 use quorate_core::operations::bulk::{NodeImage, later, next_version, sequence_of};
 use quorate_core::state::State;
 use quorate_core::tree::path::{self, is_within};
 use quorate_core::tree::znode::Stat;
-use quorate_tooling::Result;
 
 use super::copy::SYSTEM_ROOT;
 use super::exact::{self, Target};

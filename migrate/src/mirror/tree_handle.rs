@@ -7,9 +7,9 @@ use std::future::IntoFuture;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use quorate::{AclEntry, ErrorKind};
+use quorate_backup::{Error, Result};
 use quorate_core::state::State;
 use quorate_core::tree::path::{last_name, parent};
-use quorate_tooling::{Error, Result};
 
 use super::backup_tree::{BackupTree, read_only_error};
 #[cfg(test)]

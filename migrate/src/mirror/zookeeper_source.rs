@@ -2,11 +2,11 @@
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use quorate_backup::{Error, Report, Result, Silent};
 use quorate_core::access::acl::AclEntry;
 use quorate_core::error::{Error as Rejection, ErrorKind};
 use quorate_core::operations::bulk::NodeImage;
 use quorate_core::tree::path;
-use quorate_tooling::{Error, Report, Result, Silent};
 
 use super::copy::is_user_path;
 use super::plan::Nodes;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use quorate_tooling::{Error, Report};
+use quorate_backup::{Error, Report};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use self::protocol::{Connection, Interruption};

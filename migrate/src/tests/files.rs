@@ -1,12 +1,12 @@
 //! Imports of files: complete, damaged and interrupted.
 
+use quorate_backup::Error;
 use quorate_core::access::acl::AclEntry;
 use quorate_core::id::{MemberId, SessionId};
 use quorate_core::operations::bulk::NodeKind;
 use quorate_core::operations::command::{Create, Operation};
 use quorate_core::operations::reply::WriteResult;
 use quorate_core::tree::znode::CreateMode;
-use quorate_tooling::Error;
 
 use super::support::{Fixture, Memory, Warnings, bodies};
 use crate::target::Target;

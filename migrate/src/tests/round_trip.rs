@@ -1,11 +1,11 @@
 //! The choice of files for a move in place, and the way back.
 
+use quorate_backup::Silent;
 use quorate_core::access::acl::AclEntry;
 use quorate_core::id::Timestamp;
 use quorate_core::operations::bulk::{BulkOperation, BulkWrite, RETIREMENT_MARK};
 use quorate_core::operations::command::{Create, Operation};
 use quorate_core::tree::znode::CreateMode;
-use quorate_tooling::Silent;
 use tempfile::TempDir;
 
 use super::support::{Fixture, Memory};

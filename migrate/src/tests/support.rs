@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use parking_lot::Mutex;
+use quorate_backup::{Error, Report};
 use quorate_core::error::Error as CoreError;
 use quorate_core::id::{MemberId, Zxid};
 use quorate_core::operations::bulk::{self, BulkOperation, BulkWrite, NodeImage, NodeKind};
@@ -15,7 +16,6 @@ use quorate_core::operations::command::{Command, EntryHeader, Operation, Origin}
 use quorate_core::operations::reply::WriteResult;
 use quorate_core::operations::reserve::{self, Shortage, Source};
 use quorate_core::state::{CommandOutcome, State, StateLoader};
-use quorate_tooling::{Error, Report};
 use tempfile::TempDir;
 
 use crate::Cluster;

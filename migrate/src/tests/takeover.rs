@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
+use quorate_backup::Error;
 use quorate_proto::zookeeper::jute::{put_buffer, put_string};
-use quorate_tooling::Error;
 use tokio::time::{sleep, timeout};
 
 use super::support::{Fixture, Memory, Warnings, bodies};

@@ -4,8 +4,8 @@ use std::fmt::{self, Display};
 use std::path::Path;
 use std::sync::Arc;
 
+use quorate_backup::{Error, Result};
 use quorate_core::text::pem::{CERTIFICATE, PRIVATE_KEY, diagnose};
-use quorate_tooling::{Error, Result};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};

@@ -22,8 +22,7 @@ pub mod registrar;
 pub mod reports;
 pub mod restore_grace;
 
-use std::sync::Mutex;
-
+use parking_lot::Mutex;
 use quorate_coordination::Coordinator;
 use quorate_core::registry::ServiceName;
 use quorate_runtime::opaque::Opaque;

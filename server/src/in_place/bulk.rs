@@ -12,10 +12,9 @@ use quorate_core::operations::command::{Operation, RequestId};
 use quorate_core::operations::request::Consistency;
 use quorate_core::state::State;
 use quorate_frontends::Backend;
-use quorate_migrate::BulkApi;
+use quorate_migrate::{BulkApi, Error, Result};
 use quorate_proto::v1;
 use quorate_runtime::environment::Environment;
-use quorate_tooling::{Error, Result};
 
 /// The limits of one read, during which the state is locked.
 const PAGE_NODES: usize = 2_000;

@@ -5,11 +5,10 @@ use std::path::Path;
 
 use parking_lot::Mutex;
 use quorate_coordination::limits::Limits;
-use quorate_migrate::Finding;
 use quorate_migrate::in_place::{Condition, Source};
+use quorate_migrate::{Finding, Report};
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
-use quorate_tooling::Report;
 use quorate_transport::security::AdminAccess;
 use rustix::fs::{Access, access};
 

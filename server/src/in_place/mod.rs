@@ -8,13 +8,12 @@ mod progress;
 mod survey;
 
 use quorate_frontends::Backend;
-use quorate_migrate::Loader;
 use quorate_migrate::in_place::{Directory, History, Loaded, Marker, Plan, Source, Stage, is_complete};
+use quorate_migrate::{Error, Loader, Report, Result};
 use quorate_runtime::backoff::Backoff;
 use quorate_runtime::threads::blocking_io;
 use quorate_storage::bootstrap_file;
 use quorate_storage::files::DiskFiles;
-use quorate_tooling::{Error, Report, Result};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 

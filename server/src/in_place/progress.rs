@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use quorate_tooling::Report;
+use quorate_migrate::Report;
 use quorate_transport::peer::PeerSwitch;
 
 const LOG_INTERVAL: Duration = Duration::from_secs(2);

@@ -10,8 +10,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate_consensus::config::ReplicaConfig;
 use quorate_migrate::in_place::{Condition, Plan, Source, choose};
+use quorate_migrate::{Error, Result};
 use quorate_runtime::backoff::Backoff;
-use quorate_tooling::{Error, Result};
 use quorate_transport::peer::{PeerError, PeerSwitch};
 use serde::{Deserialize, Serialize};
 

@@ -4,7 +4,6 @@ use clap::Args;
 use quorate_core::error::ErrorKind;
 use quorate_proto::v1;
 
-use crate::api::Call;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 
@@ -19,9 +18,8 @@ pub struct RetireArguments {
 
 pub async fn run(RetireArguments { name }: RetireArguments, context: &mut Context) -> Outcome {
     let request = v1::RetireBackupRequest { name: name.clone() };
-    let retired =
-        context.api.cluster(Call::Write, async |client| client.retire_backup(request.clone()).await);
-    retired.await.map_err(|failure| match failure.is(ErrorKind::NoNode) {
+    let retired = context.api.admin.retire_backup(request);
+    retired.await.map_err(Failure::from).map_err(|failure| match failure.is(ErrorKind::NoNode) {
         true => Failure::not_found(format!("no backup is registered as {name}"))
             .with_hint("`quorate cluster status` lists the backups"),
         false => failure,

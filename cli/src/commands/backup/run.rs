@@ -5,10 +5,11 @@ use std::time::Duration;
 use clap::Args;
 use quorate_backup::archiver::{Archiver, Event, Options};
 use quorate_backup::ranges::exact_time;
+use quorate_backup::{Cause, Error};
 
 use super::location;
 use crate::context::Context;
-use crate::failure::Outcome;
+use crate::failure::{Failure, Outcome};
 use crate::job::Signals;
 use crate::output::human::{duration, size};
 use crate::output::style::Style;
@@ -53,9 +54,14 @@ pub async fn run(arguments: RunArguments, context: &mut Context) -> Outcome {
     let options = Options { name, every, snapshot_every, keep, once, new_snapshot, adopt };
     let location = location::parse(&to, &context.output)?;
     let reporter = Reporter::new(context.output, "{spinner} {msg}").ticking();
-    let on_event =
-        |event| Ok(reporter.show(&event, |style| render(style, &event, keep.unwrap_or_default()))?);
-    let archiver = Archiver::open(context, location, options, &reporter, &on_event).await?;
+    let on_event = |event| {
+        let shown = reporter.show(&event, |style| render(style, &event, keep.unwrap_or_default()));
+        shown.map_err(|failure| match failure {
+            Failure::ClosedPipe => Cause::ClosedPipe.into(),
+            other => Error::other(other.to_string()),
+        })
+    };
+    let archiver = Archiver::open(&mut context.api.admin, location, options, &reporter, &on_event).await?;
     let mut signals = Signals::new()?;
     Ok(archiver.run(signals.next()).await?)
 }

@@ -5,10 +5,8 @@ use quorate_backup::objects::ClusterIds;
 use quorate_backup::ranges::describe;
 use quorate_backup::store::Store;
 use quorate_backup::verify::{Verified, verify};
-use quorate_proto::v1;
 
 use super::location::{self, PROGRESS_TEMPLATE};
-use crate::api::Call;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::reporter::Reporter;
@@ -58,8 +56,7 @@ pub async fn run(arguments: &VerifyArguments, context: &mut Context) -> Outcome 
 /// Asks the cluster for the latest restorable time of the backup `name`, in Unix milliseconds. The cluster
 /// knows it because `backup run` regularly reports its progress.
 async fn reported_time(context: &mut Context, store: &Store, name: &str) -> Outcome<i64> {
-    let status = context.api.cluster(Call::Read, async |client| client.status(v1::StatusRequest {}).await);
-    let status = status.await?.into_inner();
+    let status = context.api.admin.status().await?;
     let ids = ClusterIds::new(&status.cluster_id, &status.unique_id);
     if let Some((found, expected)) = ids.difference(&store.cluster()) {
         return Err(Failure::conflict(format!(

@@ -4,7 +4,6 @@ use clap::Args;
 use quorate_proto::v1;
 
 use super::{Addresses, MemberJson, MembershipJson, settings_of, start_steps};
-use crate::api::Call;
 use crate::commands::policy::security_settings;
 use crate::context::Context;
 use crate::failure::Outcome;
@@ -28,11 +27,7 @@ pub async fn run(arguments: AddArguments, context: &mut Context) -> Outcome {
         peer_address: addresses.peer.clone(),
         client_address: addresses.client.clone(),
     };
-    let response = context
-        .api
-        .cluster(Call::Write, async |client| client.add_learner(request.clone()).await)
-        .await?
-        .into_inner();
+    let response = context.api.admin.add_learner(request).await?;
     let members: Vec<MemberJson> = response.members.iter().map(Into::into).collect();
     let mut next = start_steps();
     next.push(format!(

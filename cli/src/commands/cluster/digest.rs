@@ -7,7 +7,6 @@ use quorate_core::text::human::hex;
 use quorate_proto::v1;
 use serde::Serialize;
 
-use crate::api::Call;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::style::Style;
@@ -55,11 +54,10 @@ impl DigestsJson {
 
 pub async fn run(arguments: DigestArguments, context: &mut Context) -> Outcome {
     if arguments.verify {
-        context.api.extend_timeout(DIGEST_TIMEOUT);
+        context.api.admin.extend_timeout(DIGEST_TIMEOUT);
     }
     let request = v1::DigestRequest { verify: arguments.verify };
-    let response =
-        context.api.cluster(Call::Read, async |client| client.digest(request).await).await?.into_inner();
+    let response = context.api.admin.digest(request).await?;
     let shown = |bytes: &[u8]| (!bytes.is_empty()).then(|| hex(bytes));
     let digests = response.digests.iter().map(|digest| DigestJson {
         member: digest.member_id,

@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
+use quorate::admin::MemberClient;
 use quorate_core::health::{Cause, Finding, Severity};
 use quorate_proto::convert::health::{evaluate, is_removed};
 use quorate_proto::v1;
@@ -18,7 +19,7 @@ use quorate_proto::v1::cluster_client::ClusterClient;
 use tokio::time::timeout;
 use tonic::Code;
 
-use crate::api::{AdminClient, Api, Call};
+use crate::api::{Api, Call};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::human::now_ms;
@@ -67,11 +68,7 @@ pub async fn examine(context: &mut Context, depth: Depth) -> Outcome<v1::HealthR
         Some(candidate) => candidate,
         // No endpoint responded. Fall back to an ordinary `Status` call, which retries until the timeout and
         // then reports that the cluster is unreachable.
-        None => {
-            let status =
-                context.api.cluster(Call::Read, async |client| client.status(v1::StatusRequest {}).await);
-            Candidate::from_status(status.await?.into_inner())
-        }
+        None => Candidate::from_status(context.api.admin.status().await?),
     };
     let endpoints: Vec<(String, StatusResult)> = endpoints.into_iter().zip(statuses).collect();
     if add_direct_statuses(&context.api, &mut health, &endpoints).await || !is_evaluated {
@@ -137,11 +134,11 @@ async fn view_at(api: &Api, endpoint: &str, depth: Depth) -> Option<Candidate> {
     })
 }
 
-async fn status_at(api: &Api, address: &str) -> Result<(AdminClient, v1::StatusResponse), NoStatus> {
+async fn status_at(api: &Api, address: &str) -> Result<(MemberClient, v1::StatusResponse), NoStatus> {
     let request = async {
         let endpoint = api.endpoint_of(address).map_err(|_| NoStatus::Failed)?;
         let channel = endpoint.connect().await.map_err(|_| NoStatus::Failed)?;
-        let mut client = ClusterClient::with_interceptor(channel, api.authorization());
+        let mut client = ClusterClient::with_interceptor(channel, api.admin.authorization());
         match client.status(v1::StatusRequest {}).await {
             Ok(status) => Ok((client, status.into_inner())),
             Err(error) if matches!(error.code(), Code::PermissionDenied | Code::InvalidArgument) => {
@@ -197,9 +194,9 @@ async fn add_direct_statuses(
 /// write, compares the members' state digests, and fetches the state of the links to remote clusters.
 async fn probe_from_here(context: &mut Context, health: &mut v1::HealthResponse) {
     let request = v1::DigestRequest { verify: false };
-    let compared = context.api.cluster(Call::Read, async |client| client.digest(request).await);
+    let compared = context.api.admin.digest(request);
     if let Ok(Ok(compared)) = timeout(HEALTH_TIMEOUT, compared).await {
-        health.digests = compared.into_inner().digests;
+        health.digests = compared.digests;
         health.links = links(context).await;
     }
     evaluate(health);

@@ -4,7 +4,6 @@ use clap::Args;
 use quorate_proto::v1;
 
 use super::{CATCH_UP_TIMEOUT, MemberJson, MembershipJson};
-use crate::api::Call;
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::values::parse_member_id;
@@ -18,10 +17,9 @@ pub struct PromoteArguments {
 }
 
 pub async fn run(arguments: PromoteArguments, context: &mut Context) -> Outcome {
-    context.api.extend_timeout(CATCH_UP_TIMEOUT);
+    context.api.admin.extend_timeout(CATCH_UP_TIMEOUT);
     let request = v1::PromoteRequest { id: arguments.id };
-    let response =
-        context.api.cluster(Call::Write, async |client| client.promote(request).await).await?.into_inner();
+    let response = context.api.admin.promote(request).await?;
     let members: Vec<MemberJson> = response.members.iter().map(Into::into).collect();
     let clients: Vec<&str> = members.iter().map(|member| member.client.as_str()).collect();
     let mut next = vec![

@@ -8,7 +8,6 @@ use quorate_proto::v1;
 use serde_json::json;
 
 use super::waiting::Waiting;
-use crate::api::Call;
 use crate::arguments::Format;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
@@ -40,11 +39,11 @@ pub struct ReconcileArguments {
 pub async fn run(arguments: ReconcileArguments, context: &mut Context) -> Outcome {
     let ReconcileArguments { voters, observers, dry_run, allow_fewer_than_three, wait } = arguments;
     let request = v1::ReconcileRequest { voters, observers, dry_run, allow_fewer_than_three };
-    context.api.check_reachable().await?;
+    context.api.admin.check_reachable().await?;
     let (mut steps, mut waiting) = (Vec::new(), Waiting::new(wait));
     let unreachable = loop {
-        let call = context.api.cluster(Call::Read, async |client| client.reconcile(request.clone()).await);
-        let obstacle = match call.await.map(tonic::Response::into_inner) {
+        let call = context.api.admin.reconcile(request.clone());
+        let obstacle = match call.await.map_err(Failure::from) {
             Ok(v1::ReconcileResponse { taken, mut remaining, waiting_for, unreachable }) => {
                 let has_advanced = taken.is_some();
                 for step in taken.into_iter().chain(remaining.extract_if(.., |_| dry_run)) {

@@ -4,7 +4,6 @@ use clap::Args;
 use quorate_proto::v1;
 
 use super::{MemberJson, MembershipJson};
-use crate::api::Call;
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::values::parse_member_id;
@@ -20,11 +19,7 @@ pub struct RemoveArguments {
 pub async fn run(arguments: RemoveArguments, context: &mut Context) -> Outcome {
     let id = arguments.id;
     let request = v1::RemoveMemberRequest { id };
-    let response = context
-        .api
-        .cluster(Call::Write, async |client| client.remove_member(request).await)
-        .await?
-        .into_inner();
+    let response = context.api.admin.remove_member(request).await?;
     let members: Vec<MemberJson> = response.members.iter().map(Into::into).collect();
     let next = vec![format!("Stop quorated on the host of member {id} and delete its data directory.")];
     MembershipJson { members, settings: None, next }.show(context)

@@ -8,7 +8,6 @@ use quorate_proto::v1;
 use tokio::time::sleep;
 
 use super::{Addresses, CATCH_UP_TIMEOUT, MemberJson, MembershipJson, settings_of, start_steps, steps_text};
-use crate::api::Call;
 use crate::arguments::Format;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome, UNAVAILABLE};
@@ -47,7 +46,7 @@ pub async fn run(arguments: ReplaceArguments, context: &mut Context) -> Outcome 
     let security = crate::commands::policy::security_settings(context).await?;
     let settings = settings_of(new, &addresses, &staying) + &security;
     let mut polling = context.duplicate()?;
-    context.api.extend_timeout(CATCH_UP_TIMEOUT);
+    context.api.admin.extend_timeout(CATCH_UP_TIMEOUT);
     let request = v1::ReplaceMemberRequest {
         old_id: old,
         new_id: new,
@@ -55,16 +54,14 @@ pub async fn run(arguments: ReplaceArguments, context: &mut Context) -> Outcome 
         client_address: addresses.client.clone(),
         even_if_healthy: allow_healthy,
     };
-    let response = context
-        .api
-        .cluster(Call::MultiStepWrite, async |client| client.replace_member(request.clone()).await);
+    let response = context.api.admin.replace_member(request);
     let response = tokio::select! {
         response = response => response,
         printed = print_steps_once_accepted(&mut polling, new, is_resumed, &settings) => match printed? {},
     };
     let response = match response {
-        Ok(response) => response.into_inner(),
-        Err(failure) => return Err(with_resume_hint(context, failure, new).await),
+        Ok(response) => response,
+        Err(error) => return Err(with_resume_hint(context, error.into(), new).await),
     };
     let members = response.members.iter().map(Into::into).collect();
     let mut next =
@@ -100,9 +97,7 @@ async fn print_steps_once_accepted(
 
 /// Fetches the current membership.
 async fn members(context: &mut Context) -> Outcome<Vec<MemberJson>> {
-    let request = v1::StatusRequest {};
-    let status =
-        context.api.cluster(Call::Read, async |client| client.status(request).await).await?.into_inner();
+    let status = context.api.admin.status().await?;
     Ok(status.members.iter().map(Into::into).collect())
 }
 

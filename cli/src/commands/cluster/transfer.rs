@@ -4,7 +4,6 @@ use clap::Args;
 use quorate_proto::v1;
 use serde::Serialize;
 
-use crate::api::Call;
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::values::parse_member_id;
@@ -25,11 +24,7 @@ struct TransferJson {
 
 pub async fn run(arguments: TransferArguments, context: &mut Context) -> Outcome {
     let request = v1::TransferLeaderRequest { to: arguments.to };
-    let response = context
-        .api
-        .cluster(Call::Write, async |client| client.transfer_leader(request).await)
-        .await?
-        .into_inner();
+    let response = context.api.admin.transfer_leader(request).await?;
     let document = TransferJson { leader: response.leader_id, term: response.term };
     context.output.show(&document, |_| format!("member {} leads in term {}", document.leader, document.term))
 }

@@ -4,7 +4,6 @@ use clap::Args;
 use quorate_proto::v1;
 use serde::Serialize;
 
-use crate::api::Call;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::style::Style;
@@ -37,8 +36,7 @@ struct MemberVersionJson {
 
 pub async fn run(arguments: UpgradeArguments, context: &mut Context) -> Outcome {
     let request = v1::UpgradeRequest { dry_run: arguments.dry_run };
-    let response =
-        context.api.cluster(Call::Write, async |client| client.upgrade(request).await).await?.into_inner();
+    let response = context.api.admin.upgrade(request).await?;
     let members = response.members.into_iter().map(|member| MemberVersionJson {
         id: member.member_id,
         release: member.release,

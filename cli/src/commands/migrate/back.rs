@@ -61,10 +61,10 @@ pub async fn run(arguments: BackArguments, context: &Context, progress: &Reporte
         }
         None => snapshot.map(|file| snapshot_file::read(&file)).transpose()?.map(|file| file.state),
     };
-    let mut api = context.duplicate()?.api;
+    let mut admin = context.api.admin.duplicate();
     let written = match saved {
         Some(state) => {
-            let live = api.current_member().await.ok().map(|(_, zxid)| zxid);
+            let live = admin.current_member().await.ok().map(|(_, zxid)| zxid);
             if live.is_none() {
                 context.output.warn(
                     "cannot read the live cluster's epoch, so --epoch is checked only against the backup",
@@ -72,7 +72,7 @@ pub async fn run(arguments: BackArguments, context: &Context, progress: &Reporte
             }
             back::from_backup(&state, live, &options)?
         }
-        None => back::from_cluster(&mut context.duplicate()?, api, &options, progress).await?,
+        None => back::from_cluster(admin, &options, progress).await?,
     };
     let Written { data_dir, nodes, sessions, epoch, findings, .. } = &written;
     let (verb, findings) = (if dry_run { "would write" } else { "wrote" }, super::check::list(findings));

@@ -7,11 +7,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::{Args, Subcommand};
+use quorate_backup::Report;
 use quorate_core::id::Timestamp;
 use quorate_migrate::{
     CutoverOptions, DigestCheck, FollowOptions, ImportOptions, Loader, Phase, Record, ServerFiles, Summary,
 };
-use quorate_tooling::Report;
 use serde::Serialize;
 
 use crate::context::Context;
@@ -115,7 +115,7 @@ pub async fn run(arguments: MigrateArguments, context: &mut Context) -> Outcome 
 }
 
 async fn execute(command: MigrateCommand, context: &Context, progress: &Arc<Reporter>) -> Outcome {
-    let connect = async || Loader::connect_for_migration(context.duplicate()?.api).await;
+    let connect = async || Loader::connect_for_migration(context.api.admin.duplicate()).await;
     match command {
         MigrateCommand::Check(arguments) => check::run(&arguments, progress),
         MigrateCommand::Back(arguments) => back::run(arguments, context, progress).await,

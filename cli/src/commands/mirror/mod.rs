@@ -5,15 +5,14 @@ mod security;
 mod show;
 
 use clap::{Args, Subcommand};
+use quorate::admin::Admin;
+use quorate_backup::Report;
 use quorate_backup::objects::ClusterIds;
 use quorate_core::error::ErrorKind;
 use quorate_core::state::State;
 use quorate_migrate::Loader;
 use quorate_migrate::mirror::{self, Copied, CopyOptions, Destination, Following, Progress};
-use quorate_proto::v1;
-use quorate_tooling::{Report, Result};
 
-use crate::api::{Api, Call};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::job::Signals;
@@ -98,7 +97,7 @@ impl ImportArguments {
 
 pub async fn import(arguments: ImportArguments, context: &mut Context) -> Outcome {
     let ImportCommand::Zookeeper { from, follow, arguments } = arguments.command else {
-        let released = mirror::release(Loader::connect(context.duplicate()?.api).await?).await?;
+        let released = mirror::release(Loader::connect(context.api.admin.duplicate()).await?).await?;
         return context.output.show(&serde_json::json!({ "released": released }), |_| {
             match released.is_empty() {
                 true => "no import is in progress".into(),
@@ -110,7 +109,7 @@ pub async fn import(arguments: ImportArguments, context: &mut Context) -> Outcom
     let options = CopyOptions { follow, ..options("--path", path, delete, dry_run)? };
     let source = security.connect(&from).await?;
     let outcome = run(context.output, &options, async |progress| {
-        mirror::import(&source, destination(context).await?, &options, progress).await
+        Ok(mirror::import(&source, destination(context).await?, &options, progress).await?)
     })
     .await;
     source.close().await;
@@ -126,7 +125,7 @@ pub async fn export(arguments: ExportArguments, context: &mut Context) -> Outcom
     let options = options("--path", path, delete, dry_run)?;
     let (source, target) = (context.session().await?, security.connect(&to).await?);
     let outcome = run(context.output, &options, async |progress| {
-        mirror::export(source, &target, &options, progress).await
+        Ok(mirror::export(source, &target, &options, progress).await?)
     })
     .await;
     target.close().await;
@@ -146,7 +145,7 @@ pub async fn write_subtree(
     let options = options("--subtree", path, delete, dry_run)?;
     warn_if_other_cluster(context, origin).await?;
     run(context.output, &options, async |progress| {
-        mirror::restore(state, destination(context).await?, &options, progress).await
+        Ok(mirror::restore(state, destination(context).await?, &options, progress).await?)
     })
     .await
 }
@@ -154,10 +153,8 @@ pub async fn write_subtree(
 /// Warns if the CLI is connected to a cluster other than `origin`, the one that the backup was taken from.
 /// Restoring into another cluster is allowed, but may be a mistake.
 async fn warn_if_other_cluster(context: &mut Context, origin: &ClusterIds) -> Outcome {
-    let status =
-        context.api.cluster(Call::Read, async |client| client.status(v1::StatusRequest {}).await).await;
-    let status = match status {
-        Ok(status) => status.into_inner(),
+    let status = match context.api.admin.status().await.map_err(Failure::from) {
+        Ok(status) => status,
         Err(failure) if failure.is(ErrorKind::NoAuth) => {
             context.output.warn(
                 "cannot check that the backup belongs to this cluster: reading the cluster id needs the \
@@ -182,8 +179,8 @@ fn options(flag: &str, path: String, delete: bool, dry_run: bool) -> Outcome<Cop
     Ok(CopyOptions { path, delete, dry_run, follow: false })
 }
 
-async fn destination(context: &mut Context) -> Result<Destination<Api>> {
-    Destination::connect(context.duplicate()?.api, async { Ok(context.session().await?) }).await
+async fn destination(context: &mut Context) -> Outcome<Destination<Admin>> {
+    Destination::connect(context.api.admin.duplicate(), context.session()).await
 }
 
 /// Runs a copy, and shows its progress and its result.
@@ -193,7 +190,7 @@ async fn destination(context: &mut Context) -> Result<Destination<Api>> {
 async fn run(
     output: Output,
     options: &CopyOptions,
-    copy: impl AsyncFnOnce(&mut Progress<'_>) -> Result<Copied>,
+    copy: impl AsyncFnOnce(&mut Progress<'_>) -> Outcome<Copied>,
 ) -> Outcome {
     let mut signals = Signals::new()?;
     let reporter = Reporter::new(output, "{spinner} {prefix}  {pos} nodes  {per_sec}  {elapsed}  {msg}");

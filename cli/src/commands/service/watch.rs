@@ -108,7 +108,7 @@ pub async fn run(arguments: WatchArguments, context: &mut Context) -> Outcome {
         if !context.api.may_reopen(&failure) {
             return Err(failure);
         }
-        context.api.abandon(&member);
+        context.api.admin.abandon(&member);
         outage.begin(&context.output, &failure);
         outage.pause().await;
     }

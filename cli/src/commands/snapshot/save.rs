@@ -58,7 +58,7 @@ pub async fn run(arguments: SaveArguments, context: &mut Context) -> Outcome {
     let reporter =
         Reporter::new(context.output, "{spinner} saving  {binary_bytes}  {binary_bytes_per_sec}  {elapsed}");
     let Saved { bytes, applied_index, zxid, digest, possibly_stale } =
-        download::newest(context, &mut destination, &reporter).await?;
+        download::newest(&mut context.api.admin, &mut destination, &reporter).await?;
     drop(reporter);
     let mut document = SavedJson {
         file: file.display().to_string(),

@@ -11,12 +11,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use quorate_proto::v1;
 use serde_json::{Value, json};
 use tonic::service::Interceptor;
 
 use super::envoy;
-use crate::api::Call;
 use crate::arguments::TlsArguments;
 use crate::context::Context;
 use crate::failure::{DENIED, Failure, Outcome};
@@ -58,12 +56,8 @@ pub(super) async fn run(arguments: BootstrapArguments, context: &mut Context) ->
     let members = match &arguments.server {
         Some(server) => vec![without_scheme(server).to_owned()],
         None => {
-            let status =
-                context.api.cluster(Call::Read, async |client| client.status(v1::StatusRequest {}).await);
-            match status.await {
-                Ok(status) => {
-                    status.into_inner().members.into_iter().map(|member| member.client_address).collect()
-                }
+            match context.api.admin.status().await.map_err(Failure::from) {
+                Ok(status) => status.members.into_iter().map(|member| member.client_address).collect(),
                 // The caller lacks the role required to read the membership, so use the configured endpoints
                 // as the members' addresses.
                 Err(failure) if failure.exit_code() == DENIED => {
@@ -74,7 +68,7 @@ pub(super) async fn run(arguments: BootstrapArguments, context: &mut Context) ->
             }
         }
     };
-    let request = context.api.authorization().call(tonic::Request::new(()));
+    let request = context.api.admin.authorization().call(tonic::Request::new(()));
     let request = request.map_err(|status| Failure::other(status.message()))?;
     let credentials: Vec<&str> =
         request.metadata().get_all("authorization").iter().filter_map(|value| value.to_str().ok()).collect();

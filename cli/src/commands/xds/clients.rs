@@ -9,7 +9,6 @@ use quorate_proto::v1;
 use quorate_proto::v1::cluster_client::ClusterClient;
 use serde::Serialize;
 
-use crate::api::Call;
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::human::instant;
@@ -37,21 +36,17 @@ struct ClientJson {
 }
 
 pub(super) async fn run(context: &mut Context) -> Outcome {
-    let status = context.api.cluster(Call::Read, async |client| client.status(v1::StatusRequest {}).await);
-    let v1::StatusResponse { members, member_id, .. } = status.await?.into_inner();
+    let v1::StatusResponse { members, member_id, .. } = context.api.admin.status().await?;
     // The admin socket's rights do not apply on the client port, so ask its member through the socket.
     let mut own = None;
     if matches!(&context.api.names()[..], [only] if only.starts_with("unix:")) {
-        let listed = context
-            .api
-            .cluster(Call::Read, async |client| client.list_xds_clients(v1::ListXdsClientsRequest {}).await);
-        own = Some(listed.await?.into_inner().clients);
+        own = Some(context.api.admin.list_xds_clients().await?.clients);
     }
     let api = &context.api;
     let responses = join_all(members.iter().map(|member| async move {
         let request = async {
             let channel = api.endpoint_of(&member.client_address).ok()?.connect().await.ok()?;
-            let mut client = ClusterClient::with_interceptor(channel, api.authorization());
+            let mut client = ClusterClient::with_interceptor(channel, api.admin.authorization());
             client.list_xds_clients(v1::ListXdsClientsRequest {}).await.ok()
         };
         let response = tokio::time::timeout(super::super::cluster::health::STATUS_TIMEOUT, request).await;

@@ -1,9 +1,9 @@
 //! Why a backup, a restore, a copy or a migration cannot continue.
 
-use std::any::Any;
-use std::fmt::{Debug, Display};
+use std::fmt::Display;
 use std::path::Path;
 
+use quorate::admin;
 use quorate_core::error::{Error as Rejection, ErrorKind};
 
 pub type Result<T = (), E = Error> = std::result::Result<T, E>;
@@ -41,17 +41,12 @@ pub enum Cause {
     /// A call of the SDK about the path `subject` has failed.
     #[error("{error}")]
     Client { error: quorate::Error, subject: String },
-    /// A connection or a callback that the calling program supplied has failed.
+    /// An administrative call has failed without a response.
     #[error("{0}")]
-    Caller(Box<dyn CallerError>),
-}
-
-/// An error of the calling program. A library inspects it, and otherwise returns it unchanged.
-pub trait CallerError: Any + Debug + Display + Send + Sync {
-    /// Returns whether the cluster rejected a request with `kind`.
-    fn is(&self, kind: ErrorKind) -> bool;
-    /// Returns whether a retry may succeed.
-    fn is_unavailable(&self) -> bool;
+    Admin(admin::Error),
+    /// The reader of the program's output has gone away.
+    #[error("the output pipe was closed")]
+    ClosedPipe,
 }
 
 impl From<Cause> for Error {
@@ -60,9 +55,12 @@ impl From<Cause> for Error {
     }
 }
 
-impl<E: CallerError> From<E> for Error {
-    fn from(error: E) -> Error {
-        Cause::Caller(Box::new(error)).into()
+impl From<admin::Error> for Error {
+    fn from(error: admin::Error) -> Error {
+        match error {
+            admin::Error::Rejected(error) => Error::from_cluster(&error, ""),
+            other => Cause::Admin(other).into(),
+        }
     }
 }
 
@@ -109,21 +107,15 @@ impl Error {
 
     /// Returns whether the cluster rejected a request with `kind`.
     pub fn is(&self, kind: ErrorKind) -> bool {
-        match &*self.cause {
-            Cause::Caller(error) => error.is(kind),
-            _ => self.kind() == Some(kind),
-        }
+        self.kind() == Some(kind)
     }
 
     /// Returns whether a retry may succeed, if need be in a new session.
     pub fn is_unavailable(&self) -> bool {
         use ErrorKind::{OutcomeUnknown, SessionExpired, SessionMoved};
-        match &*self.cause {
-            Cause::Caller(error) => error.is_unavailable(),
-            _ => self.kind().is_some_and(|kind| {
-                kind.is_retryable() || matches!(kind, OutcomeUnknown | SessionExpired | SessionMoved)
-            }),
-        }
+        self.kind().is_some_and(|kind| {
+            kind.is_retryable() || matches!(kind, OutcomeUnknown | SessionExpired | SessionMoved)
+        })
     }
 
     fn kind(&self) -> Option<ErrorKind> {
@@ -131,6 +123,7 @@ impl Error {
             Cause::Unavailable(_) => Some(ErrorKind::Unavailable),
             Cause::Rejected { error, .. } => Some(error.kind),
             Cause::Client { error, .. } => Some(error.kind()),
+            Cause::Admin(error) => Some(error.kind()),
             _ => None,
         }
     }
