@@ -18,7 +18,7 @@ macro_rules! unary {
             let request = Clone::clone(&$request);
             async move { client.$method(request).await }
         };
-        Ok($admin.call(Retry::$retry, Headers::All, send).await?.into_inner())
+        Ok($admin.call_owned(Retry::$retry, Headers::All, send).await?.into_inner())
     }};
 }
 
@@ -168,7 +168,7 @@ impl Admin {
                 Err(status) => Err(status),
             }
         };
-        self.call(Retry::Read, Headers::All, send).await
+        self.call_owned(Retry::Read, Headers::All, send).await
     }
 }
 

@@ -146,7 +146,7 @@ impl Admin {
     pub async fn current_member(&mut self) -> Result<(Connection, Zxid)> {
         let sync =
             |member: Connection, _: MemberClient| async { member.sync().await.map(|zxid| (member, zxid)) };
-        self.call(Retry::Read, Headers::Accounts, sync).await
+        self.call_owned(Retry::Read, Headers::Accounts, sync).await
     }
 
     /// Returns all members that respond, with or without a quorum.
@@ -179,13 +179,42 @@ impl Admin {
                 let client = client(&member, authorization.clone(), compression);
                 send(member, client).await
             };
-            let error = match self.failover.call(retry, self.timeouts, attempt).await {
+            match self.failover.call(retry, self.timeouts, attempt).await {
                 Ok(response) => return Ok(response),
-                Err(CallError::Unreachable(cause)) => return Err(Error::unreachable(&self.endpoints, cause)),
-                Err(CallError::Failed(error)) => error,
+                Err(error) => self.recover(error).await?,
+            }
+        }
+    }
+
+    /// Like [`Admin::call`], for a `send` that borrows nothing. Only then can the compiler tell that the future is `Send`.
+    async fn call_owned<K, T, F: Future<Output = Result<T, Status>>>(
+        &mut self,
+        retry: Retry,
+        headers: Headers,
+        send: impl Fn(Connection, Client<K, Authorized>) -> F + Clone,
+    ) -> Result<T> {
+        loop {
+            let authorization = Authorization::new(&self.credentials, headers);
+            let (send, compression) = (send.clone(), self.compression);
+            let attempt = move |member| {
+                let client = client(&member, authorization.clone(), compression);
+                send(member, client)
             };
-            if error.kind != ErrorKind::AuthFailed || !Credential::renew(&mut self.credentials).await {
-                return Err(Error::Rejected(error));
+            match self.failover.call(retry, self.timeouts, attempt).await {
+                Ok(response) => return Ok(response),
+                Err(error) => self.recover(error).await?,
+            }
+        }
+    }
+
+    /// Returns the error of a call, unless renewed credentials make it worth repeating.
+    async fn recover(&mut self, error: CallError) -> Result<()> {
+        match error {
+            CallError::Unreachable(cause) => Err(Error::unreachable(&self.endpoints, cause)),
+            CallError::Failed(error) => {
+                let is_renewed =
+                    error.kind == ErrorKind::AuthFailed && Credential::renew(&mut self.credentials).await;
+                if is_renewed { Ok(()) } else { Err(Error::Rejected(error)) }
             }
         }
     }

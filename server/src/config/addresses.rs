@@ -12,7 +12,7 @@ use super::error::invalid;
 
 /// Returns whether `host:port` is a wildcard address, which can be listened on but not connected to.
 pub(super) fn is_wildcard(address: &str) -> bool {
-    let host = HostPort::with_optional_port(address).host;
+    let host = HostPort::split(address).map_or(address, |address| address.host);
     matches!(host, "" | "*" | "0.0.0.0" | "[::]" | "::")
 }
 
@@ -44,7 +44,7 @@ pub(super) fn advertised_address(address: &str) -> String {
 
 /// Returns whether `host:port` is a loopback address.
 pub(super) fn is_loopback(address: &str) -> bool {
-    let host = HostPort::with_optional_port(address).bare_host();
+    let host = HostPort::split(address).map_or(address, HostPort::bare_host);
     host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.to_canonical().is_loopback())
 }
 

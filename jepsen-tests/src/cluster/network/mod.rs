@@ -24,7 +24,6 @@ pub mod switch;
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
-use std::sync::MutexGuard;
 
 pub use connections::ConnectionKind;
 pub use switch::NetworkConditions;
@@ -32,6 +31,7 @@ pub use switch::NetworkConditions;
 use super::{ClusterError, Environment};
 use connections::Connections;
 use namespaces::Namespace;
+use parking_lot::MutexGuard;
 use proxies::Proxies;
 use routes::Routes;
 use switch::Switch;
