@@ -54,6 +54,9 @@ cp -r "$work/unpacked/usr/share/gocode/src" "$GOPATH/"
 sed -i 's|min/avg/max: (\\d+)/(\\d+)/|min/avg/max: (\\d+)/([0-9.]+)/|' "$GOPATH/src/github.com/samuel/go-zookeeper/zk/flw.go"
 # The codec tests panic on current Go versions, before they contact any server.
 rm "$GOPATH/src/github.com/samuel/go-zookeeper/zk/structs_test.go"
+# TestAuth also fails on ZooKeeper since 3.5.5. Debian's Go has no -skip flag.
+sed -i 's|^func TestAuth(t \*testing.T) {|& t.Skip("also fails on ZooKeeper")|' "$GOPATH/src/github.com/samuel/go-zookeeper/zk/zk_test.go"
+echo "TestAuth: skipped, because it also fails on ZooKeeper"
 GO111MODULE=off run_suite "$GOPATH/src/github.com/samuel/go-zookeeper/zk" "$@"
 
 if [[ -n "${GO_ZOOKEEPER:-}" ]]; then

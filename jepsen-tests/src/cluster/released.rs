@@ -1,7 +1,7 @@
 //! Locates the binaries of past releases, which members run before an upgrade and after a rollback.
 //!
-//! `--released` or QUORATE_RELEASED names the directory to search. The default is a directory next to the
-//! checkout, which CI fills. The directory holds `quorated` and `quorate`, or an archive of both. An archive
+//! `--released` or QUORATE_RELEASED names the directory to search. The default is `target/released`, which
+//! `released/build.sh` fills. The directory holds `quorated` and `quorate`, or an archive of both. An archive
 //! is unpacked once, into Cargo's output directory, such as `target/debug`.
 
 use std::collections::BTreeSet;
@@ -15,7 +15,7 @@ use super::{Binaries, ClusterError};
 /// The environment variable that names the directory with the released binaries.
 pub const VARIABLE: &str = "QUORATE_RELEASED";
 /// The default directory of the released binaries, relative to this package.
-const DEFAULT_DIR: &str = "../../shared/released";
+const DEFAULT_DIR: &str = "../target/released";
 /// The environment variable that selects the release to upgrade from, such as 0.1.0. The default is the
 /// latest.
 const UPGRADE_FROM_VARIABLE: &str = "QUORATE_UPGRADE_FROM";

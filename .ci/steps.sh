@@ -1,0 +1,63 @@
+# shellcheck shell=bash
+# Times the steps of .ci/run and .ci/release, and reports them at the end. Source it in the root of the checkout.
+mkdir -p "${CARGO_TARGET_DIR:-target}"
+target=$(realpath "${CARGO_TARGET_DIR:-target}")
+# shellcheck disable=SC2034
+debug=$target/debug
+# Steps and suites add a line to this file for whatever they skip.
+export SKIPPED=$target/skipped.log
+: >"$SKIPPED"
+
+# The project's CI machine keeps the data and binaries of the releases outside the repository.
+for released in "${QUORATE_RELEASED:-}" ../shared/released target/released; do
+  if [[ -d $released ]]; then
+    QUORATE_RELEASED=$(realpath "$released")
+    export QUORATE_RELEASED
+    break
+  fi
+done
+
+steps=() name="" began=$SECONDS lints="" cluster=""
+finish_step() { if [[ -n $name ]]; then steps+=("$(printf '%5d s  %s' $((SECONDS - began)) "$name")"); fi; }
+step() {
+  finish_step
+  name="$*" began=$SECONDS
+  rm -f "$target/tests.log"
+  printf '\n== %s\n' "$name"
+}
+skip() { echo "$name: skipped $*" | tee --append "$SKIPPED"; }
+report() {
+  status=$?
+  for process in $lints $cluster; do kill "$process" 2>/dev/null || true; done
+  finish_step
+  printf '\n== %s\n' "time of each step"
+  printf '%s\n' "${steps[@]}"
+  printf '\n== %s\n' skipped
+  sort --unique "$SKIPPED" | grep . || echo nothing
+  if [[ $status -ne 0 ]]; then
+    echo "failed in: $name"
+    # A failed test prints its members' logs after its own message, so repeat the message.
+    grep --no-messages -A 6 '^---- .* stdout ----$' "$target/tests.log" | cut -c -500 || true
+  fi
+}
+trap report EXIT
+
+# Runs a command, and ends it after that many minutes, so that a hang fails its own step.
+within() { timeout --verbose --kill-after=30 "$1m" "${@:2}" </dev/null > >(tee "$target/tests.log"); }
+
+# Installs a conda-forge package into the target directory if its program is missing.
+conda_tool() {
+  if ! command -v "$1" >/dev/null && command -v micromamba >/dev/null &&
+    micromamba create --yes --quiet --prefix "$target/$1" --channel conda-forge "$2" >/dev/null; then
+    PATH=$target/$1/bin:$PATH
+  fi
+}
+
+# Installs a subcommand of cargo if it is missing.
+cargo_tool() {
+  conda_tool "cargo-$1" "cargo-$1"
+  if ! cargo "$1" --version >/dev/null 2>&1; then cargo install "cargo-$1" --locked; fi
+}
+
+# Installs Debian packages without starting their services.
+system_packages() { RUNLEVEL=1 DEBIAN_FRONTEND=noninteractive apt-get install --yes --quiet --no-install-recommends "$@"; }

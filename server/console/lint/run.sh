@@ -1,0 +1,16 @@
+#!/usr/bin/env bash
+# Lints the console's JavaScript with ESLint, and checks its JSDoc types with tsc. Requires node, npm and an npm registry.
+set -euo pipefail
+cd "$(dirname "$0")"
+# These files have no JSDoc types yet. Do not add to the list.
+untyped=(account actions balancing charts cluster common configuration console diff editor history locks search
+  services sessions tree value yaml)
+
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+cp -r ./*.json eslint.config.js ../src/assets "$work"
+cd "$work"
+npm ci --silent --no-audit --no-fund --ignore-scripts
+node_modules/.bin/eslint assets
+for name in "${untyped[@]}"; do sed -i '1i // @ts-nocheck' "assets/$name.js"; done
+node_modules/.bin/tsc
