@@ -12,13 +12,13 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 
+#[cfg(feature = "s3")]
 use self::bucket::Bucket;
 pub use self::directory::LOST_AND_FOUND;
 use self::directory::{DOWNLOAD, Directory};
 pub use self::location::Location;
 use crate::objects::{Archive, ClusterIds, Entries, Object};
 use crate::partial_file::PartialFile;
-#[cfg(feature = "s3")]
 use crate::{Error, Result};
 
 /// The storage location of one cluster's backup.
