@@ -4,8 +4,9 @@ use std::fmt::Write as _;
 
 use bytes::Bytes;
 use quorate_core::access::acl::{AclEntry, Permissions};
+use quorate_core::codec::released::{WriteResult, pack};
 use quorate_core::error::Error;
-use quorate_core::operations::reply::{Attachment, Child, ReadResult, WriteReply, WriteResult};
+use quorate_core::operations::reply::{Attachment, Child, ReadResult, WriteReply};
 use quorate_core::operations::request::WatchId;
 use quorate_core::tree::znode::Stat;
 use quorate_core::watches::change::{EventKind, Value, WatchEvent};
@@ -21,7 +22,7 @@ pub enum Detail {
 
 /// Formats a write's reply, including its zxid.
 pub fn write_reply(reply: &WriteReply, detail: Detail) -> String {
-    match &reply.result {
+    match &reply.result.clone().and_then(pack) {
         Ok(result) => {
             let text = write_result(result, detail);
             match text.split_once('\n') {
@@ -58,7 +59,6 @@ fn write_result(result: &WriteResult, detail: Detail) -> String {
         WriteResult::Attached(attached) => format!("attached {}", attachment(attached)),
         WriteResult::SessionClosed => "session closed".into(),
         WriteResult::Done => "done".into(),
-        WriteResult::Bulk { .. } | WriteResult::Kv(_) => format!("{result:?}"),
     }
 }
 
