@@ -21,7 +21,7 @@
 //! - [`watch`]: event streams; [`SessionState`]: whether the session is connected, suspended or ended;
 //! - [`registry`]: service registration and discovery; [`ring`]: consistent hashing of keys to instances;
 //! - [`balance`]: load-balanced gRPC channels to a registered service;
-//! - [`failover`]: sessionless calls that fail over between members;
+//! - [`failover`]: sessionless calls that fail over between members; [`admin`]: cluster administration;
 //! - [`tls`]: encrypted connections;
 //! - [`recipes`]: locks, elections, barriers, queues and caches;
 //! - [`proto`]: the generated gRPC clients, for calls without a session.
@@ -34,6 +34,7 @@
 //! watch delivers each event exactly once, or reports a gap. When the session ends, writes that are still in
 //! flight fail with [`Error::OutcomeUnknown`] and are not retried. docs/semantics.md has the details.
 
+pub mod admin;
 pub mod balance;
 pub mod calls;
 mod chroot;
@@ -65,9 +66,10 @@ pub use transaction::{Committed, Transaction};
 pub use watch::{NodeEvent, OneShot, Watch, WatchEvent};
 
 pub use quorate_core::access::acl::{AclEntry, Identity, Permissions};
+pub use quorate_core::codec::released::WriteResult;
 pub use quorate_core::error::{Error as Rejection, ErrorKind};
 pub use quorate_core::id::{MemberId, Position, SessionId, Timestamp, Zxid};
-pub use quorate_core::operations::reply::{Child, SessionInfo, WriteResult};
+pub use quorate_core::operations::reply::{Child, SessionInfo};
 pub use quorate_core::operations::request::Consistency;
 pub use quorate_core::tree::znode::{CreateMode, Stat};
 pub use quorate_core::watches::change::{EventKind, Value};

@@ -38,12 +38,12 @@ const OUTSTANDING_MAX: usize = 1 << 24;
 /// ```
 #[derive(Clone, Debug)]
 pub struct ClientBuilder {
-    endpoints: Vec<String>,
+    pub(crate) endpoints: Vec<String>,
     chroot: String,
-    options: Options,
+    pub(crate) options: Options,
     tls: Tls,
     keep_alive_timeout: Duration,
-    compression: Option<CompressionEncoding>,
+    pub(crate) compression: Option<CompressionEncoding>,
 }
 
 /// The options that the session task uses.

@@ -4,6 +4,7 @@ use std::future::IntoFuture;
 
 use bytes::Bytes;
 use quorate_core::access::acl::AclEntry;
+use quorate_core::codec::released::pack;
 use quorate_core::id::Zxid;
 use quorate_core::operations::command::{Create, Guard, MultiOperation, Operation};
 use quorate_core::operations::reply::WriteResult;
@@ -39,7 +40,7 @@ pub struct Committed {
     /// The transaction's zxid.
     pub zxid: Zxid,
     /// The results of the operations, in order.
-    pub results: Vec<WriteResult>,
+    pub results: Vec<crate::WriteResult>,
 }
 
 impl<'a> Transaction<'a> {
@@ -126,7 +127,10 @@ impl<'a> Transaction<'a> {
         let client = self.client;
         client.write(self.into_operation(), |response, chroot| match write_result(response)? {
             (WriteResult::Multi(results), zxid) => {
-                let results = results.into_iter().map(|result| to_client_path(result, chroot)).collect();
+                let results = results.into_iter().map(|result| pack(to_client_path(result, chroot)));
+                let results = results
+                    .collect::<Result<_, _>>()
+                    .map_err(|error| crate::Error::Refused { error, zxid })?;
                 Ok(Committed { zxid, results })
             }
             other => Err(unexpected(&other)),
