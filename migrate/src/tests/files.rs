@@ -1,12 +1,12 @@
 //! Imports of files: complete, damaged and interrupted.
 
+use quorate_backup::Error;
 use quorate_core::access::acl::AclEntry;
 use quorate_core::id::{MemberId, SessionId};
 use quorate_core::operations::bulk::NodeKind;
 use quorate_core::operations::command::{Create, Operation};
 use quorate_core::operations::reply::WriteResult;
 use quorate_core::tree::znode::CreateMode;
-use quorate_tooling::Error;
 
 use super::support::{Fixture, Memory, Warnings, bodies};
 use crate::target::Target;
@@ -22,7 +22,7 @@ async fn import_with(
 ) -> Result<(Summary, String), Error> {
     let (files, warnings) = (ServerFiles::open(fixture.data_dir(), None)?, Warnings::default());
     let summary = import_files(cluster, &files, options, &warnings).await?;
-    Ok((summary, warnings.0.into_inner().expect("not poisoned")))
+    Ok((summary, warnings.0.into_inner()))
 }
 
 async fn import(cluster: &mut Memory, fixture: &Fixture) -> Result<(Summary, String), Error> {

@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
+use quorate_backup::{Error, Report};
 use quorate_core::error::Error as CoreError;
 use quorate_core::id::{MemberId, Zxid};
 use quorate_core::operations::bulk::{self, BulkOperation, BulkWrite, NodeImage, NodeKind};
@@ -15,7 +16,6 @@ use quorate_core::operations::command::{Command, EntryHeader, Operation, Origin}
 use quorate_core::operations::reply::WriteResult;
 use quorate_core::operations::reserve::{self, Shortage, Source};
 use quorate_core::state::{CommandOutcome, State, StateLoader};
-use quorate_tooling::{Error, Report};
 use tempfile::TempDir;
 
 use crate::Cluster;
@@ -188,7 +188,7 @@ impl Report for Warnings {
     fn note(&self, _: &str) {}
 
     fn warn(&self, text: &str) {
-        self.0.lock().expect("not poisoned").push_str(text);
+        self.0.lock().push_str(text);
     }
 }
 
