@@ -6,6 +6,9 @@
 //! has a second bucket of the same size for writes that appear unauthorized. The leader proposes these writes
 //! while that bucket has tokens. Once the bucket is empty, the leader rejects them with an authorization
 //! error.
+//!
+//! A session may always delete its own ephemeral nodes, so that a quota never keeps a lock taken. Creating them
+//! has used the quota already.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,8 +16,11 @@ use std::sync::Arc;
 use quorate_core::access::acl::Identity;
 use quorate_core::access::tenants::{Tenants, covering, is_exempt_at_root};
 use quorate_core::error::{Error, ErrorKind};
-use quorate_core::operations::command::{Command, Origin};
+use quorate_core::operations::command::{Command, Guard, MultiOperation, Operation, Origin};
+use quorate_core::operations::reply::ReadResult;
+use quorate_core::operations::request::ReadRequest;
 use quorate_core::registry::layout;
+use quorate_core::state::{Caller, State};
 use quorate_core::tree::path::is_within;
 use quorate_runtime::rate_limit::{Rate, RateLimiter};
 use quorate_state::local_state::LocalState;
@@ -63,6 +69,9 @@ impl Throttle {
         let (levels, authorized) = self
             .local
             .with_state(|state| (state.quota_levels(), state.authorize_write(operation, identities)));
+        if authorized.is_ok() && self.local.with_state(|state| is_release(state, command)) {
+            return Ok(());
+        }
         let key = |path: &str| (path.to_owned(), authorized.is_ok());
         // A transaction takes one token from the bucket of each quota that covers one of its paths. If any of
         // those buckets is empty, it is rejected and takes no tokens.
@@ -85,14 +94,35 @@ impl Throttle {
     }
 }
 
+/// Returns whether `command` only deletes an ephemeral node of its own session, under conditions that hold.
+fn is_release(state: &State, command: &Command) -> bool {
+    let Origin::Session { session, .. } = command.origin else { return false };
+    let (path, version, created) = match &command.operation {
+        Operation::Delete { path, version } => (path, version, None),
+        Operation::Multi(operations) => match &operations[..] {
+            [
+                MultiOperation::Guard(Guard::Created { path: guarded, zxid }),
+                MultiOperation::Delete { path, version },
+            ] if guarded == path => (path, version, Some(*zxid)),
+            _ => return false,
+        },
+        _ => return false,
+    };
+    let caller = Caller { identities: &[Identity::superuser()], session: None };
+    let found = state.read(&ReadRequest::Exists { path: path.clone(), watch: None }, &caller);
+    let Ok(ReadResult::Exists(stat)) = found else { return false };
+    stat.ephemeral_owner == session
+        && [-1, stat.version].contains(version)
+        && created.is_none_or(|zxid| zxid == stat.czxid)
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
     use quorate_core::access::acl::AclEntry;
     use quorate_core::id::MemberId;
-    use quorate_core::operations::command::{Create, EntryHeader, MultiOperation, Operation};
-    use quorate_core::state::State;
+    use quorate_core::operations::command::{Create, EntryHeader};
     use quorate_core::tree::znode::CreateMode;
 
     use super::*;
