@@ -2,7 +2,7 @@
 //!
 //! On SIGTERM or SIGINT, the instance drains first, and the command receives the signal only after callers have
 //! had time to notice. A second signal ends that wait. Unlike the command of `lock`, this one keeps running while
-//! the cluster is unreachable.
+//! the cluster is unreachable. It is terminated if the cluster denies the registration for good.
 
 use std::time::Duration;
 
@@ -26,6 +26,7 @@ const DRAIN_WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// Fails with the command's exit code if that is not 0, or with 126 or 127 if the command cannot be started.
+/// If `reporting` fails, terminates the command and returns that failure.
 pub async fn run(
     context: &Context,
     command: &[String],
@@ -51,10 +52,20 @@ pub async fn run(
     let (reporting, draining) = (reporting.fuse(), Fuse::terminated());
     tokio::pin!(reporting, draining);
     let mut is_stopping = false;
-    let status = loop {
+    let outcome = loop {
         tokio::select! {
-            status = child.wait() => break status?,
-            Err(failure) = &mut reporting => output.warn(&format!("the instance is no longer registered: {failure}")),
+            status = child.wait() => {
+                let status = status?;
+                job.ended(status);
+                break child::outcome(status);
+            }
+            Err(failure) = &mut reporting => {
+                output.note("the instance cannot stay registered; terminating the command");
+                if child::terminate_group(&mut child, &job, &mut None).await.is_err() {
+                    output.warn("cannot terminate the command");
+                }
+                break Err(failure);
+            }
             signal = &mut draining => job.handle_signal(signal),
             signal = signals.next() => {
                 if signal.is_shutdown() && !std::mem::replace(&mut is_stopping, true) {
@@ -68,11 +79,10 @@ pub async fn run(
             }
         }
     };
-    job.ended(status);
     if let Some(supervisor) = supervisor {
         supervisor.release();
     }
-    child::outcome(status)
+    outcome
 }
 
 /// Marks the instance as draining and sleeps for the duration `drain`. Then returns `signal`, which the

@@ -38,7 +38,8 @@ const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(2);
 /// deregistered, and the cluster can check its health.
 ///
 /// If COMMAND is given, SIGTERM first drains the instance, and is forwarded to COMMAND after --drain. The
-/// exit code is that of COMMAND.
+/// exit code is that of COMMAND. If the cluster denies the registration for good, for example after a change
+/// of password, COMMAND is terminated and quorate exits with that error.
 #[derive(Args, Debug)]
 pub struct RegisterArguments {
     /// Service, as NAME or NAMESPACE/NAME.
