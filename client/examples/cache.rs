@@ -1,7 +1,8 @@
-//! Keeps a copy of a subtree in memory, and prints it whenever it changes.
+//! Keeps a copy of a subtree in memory, and prints its changes.
 //!
 //! `cargo run -p quorate --example cache [endpoint...]`
 
+use futures_util::StreamExt;
 use quorate::Client;
 use quorate::recipes::TreeCache;
 
@@ -11,13 +12,12 @@ async fn main() -> quorate::Result<()> {
     let endpoints = if given.is_empty() { vec!["127.0.0.1:7400".into()] } else { given };
     let client = Client::builder().endpoints(endpoints).connect().await?;
 
-    let mut settings = TreeCache::start(&client, "/examples/settings").await?;
-    loop {
-        // Reading the cache needs no network access.
-        for (path, node) in settings.snapshot() {
-            println!("{path} = {:?}", node.data);
+    let settings = TreeCache::keep_current(&client, "/examples/settings").await?;
+    let mut updates = settings.updates();
+    while let Some(update) = updates.next().await {
+        for change in update?.changes {
+            println!("{} is now {:?}", change.path, change.new.map(|node| node.data));
         }
-        let zxid = settings.changed().await?;
-        println!("updated to zxid {zxid}");
     }
+    Ok(())
 }

@@ -337,7 +337,11 @@ impl<'a> GetCall<'a> {
 fn node(response: ResponseResult) -> Result<Node> {
     let response = response?;
     let zxid = response.zxid;
-    match read_result(Ok(response))? {
+    node_in(read_result(Ok(response))?, zxid)
+}
+
+fn node_in(result: ReadResult, zxid: Zxid) -> Result<Node> {
+    match result {
         ReadResult::Data { data, stat } => Ok(Node { data, stat, zxid }),
         other => Err(unexpected(&other)),
     }
@@ -473,19 +477,32 @@ fn children_in(result: ReadResult, zxid: Zxid) -> Result<Children> {
 
 /// Queues several list calls as one atomic multi-read, which sees this session's earlier writes.
 pub(crate) fn lists(client: &Client, calls: &[ListCall<'_>]) -> Pending<Vec<Children>> {
-    let reads = ReadRequest::Multi(calls.iter().map(ListCall::request).collect());
-    client.read(reads, Consistency::Session, ReadOrder::Relaxed, |response, _| {
+    multi_read(client, calls.iter().map(ListCall::request).collect(), |results, zxid| {
+        results.into_iter().map(|result| children_in(result?, zxid)).collect()
+    })
+}
+
+/// Queues an atomic read of several nodes. It yields the result for each path, and the zxid of the read.
+pub(crate) fn nodes(client: &Client, paths: &[String]) -> Pending<(Vec<Result<Node>>, Zxid)> {
+    let get = |path: &String| ReadRequest::Get { path: client.chroot.to_server_path(path), watch: None };
+    multi_read(client, paths.iter().map(get).collect(), |results, zxid| {
+        Ok((results.into_iter().map(|result| node_in(result?, zxid)).collect(), zxid))
+    })
+}
+
+fn multi_read<T: 'static>(
+    client: &Client,
+    reads: Vec<ReadRequest>,
+    finish: fn(Vec<Result<ReadResult>>, Zxid) -> Result<T>,
+) -> Pending<T> {
+    client.read(ReadRequest::Multi(reads), Consistency::Session, ReadOrder::Relaxed, move |response, _| {
         let response = response?;
         let zxid = response.zxid;
         let results = match read_result(Ok(response))? {
-            ReadResult::Multi(results) => results,
+            ReadResult::Multi(results) => results.into_iter(),
             other => return Err(unexpected(&other)),
         };
-        let lists = results.into_iter().map(|result| match result {
-            Ok(result) => children_in(result, zxid),
-            Err(error) => Err(Error::Refused { error, zxid }),
-        });
-        lists.collect()
+        finish(results.map(|result| result.map_err(|error| Error::Refused { error, zxid })).collect(), zxid)
     })
 }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::Stream;
 use quorate_core::access::acl::{AclEntry, Identity};
 use quorate_core::error::ErrorKind;
 use quorate_core::id::{MemberId, SessionId, Zxid};
@@ -24,7 +25,7 @@ use crate::chroot::Chroot;
 use crate::error::{Error, Result};
 use crate::options::ClientBuilder;
 use crate::pending::Pending;
-use crate::session::{Handle, JobKind, ReadOrder, SessionState};
+use crate::session::{Handle, JobKind, OnDenial, ReadOrder, SessionEvent, SessionState};
 use crate::transaction::Transaction;
 use crate::watch::WatchCall;
 
@@ -223,11 +224,17 @@ impl Client {
     /// # Cancel safety
     /// All creates are queued together, and are applied even if the future is dropped after that.
     pub async fn ensure_path(&self, path: &str) -> Result<()> {
+        self.ensure_node(path, CreateMode::Persistent).await
+    }
+
+    /// Like [`Client::ensure_path`], but creates the last node with `mode`.
+    pub(crate) async fn ensure_node(&self, path: &str, mode: CreateMode) -> Result<()> {
         if self.exists(path).consistency(Consistency::Session).await?.is_some() {
             return Ok(());
         }
-        let ends = path.match_indices('/').map(|(end, _)| end).skip(1).chain([path.len()]);
-        self.ensure_nodes(path, ends.map(|end| (&path[..end], CreateMode::Persistent))).await
+        let ends = path.match_indices('/').map(|(end, _)| end).skip(1);
+        let ancestors = ends.map(|end| (&path[..end], CreateMode::Persistent));
+        self.ensure_nodes(path, ancestors.chain([(path, mode)])).await
     }
 
     /// Ensures that the node at `path` exists, creating it and its ancestors where necessary. `nodes` lists
@@ -277,6 +284,13 @@ impl Client {
     /// Returns a receiver that tracks the session's state.
     pub fn state(&self) -> watch::Receiver<SessionState> {
         self.handle.state()
+    }
+
+    /// Returns a stream of the session's current state and its changes, which ends after `Expired` or `Closed`.
+    /// Unlike [`Client::state`], it also reports a suspension that is over by the time that it is polled. It
+    /// buffers the last 64 changes.
+    pub fn session_events(&self) -> impl Stream<Item = SessionEvent> + Unpin + use<> {
+        self.handle.events()
     }
 
     /// Returns a receiver that tracks the earliest time at which the cluster can expire the session. Each
@@ -353,10 +367,10 @@ impl Client {
     }
 
     /// Deletes the node at `path`, but only if it was created at the zxid `created`. Succeeds without effect
-    /// if that node no longer exists, even if a new node has the same path.
+    /// if that node no longer exists, even if a new node has the same path. Retries until the session ends.
     pub(crate) async fn delete_own(&self, path: &str, created: Zxid) -> Result<()> {
-        match self.deletion(path, created).await {
-            Ok(_) => Ok(()),
+        match self.clean_up(path, created, OnDenial::Report).await {
+            Ok(()) => Ok(()),
             Err(error) if matches!(error.kind(), ErrorKind::GuardFailed | ErrorKind::NoNode) => Ok(()),
             Err(error) => Err(error),
         }
@@ -365,11 +379,12 @@ impl Client {
     /// Queues the same deletion as [`Client::delete_own`] after all earlier requests, without waiting for the
     /// response.
     pub(crate) fn queue_delete_own(&self, path: &str, created: Zxid) {
-        drop(self.handle.submit_cleanup(self.deletion(path, created).into_operation()));
+        drop(self.clean_up(path, created, OnDenial::CloseSession));
     }
 
-    pub(crate) fn deletion(&self, path: &str, created: Zxid) -> Transaction<'_> {
-        self.transaction().guard_created(path, created).delete(path)
+    pub(crate) fn clean_up(&self, path: &str, created: Zxid, on_denial: OnDenial) -> Pending<()> {
+        let deletion = self.transaction().guard_created(path, created).delete(path).into_operation();
+        Pending::new(self.handle.submit_cleanup(deletion, on_denial), |response| response.map(drop))
     }
 
     pub(crate) fn write<T: 'static>(

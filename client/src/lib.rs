@@ -24,6 +24,8 @@
 //! - [`failover`]: sessionless calls that fail over between members;
 //! - [`tls`]: encrypted connections;
 //! - [`recipes`]: locks, elections, barriers, queues and caches;
+//! - [`config`]: configuration values, with their history;
+//! - [`testing`]: a local cluster for an application's tests;
 //! - [`proto`]: the generated gRPC clients, for calls without a session.
 //!
 //! TLS support is the `tls` feature, which is on by default. Disabling it removes the rustls and ring
@@ -38,6 +40,7 @@ pub mod balance;
 pub mod calls;
 mod chroot;
 mod client;
+pub mod config;
 mod connector;
 mod credential;
 mod error;
@@ -50,6 +53,7 @@ pub mod recipes;
 pub mod registry;
 pub mod ring;
 mod session;
+pub mod testing;
 pub mod tls;
 pub mod transaction;
 pub mod watch;
@@ -60,7 +64,7 @@ pub use credential::Credential;
 pub use error::{Error, Result};
 pub use options::ClientBuilder;
 pub use pending::Pending;
-pub use session::SessionState;
+pub use session::{SessionEvent, SessionState};
 pub use transaction::{Committed, Transaction};
 pub use watch::{NodeEvent, OneShot, Watch, WatchEvent};
 

@@ -11,7 +11,7 @@ use quorate_core::id::Position;
 use quorate_core::operations::request::{Consistency, ReadRequest, WatchId, WatchKind};
 use quorate_core::tree::znode::Stat;
 use quorate_core::watches::change::{EventBody, EventKind, Value};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio_stream::Stream;
 
 use crate::calls::ResponseResult;
@@ -176,6 +176,13 @@ impl Watch {
     /// This method is cancel safe: no event is lost.
     pub async fn next(&mut self) -> Option<Result<WatchEvent>> {
         std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
+    }
+
+    /// Returns whether the stream has, ready or already yielded, all events that earlier responses reflect.
+    pub(crate) async fn is_current(&self) -> bool {
+        let (respond, response) = oneshot::channel();
+        self.listener.send_control(Control::IsCurrent(self.listener.key, respond));
+        response.await.unwrap_or(false)
     }
 }
 

@@ -60,6 +60,8 @@ pub struct Faults {
     /// Counts down the writes that the member applies without responding. A write that arrives when the count
     /// is 0 makes the member drop all connections. `u64::MAX` disables this fault.
     pub writes_until_cut: AtomicU64,
+    /// The number of further writes to reject with `Overloaded`, as a rate quota does.
+    pub reject_writes: AtomicU64,
     /// Drops responses. Events are still sent.
     pub drop_responses: AtomicBool,
 }
@@ -179,6 +181,11 @@ impl Member {
     pub fn watches(&self) -> usize {
         let inner = self.lock();
         inner.connections.keys().map(|id| inner.watches.count_of(WatcherId(*id))).sum()
+    }
+
+    /// Returns the paths of the nodes that a leader would eventually remove.
+    pub fn expirable_nodes(&self) -> Vec<String> {
+        self.lock().state.expirable_nodes().map(|node| node.path).collect()
     }
 
     pub fn zxid(&self) -> Zxid {
@@ -406,7 +413,11 @@ impl Member {
         let session = connection.session;
         for request in frame.requests {
             match SessionRequest::from_wire(request, session).expect("the SDK sends valid requests") {
-                SessionRequest::Write { number, operation } => {
+                SessionRequest::Write { number, mut operation } => {
+                    if self.faults.reject_writes.load(Ordering::SeqCst) > 0 {
+                        self.faults.reject_writes.fetch_sub(1, Ordering::SeqCst);
+                        operation = Operation::Rejected(ErrorKind::Overloaded.into());
+                    }
                     let left = self.faults.writes_until_cut.load(Ordering::SeqCst);
                     if left == 0 {
                         self.faults.writes_until_cut.store(u64::MAX, Ordering::SeqCst);

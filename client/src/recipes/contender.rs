@@ -30,6 +30,7 @@ use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::failover::Backoff;
 use crate::pending::Pending;
+use crate::session::OnDenial;
 use crate::watch::OneShot;
 
 /// How long a waiting client trusts its last read of a lock's wait queue. When the lock becomes free, the
@@ -62,7 +63,9 @@ impl Contender {
                     let (client, parent) = (client.clone(), parent.to_string());
                     return Ok(Contender { client, parent, created, is_deleted: false.into() });
                 }
-                Err(error) if error.kind() == ErrorKind::NoNode => client.ensure_path(parent).await?,
+                Err(error) if error.kind() == ErrorKind::NoNode => {
+                    client.ensure_node(parent, CreateMode::LOCK).await?
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -90,8 +93,8 @@ impl Contender {
     /// The read need not be linearizable: a member that has this contender's node also has all earlier ones.
     pub(super) async fn before(&self, with_data: bool) -> Result<Vec<(String, Option<Bytes>)>> {
         let (queue, check_own_node) = (self.queue(with_data), self.check_own_node());
-        let queue = queue.await?;
         check_own_node.await?;
+        let queue = queue.await?;
         self.before_in(queue)
     }
 
@@ -102,8 +105,8 @@ impl Contender {
         let check_own_node = self.check_own_node();
         async move {
             let (own, lists) = pending?;
-            let lists = lists.await?;
             check_own_node.await?;
+            let lists = lists.await?;
             if let Some(before) = nearest::predecessors_in(&lists, own) {
                 return Ok(before);
             }
@@ -123,12 +126,18 @@ impl Contender {
     /// Issues a read that checks that this client's node in the wait queue still exists, with the same czxid.
     /// Call this after listing the queue, because finding the node's name in the list is not enough. If the
     /// parent node was recreated, another client's node may have that name.
-    fn check_own_node(&self) -> impl Future<Output = Result<()>> {
+    pub(super) fn check_own_node(&self) -> impl Future<Output = Result<()>> {
         let own = self.client.exists(self.path()).consistency(Consistency::Session).into_future();
         async move {
             let is_own = own.await?.is_some_and(|stat| stat.czxid == self.token());
             is_own.then_some(()).ok_or_else(|| lost(self.token()))
         }
+    }
+
+    /// Returns whether the node of the whole wait queue was deleted after this contender joined.
+    pub(super) async fn is_queue_deleted(&self) -> Result<bool> {
+        let parent = self.client.exists(&self.parent).consistency(Consistency::Session).await?;
+        Ok(parent.is_none_or(|stat| stat.czxid > self.token()))
     }
 
     fn before_in(&self, queue: Children) -> Result<Vec<(String, Option<Bytes>)>> {
@@ -180,8 +189,8 @@ impl Contender {
     pub(super) async fn count_and_watch(&self) -> Result<(usize, OneShot)> {
         let list = self.client.list(&self.parent).consistency(Consistency::Session);
         let (list, check_own_node) = (list.and_watch().into_future(), self.check_own_node());
-        let (list, change) = list.await?;
         check_own_node.await?;
+        let (list, change) = list.await?;
         let own = self.number()?;
         let numbers = list.children.iter().filter_map(|child| queue_number(&child.name));
         Ok((numbers.filter(|number| *number < own).count(), change))
@@ -238,17 +247,16 @@ impl Contender {
         }
     }
 
-    /// Sets the data of this contender's node, provided that it is first.
+    /// Sets the data of this contender's node, provided that it still exists.
     pub(super) async fn proclaim(&self, value: Bytes) -> Result<()> {
-        let transaction = self.client.transaction().guard_lock(&self.parent, self.token());
+        let transaction = self.client.transaction().guard_created(self.path(), self.token());
         transaction.set(self.path(), value).await.map(drop)
     }
 
     /// Queues the same deletion as dropping does, and returns a future for its result.
     pub(super) fn delete(&self) -> Pending<()> {
         self.is_deleted.store(true, Ordering::Relaxed);
-        let deletion = self.client.deletion(self.path(), self.token()).into_operation();
-        Pending::new(self.client.handle.submit_cleanup(deletion), |response| response.map(drop))
+        self.client.clean_up(self.path(), self.token(), OnDenial::CloseSession)
     }
 
     /// Deletes this client's node from the wait queue, and waits for the response. Succeeds if the node is
@@ -314,7 +322,7 @@ pub(super) async fn wait_for_event(change: OneShot) -> Result<Option<EventKind>>
 
 /// Unwraps the Stat that a list call returned for the child at `path`. Fails with `NoAuth` if it is `None`,
 /// because the server omits the Stat of a child that the client may not read.
-pub(super) fn require_stat(path: &str, stat: Option<Stat>) -> Result<Stat> {
+pub(crate) fn require_stat(path: &str, stat: Option<Stat>) -> Result<Stat> {
     stat.ok_or_else(|| {
         let error =
             quorate_core::error::Error::new(ErrorKind::NoAuth, format!("no READ permission on {path}"));

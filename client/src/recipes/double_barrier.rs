@@ -113,8 +113,11 @@ impl DoubleBarrierGuard {
 /// lost their sessions, then deletes that node. `round` is the zxid at which `ready` was created.
 async fn end_round(client: &Client, members: &str, ready: &str, round: Zxid) -> Result<()> {
     loop {
-        let (list, changed) =
-            client.list(members).with_stat().consistency(Consistency::Session).and_watch().await?;
+        let list = client.list(members).with_stat().consistency(Consistency::Session);
+        let (list, changed) = match list.and_watch().await {
+            Err(error) if error.kind() == ErrorKind::NoNode => break,
+            list => list?,
+        };
         let is_of_round = |stat: Stat| stat.czxid < round;
         if !list.children.iter().any(|child| child.stat.is_some_and(is_of_round)) {
             break;

@@ -7,6 +7,7 @@ use quorate_core::id::Zxid;
 use quorate_core::operations::command::queue_number;
 use quorate_core::operations::request::Consistency;
 use quorate_core::tree::path::join;
+use quorate_core::tree::znode::CreateMode;
 
 use super::MonitoredGuard;
 use super::contender::{Contender, require_stat};
@@ -51,17 +52,30 @@ impl Election {
     }
 
     /// Becomes a candidate and waits until it is elected. Observers then see `value` as the leader's value.
+    /// If the election's node is deleted meanwhile, the candidate creates it and joins again.
     ///
     /// # Errors
-    /// Fails if the session has ended, or with `GuardFailed` if another client deleted the node that
+    /// Fails if the session has ended, or with `GuardFailed` if another client deleted only the node that
     /// represents this candidate.
     ///
     /// # Cancel safety
     /// Dropping the future withdraws the candidacy.
     pub async fn campaign(&self, value: impl Into<Bytes>) -> Result<Leadership> {
-        let contender = Contender::join(&self.client, &self.path, value.into()).await?;
-        contender.wait_until_first().await?;
-        Ok(Leadership { contender })
+        let value = value.into();
+        loop {
+            let contender = Contender::join(&self.client, &self.path, value.clone()).await?;
+            let elected = async {
+                contender.wait_until_first().await?;
+                // The transaction that deleted the predecessor may have deleted the whole election.
+                contender.check_own_node().await
+            };
+            match elected.await {
+                Ok(()) => return Ok(Leadership { contender }),
+                Err(error)
+                    if error.kind() == ErrorKind::GuardFailed && contender.is_queue_deleted().await? => {}
+                Err(error) => return Err(error),
+            }
+        }
     }
 
     /// Returns the leader, if there is one.
@@ -83,7 +97,7 @@ impl Election {
     /// # Cancel safety
     /// This method is cancel safe: dropping the future releases everything that it acquired.
     pub async fn observe(&self) -> Result<LeaderObserver> {
-        self.client.ensure_path(&self.path).await?;
+        self.client.ensure_node(&self.path, CreateMode::LOCK).await?;
         let watch = self.client.watch(&self.path).recursive().await?;
         Ok(LeaderObserver { election: self.clone(), watch, last: None })
     }

@@ -5,7 +5,9 @@ use quorate_core::error::{Error as Rejection, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::operations::request::Consistency;
 use quorate_core::tree::path::join;
+use quorate_core::tree::znode::CreateMode;
 
+use super::MonitoredGuard;
 use super::contender::{Contender, require_stat};
 use crate::client::Client;
 use crate::error::{Error, Result};
@@ -80,7 +82,7 @@ impl Group {
     /// # Cancel safety
     /// This method is cancel safe: dropping the future releases everything that it acquired.
     pub async fn observe(&self) -> Result<GroupObserver> {
-        self.client.ensure_path(&self.path).await?;
+        self.client.ensure_node(&self.path, CreateMode::LOCK).await?;
         let watch = self.client.watch(&self.path).recursive().await?;
         Ok(GroupObserver { group: self.clone(), watch, last: None })
     }
@@ -176,6 +178,11 @@ impl Membership {
     /// This method is cancel safe.
     pub async fn lost(&self) -> Error {
         self.contender.lost().await
+    }
+
+    /// Returns a guard whose loss can be polled, and is reported before the session can expire.
+    pub fn monitored(self) -> MonitoredGuard {
+        MonitoredGuard::new(self.contender)
     }
 
     /// Leaves the group, and waits until the removal is committed.

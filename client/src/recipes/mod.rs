@@ -8,7 +8,8 @@
 //!
 //! Locks and elections share contender.rs: each waiter is an ephemeral sequential node, whose czxid is its
 //! fencing token. A lost response leaves no orphaned node, because the session applies retried writes exactly
-//! once.
+//! once. A release is retried until it succeeds or the session ends. If a recipe creates the parent of its
+//! contenders, the cluster deletes that node when it is unused ([`CreateMode::LOCK`](crate::CreateMode::LOCK)).
 
 mod barrier;
 mod contender;
@@ -25,6 +26,7 @@ mod semaphore;
 mod tree_cache;
 
 pub use barrier::Barrier;
+pub(crate) use contender::require_stat;
 pub use counter::Counter;
 pub use double_barrier::{DoubleBarrier, DoubleBarrierGuard};
 pub use election::{Election, Leader, LeaderObserver, Leadership};
@@ -34,7 +36,7 @@ pub use monitored::MonitoredGuard;
 pub use queue::{Item, Queue};
 pub use read_write_lock::{ReadGuard, ReadWriteLock, WriteGuard};
 pub use semaphore::{Permit, Semaphore};
-pub use tree_cache::{CachedNode, TreeCache};
+pub use tree_cache::{CacheChange, CacheUpdate, CachedNode, TreeCache};
 
 /// The former name of [`DoubleBarrierGuard`].
 #[deprecated(since = "0.3.0", note = "renamed to `DoubleBarrierGuard`")]

@@ -52,6 +52,11 @@ impl MonitoredGuard {
         self.shared.contender.token()
     }
 
+    /// Returns the path of the holder's contender node.
+    pub fn path(&self) -> &str {
+        self.shared.contender.path()
+    }
+
     /// Checks that the lock is held, without a request. It reads the clock, and so is right immediately after a
     /// pause of the process.
     ///
@@ -59,7 +64,9 @@ impl MonitoredGuard {
     /// [`Error::SessionExpired`] once only a tenth of the session timeout was left; `GuardFailed` if another
     /// client deleted the holder's node; [`Error::Closed`] after a release; or the error that ended the session.
     pub fn check(&self) -> Result<()> {
-        if self.shared.remaining().is_zero() {
+        if let Some(error) = self.shared.contender.client().handle.shared().ended.get() {
+            self.shared.record(error.clone());
+        } else if self.shared.remaining().is_zero() {
             self.shared.record(Error::SessionExpired);
         }
         self.shared.loss.borrow().clone().map_or(Ok(()), Err)
@@ -101,6 +108,7 @@ impl MonitoredGuard {
         let (held, token) = (self.check(), self.token());
         self.shared.record(Error::Closed);
         self.task.abort();
+        let session = self.shared.contender.client().handle.shared();
         let deletion = self.shared.contender.delete();
         async move {
             held?;
@@ -108,8 +116,9 @@ impl MonitoredGuard {
                 Err(error) if matches!(error.kind(), ErrorKind::GuardFailed | ErrorKind::NoNode) => {
                     Err(lost(token))
                 }
-                // After any other error, the node ends with the session.
-                _ => Ok(()),
+                // The node ends with the session.
+                Err(_) if session.ended.get().is_some() => Ok(()),
+                result => result,
             }
         }
     }

@@ -1,11 +1,14 @@
 //! A distributed FIFO queue. Each item is delivered to one consumer.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use quorate_core::error::ErrorKind;
 use quorate_core::id::Zxid;
 use quorate_core::operations::request::Consistency;
 use quorate_core::tree::path::join;
 use quorate_core::tree::znode::CreateMode;
+use tokio::time::{Instant, timeout_at};
 
 use super::contender::wait_for_event;
 use crate::client::Client;
@@ -82,7 +85,12 @@ impl Queue {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn peek(&self) -> Result<Item> {
-        Ok(self.first_items().await?.swap_remove(0))
+        Ok(self.first_items(None).await?.swap_remove(0))
+    }
+
+    /// Like [`Queue::peek`], but returns `None` if the queue is still empty after `limit`.
+    pub async fn peek_within(&self, limit: Duration) -> Result<Option<Item>> {
+        Ok(self.first_items(Instant::now().checked_add(limit)).await?.into_iter().next())
     }
 
     /// Waits for an item and removes it, so that no other consumer gets it. If this process crashes before
@@ -96,10 +104,24 @@ impl Queue {
     /// # Cancel safety
     /// Not cancel safe: dropping the future may lose an item.
     pub async fn take(&self) -> Result<Item> {
+        Ok(self.take_until(None).await?.expect("only a deadline ends the wait without an item"))
+    }
+
+    /// Like [`Queue::take`], but returns `None` if the queue is still empty after `limit`. Unlike a timeout around
+    /// `take`, this loses no item, because it does not interrupt a request.
+    pub async fn take_within(&self, limit: Duration) -> Result<Option<Item>> {
+        self.take_until(Instant::now().checked_add(limit)).await
+    }
+
+    async fn take_until(&self, deadline: Option<Instant>) -> Result<Option<Item>> {
         loop {
-            for item in self.first_items().await? {
+            let items = self.first_items(deadline).await?;
+            if items.is_empty() {
+                return Ok(None);
+            }
+            for item in items {
                 match self.client.delete(&item.path).await {
-                    Ok(_) => return Ok(item),
+                    Ok(_) => return Ok(Some(item)),
                     // Another consumer took the item first.
                     Err(error) if error.kind() == ErrorKind::NoNode => {}
                     Err(error) => return Err(error),
@@ -108,8 +130,8 @@ impl Queue {
         }
     }
 
-    /// Waits until there are items, and returns the first ones.
-    async fn first_items(&self) -> Result<Vec<Item>> {
+    /// Waits until there are items, and returns the first ones. Returns none at the deadline.
+    async fn first_items(&self, deadline: Option<Instant>) -> Result<Vec<Item>> {
         let (mut consistency, mut limit) = (Consistency::Linearizable, PREFETCH);
         loop {
             let list = self.client.list(&self.path).limit(limit).with_stat().with_data();
@@ -142,7 +164,13 @@ impl Queue {
                 limit = limit.saturating_mul(2);
                 continue;
             }
-            wait_for_event(changed).await?;
+            let event = match deadline {
+                Some(deadline) => timeout_at(deadline, wait_for_event(changed)).await.ok(),
+                None => Some(wait_for_event(changed).await),
+            };
+            if event.transpose()?.is_none() {
+                return Ok(Vec::new());
+            }
             // Only the first read must be linearizable. The watch has reported every change since then, so
             // later reads can use session consistency.
             consistency = Consistency::Session;

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use quorate_core::id::Zxid;
 
+use super::MonitoredGuard;
 use super::contender::Contender;
 use crate::client::Client;
 use crate::error::{Error, Result};
@@ -48,12 +49,19 @@ impl ReadWriteLock {
     /// Dropping the future removes this contender from the wait queue.
     pub async fn read(&self) -> Result<ReadGuard> {
         let contender = Contender::join(&self.client, &self.path, Bytes::from_static(READER)).await?;
-        loop {
-            let before = contender.before(true).await?;
-            let writer = before.into_iter().rev().find(|(_, data)| data.as_deref() != Some(READER));
-            let Some((writer, _)) = writer else { return Ok(ReadGuard { contender }) };
+        while let Some(writer) = last_writer_before(&contender).await? {
             contender.wait_for_deletion(&writer).await?;
         }
+        Ok(ReadGuard { contender })
+    }
+
+    /// Like [`ReadWriteLock::read`], but returns `None` instead of waiting for a writer.
+    pub async fn try_read(&self) -> Result<Option<ReadGuard>> {
+        let contender = Contender::join(&self.client, &self.path, Bytes::from_static(READER)).await?;
+        if last_writer_before(&contender).await?.is_none() {
+            return Ok(Some(ReadGuard { contender }));
+        }
+        contender.leave().await.map(|()| None)
     }
 
     /// Acquires the lock for writing, after all earlier readers and writers have released it.
@@ -69,6 +77,20 @@ impl ReadWriteLock {
         contender.wait_until_first().await?;
         Ok(WriteGuard { contender })
     }
+
+    /// Like [`ReadWriteLock::write`], but returns `None` instead of waiting for a reader or writer.
+    pub async fn try_write(&self) -> Result<Option<WriteGuard>> {
+        let contender = Contender::join(&self.client, &self.path, Bytes::from_static(WRITER)).await?;
+        if contender.nearest().await?.is_empty() {
+            return Ok(Some(WriteGuard { contender }));
+        }
+        contender.leave().await.map(|()| None)
+    }
+}
+
+async fn last_writer_before(contender: &Contender) -> Result<Option<String>> {
+    let mut before = contender.before(true).await?.into_iter();
+    Ok(before.rfind(|(_, data)| data.as_deref() != Some(READER)).map(|(name, _)| name))
 }
 
 macro_rules! guard {
@@ -100,6 +122,11 @@ macro_rules! guard {
             /// This method is cancel safe.
             pub async fn lost(&self) -> Error {
                 self.contender.lost().await
+            }
+
+            /// Returns a guard whose loss can be polled, and is reported before the session can expire.
+            pub fn monitored(self) -> MonitoredGuard {
+                MonitoredGuard::new(self.contender)
             }
 
             /// Releases the lock, and waits until the release is committed.

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use quorate_core::id::Zxid;
 
+use super::MonitoredGuard;
 use super::contender::{Contender, wait_for_event};
 use crate::client::Client;
 use crate::error::{Error, Result};
@@ -99,6 +100,11 @@ impl Permit {
     /// This method is cancel safe.
     pub async fn lost(&self) -> Error {
         self.contender.lost().await
+    }
+
+    /// Returns a guard whose loss can be polled, and is reported before the session can expire.
+    pub fn monitored(self) -> MonitoredGuard {
+        MonitoredGuard::new(self.contender)
     }
 
     /// Releases the permit, and waits until the release is committed.

@@ -4,11 +4,13 @@
 //! - [`requests`]: outstanding requests in call order, kept for resending after a reconnect;
 //! - [`watches`]: the registered watches, and how far each has got in the event stream;
 //! - [`task`]: connects, sends, receives, keeps the session alive, and resumes it on another member;
+//! - [`events`]: publishes the changes of the session's state;
 //! - [`factory`]: opens a replacement session when this one has expired.
 //!
 //! A call queues its request before it returns its future, so requests take effect in call order. The task
 //! exits when the last reference to its [`Handle`] is dropped.
 
+mod events;
 mod factory;
 pub(crate) mod requests;
 pub(crate) mod task;
@@ -23,12 +25,14 @@ use quorate_core::id::{MemberId, SessionId, Zxid};
 use quorate_core::operations::command::Operation;
 use quorate_core::operations::reply::{ReadResult, WriteResult};
 use quorate_core::operations::request::{Consistency, ReadRequest};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
 use crate::connector::Connector;
 use crate::credential::Credential;
 use crate::error::{Error, Result};
 use crate::options::Options;
+use events::Publisher;
+pub use events::SessionEvent;
 use factory::SessionFactory;
 use watches::WatchSender;
 
@@ -85,12 +89,21 @@ pub(crate) struct Job {
 #[derive(Debug)]
 pub(crate) enum JobKind {
     Write(Operation),
-    /// A write that deletes one of the session's ephemeral nodes. If it is denied, the session is closed.
-    Cleanup(Operation),
+    /// A write that deletes a recipe's node. It is repeated for as long as it is rejected with a retryable error.
+    Cleanup(Operation, OnDenial),
     /// A read, with the sending end of the watch that it registers, if any.
     Read(ReadRequest, Consistency, ReadOrder, Option<WatchSender>),
     Auth(String, Bytes),
     Close,
+}
+
+/// What happens if the session lacks the permission for a cleanup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OnDenial {
+    /// The caller gets the error.
+    Report,
+    /// The session is closed, which deletes its ephemeral nodes.
+    CloseSession,
 }
 
 /// Whether a read that is retried after a reconnect may see later writes of its own session.
@@ -113,6 +126,8 @@ pub(crate) enum Control {
     /// Resumes the watch with this key, which was paused because its event queue was full. The listener has
     /// emptied the queue and now needs the events that it missed.
     Resume(u64),
+    /// Requests [`watches::Watches::is_current`] for the watch with this key.
+    IsCurrent(u64, oneshot::Sender<bool>),
 }
 
 /// Session properties that the task publishes to the handles.
@@ -140,6 +155,7 @@ pub(crate) struct Handle {
     jobs: mpsc::Sender<Job>,
     control: mpsc::UnboundedSender<Control>,
     state: watch::Receiver<SessionState>,
+    events: broadcast::Receiver<SessionState>,
     deadline: watch::Receiver<Instant>,
     shared: Arc<SharedState>,
     factory: SessionFactory,
@@ -153,7 +169,7 @@ pub(crate) async fn open(options: Options, connector: Connector) -> Result<Handl
     // An unbounded channel is safe here, because the number of watches limits the number of control messages.
     let (control, control_receiver) = mpsc::unbounded_channel();
     let shared = Arc::new(SharedState::default());
-    let (state_sender, state) = watch::channel(SessionState::Connected);
+    let (publisher, state, events) = Publisher::channel();
     let (deadlines, deadline) = watch::channel(Instant::now());
     let factory = SessionFactory::new(options.clone(), connector.clone());
     let task = task::Task::new(
@@ -161,13 +177,13 @@ pub(crate) async fn open(options: Options, connector: Connector) -> Result<Handl
         connector,
         jobs_receiver,
         control_receiver,
-        state_sender,
+        publisher,
         deadlines,
         shared.clone(),
     );
     task.start().await?;
     let runtime = tokio::runtime::Handle::current();
-    Ok(Handle { jobs, control, state, deadline, shared, factory, runtime })
+    Ok(Handle { jobs, control, state, events, deadline, shared, factory, runtime })
 }
 
 impl Handle {
@@ -191,15 +207,25 @@ impl Handle {
     /// Queues a cleanup write and returns its receiver. `Drop` implementations use this to delete their
     /// node. If the queue is full, a spawned task waits for capacity, because the node would otherwise remain
     /// until the session ends. There is at most one such task per dropped value.
-    pub(crate) fn submit_cleanup(&self, operation: Operation) -> oneshot::Receiver<Result<Response>> {
+    pub(crate) fn submit_cleanup(
+        &self,
+        operation: Operation,
+        on_denial: OnDenial,
+    ) -> oneshot::Receiver<Result<Response>> {
         let (respond, receiver) = oneshot::channel();
-        if let Err(mpsc::error::TrySendError::Full(job)) =
-            self.jobs.try_send(Job { kind: JobKind::Cleanup(operation), respond })
-        {
-            let jobs = self.jobs.clone();
-            // The spawned task waits at most until the session ends. The cluster then deletes the ephemeral
-            // node anyway.
-            self.runtime.spawn(async move { drop(jobs.send(job).await) });
+        match self.jobs.try_send(Job { kind: JobKind::Cleanup(operation, on_denial), respond }) {
+            Ok(()) => {}
+            Err(mpsc::error::TrySendError::Closed(job)) => drop(job.respond.send(Err(self.ended()))),
+            Err(mpsc::error::TrySendError::Full(job)) => {
+                let (jobs, shared) = (self.jobs.clone(), self.shared());
+                // The spawned task waits at most until the session ends. The cluster then deletes the
+                // ephemeral node anyway.
+                self.runtime.spawn(async move {
+                    if let (Err(unsent), Some(error)) = (jobs.send(job).await, shared.ended.get()) {
+                        drop(unsent.0.respond.send(Err(error.clone())));
+                    }
+                });
+            }
         }
         receiver
     }

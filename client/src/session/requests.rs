@@ -15,7 +15,7 @@ use prost::Message;
 use quorate_core::id::WriteNumber;
 use quorate_proto::v1;
 
-use super::{ReadOrder, Responder};
+use super::{OnDenial, ReadOrder, Responder};
 
 /// A request that has no response yet.
 #[derive(Debug)]
@@ -41,8 +41,8 @@ pub(crate) enum Purpose {
     Watch(u64),
     /// The response confirms this credential, which is then sent on every later connection.
     Auth(v1::Credential),
-    /// The response says whether the ephemeral node of a dropped recipe is gone.
-    Cleanup,
+    /// The response says whether a recipe's node is gone.
+    Cleanup(OnDenial),
     /// The response confirms that the session is closed.
     Close,
 }

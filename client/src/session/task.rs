@@ -27,12 +27,14 @@ use quorate_proto::v1::server_message::Message;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::requests::{Purpose, Requests};
+use super::events::Publisher;
+use super::requests::{Entry, Purpose, Requests};
 use super::watches::Watches;
-use super::{Control, Job, JobKind, Outcome, ReadOrder, Response, SessionState, SharedState};
+use super::{Control, Job, JobKind, OnDenial, Outcome, ReadOrder, Response, SessionState, SharedState};
 use crate::connector::{Connection, Connector, stream_error};
 use crate::credential::{Credential, RENEWAL_GRACE};
 use crate::error::{Error, Result};
+use crate::failover::Backoff;
 use crate::options::Options;
 
 /// The maximum number of jobs to dequeue at once.
@@ -62,12 +64,16 @@ pub(crate) struct Task {
     connector: Connector,
     jobs: mpsc::Receiver<Job>,
     control: mpsc::UnboundedReceiver<Control>,
-    state: watch::Sender<SessionState>,
+    state: Publisher,
     /// Publishes the session's deadline to the client handles.
     deadlines: watch::Sender<std::time::Instant>,
     shared: Arc<SharedState>,
 
     requests: Requests,
+    /// The cleanups that are waiting for another attempt, at most one for each node of a recipe.
+    rejected_cleanups: Vec<Entry>,
+    cleanups_due: Instant,
+    cleanup_backoff: Backoff,
     watches: Watches,
     session: SessionId,
     password: Bytes,
@@ -102,7 +108,7 @@ impl Task {
         connector: Connector,
         jobs: mpsc::Receiver<Job>,
         control: mpsc::UnboundedReceiver<Control>,
-        state: watch::Sender<SessionState>,
+        state: Publisher,
         deadlines: watch::Sender<std::time::Instant>,
         shared: Arc<SharedState>,
     ) -> Task {
@@ -116,6 +122,9 @@ impl Task {
             deadlines,
             shared,
             requests: Requests::default(),
+            rejected_cleanups: Vec::new(),
+            cleanups_due: Instant::now(),
+            cleanup_backoff: Backoff::default(),
             watches: Watches::default(),
             session: SessionId(0),
             password: Bytes::new(),
@@ -173,7 +182,7 @@ impl Task {
             }
             // Close the old stream before opening a new one.
             self.connector.abandon(connection);
-            self.state.send_replace(SessionState::Suspended);
+            self.state.publish(SessionState::Suspended);
             if reason.kind == ErrorKind::SessionMoved || self.last_received.is_none() {
                 // Either another connection took over the session (an abandoned attempt of this client, or
                 // another client with the session password), or members close streams immediately. Sleep to
@@ -185,7 +194,7 @@ impl Task {
                 Err(error) => break error,
             }
             self.attached(&connection);
-            self.state.send_replace(SessionState::Connected);
+            self.state.publish(SessionState::Connected);
         };
         self.end(error);
     }
@@ -201,6 +210,8 @@ impl Task {
         tokio::pin!(deadline, heartbeat_timeout);
         loop {
             let has_capacity = self.requests.len() < self.options.outstanding_max;
+            let cleanups_due = self.cleanups_due;
+            let cleanup_timer = async move { tokio::time::sleep_until(cleanups_due).await };
             tokio::select! {
                 count = self.jobs.recv_many(&mut jobs, JOB_BATCH_MAX), if has_capacity && !self.closing => {
                     if count == 0 {
@@ -235,6 +246,7 @@ impl Task {
                     Ok(None) => return ConnectionEnd::Lost(Rejection::new(ErrorKind::Unavailable, "the member ended the session's stream")),
                     Err(status) => return ConnectionEnd::Lost(stream_error(&status)),
                 },
+                () = cleanup_timer, if !self.rejected_cleanups.is_empty() && !self.closing => self.retry_cleanups(),
                 _ = heartbeat.tick() => self.schedule_heartbeat(),
                 () = &mut heartbeat_timeout => match self.heartbeat_timeout() {
                     Some(until) => heartbeat_timeout.as_mut().reset(until),
@@ -379,7 +391,7 @@ impl Task {
             JobKind::Read(_, _, order, _) => *order,
             // These requests need no protection from being overtaken. Writes are ordered by their write
             // numbers, and an auth request gives the same result whenever it is retried.
-            JobKind::Write(_) | JobKind::Cleanup(_) | JobKind::Close | JobKind::Auth(..) => {
+            JobKind::Write(_) | JobKind::Cleanup(..) | JobKind::Close | JobKind::Auth(..) => {
                 ReadOrder::Relaxed
             }
         };
@@ -387,8 +399,8 @@ impl Task {
             JobKind::Write(operation) => {
                 (write_request(self.requests.next_write_number(), operation), Purpose::Call)
             }
-            JobKind::Cleanup(operation) => {
-                (write_request(self.requests.next_write_number(), operation), Purpose::Cleanup)
+            JobKind::Cleanup(operation, on_denial) => {
+                (write_request(self.requests.next_write_number(), operation), Purpose::Cleanup(on_denial))
             }
             JobKind::Close => (self.close_request(), Purpose::Close),
             JobKind::Read(request, consistency, _, None) => {
@@ -456,14 +468,30 @@ impl Task {
         tracing::warn!(session = %self.session, "closing the session, because it may not delete its own ephemeral node");
         self.deadlines.send_replace(Instant::now().into_std());
         self.watches.fail(&Error::SessionExpired);
-        self.state.send_replace(SessionState::Expired);
+        self.state.publish(SessionState::Expired);
         self.queue_close();
+    }
+
+    fn postpone_cleanup(&mut self, rejected: Entry) {
+        if self.rejected_cleanups.is_empty() {
+            self.cleanups_due = Instant::now() + self.cleanup_backoff.next_delay();
+        }
+        self.rejected_cleanups.push(rejected);
+    }
+
+    /// Queues the rejected cleanups again. They need new write numbers, or they would get the same responses.
+    fn retry_cleanups(&mut self) {
+        for Entry { mut request, respond, purpose, .. } in self.rejected_cleanups.drain(..) {
+            request.write_number = self.requests.next_write_number().0;
+            self.requests.push(request, respond, purpose, ReadOrder::Relaxed);
+        }
     }
 
     fn control(&mut self, control: Control) {
         match control {
             Control::Remove(key) => self.watches.remove(key),
             Control::Resume(key) => self.watches.resume(key),
+            Control::IsCurrent(key, respond) => _ = respond.send(self.watches.is_current(key)),
         }
     }
 
@@ -555,11 +583,16 @@ impl Task {
         let closed = matches!(entry.purpose, Purpose::Close) && outcome.is_ok();
         match entry.purpose {
             Purpose::Call | Purpose::Close => {}
-            Purpose::Cleanup => {
-                if outcome.as_ref().is_err_and(|error| error.kind == ErrorKind::NoAuth) {
-                    self.withdraw();
+            Purpose::Cleanup(on_denial) => match &outcome {
+                Err(error) if error.kind.is_retryable() => {
+                    self.postpone_cleanup(entry);
+                    return Ok(());
                 }
-            }
+                Err(error) if error.kind == ErrorKind::NoAuth && on_denial == OnDenial::CloseSession => {
+                    self.withdraw()
+                }
+                _ => self.cleanup_backoff.reset(),
+            },
             Purpose::Auth(credential) => {
                 let credential = Credential::new(credential.scheme, credential.credential);
                 if outcome.is_ok() && !self.options.credentials.contains(&credential) {
@@ -631,12 +664,15 @@ impl Task {
             // The caller may have dropped its future.
             let _ = entry.respond.send(Err(error));
         }
+        for entry in self.rejected_cleanups {
+            let _ = entry.respond.send(Err(error.clone()));
+        }
         while let Ok(job) = self.jobs.try_recv() {
             let _ = job.respond.send(Err(error.clone()));
         }
         self.watches.fail(&error);
         let closed = error == Error::Closed;
-        self.state.send_replace(if closed { SessionState::Closed } else { SessionState::Expired });
+        self.state.publish(if closed { SessionState::Closed } else { SessionState::Expired });
     }
 }
 

@@ -118,6 +118,12 @@ impl Watches {
         }
     }
 
+    /// Returns whether the watch `key` has queued all events that the responses so far reflect. That is not so
+    /// while it is paused or being re-registered.
+    pub(crate) fn is_current(&self, key: u64) -> bool {
+        self.by_key.get(&key).is_some_and(|watch| watch.is_active && !watch.gap)
+    }
+
     /// Discards a watch's local state, without sending a request to the member.
     pub(crate) fn forget(&mut self, key: u64) {
         if let Some(watch) = self.by_key.remove(&key) {

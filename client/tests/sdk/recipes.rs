@@ -706,3 +706,62 @@ async fn ensure_path_works_below_a_read_only_ancestor() {
     let rejected = client.ensure_path("/other/l").await.expect_err("the root is read-only");
     assert_eq!(rejected.kind(), ErrorKind::NoAuth);
 }
+
+#[tokio::test]
+async fn a_rejected_release_is_retried_until_it_succeeds_or_the_session_ends() -> Result<(), Error> {
+    let fake = Fake::start_on_simulated_time().await;
+    let client = fake.client().await;
+    let lock = Lock::new(&client, "/l");
+    let acquire_then_reject = async |writes| {
+        let guard = lock.acquire().await;
+        fake.member.faults.reject_writes.store(writes, Ordering::SeqCst);
+        guard
+    };
+    acquire_then_reject(3).await?.monitored().release().await?;
+    assert_eq!(children(&client, "/l").await, 0);
+    acquire_then_reject(3).await?.release().await?;
+    assert_eq!(children(&client, "/l").await, 0);
+
+    let guard = acquire_then_reject(3).await?;
+    let (_, deleted) = client.exists(guard.path()).and_watch().await?;
+    drop(guard);
+    with_timeout(deleted).await?;
+
+    let mut release = Box::pin(acquire_then_reject(u64::MAX).await?.release());
+    assert_blocks(&mut release).await;
+    fake.member.expire(client.session_id());
+    assert!(matches!(with_timeout(release).await, Err(Error::SessionExpired | Error::OutcomeUnknown)));
+    Ok(())
+}
+
+#[tokio::test]
+async fn only_the_node_that_a_lock_creates_for_itself_can_expire() -> Result<(), Error> {
+    let fake = Fake::start().await;
+    let client = fake.client().await;
+    client.create("/existing", "").await?;
+    for path in ["/existing", "/locks/orders/1"] {
+        Lock::new(&client, path).acquire().await?.release().await?;
+    }
+    Election::new(&client, "/locks/election").observe().await?;
+    let mut expirable = fake.member.expirable_nodes();
+    expirable.sort();
+    assert_eq!(expirable, ["/locks/election", "/locks/orders/1"]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_election_survives_the_deletion_of_its_node() -> Result<(), Error> {
+    let fake = Fake::start().await;
+    let client = fake.client().await;
+    let election = Election::new(&client, "/e");
+    let mut observer = election.observe().await?;
+    let first = election.campaign("one").await?;
+    let deletion = async {
+        wait_until(|| fake.member.watches() == 2).await;
+        client.delete_recursive("/e").await
+    };
+    let (second, _) = with_timeout(async { tokio::try_join!(election.campaign("two"), deletion) }).await?;
+    assert_eq!(first.lost().await.kind(), ErrorKind::GuardFailed);
+    assert_eq!(observer.changed().await?.map(|leader| leader.token), Some(second.token()));
+    Ok(())
+}
