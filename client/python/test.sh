@@ -19,11 +19,11 @@ export TOOLS PATH=$work/venv/bin:$PATH PYTHONDONTWRITEBYTECODE=1 RUFF_NO_CACHE=t
 cd "$here"
 ruff check
 ruff format --check
-mypy --cache-dir "$work/mypy" quorate tests
+mypy --cache-dir "$work/mypy" quorate tests examples
 
 installed=$(python -c 'import site; print(site.getsitepackages()[0])')/quorate
 cp -r quorate "$installed"
 cp "$TOOLS/libquorate_python.so" "$installed/_native.abi3.so"
 cd "$work"
-pytest -q -p no:cacheprovider --basetemp "$work/tests" "$here/tests" "$@"
+pytest -q -p no:cacheprovider -p quorate.pytest_plugin --basetemp "$work/tests" "$here/tests" "$@"
 "$TOOLS/jepsen-tests" run --workload python --nemesis kill-leader,partition-halves --time 15s --seed 2 --workers 4 --folder run

@@ -8,8 +8,25 @@ with quorate.connect("127.0.0.1:7400") as client:
 
 import pkgutil
 
-from . import aio
-from ._blocking import Client, Leadership, Lock, Registration, Service, Transaction, TreeCache, Watch, connect
+from . import aio, testing
+from ._blocking import (
+    Barrier,
+    Client,
+    Config,
+    Counter,
+    DoubleBarrier,
+    Group,
+    Leadership,
+    Lock,
+    Membership,
+    Queue,
+    Registration,
+    Service,
+    Transaction,
+    TreeCache,
+    Watch,
+    connect,
+)
 from ._errors import (
     AuthFailedError,
     BadArgumentsError,
@@ -38,7 +55,20 @@ from ._errors import (
     WaitTimeoutError,
     WatchGapError,
 )
-from ._types import Acl, Event, Instance, Leader, Node, Stat
+from ._types import (
+    Acl,
+    CacheChange,
+    CacheUpdate,
+    Event,
+    Instance,
+    Item,
+    Leader,
+    Member,
+    Node,
+    Revision,
+    SessionEvent,
+    Stat,
+)
 
 # Stubs that are generated from the .proto files are called `quorate.v1`. Keep them importable.
 __path__ = pkgutil.extend_path(__path__, __name__)
@@ -48,19 +78,29 @@ __all__ = [
     "AuthFailedError",
     "BadArgumentsError",
     "BadVersionError",
+    "Barrier",
+    "CacheChange",
+    "CacheUpdate",
     "Client",
     "ClosedError",
+    "Config",
+    "Counter",
+    "DoubleBarrier",
     "Error",
     "Event",
     "ForkError",
+    "Group",
     "GuardFailedError",
     "Instance",
     "InternalError",
     "InvalidAclError",
+    "Item",
     "Leader",
     "Leadership",
     "Lock",
     "LockLostError",
+    "Member",
+    "Membership",
     "NoAuthError",
     "NoChildrenForEphemeralsError",
     "NoNodeError",
@@ -69,9 +109,12 @@ __all__ = [
     "NotEmptyError",
     "OutcomeUnknownError",
     "OverloadedError",
+    "Queue",
     "QuotaExceededError",
     "Registration",
+    "Revision",
     "Service",
+    "SessionEvent",
     "SessionExpiredError",
     "Stat",
     "ThrottledError",
@@ -86,4 +129,5 @@ __all__ = [
     "WatchGapError",
     "aio",
     "connect",
+    "testing",
 ]

@@ -150,9 +150,12 @@ class Client:
         """
         return self._native.watch(path, recursive, (since, None) if isinstance(since, int) else since)
 
-    def _tree_cache(self, path: str) -> Call[_native.Cache]:
-        """Load a subtree, which need not exist yet, and keep it up to date while the session lasts."""
-        return self._native.tree_cache(path)
+    def _tree_cache(self, path: str, *, survive_expiry: bool = False) -> Call[_native.Cache]:
+        """Load a subtree, which need not exist yet, and keep it up to date while the session lasts.
+
+        With `survive_expiry`, the cache keeps its last state after an expiry, and reloads in a new session.
+        """
+        return self._native.tree_cache(path, survive_expiry)
 
     def _lock(self, path: str, data: bytes = b"", *, timeout: float | None = None) -> Call[_native.Lock]:
         """Wait for a lock, and return it held. Locks are fair, and not reentrant.
@@ -161,9 +164,29 @@ class Client:
         """
         return self._native.lock(path, data, timeout != 0).within(timeout or None)
 
+    def _read_lock(self, path: str, *, timeout: float | None = None) -> Call[_native.Lock]:
+        """Wait, as `lock` does, for all earlier writers, and return a lock that other readers share."""
+        return self._native.read_lock(path, timeout != 0).within(timeout or None)
+
+    def _write_lock(self, path: str, *, timeout: float | None = None) -> Call[_native.Lock]:
+        """Wait, as `lock` does, for all earlier readers and writers, and return an exclusive lock."""
+        return self._native.write_lock(path, timeout != 0).within(timeout or None)
+
+    def _semaphore(self, path: str, permits: int, *, timeout: float | None = None) -> Call[_native.Lock]:
+        """Wait, as `lock` does, for one of `permits` permits. All clients must pass the same number."""
+        return self._native.semaphore(path, in_range("permits", permits, 1), timeout != 0).within(timeout or None)
+
+    def _double_barrier(
+        self, path: str, participants: int, *, timeout: float | None = None
+    ) -> Call[_native.DoubleBarrier]:
+        """Enter a barrier and wait for all participants, or leave it and raise WaitTimeoutError after `timeout`."""
+        return self._native.double_barrier(path, in_range("participants", participants, 1)).within(timeout)
+
     def _campaign(self, path: str, value: bytes = b"", *, timeout: float | None = None) -> Call[_native.Lock]:
         """Wait to be elected, as `lock` waits. Other clients then see `value` as the leader's."""
-        return self._lock(path, value, timeout=timeout)
+        if timeout == 0:
+            return self._lock(path, value, timeout=0)
+        return self._native.campaign(path, value).within(timeout)
 
     def _leader(self, path: str) -> Call[Leader | None]:
         """Return an election's leader, if it has one."""
@@ -257,6 +280,10 @@ class Transaction:
         """Require that the lock or leadership at `path` is held with this fencing token."""
         return self._add("guard_lock", path, token)
 
+    def guard_created(self, path: str, zxid: int) -> Self:
+        """Require that a node was created at `zxid`. A read lock or a permit passes its `node` and `token`."""
+        return self._add("guard_created", path, zxid)
+
     def _commit(self) -> Call[list[str | Stat | None]]:
         """Apply the operations, and return for each the created path, the Stat of a set, or None."""
         return self._client.commit(self._operations)
@@ -277,6 +304,11 @@ class Lock:
     def path(self) -> str:
         """The path of the lock or election."""
         return self._native.path
+
+    @property
+    def node(self) -> str:
+        """The path of this holder's own node."""
+        return self._native.node
 
     @property
     def token(self) -> int:
@@ -359,6 +391,11 @@ class TreeCache(Watch[int]):
         super().__init__(native.changes())
         self._native = native
 
+    @property
+    def stale(self) -> bool:
+        """Whether an outage or a reload has interrupted the updates."""
+        return self._native.is_stale()
+
     def get(self, path: str) -> Node | None:
         """Return the node with this full path, if it exists."""
         return self._native.get(path)
@@ -368,7 +405,7 @@ class TreeCache(Watch[int]):
         return self._native.children(path)
 
     def snapshot(self) -> dict[str, Node]:
-        """Return all nodes by their paths."""
+        """Return all nodes by their paths, as they were between two transactions."""
         return self._native.snapshot()
 
     def __contains__(self, path: str) -> bool:
@@ -430,6 +467,12 @@ class Service(Watch[list[Instance]]):
     def _stop(self) -> None:
         super()._stop()
         self._native.close()
+
+
+def in_range(name: str, value: int, low: int, high: int = 2**32 - 1) -> int:
+    if not low <= value <= high:
+        raise BadArgumentsError(f"{name} must be between {low} and {high}, not {value}")
+    return value
 
 
 def encode(key: str | bytes) -> bytes:

@@ -85,3 +85,65 @@ class Instance:
     ports: Mapping[str, int] = field(hash=False)
     tags: Sequence[str] = field(hash=False)
     metadata: Mapping[str, str] = field(hash=False)
+
+
+@dataclass(frozen=True, slots=True)
+class SessionEvent:
+    """A state that a session has entered."""
+
+    state: Literal["connected", "suspended", "expired", "closed"]
+    session_id: int
+
+
+@dataclass(frozen=True, slots=True)
+class CacheChange:
+    """A node of a cache, before and after an update. None means that it did not, or does not, exist."""
+
+    path: str
+    old: Node | None
+    new: Node | None
+
+    @property
+    def kind(self) -> Literal["created", "changed", "deleted"]:
+        """What has happened to the node."""
+        if self.old is None:
+            return "created"
+        return "deleted" if self.new is None else "changed"
+
+
+@dataclass(frozen=True, slots=True)
+class CacheUpdate:
+    """The net effect of whole transactions on a cache, up to `zxid`, in the order of the paths."""
+
+    zxid: int
+    changes: Sequence[CacheChange] = field(hash=False)
+
+
+@dataclass(frozen=True, slots=True)
+class Item:
+    """An item of a queue."""
+
+    path: str
+    data: bytes
+    token: int
+    """The zxid at which the item was added."""
+
+
+@dataclass(frozen=True, slots=True)
+class Member:
+    """A member of a group."""
+
+    path: str
+    data: bytes
+    token: int
+    """The zxid at which the member joined."""
+
+
+@dataclass(frozen=True, slots=True)
+class Revision:
+    """A revision of a configuration value. Numbers count from 1, and `time` is in seconds since the epoch."""
+
+    number: int
+    data: bytes
+    zxid: int
+    time: float

@@ -9,16 +9,33 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
-from . import _base, _options
+from . import _base, _native, _options, _recipes
 from ._errors import ClosedError
 from ._loop import Opening, R, wait
 from ._native import Call
-from ._types import Event, Instance, Leader
+from ._types import CacheUpdate, Event, Instance, Leader, Member, Revision, SessionEvent
 
 if TYPE_CHECKING:
     from typing_extensions import Self
 
-__all__ = ["Client", "Leadership", "Lock", "Registration", "Service", "Transaction", "TreeCache", "Watch", "connect"]
+__all__ = [
+    "Barrier",
+    "Client",
+    "Config",
+    "Counter",
+    "DoubleBarrier",
+    "Group",
+    "Leadership",
+    "Lock",
+    "Membership",
+    "Queue",
+    "Registration",
+    "Service",
+    "Transaction",
+    "TreeCache",
+    "Watch",
+    "connect",
+]
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -82,6 +99,10 @@ class Watch(_base.Watch[T]):
 class TreeCache(_base.TreeCache, Watch[int]):
     """A subtree in memory. Iterating yields the zxid that it reflects, at once and after changes."""
 
+    def updates(self) -> Watch[CacheUpdate]:
+        """Return an iterator of what has changed. Its first update has all current nodes as created."""
+        return Watch(self._native.updates())
+
 
 class Service(_base.Service, Watch[list[Instance]]):
     """A service in memory. Iterating yields its instances, at once and after changes."""
@@ -98,6 +119,61 @@ class Leadership(Lock):
     """The lock that the leader of an election holds."""
 
     proclaim = _awaitable(_base.Lock._proclaim)
+
+
+class Membership(_base.Lock, _Closing):
+    """A place in a group, which is held and lost like a lock. Leaving its block leaves the group."""
+
+    wait_lost = _awaitable(_base.Lock._wait_lost)
+    set = _awaitable(_base.Lock._proclaim)
+    leave = _awaitable(_base.Lock._close)
+
+
+class Group(_recipes.Group):
+    """The live processes that have joined at a path."""
+
+    members = _awaitable(_recipes.Group._members)
+    join = _opening(_recipes.Group._join, Membership)
+    watch = _opening(_recipes.Group._watch, Watch[list[Member]])
+
+
+class Barrier(_recipes.Barrier):
+    """A barrier at which processes wait while it is closed."""
+
+    close = _awaitable(_recipes.Barrier._close)
+    open = _awaitable(_recipes.Barrier._open)
+    wait = _awaitable(_recipes.Barrier._wait)
+
+
+class DoubleBarrier(_recipes.DoubleBarrier, _Closing):
+    """A barrier that all participants have entered. Leaving its block waits until all have left."""
+
+    leave = _awaitable(_recipes.DoubleBarrier._close)
+
+
+class Queue(_recipes.Queue):
+    """A FIFO queue that delivers each item to one consumer."""
+
+    put = _awaitable(_recipes.Queue._put)
+    peek = _awaitable(_recipes.Queue._peek)
+    take = _awaitable(_recipes.Queue._take)
+
+
+class Counter(_recipes.Counter):
+    """An atomic 64-bit integer."""
+
+    value = _awaitable(_recipes.Counter._value)
+    add = _awaitable(_recipes.Counter._add)
+
+
+class Config(_recipes.Config):
+    """A configuration value with its history, as `quorate config` manages it."""
+
+    get = _awaitable(_recipes.Config._get)
+    put = _awaitable(_recipes.Config._put)
+    history = _awaitable(_recipes.Config._history)
+    rollback = _awaitable(_recipes.Config._rollback)
+    watch = _opening(_recipes.Config._watch, Watch[Revision | None])
 
 
 class Registration(_base.Registration, _Closing):
@@ -133,6 +209,10 @@ class Client(_base.Client, _Closing):
     watch_leader = _opening(_base.Client._watch_leader, Watch[Leader | None])
     tree_cache = _opening(_base.Client._tree_cache, TreeCache)
     lock = _opening(_base.Client._lock, Lock)
+    read_lock = _opening(_base.Client._read_lock, Lock)
+    write_lock = _opening(_base.Client._write_lock, Lock)
+    semaphore = _opening(_base.Client._semaphore, Lock)
+    double_barrier = _opening(_base.Client._double_barrier, DoubleBarrier)
     campaign = _opening(_base.Client._campaign, Leadership)
     register = _opening(_base.Client._register, Registration)
     follow = _opening(_base.Client._follow, Service)
@@ -140,6 +220,30 @@ class Client(_base.Client, _Closing):
     def transaction(self) -> Transaction:
         """Start a transaction. Nothing is sent before its `commit`."""
         return Transaction(self._native)
+
+    def session_events(self) -> Watch[SessionEvent]:
+        """Return an iterator of the session's state and its changes. It continues after `ensure_session`."""
+        return Watch(self._native.session_events())
+
+    def barrier(self, path: str) -> Barrier:
+        """Return the barrier at `path`, which is open at first."""
+        return Barrier(_native.Barrier(self._native, path))
+
+    def queue(self, path: str) -> Queue:
+        """Return the queue at `path`. Each item is a node, so it suits thousands of items, not millions."""
+        return Queue(_native.Queue(self._native, path))
+
+    def counter(self, path: str) -> Counter:
+        """Return the counter at `path`."""
+        return Counter(_native.Counter(self._native, path))
+
+    def group(self, path: str) -> Group:
+        """Return the group at `path`."""
+        return Group(_native.Group(self._native, path))
+
+    def config(self, name: str) -> Config:
+        """Return a configuration value, such as "billing.timeouts". The chroot does not apply."""
+        return Config(_native.Config(self._native, name))
 
 
 connect = _opening(_options.connect, Client)

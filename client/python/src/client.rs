@@ -1,6 +1,6 @@
 //! The client's calls.
 
-use std::collections::BTreeMap;
+use std::future::ready;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -9,24 +9,30 @@ use futures_util::{FutureExt, StreamExt, stream};
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use quorate::balance::{self, Resolver};
-use quorate::recipes::{self, CachedNode, Election, TreeCache};
+use quorate::recipes::{
+    self, Election, LockGuard, MonitoredGuard, Permit, ReadGuard, ReadWriteLock, Semaphore, TreeCache,
+    WriteGuard,
+};
 use quorate::registry::ManagedRegistration;
 use quorate::{ErrorKind, Position, Rejection, WatchEvent, Zxid};
 
+use crate::cache::Cache;
 use crate::call::{Call, IntoOutput, NONE};
 use crate::error::{Error, Result};
 use crate::lock::Lock;
 use crate::process::{Process, locked};
+use crate::recipes::DoubleBarrier;
 use crate::registry::{NewInstance, Registration, Service, deregister};
 use crate::resource::Resource;
 use crate::stream::Stream;
-use crate::values::{Acl, CreateOptions, Export, acl};
+use crate::values::{Acl, CreateOptions, Export, acl, export_all};
 
 /// A client's current session, and the objects that would outlive it by opening their own.
 pub struct Session {
     pub client: Resource<quorate::Client>,
     registrations: Mutex<Vec<Arc<Resource<ManagedRegistration>>>>,
     services: Mutex<Vec<Weak<Resource<Resolver>>>>,
+    caches: Mutex<Vec<Weak<Resource<TreeCache>>>>,
 }
 
 impl Session {
@@ -35,6 +41,9 @@ impl Session {
         let client = self.client.close()?;
         for service in locked(&self.services).iter().filter_map(Weak::upgrade) {
             service.close();
+        }
+        for cache in locked(&self.caches).iter().filter_map(Weak::upgrade) {
+            cache.close();
         }
         let removals = join_all(locked(&self.registrations).drain(..).map(|each| deregister(&each)));
         let closing = futures_util::future::join(Arc::unwrap_or_clone(client).close(), removals);
@@ -53,25 +62,45 @@ pub fn close_all() -> Result<Call> {
 /// An operation of a transaction: its name, path and arguments.
 type Operation<'py> = (String, String, Bound<'py, PyAny>);
 
+#[derive(Clone)]
 #[pyclass(frozen, module = "quorate._native")]
 pub struct Client(Arc<Session>);
 
 impl Client {
     pub fn new(client: quorate::Client) -> Result<Client> {
         let client = Resource::new(client);
-        let session =
-            Arc::new(Session { client, registrations: Mutex::default(), services: Mutex::default() });
+        let session = Arc::new(Session {
+            client,
+            registrations: Mutex::default(),
+            services: Mutex::default(),
+            caches: Mutex::default(),
+        });
         track(&Process::current()?.sessions, &session);
         Ok(Client(session))
     }
 
-    fn sdk(&self) -> Result<Arc<quorate::Client>> {
+    pub fn sdk(&self) -> Result<Arc<quorate::Client>> {
         self.0.client.get()
     }
 
     /// Returns a call that closing the client interrupts.
-    fn call<T: IntoOutput>(&self, work: impl Future<Output = Result<T>> + Send + 'static) -> Result<Call> {
+    pub fn call<T: IntoOutput>(
+        &self,
+        work: impl Future<Output = Result<T>> + Send + 'static,
+    ) -> Result<Call> {
         Ok(Call::new(self.0.client.until_closed(work)?))
+    }
+
+    /// Returns a call for a lock of any kind. `acquire` yields `None` if the lock is taken and it does not wait.
+    pub fn hold(
+        &self,
+        path: String,
+        acquire: impl Future<Output = Result<Option<MonitoredGuard>>> + Send + 'static,
+    ) -> Result<Call> {
+        let session = self.0.clone();
+        self.call(async move {
+            Ok(Lock::new(session, path, acquire.await?.ok_or(Error::Timeout(Duration::ZERO))?))
+        })
     }
 }
 
@@ -108,6 +137,14 @@ impl Client {
 
     fn member_id(&self) -> Result<u64> {
         Ok(self.sdk()?.member_id().0)
+    }
+
+    fn session_events(&self) -> Result<Stream> {
+        let (later, first) = (self.0.client.replacements()?, self.sdk()?);
+        let mut id = first.session_id();
+        let later = later.filter(move |client| ready(std::mem::replace(&mut id, client.session_id()) != id));
+        let events = first.session_events().chain(later.flat_map(|client| client.session_events()));
+        Ok(Stream::new(events.map(|event| Ok(Export(event)))))
     }
 
     fn ensure_session(&self) -> Result<Call> {
@@ -154,7 +191,7 @@ impl Client {
     }
 
     fn get_acl(&self, path: &str) -> Result<Call> {
-        request(self.sdk()?.acl(path), |(acl, _)| acl.into_iter().map(Export).collect::<Vec<_>>())
+        request(self.sdk()?.acl(path), |(acl, _)| export_all(acl))
     }
 
     fn set_acl(&self, path: &str, entries: Acl, version: Option<i32>) -> Result<Call> {
@@ -179,11 +216,12 @@ impl Client {
                 "delete" => transaction.delete_version(&path, version()?),
                 "check" => transaction.check(&path, version()?),
                 "guard_absent" => transaction.guard_absent(&path),
+                "guard_created" => transaction.guard_created(&path, Zxid(arguments.extract()?)),
                 "guard_lock" => transaction.guard_lock(&path, Zxid(arguments.extract()?)),
                 _ => return Err(Error::bad_arguments(format!("unknown operation {name}")).into()),
             };
         }
-        Ok(request(transaction, |committed| committed.results.into_iter().map(Export).collect::<Vec<_>>())?)
+        Ok(request(transaction, |committed| export_all(committed.results))?)
     }
 
     fn watch(&self, path: &str, recursive: bool, since: Option<(u64, Option<u32>)>) -> Result<Call> {
@@ -212,21 +250,58 @@ impl Client {
         })
     }
 
-    fn tree_cache(&self, path: String) -> Result<Call> {
-        let client = self.sdk()?;
-        self.call(async move { Ok(Cache(Resource::new(TreeCache::start(&client, path).await?))) })
+    fn tree_cache(&self, path: String, survive_expiry: bool) -> Result<Call> {
+        let (client, session) = (self.sdk()?, self.0.clone());
+        self.call(async move {
+            let cache = Arc::new(Resource::new(match survive_expiry {
+                true => TreeCache::keep_current(&client, path).await?,
+                false => TreeCache::start(&client, path).await?,
+            }));
+            track(&session.caches, &cache);
+            Ok(Cache(cache))
+        })
     }
 
-    /// Also serves elections, whose leader is the holder of the lock at their path.
     fn lock(&self, path: String, data: &[u8], wait: bool) -> Result<Call> {
-        let (lock, session) = (recipes::Lock::new(&*self.sdk()?, &path).data(data.to_vec()), self.0.clone());
-        self.call(async move {
-            let guard = match wait {
-                true => lock.acquire().await?,
-                false => lock.try_acquire().await?.ok_or(Error::Timeout(Duration::ZERO))?,
-            };
-            Ok(Lock::new(session, path, guard.monitored()))
+        let lock = recipes::Lock::new(&*self.sdk()?, &path).data(data.to_vec());
+        self.hold(path, async move {
+            let guard = if wait { Some(lock.acquire().await?) } else { lock.try_acquire().await? };
+            Ok(guard.map(LockGuard::monitored))
         })
+    }
+
+    fn read_lock(&self, path: String, wait: bool) -> Result<Call> {
+        let lock = ReadWriteLock::new(&*self.sdk()?, &path);
+        self.hold(path, async move {
+            let guard = if wait { Some(lock.read().await?) } else { lock.try_read().await? };
+            Ok(guard.map(ReadGuard::monitored))
+        })
+    }
+
+    fn write_lock(&self, path: String, wait: bool) -> Result<Call> {
+        let lock = ReadWriteLock::new(&*self.sdk()?, &path);
+        self.hold(path, async move {
+            let guard = if wait { Some(lock.write().await?) } else { lock.try_write().await? };
+            Ok(guard.map(WriteGuard::monitored))
+        })
+    }
+
+    fn semaphore(&self, path: String, permits: usize, wait: bool) -> Result<Call> {
+        let lock = Semaphore::new(&*self.sdk()?, &path, permits);
+        self.hold(path, async move {
+            let guard = if wait { Some(lock.acquire().await?) } else { lock.try_acquire().await? };
+            Ok(guard.map(Permit::monitored))
+        })
+    }
+
+    fn double_barrier(&self, path: &str, participants: usize) -> Result<Call> {
+        let barrier = recipes::DoubleBarrier::new(&*self.sdk()?, path, participants);
+        self.call(async move { Ok(DoubleBarrier(Resource::new(barrier.enter().await?))) })
+    }
+
+    fn campaign(&self, path: String, value: &[u8]) -> Result<Call> {
+        let (election, value) = (Election::new(&*self.sdk()?, &path), value.to_vec());
+        self.hold(path, async move { Ok(Some(election.campaign(value).await?.monitored())) })
     }
 
     fn leader(&self, path: &str) -> Result<Call> {
@@ -263,38 +338,5 @@ impl Client {
             track(&session.services, &resolver);
             Ok(Service(resolver))
         })
-    }
-}
-
-#[pyclass(frozen, module = "quorate._native")]
-pub struct Cache(Resource<TreeCache>);
-
-impl Cache {
-    fn current(&self) -> Result<Arc<TreeCache>> {
-        let cache = self.0.get()?;
-        Ok(cache.error().map_or(Ok(cache), Err)?)
-    }
-}
-
-#[pymethods]
-impl Cache {
-    fn get(&self, path: &str) -> Result<Option<Export<CachedNode>>> {
-        Ok(self.current()?.get(path).map(Export))
-    }
-
-    fn children(&self, path: &str) -> Result<Vec<String>> {
-        Ok(self.current()?.children(path))
-    }
-
-    fn snapshot(&self) -> Result<BTreeMap<String, Export<CachedNode>>> {
-        Ok(self.current()?.snapshot().into_iter().map(|(path, node)| (path, Export(node))).collect())
-    }
-
-    fn changes(&self) -> Result<Stream> {
-        Ok(Stream::new(self.0.get()?.versions().map(|zxid| Ok(zxid?.0))))
-    }
-
-    fn close(&self) {
-        self.0.close();
     }
 }

@@ -3,24 +3,32 @@
 //! Sessions run on one background thread, which never calls Python, so neither the GIL nor the interpreter's
 //! exit affects it. Python threads poll their own [calls](call).
 
+mod cache;
 mod call;
 mod client;
+mod config;
 mod connect;
 mod error;
 mod lock;
 mod logging;
 mod process;
+mod recipes;
 mod registry;
 mod resource;
 mod stream;
+mod testing;
 mod values;
 
 #[pyo3::pymodule(gil_used = true)]
 mod _native {
     #[pymodule_export]
+    use crate::cache::Cache;
+    #[pymodule_export]
     use crate::call::{Call, Notifier};
     #[pymodule_export]
-    use crate::client::{Cache, Client, close_all};
+    use crate::client::{Client, close_all};
+    #[pymodule_export]
+    use crate::config::Config;
     #[pymodule_export]
     use crate::connect::{connect, named_cluster};
     #[pymodule_export]
@@ -28,7 +36,11 @@ mod _native {
     #[pymodule_export]
     use crate::process::start;
     #[pymodule_export]
+    use crate::recipes::{Barrier, Counter, DoubleBarrier, Group, Queue};
+    #[pymodule_export]
     use crate::registry::{Pick, Registration, Service};
     #[pymodule_export]
     use crate::stream::Stream;
+    #[pymodule_export]
+    use crate::testing::{Cluster, start_cluster};
 }

@@ -1,4 +1,4 @@
-//! A held lock or leadership.
+//! A held lock, permit, leadership or membership.
 
 use std::sync::Arc;
 
@@ -10,12 +10,14 @@ use crate::call::{Call, NONE};
 use crate::client::Session;
 use crate::error::{Error, Result};
 use crate::resource::Resource;
-use crate::values::seconds;
+use crate::values::time_limit;
 
 #[pyclass(frozen, module = "quorate._native")]
 pub struct Lock {
     #[pyo3(get)]
     path: String,
+    #[pyo3(get)]
+    node: String,
     #[pyo3(get)]
     token: u64,
     guard: Resource<MonitoredGuard>,
@@ -24,7 +26,7 @@ pub struct Lock {
 
 impl Lock {
     pub fn new(session: Arc<Session>, path: String, guard: MonitoredGuard) -> Lock {
-        Lock { path, token: guard.token().0, guard: Resource::new(guard), session }
+        Lock { path, node: guard.path().into(), token: guard.token().0, guard: Resource::new(guard), session }
     }
 
     fn held_guard(&self) -> Result<Arc<MonitoredGuard>> {
@@ -43,7 +45,7 @@ impl Lock {
     }
 
     fn wait_lost(&self, timeout: Option<f64>) -> Result<Call> {
-        let timeout = timeout.map_or(Ok(std::time::Duration::MAX), |timeout| seconds("timeout", timeout))?;
+        let timeout = time_limit(timeout)?;
         let guard = self.held_guard();
         let is_lost = self.session.client.until_closed(async move {
             let guard = guard?;

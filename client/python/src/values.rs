@@ -8,9 +8,10 @@ use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::PyType;
-use quorate::recipes::{CachedNode, Leader};
+use quorate::config::Revision;
+use quorate::recipes::{CacheChange, CacheUpdate, CachedNode, Item, Leader, Member};
 use quorate::registry::Entry;
-use quorate::{AclEntry, CreateMode, EventKind, Node, NodeEvent, Stat, Value, WriteResult};
+use quorate::{AclEntry, CreateMode, EventKind, Node, NodeEvent, SessionEvent, Stat, Value, WriteResult};
 
 use crate::error::{Error, Result};
 
@@ -18,6 +19,10 @@ pub fn seconds(name: &str, value: f64) -> Result<Duration> {
     Duration::try_from_secs_f64(value).map_err(|_| {
         Error::bad_arguments(format!("{name} must be a finite number of seconds, at least 0, not {value}"))
     })
+}
+
+pub fn time_limit(timeout: Option<f64>) -> Result<Duration> {
+    timeout.map_or(Ok(Duration::MAX), |timeout| seconds("timeout", timeout))
 }
 
 /// An ACL, as each entry's scheme, id and permissions.
@@ -59,6 +64,10 @@ impl CreateOptions {
 
 /// A value of the SDK on its way to Python.
 pub struct Export<T>(pub T);
+
+pub fn export_all<T>(values: Vec<T>) -> Vec<Export<T>> {
+    values.into_iter().map(Export).collect()
+}
 
 /// An instance, and the name of the port that its service's policy selects.
 pub type Endpoint = (Arc<Entry>, String);
@@ -108,6 +117,27 @@ export!(Node, |py, node| {
 
 export!(CachedNode, |py, CachedNode { data, stat }| {
     Export(Node { data, stat, zxid: stat.mzxid }).into_pyobject(py)
+});
+
+export!(CacheChange, |py, change| {
+    construct!(py, "CacheChange", change.path, change.old.map(Export), change.new.map(Export))
+});
+
+export!(CacheUpdate, |py, update| construct!(py, "CacheUpdate", update.zxid.0, export_all(update.changes)));
+
+export!(Item, |py, item| construct!(py, "Item", item.path, &item.data[..], item.token.0));
+
+export!(Member, |py, member| {
+    construct!(py, "Member", member.path, member.data.as_deref().unwrap_or_default(), member.token.0)
+});
+
+export!(Revision, |py, revision| {
+    let time = revision.time.0 as f64 / 1000.0;
+    construct!(py, "Revision", revision.number, &revision.data[..], revision.zxid.0, time)
+});
+
+export!(SessionEvent, |py, event| {
+    construct!(py, "SessionEvent", format!("{:?}", event.state).to_lowercase(), event.session_id.0)
 });
 
 export!(AclEntry, |py, entry| construct!(py, "Acl", entry.scheme, entry.id, entry.permissions.to_string()));

@@ -1,5 +1,7 @@
 """Registration, and picking an instance."""
 
+import os
+import subprocess
 from collections import Counter
 from contextlib import suppress
 
@@ -60,3 +62,17 @@ def test_picks_follow_the_policy_and_avoid_a_failing_instance(client: Client, na
 def test_a_port_out_of_range_is_named(client: Client, name: str) -> None:
     with pytest.raises(quorate.BadArgumentsError, match="port must be between 0 and 65535"):
         client.register(name, "a", "127.0.0.1", 99999)
+
+
+def test_a_registered_command_ends_when_its_instance_is_denied(name: str) -> None:
+    command = [os.environ["QUORATE"], "service", "register", name, "a", "--port=1", "--", "sleep", "600"]
+    with quorate.connect() as root, subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
+        try:
+            instances = f"/quorate/registry/default/{name}/instances"
+            until(lambda: root.exists(f"{instances}/a"))
+            root.set_acl(f"{instances}/a", [quorate.Acl("world", "anyone", "a")])
+            # `sleep` shares the pipe, so this also waits for its end.
+            assert f"{instances}/a" in process.communicate(timeout=TIMEOUT)[1]
+            assert process.returncode > 0
+        finally:
+            process.kill()

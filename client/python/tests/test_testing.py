@@ -1,0 +1,44 @@
+"""The fixtures for applications' tests, and what an expiry does."""
+
+import os
+from pathlib import Path
+
+import pytest
+from support import TIMEOUT, until
+
+import quorate
+from quorate import Client
+from quorate.testing import DevCluster
+
+
+def test_events_recipes_and_a_cache_continue_after_expiry(quorate_cluster: DevCluster, quorate_client: Client) -> None:
+    quorate_client.create("/a")
+    with quorate.connect() as client:
+        events, first, counter = client.session_events(), client.session_id, client.counter("/c")
+        client.create("/a/alive", ephemeral=True)
+        cache = client.tree_cache("/a", survive_expiry=True)
+        updates = cache.updates()
+        assert [each.kind for each in updates.next(TIMEOUT).changes] == ["created"] * 2
+        client.ensure_session()
+        quorate_cluster.expire_session(client)
+        assert client.state == "expired" and "/a" in cache
+        assert [(each.kind, each.path) for each in updates.next(TIMEOUT).changes] == [("deleted", "/a/alive")]
+        client.ensure_session()
+        assert counter.add() == 1
+        until(lambda: "/a" in cache and not cache.stale)
+        seen = [events.next(TIMEOUT) for _ in range(4)]
+        assert [each.state for each in seen] == ["connected", "suspended", "expired", "connected"]
+        assert [each.session_id for each in seen] == [first] * 3 + [client.session_id]
+    assert ([each.state for each in events], list(updates)) == (["closed"], [])
+
+
+def test_a_cluster_leaves_nothing_behind(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    with DevCluster() as cluster:
+        endpoint, client = cluster.endpoint, cluster.client()
+        assert list(tmp_path.iterdir())
+    assert client.state == "closed"
+    pytest.raises(quorate.UnavailableError, quorate.connect, endpoint, connect_timeout=0.1)
+    pytest.raises(quorate.BadArgumentsError, DevCluster, tmp_path / "quorated").match("cannot run .* set QUORATED")
+    pytest.raises(quorate.UnavailableError, DevCluster, os.environ["QUORATE"]).match("did not become ready: .*dev")
+    assert not list(tmp_path.iterdir())
