@@ -8,15 +8,16 @@ use std::sync::Arc;
 
 pub use quorate_core::ring::{Algorithm, Member, Placement, Ring, Sizing, hash_key};
 
-use crate::registry::{Entry, Service, ServiceFollower, ServiceRing};
+use crate::registry::{Entry, ServiceFollower, ServiceRing};
 
 impl ServiceFollower {
     /// Returns the consistent hash ring of the service's instances, built from the latest local copy.
     pub fn ring(&self) -> Arc<ServiceRing> {
-        self.current.load().ring()
+        self.view.load().service.ring()
     }
 
-    /// Returns the instance that owns a key, or `None` if no instance is usable.
+    /// Returns the instance that owns a key, or `None` if no instance is usable. For the holder of a key in a
+    /// sharded service, use [`ServiceFollower::shards`].
     pub fn locate(&self, key: impl AsRef<[u8]>) -> Option<Arc<Entry>> {
         let ring = self.ring();
         let owner = ring.ring.owner(hash_key(key))?;
@@ -28,27 +29,16 @@ impl ServiceFollower {
         self.ring().locate(key.as_ref(), count).into_iter().cloned().collect()
     }
 
-    /// Returns whether the instance `id` owns `key` on the hash ring and may act on it.
+    /// Returns whether the instance `id` owns `key` on this client's copy of the hash ring.
     ///
-    /// If the key's previous owner is draining, this returns `false` for the new owner until the draining
-    /// instance has been removed. An instance learns that it is draining through
-    /// [`ServiceFollower::changed`].
+    /// The result is **advisory**: an instance that has not yet seen a change still claims its old keys, for up
+    /// to a session timeout. For exclusive ownership, use [`Shards`](crate::registry::Shards).
     ///
-    /// This also returns `false` once this follower's session has ended, because the cluster then removes the
-    /// session's instances and their keys move to others. A paused process may notice that too late, so use a
-    /// lock's fencing token for work that must never be done twice.
+    /// It is `false` even for the owner:
+    /// - while the key's previous owner is draining;
+    /// - if this client registered `id`, and another process has replaced that registration;
+    /// - once this follower's session may be about to expire, also immediately after a pause of the process.
     pub fn may_own(&self, id: &str, key: impl AsRef<[u8]>) -> bool {
-        if self.session.borrow().is_over() || self.changes.borrow().1.is_some() {
-            return false;
-        }
-        may_own(&self.current.load(), id, key.as_ref())
+        self.changes.borrow().is_none() && self.view.load().may_own(id, key.as_ref())
     }
-}
-
-/// Returns whether the instance `id` owns `key`, and no draining instance still has it.
-pub(crate) fn may_own(service: &Service, id: &str, key: &[u8]) -> bool {
-    let hash = hash_key(key);
-    let ring = service.ring();
-    let is_owner = ring.ring.owner(hash).is_some_and(|owner| ring.entries[owner].instance.id == id);
-    is_owner && service.handing_over(hash).is_none()
 }

@@ -21,9 +21,13 @@ use super::body::{ReplayBody, TrackedBody, code_of};
 use super::selection::Candidate;
 use super::target::Target;
 use super::{Balanced, Key, Shared};
+use crate::failover::Backoff;
+use crate::registry::SHARD_HEADER;
 
 /// The sliding window over which the retry budget counts requests.
 const BUDGET_WINDOW: Duration = Duration::from_secs(10);
+/// The delays before a request is sent again to an instance that lacked its shard.
+const HAND_OVER: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(200));
 
 /// The counters that enforce the client-side limits of a service's policy: the retry budget, the rate limit,
 /// and the maximum number of requests that wait for an instance.
@@ -108,24 +112,38 @@ impl fmt::Debug for Budgets {
     }
 }
 
-/// A guard for a request in flight to an instance. Dropping it without `finish` means that the caller
-/// cancelled the request, which counts as neither a success nor a failure of the instance.
+/// A guard for a request in flight to an instance. If it is dropped without `finish`, its duration counts as a
+/// lower bound of the instance's latency.
 #[derive(Debug)]
 pub(super) struct InFlight {
     target: Arc<Target>,
     since: Instant,
+    progress: Progress,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Progress {
+    /// The instance has not responded. A cancellation counts as its failure, because that is how a caller's own
+    /// timeout appears here.
+    Unanswered,
+    /// The instance has responded, or may have. Callers routinely cancel streams, so that is not a failure.
+    Open,
+    Finished,
 }
 
 impl InFlight {
     pub(super) fn new(target: &Arc<Target>) -> InFlight {
         target.begin();
-        InFlight { target: target.clone(), since: Instant::now() }
+        InFlight { target: target.clone(), since: Instant::now(), progress: Progress::Open }
     }
 
     /// Records the request's latency and status code for outlier detection.
-    pub(super) fn finish(self, code: Code) {
+    pub(super) fn finish(mut self, code: Code) {
         let latency = self.since.elapsed();
+        self.progress = Progress::Finished;
         match code {
+            // Some servers, including tonic's, report an expired deadline with this code.
+            Code::Cancelled => self.progress = Progress::Unanswered,
             // These status codes mean that the instance is faulty, not that the request was invalid.
             Code::Unavailable | Code::DeadlineExceeded | Code::Internal | Code::DataLoss => {
                 self.target.record_failure(latency);
@@ -137,6 +155,12 @@ impl InFlight {
 
 impl Drop for InFlight {
     fn drop(&mut self) {
+        if self.progress != Progress::Finished {
+            self.target.record_unfinished(self.since.elapsed());
+        }
+        if self.progress == Progress::Unanswered {
+            self.target.count_failure();
+        }
         self.target.end();
     }
 }
@@ -180,8 +204,9 @@ impl Shared {
         let budget = self.budget.of(retries);
         budget.deposit();
         let mut attempt = 1;
+        let (mut first_rejected, mut backoff) = (None, HAND_OVER);
         loop {
-            let candidate = deadline.limit(self.candidate(&parts, hash)).await??;
+            let candidate = deadline.limit(self.candidate(parts.uri.path(), &parts.headers, hash)).await??;
             let copy = body
                 .replay()
                 .ok_or_else(|| Status::internal("cannot retry: the request body was not buffered"))?;
@@ -199,6 +224,19 @@ impl Shared {
                 Err(status) if status.code() == Code::DeadlineExceeded => return Err(status),
                 Err(status) => Ok(status),
             };
+            // A request that was rejected during a hand-over had no effect. Repeating it is part of the wait for
+            // the holder, and so does not use the retry budget.
+            if failure.as_ref().is_err_and(|response| response.headers().contains_key(SHARD_HEADER))
+                && hash.is_some()
+                && self.current.load().is_sharded()
+                && body.replay().is_some()
+                && first_rejected.get_or_insert_with(Instant::now).elapsed() < self.wait
+            {
+                drop(failure);
+                let _waiting = self.budget.wait(self.current.load().policy().circuit_breaker)?;
+                deadline.limit(backoff.wait()).await?;
+                continue;
+            }
             let may_repeat = match &failure {
                 // The instance responded with `UNAVAILABLE`. Retry only if the caller declared its calls
                 // idempotent.
@@ -216,13 +254,13 @@ impl Shared {
     }
 
     /// Picks an instance, and waits for one if none is available.
-    async fn candidate(
+    pub(super) async fn candidate(
         &self,
-        request: &http::request::Parts,
+        path: &str,
+        headers: &http::HeaderMap,
         hash: Option<u64>,
     ) -> Result<Candidate, Status> {
-        let pick =
-            || self.current.load().for_request(request.uri.path(), &request.headers).pick(hash).cloned();
+        let pick = || self.current.load().for_request(path, headers).pick(hash).cloned();
         if let Some(candidate) = pick() {
             return Ok(candidate);
         }
@@ -298,7 +336,8 @@ async fn send(
     let Some((number, mut channel)) = candidate.target.channel() else {
         return Err(Status::unavailable("the connection to the instance was lost"));
     };
-    let in_flight = InFlight::new(&candidate.target);
+    let mut in_flight = InFlight::new(&candidate.target);
+    in_flight.progress = Progress::Unanswered;
     let sent = async {
         std::future::poll_fn(|context| channel.poll_ready(context)).await?;
         channel.call(request).await
@@ -306,6 +345,7 @@ async fn send(
     match deadline.limit(sent).await {
         Ok(Ok(response)) => {
             candidate.target.record_response();
+            in_flight.progress = Progress::Open;
             let has_ended = response.headers().contains_key("grpc-status");
             let code = code_of(response.headers());
             let (parts, body) = response.into_parts();

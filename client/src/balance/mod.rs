@@ -26,6 +26,8 @@
 //!   [`Builder::assume_idempotent`], a request that was sent but got no response is retried too.
 //! - With `ring-hash` or `maglev`, a request with a [`Key`] goes only to the key's owner, and no instance is
 //!   ejected, unless the policy [allows failover](crate::registry::KeyOptions::failover).
+//! - In a [sharded](crate::registry::Shards) service, a request with a key goes to the holder of its shard, whatever
+//!   the policy. It waits during a hand-over, and is sent again after a [rejection](crate::registry::Shards::rejection).
 
 mod body;
 mod call;
@@ -48,8 +50,7 @@ use tokio::task::JoinHandle;
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::failover::Backoff;
-use crate::registry::{Service, ServiceFollower};
-use crate::session::SessionState;
+use crate::registry::{ServiceFollower, View};
 pub use picker::{Choice, Picker};
 pub use resolver::{Pick, Resolver};
 pub use selection::{Candidate, Selection};
@@ -58,7 +59,7 @@ use target::{Connections, Targets};
 /// The default time that a request waits for an available instance.
 const WAIT_DEFAULT: Duration = Duration::from_secs(5);
 
-/// A request's key, for ring hash and Maglev. Put it into the request's extensions.
+/// A request's key, for ring hash, Maglev and shards. Put it into the request's extensions.
 ///
 /// ```
 /// let mut request = tonic::Request::new(());
@@ -180,10 +181,10 @@ impl Builder {
         let changed = Arc::new(Notify::new());
         let freed = Arc::new(Notify::new());
         let mut targets = Targets::new(connections, changed.clone(), freed.clone());
-        let first = Arc::new(targets.select(follower.current(), &self.locale, self.picker.as_ref()));
+        let view = follower.view.load_full();
+        let first = Arc::new(targets.select(&view, &self.locale, self.picker.as_ref()));
         let current = Arc::new(ArcSwap::new(first));
-        let (sender, ready) =
-            watch::channel(Followed { service: follower.current(), session: Some(subscription.liveness()) });
+        let (sender, ready) = watch::channel(Followed { view, is_followed: true });
         let updater = SelectionTask {
             subscription,
             follower,
@@ -236,18 +237,12 @@ struct Shared {
     _task: OwnedTask,
 }
 
-/// The newest known version of the service, and the session that watches it, unless the watch has ended.
+/// The newest known state of the service.
 #[derive(Clone, Debug)]
 struct Followed {
-    service: Arc<Service>,
-    session: Option<Liveness>,
-}
-
-/// Tracks a session without keeping it open.
-#[derive(Clone, Debug)]
-struct Liveness {
-    state: watch::Receiver<SessionState>,
-    deadline: watch::Receiver<std::time::Instant>,
+    view: Arc<View>,
+    /// Whether the watch that produced `view` is still running.
+    is_followed: bool,
 }
 
 impl Balanced {
@@ -283,10 +278,6 @@ struct Subscription {
 }
 
 impl Subscription {
-    fn liveness(&self) -> Liveness {
-        Liveness { state: self.client.state(), deadline: self.client.deadline() }
-    }
-
     /// Follows the service in a new session. After a restore, first lets its instances register again.
     async fn follow_again(&self) -> Result<ServiceFollower> {
         tokio::time::sleep(self.client.registry().restore_grace().await?).await;
@@ -360,11 +351,10 @@ impl SelectionTask {
                 () = self.changed.notified() => {}
                 () = wait_until(wake) => {}
             }
-            let service = self.follower.current();
-            let selection = self.targets.select(service.clone(), &self.locale, self.picker.as_ref());
+            let view = self.follower.view.load_full();
+            let selection = self.targets.select(&view, &self.locale, self.picker.as_ref());
             self.current.store(Arc::new(selection));
-            let session = is_followed.then(|| self.subscription.liveness());
-            self.updated.send_replace(Followed { service, session });
+            self.updated.send_replace(Followed { view, is_followed });
         }
     }
 }

@@ -1,7 +1,6 @@
 //! Follows a service and picks its instances, for applications that make their own connections.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use futures_util::{Stream, StreamExt};
 use quorate_core::error::{Error as Rejection, ErrorKind};
@@ -9,11 +8,10 @@ use quorate_core::ring::hash_key;
 use tokio_stream::wrappers::WatchStream;
 use tonic::Code;
 
-use super::Balanced;
 use super::call::InFlight;
+use super::{Balanced, Candidate};
 use crate::error::{Error, Result};
-use crate::registry::{Entry, Service};
-use crate::session::SessionState;
+use crate::registry::{Entry, Service, ShardMap};
 
 /// A [`Balanced`] channel without connections, for any protocol. It too survives the loss of its session.
 ///
@@ -34,13 +32,18 @@ pub struct Resolver(pub(super) Balanced);
 impl Resolver {
     /// Returns the newest known version of the service.
     pub fn current(&self) -> Arc<Service> {
-        self.0.shared.ready.borrow().service.clone()
+        self.0.shared.ready.borrow().view.service.clone()
+    }
+
+    /// Same as [`ServiceFollower::shards`](crate::registry::ServiceFollower::shards).
+    pub fn shards(&self) -> Option<Arc<ShardMap>> {
+        self.0.shared.ready.borrow().view.shards.clone()
     }
 
     /// Returns a stream of the current version and later ones. A slow reader skips versions.
     pub fn versions(&self) -> impl Stream<Item = Arc<Service>> + use<> {
         let mut last = None;
-        WatchStream::new(self.0.shared.ready.clone()).map(|followed| followed.service).filter(
+        WatchStream::new(self.0.shared.ready.clone()).map(|followed| followed.view.service.clone()).filter(
             move |service| std::future::ready(last.replace(service.version()) != Some(service.version())),
         )
     }
@@ -48,7 +51,7 @@ impl Resolver {
     /// Returns whether updates have stopped, because the client is disconnected or [denied](Resolver::denial).
     pub fn is_stale(&self) -> bool {
         let followed = self.0.shared.ready.borrow();
-        followed.session.as_ref().is_none_or(|session| *session.state.borrow() != SessionState::Connected)
+        !(followed.is_followed && followed.view.session.is_connected())
     }
 
     /// Same as [`Balanced::denial`].
@@ -59,8 +62,7 @@ impl Resolver {
     /// Same as [`ServiceFollower::may_own`](crate::registry::ServiceFollower::may_own).
     pub fn may_own(&self, id: &str, key: impl AsRef<[u8]>) -> bool {
         let followed = self.0.shared.ready.borrow().clone();
-        followed.session.is_some_and(|session| Instant::now() < *session.deadline.borrow())
-            && crate::ring::may_own(&followed.service, id, key.as_ref())
+        followed.is_followed && followed.view.may_own(id, key.as_ref())
     }
 
     /// Picks an instance for one request by the service's policy. Its routes match `path` and `headers`.
@@ -68,22 +70,47 @@ impl Resolver {
     /// # Errors
     /// `Throttled` beyond the policy's rate limit. If no instance is eligible, the denial or else `Unavailable`.
     pub fn pick(&self, key: Option<&[u8]>, path: &str, headers: &http::HeaderMap) -> Result<Pick> {
-        let rejected = |kind, detail: &str| {
-            let service = self.current();
-            let error = Rejection::new(kind, format!("{}: {detail}", service.name()));
-            Error::Refused { error, zxid: service.version() }
-        };
-        let selection = self.0.selection();
-        let admitted = self.0.shared.budget.admit(selection.policy().rate_limit);
-        admitted.map_err(|status| rejected(ErrorKind::Throttled, status.message()))?;
-        let candidate = selection.for_request(path, headers).pick(key.map(hash_key)).ok_or_else(|| {
-            self.denial().unwrap_or_else(|| rejected(ErrorKind::Unavailable, "no instance is available"))
-        })?;
-        Ok(Pick { entry: candidate.entry.clone(), request: InFlight::new(&candidate.target) })
+        self.admit()?;
+        let picked = self.0.selection().for_request(path, headers).pick(key.map(hash_key)).map(Pick::new);
+        picked.ok_or_else(|| self.unavailable("no instance is available"))
+    }
+
+    /// Like [`Resolver::pick`], but [waits](super::Builder::wait) for an instance, such as a shard's next holder.
+    ///
+    /// # Errors
+    /// Same as [`Resolver::pick`].
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn pick_waiting(
+        &self,
+        key: Option<&[u8]>,
+        path: &str,
+        headers: &http::HeaderMap,
+    ) -> Result<Pick> {
+        self.admit()?;
+        let candidate = self.0.shared.candidate(path, headers, key.map(hash_key)).await;
+        candidate.as_ref().map(Pick::new).map_err(|status| self.unavailable(status.message()))
+    }
+
+    fn admit(&self) -> Result<()> {
+        let admitted = self.0.shared.budget.admit(self.0.selection().policy().rate_limit);
+        admitted.map_err(|status| self.rejected(ErrorKind::Throttled, status.message()))
+    }
+
+    fn unavailable(&self, detail: &str) -> Error {
+        self.denial().unwrap_or_else(|| self.rejected(ErrorKind::Unavailable, detail))
+    }
+
+    fn rejected(&self, kind: ErrorKind, detail: &str) -> Error {
+        let service = self.current();
+        let error = Rejection::new(kind, format!("{}: {detail}", service.name()));
+        Error::Refused { error, zxid: service.version() }
     }
 }
 
-/// A request to an instance, which counts as in flight until this value is dropped.
+/// A request to an instance, which counts as in flight until this value is dropped. If no outcome is reported, its
+/// duration can only raise the instance's latency.
 #[derive(Debug)]
 pub struct Pick {
     /// The instance to call.
@@ -92,6 +119,15 @@ pub struct Pick {
 }
 
 impl Pick {
+    fn new(candidate: &Candidate) -> Pick {
+        Pick { entry: candidate.entry.clone(), request: InFlight::new(&candidate.target) }
+    }
+
+    /// Records that the request was cancelled or timed out without a response, which counts toward ejection.
+    pub fn cancelled(self) {
+        self.request.finish(Code::Cancelled);
+    }
+
     /// Records the request's latency.
     pub fn succeeded(self) {
         self.request.finish(Code::Ok);

@@ -16,7 +16,7 @@ use quorate_core::ring::{Maglev, Placement};
 
 use super::picker::{self, Choice, Picker};
 use super::target::Target;
-use crate::registry::{Entry, Route, Service};
+use crate::registry::{Entry, Route, Service, ShardMap};
 
 /// An instance that may be picked.
 #[derive(Clone)]
@@ -29,6 +29,11 @@ pub struct Candidate {
 }
 
 impl Candidate {
+    fn new(entry: &Arc<Entry>, target: &Arc<Target>, part: f64) -> Candidate {
+        let weight = (f64::from(entry.instance.weight) * 1000.0 * part) as u64;
+        Candidate { weight: weight.max(1), entry: entry.clone(), target: target.clone() }
+    }
+
     /// Returns the number of this client's requests in flight to the instance.
     pub fn in_flight(&self) -> u64 {
         self.target.in_flight.load(Ordering::Relaxed)
@@ -70,6 +75,26 @@ pub struct Selection {
     /// The service's routing rules, which match requests by path and headers. Each rule is paired with the
     /// instances that serve its requests. A rule is omitted if none of its instances is available.
     routes: Vec<(Route, Selection)>,
+    holders: Option<Holders>,
+}
+
+/// The holders of a sharded service's keys.
+pub(super) struct Holders {
+    map: Arc<ShardMap>,
+    /// All instances, sorted by id.
+    candidates: Vec<Candidate>,
+}
+
+impl Holders {
+    pub(super) fn new(map: Arc<ShardMap>, known: &[WeightedTarget]) -> Holders {
+        let candidates = known.iter().map(|(entry, target, part)| Candidate::new(entry, target, *part));
+        Holders { map, candidates: candidates.collect() }
+    }
+
+    fn of(&self, hash: u64) -> Option<&Candidate> {
+        let id = &self.map.holder_of_hash(hash)?.instance.id;
+        self.candidates.get(self.candidates.binary_search_by(|one| one.entry.instance.id.cmp(id)).ok()?)
+    }
 }
 
 /// A group of instances from which a load-balancing algorithm picks one, with the lookup tables that it
@@ -109,8 +134,7 @@ impl Selection {
         };
         let candidate = |entry: &Arc<Entry>| {
             let (target, part) = *targets.get(entry.instance.id.as_str())?;
-            let weight = (f64::from(entry.instance.weight) * 1000.0 * part) as u64;
-            Some(Candidate { weight: weight.max(1), entry: entry.clone(), target: target.clone() })
+            Some(Candidate::new(entry, target, part))
         };
         let among = |pools: Vec<selection::Pool<'_>>, routes| {
             let pools = pools.into_iter().map(|pool| {
@@ -118,7 +142,14 @@ impl Selection {
                 (pool.weight, Pool::new(candidates, service, &policy))
             });
             let picker = picker.cloned().unwrap_or_else(|| picker::of(policy.balancing));
-            Selection { policy: policy.clone(), pools: pools.collect(), picker, enforces_ownership, routes }
+            Selection {
+                policy: policy.clone(),
+                pools: pools.collect(),
+                picker,
+                enforces_ownership,
+                routes,
+                holders: None,
+            }
         };
         let selected = service.select(&policy, locale, service.entries(), is_reachable);
         let routes = service.routes().iter().filter_map(|route| {
@@ -127,6 +158,18 @@ impl Selection {
         });
         let routes = routes.collect();
         among(selected.pools, routes)
+    }
+
+    /// Sends keys to `holders` if the service is sharded. Routes then do not apply.
+    pub(super) fn with_holders(self, holders: Option<Holders>) -> Selection {
+        match holders {
+            Some(_) => Selection { holders, routes: Vec::new(), enforces_ownership: true, ..self },
+            None => self,
+        }
+    }
+
+    pub(super) fn is_sharded(&self) -> bool {
+        self.holders.is_some()
     }
 
     /// Returns the instances that may serve a request with this path and these headers. These are the
@@ -152,8 +195,11 @@ impl Selection {
 
     /// Picks an instance for a request whose key has this hash. Returns `None` if none is available.
     pub fn pick(&self, hash: Option<u64>) -> Option<&Candidate> {
-        let pool = self.pool()?;
         let limit = self.policy.circuit_breaker.map_or(u64::MAX, |breaker| breaker.requests.into());
+        if let Some((holders, hash)) = self.holders.as_ref().zip(hash) {
+            return holders.of(hash).filter(|holder| holder.is_available() && holder.in_flight() < limit);
+        }
+        let pool = self.pool()?;
         let choice = Choice { pool, hash, limit };
         if let Some(owner) = hash.filter(|_| self.enforces_ownership).and_then(|hash| pool.walk(hash).next())
         {

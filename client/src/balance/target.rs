@@ -19,10 +19,10 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 
-use super::selection::{Locale, Selection};
+use super::selection::{Holders, Locale, Selection};
 use super::{OwnedTask, Picker};
 use crate::failover::Backoff;
-use crate::registry::{Entry, Service};
+use crate::registry::{Entry, View};
 
 /// The timeout for connecting to an instance.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -151,6 +151,11 @@ impl Target {
     /// Records a failure caused by the instance, and ejects the instance after too many consecutive failures.
     pub(super) fn record_failure(&self, latency: Duration) {
         self.measure(latency);
+        self.count_failure();
+    }
+
+    /// Counts a failure toward the instance's ejection, without a latency.
+    pub(super) fn count_failure(&self) {
         let failures = self.failures.fetch_add(1, Ordering::Relaxed) + 1;
         let outlier = *self.outlier.lock().unwrap_or_else(PoisonError::into_inner);
         if outlier.failures == 0 || failures < outlier.failures || self.is_ejected.load(Ordering::Acquire) {
@@ -185,6 +190,13 @@ impl Target {
         let times = self.times();
         let since = times.measured?.elapsed();
         Some(times.latency * decay_factor(since))
+    }
+
+    /// Records that a request would have taken at least `elapsed`, which can only raise the latency.
+    pub(super) fn record_unfinished(&self, elapsed: Duration) {
+        if self.latency().is_none_or(|latency| latency < elapsed.as_secs_f64()) {
+            self.measure(elapsed);
+        }
     }
 
     fn measure(&self, latency: Duration) {
@@ -301,22 +313,24 @@ impl Targets {
     /// instances that are now eligible for requests.
     pub(super) fn select(
         &mut self,
-        service: Arc<Service>,
+        view: &View,
         locale: &Locale,
         picker: Option<&Arc<dyn Picker>>,
     ) -> Selection {
+        let (service, shards) = (&view.service, view.shards.as_ref().filter(|_| picker.is_none()));
         let policy = service.policy();
         self.slow_start = Duration::from_millis(policy.outlier.slow_start_ms.into());
         // Also connect to instances of linked clusters, as a fallback: the registry may list local instances
         // as healthy even though this client cannot reach them.
-        let candidates = service.candidates();
+        // An instance that is draining or unhealthy serves its shards until it has released them.
+        let candidates = if shards.is_some() { service.entries().to_vec() } else { service.candidates() };
         // The candidates are sorted by id, so binary search works.
         let find = |id: &String| candidates.binary_search_by(|entry| entry.instance.id.cmp(id)).ok();
         self.by_id.retain(|id, held| {
             find(id).is_some_and(|found| candidates[found].instance.endpoint(&policy.port) == held.endpoint)
         });
         let now = Instant::now();
-        let enforces_ownership = service.enforces_ownership() && picker.is_none();
+        let enforces_ownership = shards.is_some() || service.enforces_ownership() && picker.is_none();
         let mut known = Vec::with_capacity(candidates.len());
         for entry in candidates {
             let Some(target) = self.target_for(&entry, &policy.port) else { continue };
@@ -329,7 +343,8 @@ impl Targets {
         let permille = if enforces_ownership { 0 } else { policy.outlier.ejected_permille_max };
         let limit = known.len() as u64 * u64::from(permille) / 1000;
         self.ejection_budget.store((limit as u32).saturating_sub(ejected as u32), Ordering::Release);
-        Selection::new(&service, policy, known, locale, picker)
+        let holders = shards.map(|map| Holders::new(map.clone(), &known));
+        Selection::new(service, policy, known, locale, picker).with_holders(holders)
     }
 
     /// Returns when the eligible instances and their weights must next be recomputed: when an ejection ends,

@@ -45,11 +45,11 @@ impl RegistrationState {
 #[derive(Debug)]
 #[must_use = "dropping the registration removes the instance"]
 pub struct ManagedRegistration {
-    service: ServiceName,
-    id: String,
+    pub(super) service: ServiceName,
+    pub(super) id: String,
     state: watch::Receiver<RegistrationState>,
     /// The zxid of the latest registration, and a registry handle for the session that made it.
-    latest: watch::Receiver<(Registry, Zxid)>,
+    pub(super) latest: watch::Receiver<(Registry, Zxid)>,
     /// Dropping this sender makes the task deregister the instance and exit.
     stop: oneshot::Sender<()>,
     task: JoinHandle<Result<()>>,

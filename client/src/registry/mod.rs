@@ -16,52 +16,53 @@
 //! ```
 //!
 //! The registry is cluster-wide: a client's chroot does not apply. `quorate_core::registry` defines instances
-//! and services. [`crate::balance`] load-balances calls across a service's instances.
+//! and services. [`crate::balance`] load-balances calls across a service's instances, and [`Shards`] gives each
+//! key to one instance at a time.
 
 mod admission;
 mod checks;
+mod drains;
+mod follower;
+mod liveness;
 mod managed;
+mod own_instances;
 mod routes;
+mod shards;
 mod task;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use quorate_core::access::acl::AclEntry;
 use quorate_core::error::{Error as Rejection, ErrorKind};
 use quorate_core::id::{SessionId, Zxid};
 use quorate_core::operations::command::{Create, MultiOperation, Operation};
-use quorate_core::operations::request::{Consistency, ReadRequest};
+use quorate_core::registry::registration;
 pub use quorate_core::registry::routes::{HeaderMatch, Route};
+pub use quorate_core::registry::shards::{Holder, Shard, ShardMap, shard_key, shard_of};
 pub use quorate_core::registry::{
     Alias, Balancing, Check, CheckKind, CheckState, Delta, Entry, Filter, Health, HealthCheck, HttpProbe,
     Instance, KeyOptions, Locality, Mode, PointsPerWeight, Policy, PolicyEntry, Probe, ProbeTls, Service,
     ServiceName, ServiceRing, Status,
 };
-use quorate_core::registry::{Catalog, registration};
 use quorate_core::tree::znode::CreateMode;
-use quorate_core::watches::change::{EventKind, Value};
-use tokio::sync::watch;
-use tokio::task::JoinHandle;
 
 pub use checks::TtlCheck;
+pub use follower::ServiceFollower;
+pub(crate) use follower::View;
+pub(crate) use liveness::Liveness;
 pub use managed::{ManagedRegistration, RegistrationState};
+pub(crate) use own_instances::OwnInstances;
+pub(crate) use shards::SHARD_HEADER;
+pub use shards::{Lease, ShardEvent, ShardOptions, Shards};
 
 use crate::calls::write_result;
 use crate::chroot::Chroot;
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::failover::Backoff;
-use crate::session::{ReadOrder, SessionState};
-use crate::watch::{NodeEvent, Watch, WatchEvent};
 
 /// How many times a registry write is attempted if it keeps conflicting with other clients' writes.
 const ATTEMPTS_MAX: usize = 8;
-/// The capacity of a [`ServiceFollower`]'s event queue.
-const EVENT_QUEUE_CAPACITY: usize = 16_384;
-/// The number of children to list per request.
-const PAGE_SIZE: u32 = 1000;
 
 /// A handle to the service registry that uses a client's session. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -138,7 +139,7 @@ impl Registry {
     /// This method is cancel safe.
     pub async fn service(&self, service: &str) -> Result<Arc<Service>> {
         self.client.sync("/").await?;
-        Ok(self.follow(service).await?.current())
+        follower::read_once(self.client.clone(), self.name(service)?).await
     }
 
     /// Watches a service and keeps a local copy of it up to date. Reading the copy needs no network access.
@@ -308,7 +309,10 @@ impl Registry {
         let mut last = None;
         for _ in 0..ATTEMPTS_MAX {
             match self.write_marked(write, marker).await {
-                Ok(zxid) => return Ok(zxid),
+                Ok(zxid) => {
+                    self.client.own_instances.record(service, instance, zxid);
+                    return Ok(zxid);
+                }
                 Err(error) => match error.kind() {
                     ErrorKind::NoNode => {
                         self.create_parents(service).await?;
@@ -470,269 +474,5 @@ impl Drop for Registration {
         if !self.is_deleted {
             self.registry.client.queue_delete_own(&self.path(), self.registered);
         }
-    }
-}
-
-/// A copy of a service in memory, kept up to date by a watch. Dropping it ends the watch.
-///
-/// Reading the copy needs no network access and takes no lock.
-#[derive(Debug)]
-pub struct ServiceFollower {
-    pub(crate) current: Current,
-    pub(crate) session: watch::Receiver<SessionState>,
-    pub(crate) changes: watch::Receiver<(Zxid, Option<Error>)>,
-    task: JoinHandle<()>,
-}
-
-/// A shared pointer to the latest local copy of a service. Each update replaces the copy atomically.
-pub(crate) type Current = Arc<arc_swap::ArcSwap<Service>>;
-
-impl ServiceFollower {
-    async fn start(client: Client, name: ServiceName) -> Result<ServiceFollower> {
-        let session = client.state();
-        let watch =
-            client.watch(&name.path()).recursive().with_value().capacity(EVENT_QUEUE_CAPACITY).await?;
-        let catalog = Catalog::default();
-        let mut source =
-            Updater { client, name, watch, held: None, catalog, has_read: false, needs_reload: false };
-        source.read_all().await?;
-        let first = source.catch_up().await?;
-        let current: Current = Arc::new(arc_swap::ArcSwap::new(first.clone()));
-        let (sender, changes) = watch::channel((first.version(), None));
-        let shared = current.clone();
-        let task = tokio::spawn(async move {
-            let mut backoff = Backoff::default();
-            let error = loop {
-                match source.step().await {
-                    Ok(service) => {
-                        let version = service.version();
-                        backoff.reset();
-                        shared.store(service);
-                        sender.send_replace((version, None));
-                    }
-                    // A read failed with a transient error, such as a full request queue. The local copy of
-                    // the service stays stale until a full reload succeeds.
-                    Err(error) if error.is_retryable() => {
-                        source.needs_reload = true;
-                        backoff.wait().await;
-                    }
-                    Err(error) => break error,
-                }
-            };
-            sender.send_modify(|(_, end)| *end = Some(error));
-        });
-        Ok(ServiceFollower { current, session, changes, task })
-    }
-
-    /// Returns the newest known version of the service.
-    pub fn current(&self) -> Arc<Service> {
-        self.current.load_full()
-    }
-
-    /// Waits until the service has changed since the last call (or since the start).
-    ///
-    /// # Errors
-    /// Fails with `NoAuth` if the client may no longer read the service.
-    ///
-    /// Fails if the session has ended. The local copy of the service is then no longer updated: call
-    /// [`Client::ensure_session`] and follow the service again. The load-balanced channels of the `balance`
-    /// module do this automatically.
-    ///
-    /// # Cancel safety
-    /// This method is cancel safe.
-    pub async fn changed(&mut self) -> Result<Arc<Service>> {
-        self.changes.changed().await.map_err(|_| Error::Closed)?;
-        let end = self.changes.borrow_and_update().1.clone();
-        match end {
-            None => Ok(self.current()),
-            Some(error) => Err(error),
-        }
-    }
-}
-
-impl Drop for ServiceFollower {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
-}
-
-/// Whether a node has children, and whether this client may read any of them.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Listing {
-    Empty,
-    Denied,
-    Readable,
-}
-
-/// Applies watch events to the local copy of one service.
-struct Updater {
-    client: Client,
-    name: ServiceName,
-    watch: Watch,
-    /// A watch event that was received but not applied yet. A transaction's events must be applied together,
-    /// and the rest of this event's transaction may still be in flight.
-    held: Option<NodeEvent>,
-    catalog: Catalog,
-    /// Whether a node was read from the server since `catch_up` last reset this flag. The node's data may be
-    /// newer than the watch events applied so far, so `catch_up` must then apply more events before it
-    /// returns.
-    has_read: bool,
-    /// Whether an event was dropped because a read failed. If so, the whole service must be reloaded.
-    needs_reload: bool,
-}
-
-impl Updater {
-    /// Waits for a change, applies all events that have arrived, and returns the new version of the service.
-    async fn step(&mut self) -> Result<Arc<Service>> {
-        if self.needs_reload {
-            self.held = None;
-            self.read_all().await?;
-            self.needs_reload = false;
-            return self.catch_up().await;
-        }
-        match self.held.take() {
-            Some(event) => self.apply(event).await?,
-            None => {
-                let first = self.watch.next().await;
-                self.handle_event(first).await?;
-            }
-        }
-        self.catch_up().await
-    }
-
-    /// Applies the watch events that have arrived, and returns the updated service. The result never reflects
-    /// only part of a transaction.
-    ///
-    /// To find a transaction boundary, this method sends a read request and notes the zxid of the response.
-    /// The server delivers all events up to that zxid before the response. Events with a later zxid stay
-    /// queued.
-    async fn catch_up(&mut self) -> Result<Arc<Service>> {
-        loop {
-            self.has_read = false;
-            let applied_zxid = self.applied_zxid().await?;
-            // Bypass tokio's cooperative scheduling budget. Otherwise the poll could return `Pending` even
-            // though events are queued.
-            while self.held.is_none()
-                && let Some(event) = tokio::task::unconstrained(self.watch.next()).now_or_never()
-            {
-                match event {
-                    Some(Ok(WatchEvent::Node(event))) if event.position.zxid > applied_zxid => {
-                        self.held = Some(event)
-                    }
-                    event => self.handle_event(event).await?,
-                }
-            }
-            if !self.has_read {
-                return Ok(self.settle());
-            }
-            // A read in this round may have returned data that is newer than the applied events, so run
-            // another round.
-            if let Some(event) = self.held.take() {
-                self.apply(event).await?;
-            }
-        }
-    }
-
-    /// Returns the last zxid that the member has applied, by sending a read.
-    async fn applied_zxid(&self) -> Result<Zxid> {
-        let request = ReadRequest::Exists { path: self.name.path(), watch: None };
-        let pending =
-            self.client.read(
-                request,
-                Consistency::Session,
-                ReadOrder::Relaxed,
-                |response, _| match response {
-                    Ok(response) => Ok(response.zxid),
-                    Err(Error::Refused { error, zxid }) if error.kind == ErrorKind::NoNode => Ok(zxid),
-                    Err(error) => Err(error),
-                },
-            );
-        pending.await
-    }
-
-    fn settle(&mut self) -> Arc<Service> {
-        self.catalog.settle();
-        let known = self.catalog.service(&self.name).cloned();
-        known.unwrap_or_else(|| Arc::new(Service::empty(self.name.clone(), self.catalog.zxid())))
-    }
-
-    async fn handle_event(&mut self, event: Option<Result<WatchEvent>>) -> Result<()> {
-        match event {
-            Some(Ok(WatchEvent::Node(event))) => self.apply(event).await,
-            Some(Ok(WatchEvent::Gap(_))) => self.read_all().await,
-            Some(Err(error)) => Err(error),
-            None => Err(Error::Closed),
-        }
-    }
-
-    async fn apply(&mut self, event: NodeEvent) -> Result<()> {
-        match (event.kind, event.value) {
-            (EventKind::NodeDeleted, _) => self.catalog.remove(&event.path, event.position.zxid),
-            (EventKind::NodeCreated | EventKind::NodeDataChanged, Some(Value::Kept(data))) => {
-                self.catalog.put(&event.path, data.as_deref(), &event.stat);
-            }
-            (EventKind::NodeCreated | EventKind::NodeDataChanged, _) => {
-                self.catalog.touch(&event.path, event.position.zxid);
-                self.read(&event.path).await?;
-            }
-            (EventKind::NodeChildrenChanged, _) => {}
-        }
-        Ok(())
-    }
-
-    /// Reads the whole service again.
-    async fn read_all(&mut self) -> Result<()> {
-        self.catalog = Catalog::default();
-        self.has_read = true;
-        let service = self.name.path();
-        self.read(&service).await?;
-        // The service's direct children are its policy and the parents of its instances and imports.
-        self.read_children(&service).await?;
-        self.read(&self.name.routes_path()).await?;
-        self.read(&self.name.keys_path()).await?;
-        let local = self.read_children(&self.name.instances_path()).await?;
-        let imported = self.read_children(&format!("{service}/imports")).await?;
-        match local.max(imported) {
-            Listing::Denied => Err(Error::Refused {
-                error: Rejection::new(ErrorKind::NoAuth, service),
-                zxid: self.client.last_zxid(),
-            }),
-            Listing::Empty | Listing::Readable => Ok(()),
-        }
-    }
-
-    async fn read_children(&mut self, parent: &str) -> Result<Listing> {
-        let mut listing = Listing::Empty;
-        let mut after: Option<String> = None;
-        loop {
-            let mut list = self.client.list(parent).with_stat().with_data().limit(PAGE_SIZE);
-            if let Some(after) = &after {
-                list = list.after(after);
-            }
-            let list = match list.consistency(Consistency::Session).await {
-                Ok(list) => list,
-                Err(error) if error.kind() == ErrorKind::NoNode => return Ok(listing),
-                Err(error) => return Err(error),
-            };
-            after = list.children.last().map(|child| child.name.clone());
-            for child in list.children {
-                listing = listing.max(if child.stat.is_some() { Listing::Readable } else { Listing::Denied });
-                let stat = child.stat.unwrap_or_default();
-                self.catalog.put(&format!("{parent}/{}", child.name), child.data.as_deref(), &stat);
-            }
-            if !list.more {
-                return Ok(listing);
-            }
-        }
-    }
-
-    async fn read(&mut self, path: &str) -> Result<()> {
-        self.has_read = true;
-        match self.client.get(path).consistency(Consistency::Session).await {
-            Ok(node) => self.catalog.put(path, node.data.as_deref(), &node.stat),
-            Err(error) if error.kind() == ErrorKind::NoNode => {}
-            Err(error) => return Err(error),
-        }
-        Ok(())
     }
 }

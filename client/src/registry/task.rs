@@ -223,6 +223,7 @@ impl RegistrationTask {
         }
         let marker = marker_path(&self.service, session, self.nonce);
         let registered = self.registry.write_marked(write, Some(&marker)).await?;
+        client.own_instances.record(&self.service, &self.instance, registered);
         self.sessions = VecDeque::from([session]);
         self.checked = registered;
         self.latest.send_replace((self.registry.clone(), registered));

@@ -126,6 +126,27 @@ async fn an_instance_that_exceeds_the_policy_timeout_is_ejected() {
 }
 
 #[tokio::test]
+async fn cancelled_calls_count_toward_latency_and_ejection() {
+    let outlier = Outlier { failures: 2, ejection_ms: 60_000, ejected_permille_max: 1000, slow_start_ms: 0 };
+    let fixture = fixture(Policy { outlier, ..Policy::default() }).await;
+    let instance = loop {
+        tokio::task::yield_now().await;
+        if let Some(connected) = fixture.channel.selection().candidates().next() {
+            break connected.clone();
+        }
+    };
+    for is_available in [true, false] {
+        assert!(
+            tokio::time::timeout(Duration::from_millis(50), call(&fixture.channel, 60_000, None))
+                .await
+                .is_err()
+        );
+        assert!(instance.latency().is_some());
+        assert_eq!((instance.in_flight(), instance.is_available()), (0, is_available));
+    }
+}
+
+#[tokio::test]
 async fn a_route_sends_matching_requests_to_its_release() {
     let fixture = fixture(Policy::default()).await;
     let registry = fixture.client.registry();

@@ -95,6 +95,56 @@ async fn may_own_is_false_after_the_session_expires() {
 }
 
 #[tokio::test]
+async fn may_own_is_false_after_a_pause() -> quorate::Result<()> {
+    let fake = Fake::start().await;
+    let client = fake.client_with_timeout(Duration::from_secs(2)).await;
+    register(&client, &fake, "a").await;
+    let follower = client.registry().follow("orders").await?;
+    assert!(follower.may_own("a", "key"));
+    std::thread::sleep(client.session_timeout());
+    assert!(!follower.may_own("a", "key"));
+    Ok(())
+}
+
+#[tokio::test]
+async fn may_own_is_false_in_a_replaced_process() -> quorate::Result<()> {
+    let fake = Fake::start().await;
+    let (old, new, observer) = (fake.client().await, fake.client().await, fake.client().await);
+    let _old = old.registry().register("orders", instance(&fake, "a")).await?;
+    let _new = new.registry().register("orders", Instance { generation: 1, ..instance(&fake, "a") }).await?;
+    for (client, expected) in [(&old, false), (&new, true), (&observer, true)] {
+        assert_eq!(client.registry().follow("orders").await?.may_own("a", "key"), expected);
+        assert_eq!(balance::Builder::new(client, "orders").resolver().await?.may_own("a", "key"), expected);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn may_own_honours_a_drain_while_the_ring_changes() -> quorate::Result<()> {
+    let fake = Fake::start().await;
+    let registry = fake.client().await.registry();
+    let add = |id, port| registry.register_persistent("orders", Instance::new(id, "127.0.0.1", port));
+    add("a", 1).await?;
+    add("b", 2).await?;
+    let mut early = registry.follow("orders").await?;
+    let (drained, others): (Vec<_>, Vec<_>) =
+        (0..200).map(|key| key.to_string()).partition(|key| early.may_own("a", key));
+    registry.set_mode("orders", "a", Mode::Draining { window_ms: 600_000 }).await?;
+    registry.update("orders", "b", |instance| instance.weight = 5).await?;
+    add("c", 3).await?;
+    while early.changed().await?.entry("c").is_none() {}
+    let late = registry.follow("orders").await?;
+    let is_owned =
+        |by: &quorate::registry::ServiceFollower, key| by.may_own("b", key) || by.may_own("c", key);
+    assert!(!drained.iter().any(|key| is_owned(&early, key) || is_owned(&late, key)));
+    assert!(others.iter().any(|key| is_owned(&early, key)));
+    registry.deregister("orders", "a").await?;
+    while early.changed().await?.entry("a").is_some() {}
+    assert!(drained.iter().all(|key| is_owned(&early, key)));
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_registration_removes_only_what_it_registered() {
     let fake = Fake::start().await;
     let (one, two) = (fake.client().await, fake.client().await);

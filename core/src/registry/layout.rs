@@ -81,6 +81,11 @@ impl ServiceName {
         format!("{}/policy/keys", self.path())
     }
 
+    /// Returns the path of the node that stores the number of [shards](super::shards).
+    pub fn shards_path(&self) -> String {
+        format!("{}/shards", self.path())
+    }
+
     /// Returns the path of the node that stores this service's instances imported from the linked cluster
     /// named `link`.
     pub fn import_path(&self, link: &str) -> String {

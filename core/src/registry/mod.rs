@@ -5,6 +5,7 @@
 //!                                          /policy            the traffic policy; its children are `routes` and `keys`
 //!                                          /imports           instances copied from linked clusters
 //!                                          /exports           the clusters that may copy this service
+//!                                          /shards            the number of shards, and their locks
 //! ```
 //!
 //! Each instance is a znode, so registering is an ordinary write. An instance that belongs to a session or a
@@ -19,6 +20,7 @@
 //! - [`registration`] builds the write that registers an instance.
 //! - [`service`] is an immutable view of one version of a service, with its hash ring.
 //! - [`keys`] holds the policy's options for keys, and [`ownership`] finds where clients disagree on them.
+//! - [`shards`] maps keys to shards, and shards to the instances that hold them.
 //! - `address` checks that clients can dial an instance.
 //! - `entries` stores a service's instances so that its versions share memory.
 //! - [`catalog`] indexes all services, and follows the tree's changes.
@@ -51,6 +53,7 @@ pub mod registration;
 pub mod routes;
 pub mod selection;
 pub mod service;
+pub mod shards;
 pub mod withheld;
 
 pub use catalog::Catalog;

@@ -30,6 +30,8 @@ pub enum Cause {
     OlderReleases,
     /// The ring has its maximum size, so each change takes points from all instances.
     FullRing,
+    /// The service is sharded, but its policy does not balance by key.
+    NotKeyed,
 }
 
 impl Cause {
@@ -43,6 +45,7 @@ impl Cause {
             Cause::GrpcRingCap => "grpc_ring_cap",
             Cause::OlderReleases => "older_releases",
             Cause::FullRing => "full_ring",
+            Cause::NotKeyed => "not_keyed",
         }
     }
 }
@@ -96,6 +99,20 @@ impl Service {
             }
             warnings
         })
+    }
+
+    /// Returns the warnings that apply in addition to [`Service::ownership_warnings`] if the service is sharded.
+    pub fn shard_warnings(&self) -> Vec<Warning> {
+        let (policy, mut warnings) = (self.policy(), Vec::new());
+        if !policy.balancing.is_keyed() {
+            let text = format!(
+                "xDS clients ignore a shard's key; run: quorate service policy {} --balancing ring-hash",
+                self.name()
+            );
+            warnings.push((Cause::NotKeyed, text));
+            self.check_clients(&policy, &mut warnings);
+        }
+        warnings
     }
 
     fn check_clients(&self, policy: &Policy, warnings: &mut Vec<Warning>) {

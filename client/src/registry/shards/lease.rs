@@ -1,0 +1,135 @@
+//! A lease: one grant of one shard to this instance.
+
+use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use quorate_core::id::Zxid;
+use quorate_core::operations::command::{Guard, MultiOperation};
+use tokio::sync::{Notify, watch};
+
+use crate::registry::Liveness;
+use crate::transaction::Transaction;
+
+/// The exclusive right to a shard. A lease that has ended is never held again. Clones share their state, and
+/// dropping them releases nothing.
+#[derive(Clone)]
+pub struct Lease(Arc<Inner>);
+
+struct Inner {
+    shard: u32,
+    token: Zxid,
+    path: String,
+    session: Liveness,
+    end: OnceLock<End>,
+    is_revoked: AtomicBool,
+    /// Wakes the participant.
+    changed: Arc<Notify>,
+    /// Closed when the claim no longer exists.
+    claim: watch::Receiver<()>,
+}
+
+/// How a lease ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum End {
+    Released,
+    Lost,
+}
+
+impl Lease {
+    pub(super) fn new(
+        shard: u32,
+        token: Zxid,
+        path: String,
+        session: Liveness,
+        changed: Arc<Notify>,
+        claim: watch::Receiver<()>,
+    ) -> Lease {
+        Lease(Arc::new(Inner {
+            shard,
+            token,
+            path,
+            session,
+            end: OnceLock::new(),
+            is_revoked: false.into(),
+            changed,
+            claim,
+        }))
+    }
+
+    /// Returns the shard's number.
+    pub fn shard(&self) -> u32 {
+        self.0.shard
+    }
+
+    /// Returns the fencing token, which is greater than that of every earlier lease on this shard.
+    pub fn token(&self) -> Zxid {
+        self.0.token
+    }
+
+    /// Returns the absolute path of the shard's lock, for [`Transaction::guard_lock`].
+    pub fn path(&self) -> &str {
+        &self.0.path
+    }
+
+    /// Returns whether the lease is held, without a request. It reads the clock, and so is right immediately after
+    /// a pause of the process. A pause can also follow this call, so guard writes with the token.
+    pub fn is_held(&self) -> bool {
+        self.end().is_none()
+    }
+
+    /// Returns whether the holder was asked to release the lease.
+    pub fn is_revoked(&self) -> bool {
+        self.0.is_revoked.load(Ordering::Acquire)
+    }
+
+    /// Ends the lease, and frees the shard in the background. If the shard need not move, the instance gets a new
+    /// lease on it. Has no effect on a lease that has ended.
+    pub fn release(&self) {
+        if self.is_held() {
+            self.finish(End::Released);
+        }
+    }
+
+    /// Waits until the cluster has freed the shard, or the session has ended.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn released(&self) {
+        // Nothing is ever sent, so this returns when the channel closes.
+        let _ = self.0.claim.clone().changed().await;
+    }
+
+    pub(super) fn revoke(&self) {
+        self.0.is_revoked.store(true, Ordering::Release);
+    }
+
+    pub(super) fn finish(&self, end: End) {
+        if self.0.end.set(end).is_ok() {
+            self.0.changed.notify_one();
+        }
+    }
+
+    pub(super) fn end(&self) -> Option<End> {
+        if !self.0.session.is_live() || self.0.claim.has_changed().is_err() {
+            self.finish(End::Lost);
+        }
+        self.0.end.get().copied()
+    }
+}
+
+impl fmt::Debug for Lease {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Lease")
+            .field("shard", &self.shard())
+            .field("token", &self.token())
+            .finish_non_exhaustive()
+    }
+}
+
+impl Transaction<'_> {
+    /// Requires that `lease` holds its shard. Unlike [`Transaction::guard_lock`], it ignores the client's chroot.
+    pub fn guard_lease(self, lease: &Lease) -> Self {
+        self.and(MultiOperation::Guard(Guard::Lock { path: lease.path().into(), token: lease.token() }))
+    }
+}

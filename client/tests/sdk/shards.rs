@@ -1,0 +1,263 @@
+//! Tests of leases on shards, and of routing to their holders.
+
+#[expect(dead_code, reason = "the example's `main` is not called")]
+#[path = "../../examples/sharded_counter.rs"]
+mod sharded_counter;
+
+use std::cell::Cell;
+use std::num::NonZeroU32;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use quorate::registry::{
+    Instance, Lease, ManagedRegistration, Route, ShardEvent, ShardOptions, Shards, shard_key, shard_of,
+};
+use quorate::{Client, ErrorKind, balance};
+use tokio::sync::oneshot;
+
+use crate::support::Fake;
+
+const LONG: Duration = Duration::from_secs(600);
+
+async fn soon<T>(work: impl Future<Output = T>) -> T {
+    tokio::time::timeout(Duration::from_secs(60), work).await.expect("the wait should end")
+}
+
+async fn until(condition: impl Fn() -> bool) {
+    soon(async {
+        while !condition() {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    })
+    .await;
+}
+
+struct Process {
+    client: Client,
+    me: ManagedRegistration,
+    shards: Shards,
+}
+
+impl Process {
+    async fn start(fake: &Fake, id: &str, count: u32) -> Process {
+        Process::with(fake.client().await, id, ShardOptions::new(count).with_revocation_timeout(LONG)).await
+    }
+
+    async fn with(client: Client, id: &str, options: ShardOptions) -> Process {
+        let me = register(&client, id).await;
+        Process { shards: me.shards(options).await.expect("shards should start"), client, me }
+    }
+
+    async fn expect(&self, kind: fn(Lease) -> ShardEvent) -> Lease {
+        let event = soon(self.shards.next()).await.expect("an event").expect("no error");
+        let lease = event.lease().clone();
+        assert_eq!(std::mem::discriminant(&event), std::mem::discriminant(&kind(lease.clone())), "{event:?}");
+        lease
+    }
+}
+
+/// Registers an instance, which replaces any earlier one with its id.
+async fn register(client: &Client, id: &str) -> ManagedRegistration {
+    let instance = Instance {
+        generation: client.last_zxid().0,
+        ..Instance::new(id, "127.0.0.1", id.as_bytes()[0].into())
+    };
+    client.registry().keep_registered("store", instance).await.expect("register should succeed")
+}
+
+#[test]
+fn keys_map_to_the_documented_shards() {
+    // The published XXH64 hash of the empty input is 0xef46db3751d8e999.
+    assert_eq!(shard_of("", NonZeroU32::new(4096).expect("not zero")), 0x999);
+    assert_eq!(shard_key(17), "shard-17");
+}
+
+#[tokio::test]
+async fn a_join_moves_only_the_newcomers_shards_and_only_after_their_release() -> quorate::Result<()> {
+    let fake = Fake::start().await;
+    let a = Process::start(&fake, "a", 300).await;
+    for _ in 0..300 {
+        a.expect(ShardEvent::Acquired).await;
+    }
+    let b = Process::start(&fake, "b", 300).await;
+    let ring = b.client.registry().follow("store").await?;
+    let moves = |shard: &u32| ring.locate(shard_key(*shard)).is_some_and(|owner| owner.instance.id == "b");
+    let chrooted = a.client.chroot("/elsewhere")?;
+    for _ in (0..300).filter(moves) {
+        let old = a.expect(ShardEvent::Revoked).await;
+        chrooted.transaction().guard_lease(&old).await?;
+        assert!(moves(&old.shard()) && old.is_held() && b.shards.lease(old.shard()).is_none());
+        old.release();
+        soon(old.released()).await;
+        let stale = chrooted.transaction().guard_lease(&old).await.expect_err("the token is stale");
+        assert_eq!(stale.kind(), ErrorKind::GuardFailed);
+        let new = b.expect(ShardEvent::Acquired).await;
+        assert!(new.shard() == old.shard() && new.token() > old.token() && !old.is_held());
+    }
+    assert!(!b.shards.leases().is_empty() && a.shards.next().now_or_never().is_none());
+    assert_eq!(a.shards.leases().len() + b.shards.leases().len(), 300);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_replaced_removed_or_drained_instance_gives_its_shards_up() -> quorate::Result<()> {
+    for way in ["replace", "remove", "drain"] {
+        let fake = Fake::start().await;
+        let old = Process::start(&fake, "a", 1).await;
+        old.expect(ShardEvent::Acquired).await;
+        match way {
+            "remove" => assert!(old.client.registry().deregister("store", "a").await?),
+            "drain" => old.me.drain(LONG).await?,
+            _ => {}
+        }
+        let new = Process::start(&fake, if way == "replace" { "a" } else { "b" }, 1).await;
+        let lease = old.expect(ShardEvent::Revoked).await;
+        let resolver = balance::Builder::new(&new.client, "store").wait(LONG).resolver().await?;
+        let headers = http::HeaderMap::new();
+        let picked = resolver.pick(Some(b"key"), "/", &headers).ok().map(|pick| pick.entry.registered);
+        assert_eq!(picked, (way == "drain").then(|| old.me.registered()), "{way}");
+        assert!(new.shards.lease_for("key").is_none());
+        if way == "drain" {
+            let rejection = new.shards.rejection("key");
+            assert_eq!(
+                rejection.metadata().get("quorate-holder-endpoint").expect("a holder"),
+                "127.0.0.1:97"
+            );
+        }
+        lease.release();
+        if way != "drain" {
+            let pick = soon(resolver.pick_waiting(Some(b"key"), "/", &headers)).await?;
+            assert_eq!(pick.entry.registered, new.me.registered());
+            assert!(soon(old.shards.next()).await.is_none());
+        }
+        new.expect(ShardEvent::Acquired).await;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_ignored_revocation_loses_the_lease_before_the_shard_moves() {
+    let fake = Fake::start().await;
+    let options = ShardOptions::new(1).with_revocation_timeout(Duration::from_millis(50));
+    let old = Process::with(fake.client().await, "a", options).await;
+    let lease = old.expect(ShardEvent::Acquired).await;
+    Process::start(&fake, "a", 1).await.expect(ShardEvent::Acquired).await;
+    assert!(!lease.is_held());
+    old.expect(ShardEvent::Revoked).await;
+    old.expect(ShardEvent::Lost).await;
+}
+
+#[tokio::test]
+async fn a_paused_or_unheard_instance_loses_its_lease_and_joins_again() {
+    let fake = Fake::start().await;
+    let a = Process::with(fake.client_with_timeout(Duration::from_secs(2)).await, "a", 1.into()).await;
+    let first = a.expect(ShardEvent::Acquired).await;
+    std::thread::sleep(a.client.session_timeout());
+    assert!(!first.is_held() && a.shards.lease_for("key").is_none());
+    fake.member.expire(a.client.session_id());
+    a.expect(ShardEvent::Lost).await;
+    assert!(a.expect(ShardEvent::Acquired).await.token() > first.token());
+    fake.member.faults.reject_connects.store(true, Ordering::SeqCst);
+    fake.member.faults.ignore_heartbeats.store(true, Ordering::SeqCst);
+    a.expect(ShardEvent::Lost).await;
+}
+
+#[tokio::test]
+async fn a_lease_ends_when_its_lock_is_deleted_and_before_its_client_closes() -> quorate::Result<()> {
+    let fake = Fake::start().await;
+    let a = Process::start(&fake, "a", 1).await;
+    let first = a.expect(ShardEvent::Acquired).await;
+    a.client.delete_recursive("/quorate/registry/default/store/shards").await?;
+    a.expect(ShardEvent::Lost).await;
+    let second = a.expect(ShardEvent::Acquired).await;
+    assert!(second.token() > first.token() && second.is_held());
+    let closed = a.client.clone().close();
+    assert!(!second.is_held());
+    closed.await
+}
+
+#[tokio::test]
+async fn instances_that_take_no_shards_leave_none_without_a_holder() {
+    let fake = Fake::start().await;
+    let a = Process::start(&fake, "a", 32).await;
+    let other = register(&a.client, "b").await;
+    for count in [0, 33, 65_537] {
+        assert_eq!(other.shards(count).await.expect_err("a wrong number").kind(), ErrorKind::BadArguments);
+    }
+    until(|| a.shards.leases().len() == 32).await;
+    let c = Process::start(&fake, "c", 32).await;
+    drop(a.shards);
+    until(|| c.shards.leases().len() == 32).await;
+}
+
+#[tokio::test]
+async fn a_service_with_routes_cannot_be_sharded() -> quorate::Result<()> {
+    let fake = Fake::start().await;
+    let client = fake.client().await;
+    client
+        .registry()
+        .set_routes("store", &[Route::default().with_prefix("/a").with_release("v2", 1)])
+        .await?;
+    let error = register(&client, "a").await.shards(4).await.expect_err("routes split the traffic");
+    assert_eq!(error.kind(), ErrorKind::BadArguments);
+    Ok(())
+}
+
+#[tokio::test]
+async fn unread_events_are_bounded_and_keep_the_current_lease() {
+    let fake = Fake::start().await;
+    let a = Process::start(&fake, "a", 1).await;
+    for _ in 0..30 {
+        a.shards.leases().iter().for_each(Lease::release);
+        until(|| a.shards.lease(0).is_some()).await;
+    }
+    let events: Vec<_> = std::iter::from_fn(|| a.shards.next().now_or_never()??.ok()).collect();
+    assert!(events.len() <= 8 && events.last().is_some_and(|event| event.lease().is_held()), "{events:?}");
+}
+
+#[tokio::test]
+async fn a_rolling_restart_of_the_example_loses_no_increment_and_fails_no_request() -> quorate::Result<()> {
+    let fake = Fake::start().await;
+    let client = fake.client().await;
+    let service = client.registry().follow("counter").await?;
+    let channel = balance::Builder::new(&client, "counter").wait(LONG).connect().await?;
+    let start = async |id: &'static str| {
+        let (stop, stopped) = oneshot::channel::<()>();
+        let task = tokio::spawn(sharded_counter::serve(fake.client().await, id, stopped));
+        until(|| {
+            service
+                .shards()
+                .map(|map| map.summary())
+                .is_some_and(|now| now.held.contains_key(id) && now.moves.is_empty())
+        })
+        .await;
+        (id, stop, task)
+    };
+    let (instances, is_done) = ([start("a").await, start("b").await, start("c").await], Cell::new(false));
+    let restart = async {
+        let mut restarted = Vec::new();
+        for (id, stop, task) in instances {
+            drop(stop);
+            task.await.expect("no panic").expect("the instance should stop cleanly");
+            restarted.push(start(id).await);
+        }
+        is_done.set(true);
+        restarted
+    };
+    let load = async |key: String| {
+        let mut count = 0;
+        while !is_done.get() {
+            count += 1;
+            assert_eq!(sharded_counter::increment(&channel, &key).await.expect("no request fails"), count);
+        }
+        (key, count)
+    };
+    let (_running, counts) =
+        soon(async { tokio::join!(restart, join_all((0..16).map(|key| load(format!("key-{key}"))))) }).await;
+    for (key, count) in counts {
+        assert_eq!(client.get(&format!("/counters/{key}")).await?.data, Some(count.to_string().into()));
+    }
+    Ok(())
+}
