@@ -50,6 +50,7 @@ pub struct Client {
     pub(crate) handle: Arc<Handle>,
     pub(crate) chroot: Chroot,
     pub(crate) consistency: Consistency,
+    pub(crate) own_instances: Arc<crate::registry::OwnInstances>,
 }
 
 impl Client {
@@ -59,7 +60,7 @@ impl Client {
     }
 
     pub(crate) fn new(handle: Handle, chroot: Chroot, consistency: Consistency) -> Client {
-        Client { handle: Arc::new(handle), chroot, consistency }
+        Client { handle: Arc::new(handle), chroot, consistency, own_instances: Arc::default() }
     }
 
     /// Returns a client that shares this session and resolves all paths relative to `path`. Does not create
@@ -274,6 +275,7 @@ impl Client {
     /// # Cancel safety
     /// The session ends even if the future is dropped.
     pub fn close(self) -> Pending<()> {
+        self.handle.shared().closing.get_or_init(|| ());
         let receiver = self.handle.submit(JobKind::Close);
         Pending::new(receiver, |response| match response {
             Ok(_) | Err(Error::Closed) => Ok(()),

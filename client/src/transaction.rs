@@ -137,7 +137,7 @@ impl<'a> Transaction<'a> {
         Operation::Multi(self.operations)
     }
 
-    fn and(mut self, operation: MultiOperation) -> Self {
+    pub(crate) fn and(mut self, operation: MultiOperation) -> Self {
         self.operations.push(operation);
         self
     }

@@ -64,8 +64,11 @@ impl MonitoredGuard {
     /// [`Error::SessionExpired`] once only a tenth of the session timeout was left; `GuardFailed` if another
     /// client deleted the holder's node; [`Error::Closed`] after a release; or the error that ended the session.
     pub fn check(&self) -> Result<()> {
-        if let Some(error) = self.shared.contender.client().handle.shared().ended.get() {
+        let session = self.shared.contender.client().handle.shared();
+        if let Some(error) = session.ended.get() {
             self.shared.record(error.clone());
+        } else if session.closing.get().is_some() {
+            self.shared.record(Error::Closed);
         } else if self.shared.remaining().is_zero() {
             self.shared.record(Error::SessionExpired);
         }

@@ -139,6 +139,8 @@ pub(crate) struct SharedState {
     pub(crate) last_zxid: AtomicU64,
     watch_keys: AtomicU64,
     pub(crate) ended: OnceLock<Error>,
+    /// Set before a close is sent, because the cluster frees the session's locks before it responds.
+    pub(crate) closing: OnceLock<()>,
     /// The credentials that members have last accepted.
     credentials: Mutex<Vec<Credential>>,
 }

@@ -6,6 +6,7 @@ mod real_cluster;
 mod recipes;
 mod registry;
 mod session;
+mod shards;
 mod tree_cache;
 mod watches;
 
