@@ -22,6 +22,7 @@ from ._blocking import (
     Queue,
     Registration,
     Service,
+    Shards,
     Transaction,
     TreeCache,
     Watch,
@@ -55,6 +56,8 @@ from ._errors import (
     WaitTimeoutError,
     WatchGapError,
 )
+from ._native import Lease
+from ._shards import shard_key, shard_of
 from ._types import (
     Acl,
     CacheChange,
@@ -67,6 +70,8 @@ from ._types import (
     Node,
     Revision,
     SessionEvent,
+    Shard,
+    ShardEvent,
     Stat,
 )
 
@@ -97,6 +102,7 @@ __all__ = [
     "Item",
     "Leader",
     "Leadership",
+    "Lease",
     "Lock",
     "LockLostError",
     "Member",
@@ -116,6 +122,9 @@ __all__ = [
     "Service",
     "SessionEvent",
     "SessionExpiredError",
+    "Shard",
+    "ShardEvent",
+    "Shards",
     "Stat",
     "ThrottledError",
     "TooLargeError",
@@ -129,5 +138,7 @@ __all__ = [
     "WatchGapError",
     "aio",
     "connect",
+    "shard_key",
+    "shard_of",
     "testing",
 ]

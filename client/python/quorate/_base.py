@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Generic, Literal, TypeVar
 from . import _native
 from ._errors import BadArgumentsError, ClosedError, Error, LockLostError
 from ._native import Call
-from ._types import Acl, Event, Instance, Leader, Node, Stat
+from ._types import Acl, Event, Instance, Leader, Node, Shard, Stat
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -24,6 +24,7 @@ T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., object])
 
 PORT_MAX = 65535
+SHARDS_MAX = 65536
 INTERRUPTED_TIMEOUT = 0.25
 """After Ctrl-C or a cancellation, a block waits this many seconds for its cleanup, which then continues alone."""
 
@@ -280,6 +281,10 @@ class Transaction:
         """Require that the lock or leadership at `path` is held with this fencing token."""
         return self._add("guard_lock", path, token)
 
+    def guard_lease(self, lease: _native.Lease) -> Self:
+        """Require that a lease holds its shard. Unlike `guard_lock`, this also works with a chroot."""
+        return self._add("guard_lease", lease.path, lease)
+
     def guard_created(self, path: str, zxid: int) -> Self:
         """Require that a node was created at `zxid`. A read lock or a permit passes its `node` and `token`."""
         return self._add("guard_created", path, zxid)
@@ -369,6 +374,14 @@ class Registration:
         """Change the given fields and metadata keys. A `load` of 1 is the instance's capacity."""
         return self._native.update(weight, health, None if load is None else round(load * 1000), dict(metadata or {}))
 
+    def _shards(self, count: int, *, revocation_timeout: float = 10) -> Call[_native.Shards]:
+        """Take this instance's part of the service's `count` shards, also after a session expiry.
+
+        Raises BadArgumentsError if the service has another count. A revoked lease that is not released within
+        `revocation_timeout` seconds is lost.
+        """
+        return self._native.shards(in_range("count", count, 1, SHARDS_MAX), revocation_timeout)
+
     def _drain(self, window: float) -> Call[None]:
         """Stop new work from arriving. The cluster removes the instance after `window` seconds."""
         return self._native.drain(window)
@@ -444,29 +457,31 @@ class Service(Watch[list[Instance]]):
         """Return up to `count` instances for a key: its owner, then the next ones on the ring."""
         return self._native.replicas(encode(key), count)
 
+    def shard_for(self, key: str | bytes) -> Shard | None:
+        """Return a key's shard with its holder, or None if the service is not sharded."""
+        return self._native.shard_for(encode(key))
+
     def may_own(self, id: str, key: str | bytes) -> bool:
-        """Return whether instance `id` owns a key, its previous owner has drained, and the session is alive."""
+        """Return whether instance `id` owns a key, its previous owner has drained, and the session is alive.
+
+        This is advisory: during a fault, it can be True in two instances. `Registration.shards` is exclusive.
+        """
         return self._native.may_own(id, encode(key))
 
-    @contextmanager
-    def pick(
-        self, key: str | bytes | None = None, *, path: str = "/", headers: Mapping[str, str] | None = None
-    ) -> Iterator[Instance]:
-        """Pick an instance by the service's policy, or raise UnavailableError. Routes match `path` and `headers`.
-
-        Send one request in the block. Its duration counts as the instance's latency, and an exception as its failure.
-        """
-        instance, request = self._native.pick(None if key is None else encode(key), path, dict(headers or {}))
-        try:
-            yield instance
-        except BaseException as error:
-            request.finish(False if isinstance(error, Exception) else None)
-            raise
-        request.finish(True)
+    def _pick(
+        self, key: str | bytes | None, path: str, headers: Mapping[str, str] | None, wait: bool
+    ) -> Call[tuple[Instance, _native.Pick]]:
+        return self._native.pick(None if key is None else encode(key), path, dict(headers or {}), wait)
 
     def _stop(self) -> None:
         super()._stop()
         self._native.close()
+
+
+def finish(request: _native.Pick, kind: type[BaseException] | None) -> None:
+    """Record how the block of a pick has ended: normally, with an exception, or by a cancellation."""
+    is_cancelled = kind is not None and not issubclass(kind, Exception)
+    request.finish(None if is_cancelled else kind is None)
 
 
 def in_range(name: str, value: int, low: int, high: int = 2**32 - 1) -> int:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, ParamSpec, TypeVar
 
-from . import _base, _native, _options, _recipes
+from . import _base, _native, _options, _recipes, _shards
 from ._errors import ClosedError
 from ._native import Call
-from ._types import CacheUpdate, Event, Instance, Leader, Member, Revision, SessionEvent
+from ._types import CacheUpdate, Event, Instance, Leader, Member, Revision, SessionEvent, ShardEvent
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -37,7 +38,7 @@ class _Closing(_base.Closing):
         self._enter()
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+    def __exit__(self, kind: type[BaseException] | None = None, *_: object) -> None:
         with self._exit(kind) as call:
             call.wait()
 
@@ -65,7 +66,7 @@ class Watch(_base.Watch[T]):
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, kind: type[BaseException] | None = None, *_: object) -> None:
         self._stop()
 
 
@@ -79,6 +80,23 @@ class TreeCache(_base.TreeCache, Watch[int]):
 
 class Service(_base.Service, Watch[list[Instance]]):
     """A service in memory. Iterating yields its instances, at once and after changes."""
+
+    @contextmanager
+    def pick(
+        self, key: str | bytes | None = None, *, path: str = "/", headers: Mapping[str, str] | None = None
+    ) -> Iterator[Instance]:
+        """Pick an instance by the service's policy, or raise UnavailableError. Routes match `path` and `headers`.
+
+        Send one request in the block. Its duration counts as the instance's latency, and an exception or a
+        cancellation as its failure. A sharded service's key goes to its holder, for which this waits up to 5 s.
+        """
+        instance, request = self._pick(key, path, headers, wait=True).wait()
+        try:
+            yield instance
+        except BaseException as error:
+            _base.finish(request, type(error))
+            raise
+        _base.finish(request, None)
 
 
 class Lock(_base.Lock, _Closing):
@@ -149,10 +167,19 @@ class Config(_recipes.Config):
     watch = _opening(_recipes.Config._watch, Watch[Revision | None])
 
 
+class Shards(_shards.Shards, _Closing, Watch[ShardEvent]):
+    """An instance's shards. Iterating yields the changes of its leases, and leaving its block releases them."""
+
+    def close(self) -> None:
+        """Release all leases at once, without events, and wait until their shards are free."""
+        self._close().wait()
+
+
 class Registration(_base.Registration, _Closing):
     """A registered instance. Leaving its block deregisters it."""
 
     update = _blocking(_base.Registration._update)
+    shards = _opening(_base.Registration._shards, Shards)
     drain = _blocking(_base.Registration._drain)
     close = _blocking(_base.Registration._close)
 

@@ -4,6 +4,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
+from ._native import Lease
+
 
 class Stat(NamedTuple):
     """A node's metadata. A zxid numbers a transaction, and times are seconds since the epoch."""
@@ -147,3 +149,28 @@ class Revision:
     data: bytes
     zxid: int
     time: float
+
+
+@dataclass(frozen=True, slots=True)
+class ShardEvent:
+    """A change of a lease. A revoked one is held until it is released, and a lost one has ended."""
+
+    kind: Literal["acquired", "revoked", "lost"]
+    lease: Lease
+
+    @property
+    def shard(self) -> int:
+        """The shard's number."""
+        return self.lease.shard
+
+
+@dataclass(frozen=True, slots=True)
+class Shard:
+    """A shard of a service, as a caller sees it."""
+
+    number: int
+    holder: Instance | None
+    """None if the shard is free, or if its holder is no longer registered."""
+    token: int | None
+    """The holder's fencing token, or None if the shard is free."""
+    moving_to: Instance | None

@@ -6,14 +6,14 @@ async with quorate.aio.connect("127.0.0.1:7400") as client:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
-from . import _base, _native, _options, _recipes
+from . import _base, _native, _options, _recipes, _shards
 from ._errors import ClosedError
 from ._loop import Opening, R, wait
 from ._native import Call
-from ._types import CacheUpdate, Event, Instance, Leader, Member, Revision, SessionEvent
+from ._types import CacheUpdate, Event, Instance, Leader, Member, Revision, SessionEvent, ShardEvent
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -31,6 +31,7 @@ __all__ = [
     "Queue",
     "Registration",
     "Service",
+    "Shards",
     "Transaction",
     "TreeCache",
     "Watch",
@@ -64,7 +65,7 @@ class _Closing(_base.Closing):
         self._enter()
         return self
 
-    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None = None, *_: object) -> None:
         with self._exit(kind) as call:
             await wait(call)
 
@@ -92,7 +93,7 @@ class Watch(_base.Watch[T]):
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(self, *_: object) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None = None, *_: object) -> None:
         self._stop()
 
 
@@ -104,8 +105,39 @@ class TreeCache(_base.TreeCache, Watch[int]):
         return Watch(self._native.updates())
 
 
+class _Pick:
+    """One request to an instance. A plain `with` does not wait for a holder, because it would block the loop."""
+
+    def __init__(self, start: Callable[[bool], Call[tuple[Instance, _native.Pick]]]) -> None:
+        self._start = start
+
+    def __enter__(self) -> Instance:
+        instance, self._request = self._start(False).wait()
+        return instance
+
+    async def __aenter__(self) -> Instance:
+        instance, self._request = await wait(self._start(True))
+        return instance
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        _base.finish(self._request, kind)
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        _base.finish(self._request, kind)
+
+
 class Service(_base.Service, Watch[list[Instance]]):
     """A service in memory. Iterating yields its instances, at once and after changes."""
+
+    def pick(
+        self, key: str | bytes | None = None, *, path: str = "/", headers: Mapping[str, str] | None = None
+    ) -> _Pick:
+        """Pick an instance by the service's policy, or raise UnavailableError. Routes match `path` and `headers`.
+
+        Send one request in the block. Its duration counts as the instance's latency, and an exception or a
+        cancellation as its failure. A sharded service's key goes to its holder, for which `async with` waits up to 5 s.
+        """
+        return _Pick(lambda wait: self._pick(key, path, headers, wait))
 
 
 class Lock(_base.Lock, _Closing):
@@ -176,10 +208,19 @@ class Config(_recipes.Config):
     watch = _opening(_recipes.Config._watch, Watch[Revision | None])
 
 
+class Shards(_shards.Shards, _Closing, Watch[ShardEvent]):
+    """An instance's shards. Iterating yields the changes of its leases, and leaving its block releases them."""
+
+    async def close(self) -> None:
+        """Release all leases at once, without events, and wait until their shards are free."""
+        await wait(self._close())
+
+
 class Registration(_base.Registration, _Closing):
     """A registered instance. Leaving its block deregisters it."""
 
     update = _awaitable(_base.Registration._update)
+    shards = _opening(_base.Registration._shards, Shards)
     drain = _awaitable(_base.Registration._drain)
     close = _awaitable(_base.Registration._close)
 

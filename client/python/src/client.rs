@@ -13,7 +13,7 @@ use quorate::recipes::{
     self, Election, LockGuard, MonitoredGuard, Permit, ReadGuard, ReadWriteLock, Semaphore, TreeCache,
     WriteGuard,
 };
-use quorate::registry::ManagedRegistration;
+use quorate::registry::{ManagedRegistration, Shards};
 use quorate::{ErrorKind, Position, Rejection, WatchEvent, Zxid};
 
 use crate::cache::Cache;
@@ -24,6 +24,7 @@ use crate::process::{Process, locked};
 use crate::recipes::DoubleBarrier;
 use crate::registry::{NewInstance, Registration, Service, deregister};
 use crate::resource::Resource;
+use crate::shards::{Lease, release_all};
 use crate::stream::Stream;
 use crate::values::{Acl, CreateOptions, Export, acl, export_all};
 
@@ -33,6 +34,7 @@ pub struct Session {
     registrations: Mutex<Vec<Arc<Resource<ManagedRegistration>>>>,
     services: Mutex<Vec<Weak<Resource<Resolver>>>>,
     caches: Mutex<Vec<Weak<Resource<TreeCache>>>>,
+    pub shards: Mutex<Vec<Weak<Shards>>>,
 }
 
 impl Session {
@@ -45,8 +47,9 @@ impl Session {
         for cache in locked(&self.caches).iter().filter_map(Weak::upgrade) {
             cache.close();
         }
+        let releases = join_all(locked(&self.shards).iter().filter_map(Weak::upgrade).map(release_all));
         let removals = join_all(locked(&self.registrations).drain(..).map(|each| deregister(&each)));
-        let closing = futures_util::future::join(Arc::unwrap_or_clone(client).close(), removals);
+        let closing = futures_util::future::join3(Arc::unwrap_or_clone(client).close(), releases, removals);
         Some(Process::current().ok()?.runtime.spawn(closing).map(drop))
     }
 }
@@ -74,6 +77,7 @@ impl Client {
             registrations: Mutex::default(),
             services: Mutex::default(),
             caches: Mutex::default(),
+            shards: Mutex::default(),
         });
         track(&Process::current()?.sessions, &session);
         Ok(Client(session))
@@ -115,7 +119,7 @@ where
     Ok(Call::new(request.into_future().map(|response| Ok(convert(response?)))))
 }
 
-fn track<T>(list: &Mutex<Vec<Weak<T>>>, value: &Arc<T>) {
+pub fn track<T>(list: &Mutex<Vec<Weak<T>>>, value: &Arc<T>) {
     let mut list = locked(list);
     list.retain(|each| each.strong_count() > 0);
     list.push(Arc::downgrade(value));
@@ -217,6 +221,7 @@ impl Client {
                 "check" => transaction.check(&path, version()?),
                 "guard_absent" => transaction.guard_absent(&path),
                 "guard_created" => transaction.guard_created(&path, Zxid(arguments.extract()?)),
+                "guard_lease" => transaction.guard_lease(arguments.cast::<Lease>()?.get().lease.get()?),
                 "guard_lock" => transaction.guard_lock(&path, Zxid(arguments.extract()?)),
                 _ => return Err(Error::bad_arguments(format!("unknown operation {name}")).into()),
             };
@@ -327,7 +332,7 @@ impl Client {
             let mut registrations = locked(&session.registrations);
             registrations.retain(|each| each.get().is_ok());
             registrations.push(registration.clone());
-            Ok(Registration(registration))
+            Ok(Registration(registration, Arc::downgrade(&session)))
         })
     }
 

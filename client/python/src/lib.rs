@@ -15,6 +15,7 @@ mod process;
 mod recipes;
 mod registry;
 mod resource;
+mod shards;
 mod stream;
 mod testing;
 mod values;
@@ -39,6 +40,8 @@ mod _native {
     use crate::recipes::{Barrier, Counter, DoubleBarrier, Group, Queue};
     #[pymodule_export]
     use crate::registry::{Pick, Registration, Service};
+    #[pymodule_export]
+    use crate::shards::{Lease, Shards, shard_key, shard_of};
     #[pymodule_export]
     use crate::stream::Stream;
     #[pymodule_export]

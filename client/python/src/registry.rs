@@ -1,17 +1,22 @@
 //! Registered instances and followed services.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use futures_util::{FutureExt, StreamExt};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use pyo3::prelude::*;
 use quorate::balance::{self, Resolver};
-use quorate::registry::{self, Entry, Health, Instance, ManagedRegistration, RegistrationState};
+use quorate::registry::{
+    self, Entry, Health, Instance, ManagedRegistration, RegistrationState, Shard, ShardOptions,
+};
 
 use crate::call::{Call, NONE};
+use crate::client::{Session, track};
 use crate::error::{Error, Result};
+use crate::process::ProcessLocal;
 use crate::resource::Resource;
+use crate::shards::Shards;
 use crate::stream::Stream;
 use crate::values::{Endpoint, Export, seconds};
 
@@ -44,7 +49,7 @@ impl From<NewInstance> for Instance {
 }
 
 #[pyclass(frozen, module = "quorate._native")]
-pub struct Registration(pub Arc<Resource<ManagedRegistration>>);
+pub struct Registration(pub Arc<Resource<ManagedRegistration>>, pub Weak<Session>);
 
 /// Closes a registration. If a call is still using it, the instance is removed when that call ends.
 pub fn deregister(registration: &Resource<ManagedRegistration>) -> impl Future<Output = Result<()>> + use<> {
@@ -103,6 +108,19 @@ impl Registration {
         Ok(Call::new(async move { Ok(registration.drain(window).await.map(|()| NONE)?) }))
     }
 
+    fn shards(&self, count: u32, revocation_timeout: f64) -> Result<Call> {
+        let timeout = seconds("revocation_timeout", revocation_timeout)?;
+        let start = self.0.get()?.shards(ShardOptions::new(count).with_revocation_timeout(timeout));
+        let session = self.1.clone();
+        Ok(Call::new(async move {
+            let shards = Arc::new(start.await?);
+            if let Some(session) = session.upgrade() {
+                track(&session.shards, &shards);
+            }
+            Ok(Shards(ProcessLocal::new(shards)))
+        }))
+    }
+
     fn close(&self) -> Call {
         Call::new(deregister(&self.0).map(|result| result.map(|()| NONE)))
     }
@@ -144,21 +162,33 @@ impl Service {
         Ok(self.0.get()?.may_own(id, key))
     }
 
+    fn shard_for(&self, key: &[u8]) -> Result<Option<Export<(Shard, String)>>> {
+        let resolver = self.0.get()?;
+        Ok(resolver.shards().map(|map| Export((map.locate(key), resolver.current().policy().port))))
+    }
+
+    /// With `wait`, the call waits for the holder of a key's shard. Otherwise it completes at once.
     fn pick(
         &self,
         key: Option<&[u8]>,
-        path: &str,
+        path: String,
         headers: BTreeMap<String, String>,
-    ) -> Result<(Export<Endpoint>, Pick)> {
+        wait: bool,
+    ) -> Result<Call> {
         let mut map = HeaderMap::new();
         for (name, value) in headers {
             let name = HeaderName::try_from(name).map_err(Error::bad_arguments)?;
             let value = HeaderValue::try_from(value).map_err(Error::bad_arguments)?;
             map.try_append(name, value).map_err(Error::bad_arguments)?;
         }
-        let resolver = self.0.get()?;
-        let pick = resolver.pick(key, path, &map)?;
-        Ok((Export((pick.entry.clone(), resolver.current().policy().port)), Pick(Resource::new(pick))))
+        let (resolver, key) = (self.0.get()?, key.map(<[u8]>::to_vec));
+        Ok(Call::new(self.0.until_closed(async move {
+            let pick = match wait && key.is_some() && resolver.shards().is_some() {
+                true => resolver.pick_waiting(key.as_deref(), &path, &map).await?,
+                false => resolver.pick(key.as_deref(), &path, &map)?,
+            };
+            Ok((Export((pick.entry.clone(), resolver.current().policy().port)), Pick(Resource::new(pick))))
+        })?))
     }
 
     fn changes(&self) -> Result<Stream> {
@@ -175,12 +205,13 @@ pub struct Pick(Resource<balance::Pick>);
 
 #[pymethods]
 impl Pick {
-    /// Ends the request. A cancelled one has neither succeeded nor failed.
+    /// Ends the request. `None` means that it was cancelled.
     fn finish(&self, succeeded: Option<bool>) {
         match (self.0.close().and_then(Arc::into_inner), succeeded) {
             (Some(pick), Some(true)) => pick.succeeded(),
             (Some(pick), Some(false)) => pick.failed(),
-            _ => {}
+            (Some(pick), None) => pick.cancelled(),
+            (None, _) => {}
         }
     }
 }

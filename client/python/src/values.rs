@@ -10,10 +10,11 @@ use pyo3::sync::PyOnceLock;
 use pyo3::types::PyType;
 use quorate::config::Revision;
 use quorate::recipes::{CacheChange, CacheUpdate, CachedNode, Item, Leader, Member};
-use quorate::registry::Entry;
+use quorate::registry::{Entry, Shard, ShardEvent};
 use quorate::{AclEntry, CreateMode, EventKind, Node, NodeEvent, SessionEvent, Stat, Value, WriteResult};
 
 use crate::error::{Error, Result};
+use crate::shards::Lease;
 
 pub fn seconds(name: &str, value: f64) -> Result<Duration> {
     Duration::try_from_secs_f64(value).map_err(|_| {
@@ -138,6 +139,22 @@ export!(Revision, |py, revision| {
 
 export!(SessionEvent, |py, event| {
     construct!(py, "SessionEvent", format!("{:?}", event.state).to_lowercase(), event.session_id.0)
+});
+
+export!(ShardEvent, |py, event| {
+    let kind = match event {
+        ShardEvent::Acquired(_) => "acquired",
+        ShardEvent::Revoked(_) => "revoked",
+        _ => "lost",
+    };
+    construct!(py, "ShardEvent", kind, Lease::new(event.lease().clone()))
+});
+
+export!((Shard, String), |py, (shard, port)| {
+    let instance = |entry: Arc<Entry>| Export((entry, port.clone()));
+    let token = shard.holder.as_ref().map(|holder| holder.token.0);
+    let holder = shard.holder.and_then(|holder| holder.entry);
+    construct!(py, "Shard", shard.number, holder.map(instance), token, shard.moving_to.map(instance))
 });
 
 export!(AclEntry, |py, entry| construct!(py, "Acl", entry.scheme, entry.id, entry.permissions.to_string()));

@@ -1,14 +1,17 @@
 """The programs in examples/."""
 
 import os
+import runpy
 import signal
 import subprocess
 import sys
-from contextlib import closing, suppress
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, suppress
 from http.client import HTTPConnection
 from pathlib import Path
 
-from support import TIMEOUT, until
+from support import TIMEOUT, line, run, until
 
 from quorate import Client
 
@@ -47,3 +50,36 @@ def test_gunicorn_s_workers_share_a_registration_that_drains(client: Client, nam
         finally:
             with suppress(ProcessLookupError):
                 os.killpg(master.pid, signal.SIGKILL)
+
+
+def test_a_rolling_restart_of_the_counter_loses_no_increment_and_fails_no_request(quorate_client: Client) -> None:
+    program = str(EXAMPLES / "sharded_counter.py")
+    example, stop = runpy.run_path(program), threading.Event()
+    values: dict[str, list[int]] = {f"key-{number}": [] for number in range(16)}
+
+    def start(id: str) -> subprocess.Popen[str]:
+        command, pipe = [sys.executable, program, "serve", id], subprocess.PIPE
+        process = cleanup.enter_context(subprocess.Popen(command, stdout=pipe, stderr=pipe, text=True))
+        cleanup.callback(process.kill)
+        assert line(process).startswith("serving")
+        until(lambda: any(each and each.holder and each.holder.id == id for each in map(service.shard_for, values)))
+        return process
+
+    def load() -> None:
+        while not stop.is_set():
+            for key, seen in values.items():
+                seen.append(example["increment"](service, key))
+
+    with quorate_client.follow(example["SERVICE"]) as service, ThreadPoolExecutor() as pool, ExitStack() as cleanup:
+        cleanup.callback(stop.set)
+        instances = {id: start(id) for id in "ab"}
+        loads = [pool.submit(load) for _ in range(3)]
+        for id, process in instances.items():
+            process.terminate()
+            assert (process.communicate(timeout=TIMEOUT)[1], process.returncode) == ("", 0)
+            start(id)
+        stop.set()
+        for each in loads:
+            each.result()
+        last = dict(map(str.split, run(sys.executable, program, "increment", *values).splitlines()))
+    assert all(seen and sorted(seen) == list(range(1, int(last[key]))) for key, seen in values.items())

@@ -1,5 +1,6 @@
 """Registration, and picking an instance."""
 
+import asyncio
 import os
 import subprocess
 from collections import Counter
@@ -12,13 +13,13 @@ import quorate
 from quorate import Client
 
 
-def shares(service: quorate.Service, failing: str = "") -> Counter[str]:
+def shares(service: quorate.Service, failing: str = "", error: type[BaseException] = ConnectionError) -> Counter[str]:
     picked: Counter[str] = Counter()
     for _ in range(400):
-        with suppress(ConnectionError), service.pick() as instance:
+        with suppress(error), service.pick() as instance:
             picked[instance.id] += 1
             if instance.id == failing:
-                raise ConnectionError
+                raise error
     return picked
 
 
@@ -52,6 +53,8 @@ def test_picks_follow_the_policy_and_avoid_a_failing_instance(client: Client, na
     with client.follow(name) as service:
         assert 95 <= shares(service)["a"] <= 105
         assert shares(service, failing="b")["b"] <= 10
+    with client.follow(name) as service:
+        assert shares(service, "b", asyncio.CancelledError)["b"] <= 10
     cli(f"service policy {name} --balancing ring-hash")
     with client.follow(name) as service:
         for key in map(str, range(100)):
