@@ -125,7 +125,7 @@ async fn due(fence: &mut Option<Fence>) {
 }
 
 /// Terminates the command's process group: SIGTERM first, then SIGKILL after the grace period.
-async fn terminate_group(child: &mut Child, job: &Job, fence: &mut Option<Fence>) -> Outcome {
+pub async fn terminate_group(child: &mut Child, job: &Job, fence: &mut Option<Fence>) -> Outcome {
     job.terminate();
     let grace = fence.as_mut().map_or(GRACE, Fence::terminated);
     if let Ok(ended) = tokio::time::timeout(grace, wait_for_group(child, job)).await {

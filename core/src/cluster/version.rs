@@ -160,6 +160,11 @@ impl ClusterVersion {
         self.0 >= 4
     }
 
+    /// Returns whether unused [lock nodes](crate::tree::znode::CreateMode::LOCK) are deleted. Since version 5.
+    pub fn removes_lock_nodes(self) -> bool {
+        self.0 >= 5
+    }
+
     /// Returns whether sequential creates fail for good once their parent has used all non-negative sequence
     /// numbers. Since version 5.
     pub fn limits_sequence_numbers(self) -> bool {

@@ -39,6 +39,7 @@ impl State {
         matches!(node.kind(), Kind::Ttl(_) | Kind::Container)
             && (node.czxid, node.mzxid, node.pzxid) == (czxid, mzxid, pzxid)
             && self.tree.children_count(slot) == 0
+            && !self.is_kept_lock_node(node)
     }
 
     pub(super) fn expire_node(&mut self, transaction: &mut Transaction<'_>, path: &str) -> WriteResult {
@@ -76,6 +77,7 @@ impl State {
                 {
                     self.cluster.cluster_version = ClusterVersion(cluster_version);
                     self.cluster.id = cluster;
+                    self.tree.reindex_expirable();
                     if self.cluster.cluster_version.has_unique_id() {
                         self.cluster.unique_id.get_or_insert_with(|| unique_id_from(&header.entropy));
                     }

@@ -97,6 +97,8 @@ pub enum Expirable {
         /// Whether the node has ever had a child.
         ever_used: bool,
     },
+    /// The node of a lock expires when it has had no children for a while.
+    Lock,
 }
 
 /// Size statistics of the state.

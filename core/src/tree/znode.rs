@@ -30,7 +30,14 @@ pub enum CreateMode {
     },
 }
 
+/// The TTL that is reserved for [`CreateMode::LOCK`]. It amounts to 34 years.
+pub const LOCK_TTL_MS: i64 = 0xff_4c4f_434b;
+
 impl CreateMode {
+    /// The node of a lock. It is deleted once it is unused, unless a client has set its data or ACL. It is
+    /// encoded as a reserved TTL, so that clusters below version 5 accept the node and keep it.
+    pub const LOCK: CreateMode = CreateMode::Ttl { ttl_ms: LOCK_TTL_MS };
+
     /// Returns whether the node's name gets a sequence number.
     pub fn is_sequential(self) -> bool {
         use CreateMode::*;

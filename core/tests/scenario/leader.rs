@@ -90,6 +90,7 @@ impl World {
         nodes.sort_by(|one, other| one.path.cmp(&other.path));
         for node in nodes {
             let kind = match node.kind {
+                Expirable::Lock => "lock".into(),
                 Expirable::Ttl { ttl_ms } => format!("ttl={ttl_ms}"),
                 Expirable::Container { ever_used: true } => "container used".into(),
                 Expirable::Container { ever_used: false } => "container never-used".into(),

@@ -10,6 +10,7 @@ use quorate_core::kv::layout;
 use quorate_core::operations::bulk::{NodeImage, NodeKind};
 use quorate_core::state::{State, published_version};
 use quorate_core::tree::path::{self, CONFIG_PATH};
+use quorate_core::tree::znode::LOCK_TTL_MS;
 
 use crate::differences::hard_quota_of;
 use crate::finding::{Finding, Problem, Tally};
@@ -82,6 +83,8 @@ impl<'a> Contents<'a> {
     pub fn nodes(&self) -> impl Iterator<Item = NodeImage> {
         self.state.scan("/", None).filter(|node| !is_admin_only(&node.path)).map(|node| match node.kind {
             NodeKind::Ephemeral(owner) => NodeImage { kind: NodeKind::Ephemeral(self.id_of(owner)), ..node },
+            // ZooKeeper has no lock nodes, and would delete a container together with its data.
+            NodeKind::Ttl(LOCK_TTL_MS) => NodeImage { kind: NodeKind::Persistent, ..node },
             // ZooKeeper fills in its own servers.
             _ if node.path == CONFIG_PATH => NodeImage { data: Some(Bytes::new()), ..node },
             _ => node,
@@ -108,7 +111,7 @@ impl<'a> Contents<'a> {
             for (problem, applies) in [
                 (SCHEME, node.acl.iter().any(|entry| !SCHEMES.contains(&&*entry.scheme))),
                 (LARGE, node.data.as_ref().is_some_and(|data| data.len() > DATA_BYTES_MAX)),
-                (TTL, matches!(node.kind, NodeKind::Ttl(_))),
+                (TTL, matches!(node.kind, NodeKind::Ttl(ttl_ms) if ttl_ms != LOCK_TTL_MS)),
                 (HARD_QUOTA, hard_quota_of(&node).is_some()),
                 (OWN_QUOTA, path.starts_with(QUOTA_ROOT) && path.ends_with(LIMITS)),
                 (

@@ -11,6 +11,8 @@ use quorate_core::state::{Expirable, ExpirableId, ExpirableNode, State};
 
 /// A container that never had a child is removed after this time.
 const CONTAINER_UNUSED: Duration = Duration::from_secs(300);
+/// A lock's node is removed this long after its last contender, so that a lock in regular use keeps it.
+const LOCK_UNUSED: Duration = Duration::from_secs(30);
 
 /// The kinds of nodes, which the leader removes on separate schedules.
 #[derive(Clone, Copy, Debug)]
@@ -29,7 +31,7 @@ pub(super) struct NodeDeadlines {
 
 #[derive(Debug)]
 struct Timer {
-    /// The node's czxid and mzxid.
+    /// The node's czxid, and the zxid of the change from which it ages.
     version: (Zxid, Zxid),
     since: Duration,
     /// `None` while the node has children.
@@ -70,10 +72,11 @@ impl NodeDeadlines {
             self.queue(queue).remove(&(at, id));
         }
         let node = node?;
-        let version = (node.czxid, node.mzxid);
+        let version = (node.czxid, if node.kind == Expirable::Lock { node.pzxid } else { node.mzxid });
         let since = earlier.filter(|timer| timer.version == version).map_or(now, |timer| timer.since);
         let deadline = node.childless.then(|| match node.kind {
             Expirable::Ttl { ttl_ms } => (Queue::Ttl, since + Duration::from_millis(ttl_ms.max(0) as u64)),
+            Expirable::Lock => (Queue::Ttl, since + LOCK_UNUSED),
             Expirable::Container { ever_used: false } => (Queue::Containers, since + CONTAINER_UNUSED),
             Expirable::Container { ever_used: true } => (Queue::Containers, Duration::ZERO),
         });
@@ -154,6 +157,19 @@ mod tests {
         fixture.delete("/a");
         fixture.create("/a", TEN_SECONDS);
         assert_eq!([40, 51].map(|at| fixture.due(at)), ["", "/a"]);
+    }
+
+    #[test]
+    fn a_lock_node_ages_from_its_last_contender() {
+        let mut fixture = Fixture::default();
+        let operation = Operation::Upgrade { cluster_version: 5, release: String::new(), cluster: 7 };
+        let upgrade = Command { origin: Origin::Internal, identities: Vec::new(), operation };
+        fixture.state.apply(&EntryHeader::default(), &upgrade);
+        fixture.create("/lock", CreateMode::LOCK);
+        fixture.create("/lock/holder", CreateMode::Persistent);
+        assert_eq!([0, 100].map(|at| fixture.due(at)), ["", ""]);
+        fixture.delete("/lock/holder");
+        assert_eq!([100, 130, 131].map(|at| fixture.due(at)), ["", "", "/lock"]);
     }
 
     #[test]

@@ -74,12 +74,12 @@ pub async fn acquire(coordinator: &Coordinator, params: AcquireParams) -> Result
         timeout_ms: params.ttl_ms,
         last_zxid_seen: Zxid(0),
         acknowledged: WriteNumber(0),
-        identities: params.identities,
+        identities: params.identities.clone(),
     };
     let connection = coordinator.sessions().connect(connect).await?;
     coordinator.authorizer().report_denied_watches(&connection.attachment);
     let mut abandon = SessionGuard::new(coordinator, &connection, params.request.as_ref());
-    let mut queue = Contender::new(coordinator, connection);
+    let mut queue = Contender::new(coordinator, connection, &params.identities);
     let granted = queue.enqueue_and_wait(&params.path, params.data, deadline).await;
     if !matches!(granted, Ok(None)) {
         abandon.disarm_on_success(&granted);
@@ -185,7 +185,8 @@ async fn create_parents(coordinator: &Coordinator, path: &str, identities: &[Ide
         return Ok(());
     }
     let ends = path.char_indices().skip(1).filter(|(_, letter)| *letter == '/').map(|(index, _)| index);
-    let nodes = ends.chain([path.len()]).map(|end| (path[..end].to_string(), CreateMode::Persistent));
+    let nodes = ends.map(|end| (path[..end].to_string(), CreateMode::Persistent));
+    let nodes = nodes.chain([(path.to_string(), CreateMode::LOCK)]);
     coordinator.writes().create_missing_nodes(nodes, identities).await
 }
 
@@ -193,6 +194,7 @@ async fn create_parents(coordinator: &Coordinator, path: &str, identities: &[Ide
 struct Contender<'a> {
     coordinator: &'a Coordinator,
     connection: Connection,
+    identities: &'a [Identity],
     /// The sequence number of the last write that was sent in the contender's session, or 0 if there was
     /// none.
     written: WriteNumber,
@@ -200,8 +202,12 @@ struct Contender<'a> {
 }
 
 impl<'a> Contender<'a> {
-    fn new(coordinator: &'a Coordinator, connection: Connection) -> Contender<'a> {
-        Contender { coordinator, written: connection.attachment.last_applied, connection, xid: 0 }
+    fn new(
+        coordinator: &'a Coordinator,
+        connection: Connection,
+        identities: &'a [Identity],
+    ) -> Contender<'a> {
+        Contender { coordinator, written: connection.attachment.last_applied, connection, identities, xid: 0 }
     }
 
     /// Joins the queue and waits until the contender is first. Returns its path and fencing token, or `None`
@@ -242,6 +248,11 @@ impl<'a> Contender<'a> {
                         ));
                     }
                     Err(_) if number < earlier => {}
+                    // The lock's node was unused, and has just been removed.
+                    Err(error) if error.kind == ErrorKind::NoNode => {
+                        create_parents(self.coordinator, path, self.identities).await?;
+                        self.create(&create).await?
+                    }
                     // The last attempt's create failed with a retryable error, so try again.
                     Err(error) if number == earlier && error.kind.is_retryable() => {
                         self.create(&create).await?
