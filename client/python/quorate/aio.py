@@ -6,19 +6,37 @@ async with quorate.aio.connect("127.0.0.1:7400") as client:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
-from . import _base, _options
+from . import _base, _native, _options, _recipes, _shards
 from ._errors import ClosedError
 from ._loop import Opening, R, wait
 from ._native import Call
-from ._types import Event, Instance, Leader
+from ._types import CacheUpdate, Event, Instance, Leader, Member, Revision, SessionEvent, ShardEvent
 
 if TYPE_CHECKING:
     from typing_extensions import Self
 
-__all__ = ["Client", "Leadership", "Lock", "Registration", "Service", "Transaction", "TreeCache", "Watch", "connect"]
+__all__ = [
+    "Barrier",
+    "Client",
+    "Config",
+    "Counter",
+    "DoubleBarrier",
+    "Group",
+    "Leadership",
+    "Lock",
+    "Membership",
+    "Queue",
+    "Registration",
+    "Service",
+    "Shards",
+    "Transaction",
+    "TreeCache",
+    "Watch",
+    "connect",
+]
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -47,7 +65,7 @@ class _Closing(_base.Closing):
         self._enter()
         return self
 
-    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None = None, *_: object) -> None:
         with self._exit(kind) as call:
             await wait(call)
 
@@ -75,16 +93,51 @@ class Watch(_base.Watch[T]):
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(self, *_: object) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None = None, *_: object) -> None:
         self._stop()
 
 
 class TreeCache(_base.TreeCache, Watch[int]):
     """A subtree in memory. Iterating yields the zxid that it reflects, at once and after changes."""
 
+    def updates(self) -> Watch[CacheUpdate]:
+        """Return an iterator of what has changed. Its first update has all current nodes as created."""
+        return Watch(self._native.updates())
+
+
+class _Pick:
+    """One request to an instance. A plain `with` does not wait for a holder, because it would block the loop."""
+
+    def __init__(self, start: Callable[[bool], Call[tuple[Instance, _native.Pick]]]) -> None:
+        self._start = start
+
+    def __enter__(self) -> Instance:
+        instance, self._request = self._start(False).wait()
+        return instance
+
+    async def __aenter__(self) -> Instance:
+        instance, self._request = await wait(self._start(True))
+        return instance
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        _base.finish(self._request, kind)
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        _base.finish(self._request, kind)
+
 
 class Service(_base.Service, Watch[list[Instance]]):
     """A service in memory. Iterating yields its instances, at once and after changes."""
+
+    def pick(
+        self, key: str | bytes | None = None, *, path: str = "/", headers: Mapping[str, str] | None = None
+    ) -> _Pick:
+        """Pick an instance by the service's policy, or raise UnavailableError. Routes match `path` and `headers`.
+
+        Send one request in the block. Its duration counts as the instance's latency, and an exception or a
+        cancellation as its failure. A sharded service's key goes to its holder, for which `async with` waits up to 5 s.
+        """
+        return _Pick(lambda wait: self._pick(key, path, headers, wait))
 
 
 class Lock(_base.Lock, _Closing):
@@ -100,10 +153,74 @@ class Leadership(Lock):
     proclaim = _awaitable(_base.Lock._proclaim)
 
 
+class Membership(_base.Lock, _Closing):
+    """A place in a group, which is held and lost like a lock. Leaving its block leaves the group."""
+
+    wait_lost = _awaitable(_base.Lock._wait_lost)
+    set = _awaitable(_base.Lock._proclaim)
+    leave = _awaitable(_base.Lock._close)
+
+
+class Group(_recipes.Group):
+    """The live processes that have joined at a path."""
+
+    members = _awaitable(_recipes.Group._members)
+    join = _opening(_recipes.Group._join, Membership)
+    watch = _opening(_recipes.Group._watch, Watch[list[Member]])
+
+
+class Barrier(_recipes.Barrier):
+    """A barrier at which processes wait while it is closed."""
+
+    close = _awaitable(_recipes.Barrier._close)
+    open = _awaitable(_recipes.Barrier._open)
+    wait = _awaitable(_recipes.Barrier._wait)
+
+
+class DoubleBarrier(_recipes.DoubleBarrier, _Closing):
+    """A barrier that all participants have entered. Leaving its block waits until all have left."""
+
+    leave = _awaitable(_recipes.DoubleBarrier._close)
+
+
+class Queue(_recipes.Queue):
+    """A FIFO queue that delivers each item to one consumer."""
+
+    put = _awaitable(_recipes.Queue._put)
+    peek = _awaitable(_recipes.Queue._peek)
+    take = _awaitable(_recipes.Queue._take)
+
+
+class Counter(_recipes.Counter):
+    """An atomic 64-bit integer."""
+
+    value = _awaitable(_recipes.Counter._value)
+    add = _awaitable(_recipes.Counter._add)
+
+
+class Config(_recipes.Config):
+    """A configuration value with its history, as `quorate config` manages it."""
+
+    get = _awaitable(_recipes.Config._get)
+    put = _awaitable(_recipes.Config._put)
+    history = _awaitable(_recipes.Config._history)
+    rollback = _awaitable(_recipes.Config._rollback)
+    watch = _opening(_recipes.Config._watch, Watch[Revision | None])
+
+
+class Shards(_shards.Shards, _Closing, Watch[ShardEvent]):
+    """An instance's shards. Iterating yields the changes of its leases, and leaving its block releases them."""
+
+    async def close(self) -> None:
+        """Release all leases at once, without events, and wait until their shards are free."""
+        await wait(self._close())
+
+
 class Registration(_base.Registration, _Closing):
     """A registered instance. Leaving its block deregisters it."""
 
     update = _awaitable(_base.Registration._update)
+    shards = _opening(_base.Registration._shards, Shards)
     drain = _awaitable(_base.Registration._drain)
     close = _awaitable(_base.Registration._close)
 
@@ -133,6 +250,10 @@ class Client(_base.Client, _Closing):
     watch_leader = _opening(_base.Client._watch_leader, Watch[Leader | None])
     tree_cache = _opening(_base.Client._tree_cache, TreeCache)
     lock = _opening(_base.Client._lock, Lock)
+    read_lock = _opening(_base.Client._read_lock, Lock)
+    write_lock = _opening(_base.Client._write_lock, Lock)
+    semaphore = _opening(_base.Client._semaphore, Lock)
+    double_barrier = _opening(_base.Client._double_barrier, DoubleBarrier)
     campaign = _opening(_base.Client._campaign, Leadership)
     register = _opening(_base.Client._register, Registration)
     follow = _opening(_base.Client._follow, Service)
@@ -140,6 +261,30 @@ class Client(_base.Client, _Closing):
     def transaction(self) -> Transaction:
         """Start a transaction. Nothing is sent before its `commit`."""
         return Transaction(self._native)
+
+    def session_events(self) -> Watch[SessionEvent]:
+        """Return an iterator of the session's state and its changes. It continues after `ensure_session`."""
+        return Watch(self._native.session_events())
+
+    def barrier(self, path: str) -> Barrier:
+        """Return the barrier at `path`, which is open at first."""
+        return Barrier(_native.Barrier(self._native, path))
+
+    def queue(self, path: str) -> Queue:
+        """Return the queue at `path`. Each item is a node, so it suits thousands of items, not millions."""
+        return Queue(_native.Queue(self._native, path))
+
+    def counter(self, path: str) -> Counter:
+        """Return the counter at `path`."""
+        return Counter(_native.Counter(self._native, path))
+
+    def group(self, path: str) -> Group:
+        """Return the group at `path`."""
+        return Group(_native.Group(self._native, path))
+
+    def config(self, name: str) -> Config:
+        """Return a configuration value, such as "billing.timeouts". The chroot does not apply."""
+        return Config(_native.Config(self._native, name))
 
 
 connect = _opening(_options.connect, Client)

@@ -1,5 +1,8 @@
 """Registration, and picking an instance."""
 
+import asyncio
+import os
+import subprocess
 from collections import Counter
 from contextlib import suppress
 
@@ -10,13 +13,13 @@ import quorate
 from quorate import Client
 
 
-def shares(service: quorate.Service, failing: str = "") -> Counter[str]:
+def shares(service: quorate.Service, failing: str = "", error: type[BaseException] = ConnectionError) -> Counter[str]:
     picked: Counter[str] = Counter()
     for _ in range(400):
-        with suppress(ConnectionError), service.pick() as instance:
+        with suppress(error), service.pick() as instance:
             picked[instance.id] += 1
             if instance.id == failing:
-                raise ConnectionError
+                raise error
     return picked
 
 
@@ -50,6 +53,8 @@ def test_picks_follow_the_policy_and_avoid_a_failing_instance(client: Client, na
     with client.follow(name) as service:
         assert 95 <= shares(service)["a"] <= 105
         assert shares(service, failing="b")["b"] <= 10
+    with client.follow(name) as service:
+        assert shares(service, "b", asyncio.CancelledError)["b"] <= 10
     cli(f"service policy {name} --balancing ring-hash")
     with client.follow(name) as service:
         for key in map(str, range(100)):
@@ -60,3 +65,17 @@ def test_picks_follow_the_policy_and_avoid_a_failing_instance(client: Client, na
 def test_a_port_out_of_range_is_named(client: Client, name: str) -> None:
     with pytest.raises(quorate.BadArgumentsError, match="port must be between 0 and 65535"):
         client.register(name, "a", "127.0.0.1", 99999)
+
+
+def test_a_registered_command_ends_when_its_instance_is_denied(name: str) -> None:
+    command = [os.environ["QUORATE"], "service", "register", name, "a", "--port=1", "--", "sleep", "600"]
+    with quorate.connect() as root, subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
+        try:
+            instances = f"/quorate/registry/default/{name}/instances"
+            until(lambda: root.exists(f"{instances}/a"))
+            root.set_acl(f"{instances}/a", [quorate.Acl("world", "anyone", "a")])
+            # `sleep` shares the pipe, so this also waits for its end.
+            assert f"{instances}/a" in process.communicate(timeout=TIMEOUT)[1]
+            assert process.returncode > 0
+        finally:
+            process.kill()

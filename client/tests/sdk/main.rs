@@ -6,6 +6,8 @@ mod real_cluster;
 mod recipes;
 mod registry;
 mod session;
+mod shards;
+mod tree_cache;
 mod watches;
 
 use quorate_fake as support;
