@@ -1,5 +1,7 @@
 //! `quorate ring`: inspects a service's consistent hash ring and simulates changes to it.
 
+mod shards;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -17,6 +19,7 @@ use crate::failure::{Failure, Outcome};
 use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
 use crate::values::read_text;
+use shards::{ShardJson, ShardsJson};
 
 /// Inspect a service's consistent hash ring and locate keys.
 #[derive(Args, Debug)]
@@ -27,7 +30,7 @@ pub struct RingArguments {
 
 #[derive(Debug, Subcommand)]
 enum RingCommand {
-    /// Show a service's ring.
+    /// Show a service's ring, and the holders of its shards.
     Show {
         /// Service, as NAME or NAMESPACE/NAME.
         #[arg(value_parser = parse_service)]
@@ -40,7 +43,7 @@ enum RingCommand {
         #[arg(long, value_name = "FILE")]
         svg: Option<PathBuf>,
     },
-    /// Show which instance owns each key.
+    /// Show which instance owns each key, or holds its shard.
     Locate {
         /// Service, as NAME or NAMESPACE/NAME.
         #[arg(value_parser = parse_service)]
@@ -142,6 +145,8 @@ struct RingJson {
     members: Vec<MemberJson>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<WarningJson>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shards: Option<ShardsJson>,
 }
 
 #[derive(Debug, Serialize)]
@@ -176,12 +181,15 @@ async fn show(context: &mut Context, service: ServiceName, version: u64, svg: Op
         max_ring_size: response.max_ring_size,
         panicking: response.panicking,
         draining: response.draining,
+        shards: response.shards.map(Into::into),
         warnings: report(&context.output, response.warnings),
         members: response.members.into_iter().map(member).collect(),
     };
     context.output.show(&document, |style| {
+        let shards = document.shards.as_ref().map(|shards| shards.render(style));
         if document.members.is_empty() {
-            return style.dim(&format!("{} has no instance on its hash ring", document.service));
+            return style.dim(&format!("{} has no instance on its hash ring", document.service))
+                + &shards.unwrap_or_default();
         }
         let mut table = Table::new(&["ID", "ENDPOINT", "WEIGHT", "POINTS", "SHARE"]);
         for member in &document.members {
@@ -195,6 +203,9 @@ async fn show(context: &mut Context, service: ServiceName, version: u64, svg: Op
         }
         let mut text = table.render(style);
         text += &style.dim(&format!("version {}, {} points\n", document.version, document.points));
+        if let Some(shards) = shards {
+            return text + &shards;
+        }
         for id in &document.draining {
             text += &style.warn(&format!(
                 "{id} is draining: the new owners of its keys must wait until it is removed\n"
@@ -212,6 +223,10 @@ struct LocationJson {
     owners: Vec<OwnerJson>,
     #[serde(skip_serializing_if = "Option::is_none")]
     handing_over: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shard: Option<ShardJson>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    holder: Option<OwnerJson>,
 }
 
 #[derive(Debug, Serialize)]
@@ -240,7 +255,7 @@ async fn locate(
         };
         let response = context.api.ring(async |client| client.locate(request.clone()).await).await?;
         let response = response.into_inner();
-        if response.owners.is_empty() {
+        if response.owners.is_empty() && response.shard.as_ref().is_none_or(|shard| shard.token == 0) {
             return Err(Failure::not_found(format!(
                 "{service} has no instance on its hash ring that can own the key {key}"
             )));
@@ -255,9 +270,14 @@ async fn locate(
             version: response.version,
             owners: response.owners.into_iter().map(owner).collect::<Outcome<_>>()?,
             handing_over: response.handing_over.map(|instance| instance.id),
+            shard: response.shard.map(Into::into),
+            holder: response.holder.map(owner).transpose()?,
         });
     }
     context.output.show(&documents, |style| {
+        if documents.iter().any(|location| location.shard.is_some()) {
+            return shards::render_locations(&documents, style);
+        }
         let mut table = Table::new(&["KEY", "OWNER", "ENDPOINT", "REPLICAS", "VERSION"]);
         for location in &documents {
             let replicas: Vec<&str> = location.owners[1..].iter().map(|owner| owner.id.as_str()).collect();

@@ -1,10 +1,14 @@
 //! Converts a service's consistent hash ring, and the options and warnings that concern it.
 
 use quorate_core::registry::ownership::Warning;
+use quorate_core::registry::shards::{Shard, ShardMap, shard_key};
 use quorate_core::registry::{KeyOptions, PointsPerWeight, Service, Status};
 use quorate_core::ring::Placement;
 
 use crate::v1;
+
+/// The maximum number of moves that a summary of shards lists.
+const MOVES_MAX: usize = 1000;
 
 /// Returns the parameters and members that a client needs to build the ring of `service`.
 pub fn ring(service: &Service) -> v1::GetRingResponse {
@@ -27,8 +31,37 @@ pub fn ring(service: &Service) -> v1::GetRingResponse {
         points_max: service.policy().ring_points_max,
         points_per_weight: current.ring.points_per_weight().unwrap_or(0),
         warnings: Vec::new(),
+        shards: None,
         panicking: current.is_panicking,
         draining: draining.map(|entry| entry.instance.id.clone()).collect(),
+    }
+}
+
+impl From<&ShardMap> for v1::ShardSummary {
+    fn from(map: &ShardMap) -> v1::ShardSummary {
+        let summary = map.summary();
+        let holders = summary.held.into_iter();
+        v1::ShardSummary {
+            count: map.count(),
+            holders: holders
+                .map(|(id, shards)| v1::ShardHolder { instance_id: id.to_string(), shards })
+                .collect(),
+            unheld: summary.unheld,
+            moving: summary.moves.len() as u32,
+            moves: summary.moves.iter().take(MOVES_MAX).map(Into::into).collect(),
+        }
+    }
+}
+
+impl From<&Shard> for v1::Shard {
+    fn from(shard: &Shard) -> v1::Shard {
+        v1::Shard {
+            number: shard.number,
+            ring_key: shard_key(shard.number),
+            holder_id: shard.holder.as_ref().map(|holder| holder.id.to_string()).unwrap_or_default(),
+            token: shard.holder.as_ref().map_or(0, |holder| holder.token.0),
+            moving_to: shard.moving_to.as_ref().map(|entry| entry.instance.id.clone()).unwrap_or_default(),
+        }
     }
 }
 

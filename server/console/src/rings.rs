@@ -10,6 +10,7 @@ use axum::Json;
 use axum::http::{HeaderName, header};
 use quorate_core::error::Error;
 use quorate_core::operations::request::Consistency;
+use quorate_core::registry::shards::{Shard, ShardMap};
 use quorate_core::registry::{Service, ServiceName};
 use quorate_core::ring::movement::movement;
 use quorate_core::ring::picture::svg;
@@ -25,6 +26,8 @@ use crate::request::{ApiError, JsonResult, Principal};
 const SAMPLE_HASHES: u64 = 10_000;
 /// The number of fallback instances listed after a key's owner.
 const FALLBACKS: usize = 2;
+/// The number of moving shards that are listed.
+const MOVES_MAX: usize = 20;
 
 /// The query of `GET /api/ring`.
 #[derive(Debug, Deserialize)]
@@ -59,6 +62,50 @@ pub struct OwnerJson {
     /// The id of the draining instance, if any, that is still responsible for the key. The key's new owner
     /// must not take it over until that instance has deregistered.
     handing_over: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shard: Option<ShardJson>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shards: Option<ShardsJson>,
+}
+
+/// One shard of a sharded service.
+#[derive(Debug, Serialize)]
+struct ShardJson {
+    number: u32,
+    holder: Option<Arc<str>>,
+    moving_to: Option<String>,
+}
+
+impl From<Shard> for ShardJson {
+    fn from(shard: Shard) -> ShardJson {
+        let moving_to = shard.moving_to.map(|entry| entry.instance.id.clone());
+        ShardJson { number: shard.number, holder: shard.holder.map(|holder| holder.id), moving_to }
+    }
+}
+
+/// All shards of a service.
+#[derive(Debug, Serialize)]
+struct ShardsJson {
+    count: u32,
+    /// Each holder, with its number of shards.
+    held: Vec<(Arc<str>, usize)>,
+    unheld: u32,
+    moving: usize,
+    /// The first [`MOVES_MAX`] shards that are moving.
+    moves: Vec<ShardJson>,
+}
+
+impl ShardsJson {
+    fn new(map: &ShardMap) -> ShardsJson {
+        let summary = map.summary();
+        ShardsJson {
+            count: map.count(),
+            held: summary.held.into_iter().map(|(id, shards)| (id, shards.len())).collect(),
+            unheld: summary.unheld,
+            moving: summary.moves.len(),
+            moves: summary.moves.into_iter().take(MOVES_MAX).map(Into::into).collect(),
+        }
+    }
 }
 
 /// The estimated key movement of a weight change.
@@ -80,13 +127,17 @@ pub async fn picture(
     Ok(([(header::CONTENT_TYPE, "image/svg+xml")], picture))
 }
 
-/// Returns a key's owner and fallbacks.
+/// Returns a key's owner and fallbacks. For a sharded service, adds the key's shard and a summary of all shards.
 pub async fn owner(principal: Principal, query: OwnerQuery) -> JsonResult<OwnerJson> {
     let service = readable_service(&principal, &query.namespace, &query.service).await?;
     build_rings(&service).await;
     let (ring, handing_over) = (service.ring(), service.handing_over(hash_key(&query.key)));
     let owners = ring.locate(query.key.as_bytes(), 1 + FALLBACKS);
+    let (discovery, identities) = (principal.discovery(), &principal.identities);
+    let shards = discovery.with_shards(&service, identities, ShardsJson::new).await?;
     Ok(Json(OwnerJson {
+        shard: discovery.locate_shard(&service, query.key.as_bytes(), identities)?.map(Into::into),
+        shards,
         owners: owners.into_iter().map(|entry| entry.instance.id.clone()).collect(),
         handing_over: handing_over.map(|entry| entry.instance.id.clone()),
     }))

@@ -100,8 +100,18 @@ impl v1::ring_server::Ring for RingService {
         let name = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
         let service = self.service_in_full(&name, message.version, &identities).await;
         let service = service.map_err(to_status)?;
-        let warnings = warnings(&self.context.discovery, &service, &identities);
-        Ok(Response::new(v1::GetRingResponse { warnings, ..ring(&service) }))
+        let discovery = &self.context.discovery;
+        let shards = match message.version {
+            0 => discovery.with_shards(&service, &identities, |map| map.into()).await.map_err(to_status)?,
+            _ => None,
+        };
+        let mut warnings = warnings(discovery, &service, &identities);
+        if shards.is_some()
+            && (service.policy_entry().is_none() || discovery.may_read_policy(&name, &identities))
+        {
+            warnings.extend(service.shard_warnings().iter().map(Into::into));
+        }
+        Ok(Response::new(v1::GetRingResponse { warnings, shards, ..ring(&service) }))
     }
 
     type WatchRingStream = Streamed<v1::GetRingResponse>;
@@ -176,14 +186,25 @@ impl v1::ring_server::Ring for RingService {
         let ring = service.ring();
         let owners = ring.locate(&message.key, message.replicas.max(1) as usize);
         let handing_over = service.handing_over(hash);
+        let shard = match message.version {
+            0 => {
+                self.context.discovery.locate_shard(&service, &message.key, &identities).map_err(to_status)?
+            }
+            _ => None,
+        };
+        let holder = shard.as_ref().and_then(|shard| shard.holder.as_ref()?.entry.as_ref());
+        let moving_to = shard.as_ref().and_then(|shard| shard.moving_to.as_ref());
         // Check access only for the instances in the response, so that a lookup costs the same however many
         // instances the service has.
-        let shown = owners.iter().copied().chain(handing_over).cloned().collect();
+        let shown =
+            owners.iter().copied().chain(handing_over).chain(holder).chain(moving_to).cloned().collect();
         self.context.discovery.check_visible(&name, shown, &identities).map_err(to_status)?;
         Ok(Response::new(v1::LocateResponse {
             version: service.version().0,
             owners: owners.into_iter().map(|entry| entry.as_ref().into()).collect(),
             hash,
+            shard: shard.as_ref().map(Into::into),
+            holder: holder.map(|entry| entry.as_ref().into()),
             handing_over: handing_over.map(|entry| entry.as_ref().into()),
         }))
     }

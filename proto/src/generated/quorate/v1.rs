@@ -6043,6 +6043,57 @@ pub struct GetRingResponse {
     /// The number of points to which the policy lets the ring grow.
     #[prost(uint64, tag = "10")]
     pub points_max: u64,
+    /// The shards, if the service is sharded. Not set by WatchRing, or if the request names a version.
+    #[prost(message, optional, tag = "11")]
+    pub shards: ::core::option::Option<ShardSummary>,
+}
+/// The shards of a service. A key's shard is its XXH64 hash modulo `count`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ShardSummary {
+    /// The number of shards.
+    #[prost(uint32, tag = "1")]
+    pub count: u32,
+    /// The instances that hold shards, sorted by id.
+    #[prost(message, repeated, tag = "2")]
+    pub holders: ::prost::alloc::vec::Vec<ShardHolder>,
+    /// The number of shards without a holder.
+    #[prost(uint32, tag = "3")]
+    pub unheld: u32,
+    /// The number of shards that are moving.
+    #[prost(uint32, tag = "4")]
+    pub moving: u32,
+    /// The first 1,000 shards that are moving.
+    #[prost(message, repeated, tag = "5")]
+    pub moves: ::prost::alloc::vec::Vec<Shard>,
+}
+/// An instance that holds shards.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShardHolder {
+    /// The instance id.
+    #[prost(string, tag = "1")]
+    pub instance_id: ::prost::alloc::string::String,
+    /// The numbers of its shards, in ascending order.
+    #[prost(uint32, repeated, tag = "2")]
+    pub shards: ::prost::alloc::vec::Vec<u32>,
+}
+/// The state of one shard.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Shard {
+    /// The shard's number, from 0.
+    #[prost(uint32, tag = "1")]
+    pub number: u32,
+    /// The shard's key on the ring, which callers through xDS send instead of their own key.
+    #[prost(string, tag = "2")]
+    pub ring_key: ::prost::alloc::string::String,
+    /// The id of the instance that holds the shard, or empty.
+    #[prost(string, tag = "3")]
+    pub holder_id: ::prost::alloc::string::String,
+    /// The holder's fencing token, or 0 if the shard has no holder.
+    #[prost(uint64, tag = "4")]
+    pub token: u64,
+    /// The id of the instance that gets the shard once it is released, or empty if no move is pending.
+    #[prost(string, tag = "5")]
+    pub moving_to: ::prost::alloc::string::String,
 }
 /// A member of a ring.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6105,6 +6156,13 @@ pub struct LocateResponse {
     /// key until this instance is gone.
     #[prost(message, optional, tag = "4")]
     pub handing_over: ::core::option::Option<Instance>,
+    /// The key's shard, if the service is sharded and the request names no version. Call `holder` then: `owners`
+    /// describes the position of the key itself on the ring.
+    #[prost(message, optional, tag = "5")]
+    pub shard: ::core::option::Option<Shard>,
+    /// The instance that holds `shard`. Not set if there is none, or if its registration was removed or replaced.
+    #[prost(message, optional, tag = "6")]
+    pub holder: ::core::option::Option<Instance>,
 }
 /// The client of Ring.
 pub mod ring_client {

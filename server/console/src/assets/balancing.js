@@ -1,6 +1,6 @@
 // A service's load balancing: its policy, instance weights, draining, and the hash ring.
 
-import { address, button, change, confirm, definitionList, duration, get, make, section, userText } from "./common.js";
+import { address, button, change, confirm, definitionList, duration, get, make, section, table, userText } from "./common.js";
 import { me } from "./account.js";
 
 const percent = (permille) => `${(permille / 10).toFixed(permille < 100 ? 1 : 0)} %`;
@@ -66,15 +66,31 @@ async function moves(named, weight) {
   }
 }
 
+/** Draws the holders and the pending moves of a sharded service. */
+function drawShards(part, shards) {
+  if (!shards) return part.replaceChildren();
+  const totals = make("p", null, `${shards.count} shards, ${shards.unheld} without a holder, ${shards.moving} moving.`);
+  const held = table([["Holder", ([id]) => id], ["Shards", ([, count]) => String(count), "number"]], shards.held);
+  const pending = table([["Shard", (shard) => String(shard.number)], ["Holder", (shard) => shard.holder], ["Moving to", (shard) => shard.moving_to]], shards.moves);
+  part.replaceChildren(make("div", null, totals, shards.held.length > 0 && held, shards.moving > 0 && pending));
+}
+
 /** Renders the key lookup form and the ring diagram, which is loaded when expanded. */
 export function ring(query, signal) {
   const field = make("input", { id: "key", autocomplete: "off", spellcheck: "false" });
   const response = make("p", { class: "user-text", "aria-live": "polite" });
+  const holders = make("div");
   const form = make("form", null, make("label", { for: "key" }, "Find owner of key"), field, make("button", null, "Find"));
   form.addEventListener("submit", async (event) => {
     event.preventDefault();
     try {
-      const { owners: [owner, ...others], handing_over: waits } = await get("owner", { ...query, key: field.value }, signal);
+      const { owners: [owner, ...others], handing_over: waits, shard, shards } = await get("owner", { ...query, key: field.value }, signal);
+      drawShards(holders, shards);
+      if (shard) {
+        const move = shard.moving_to === null ? "" : ` It is moving to ${shard.moving_to}.`;
+        response.textContent = `Shard ${shard.number} ${shard.holder === null ? "has no holder" : `is held by ${shard.holder}`}.${move}`;
+        return;
+      }
       const then = others.length > 0 ? `; fallback: ${others.join(", then ")}` : "";
       response.textContent = owner === undefined ? "No owner: no instance is available." : `${owner}${then}.${waits ? ` ${waits} is draining and must hand over the key first.` : ""}`;
     } catch (error) {
@@ -86,5 +102,5 @@ export function ring(query, signal) {
     const image = make("img", { src: address("ring", query), alt: "Each instance's share of the hash ring, in percent" });
     picture.replaceChildren(picture.firstChild, ...(picture.open ? [image] : []));
   });
-  return section("Hash ring", form, response, picture);
+  return section("Hash ring", form, response, holders, picture);
 }
