@@ -19,6 +19,22 @@ pub enum Observation {
         /// When the process stopped considering itself the lock holder.
         until_us: u64,
     },
+    /// An instance of the `shards` workload considered itself the owner of a shard.
+    Owned {
+        /// The shard's number.
+        shard: u32,
+        /// The lease's token, or `None` if the instance relied on `may_own`.
+        token: Option<u64>,
+        /// A time after the first check that confirmed the ownership.
+        from_us: u64,
+        /// A time before the last such check, but not before `from_us`.
+        until_us: u64,
+    },
+    /// The state of the `shards` workload after all faults were healed.
+    Unowned {
+        /// The shards that no instance owned.
+        shards: Vec<u32>,
+    },
     /// A probe (a monitoring client) issued a write. Every watch stream that a probe has open must deliver
     /// the resulting change. Writes are numbered in the order in which they were issued.
     Write {

@@ -13,6 +13,7 @@
 //! - [`ephemeral`]: ephemeral nodes live as long as their sessions;
 //! - [`leadership`]: no client sees an older leader after a newer one;
 //! - [`registry`]: all subscribers of a service end up with the same instances;
+//! - [`shards`]: a shard has at most one owner, and has one after healing;
 //! - [`digest`]: all members hold the same data at the end;
 //! - [`availability`]: the cluster works again after each fault;
 //! - [`during_fault`]: locks, subscriptions, writes and health reports behave correctly while a fault lasts.
@@ -38,6 +39,7 @@ pub mod registry;
 pub mod sequence;
 pub mod session_order;
 pub mod set;
+pub mod shards;
 pub mod watch;
 
 use serde::{Deserialize, Serialize};

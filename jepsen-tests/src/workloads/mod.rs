@@ -21,6 +21,7 @@ pub mod register;
 pub mod registry;
 pub mod sequence;
 pub mod set;
+pub mod shards;
 pub mod watch;
 
 use std::cell::Cell;
@@ -111,10 +112,12 @@ pub trait Workload {
 
 /// Returns the workloads that can be run by name.
 pub fn named() -> impl Iterator<Item = Box<dyn Workload>> {
-    all().into_iter().chain([Box::new(python::Python) as Box<dyn Workload>])
+    all()
+        .into_iter()
+        .chain([Box::new(python::Python) as Box<dyn Workload>, Box::new(shards::Shards::advisory())])
 }
 
-/// Returns all workloads that need nothing installed.
+/// Returns all workloads that must pass and need nothing installed.
 pub fn all() -> Vec<Box<dyn Workload>> {
     vec![
         Box::new(register::Register),
@@ -130,6 +133,7 @@ pub fn all() -> Vec<Box<dyn Workload>> {
         Box::new(ephemeral::Ephemeral),
         Box::new(watch::Watch::default()),
         Box::new(registry::Registry::default()),
+        Box::new(shards::Shards::default()),
         Box::new(linked::Linked),
         Box::new(consul::ConsulRegister),
         Box::new(consul::ConsulLock),

@@ -1,0 +1,249 @@
+//! An instance of the sharded service, with its own faults.
+//!
+//! It has its own thread and runtime. Blocking the thread pauses the SDK like a stopped process, and dropping the
+//! runtime ends it without cleanup, like a crash. Its connections pass through relays that can stall.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use quorate::registry::{Instance, Lease, ManagedRegistration, ShardEvent, ShardOptions, shard_key};
+use quorate::{Client, balance};
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::history::Process;
+use crate::workloads::SESSION_TIMEOUT;
+
+pub(super) const SHARDS: u32 = 32;
+const SERVICE: &str = "store";
+/// How often an instance checks what it owns.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(5);
+
+type Outcome = Result<(), Box<dyn std::error::Error>>;
+
+/// An interval in which every check confirmed the ownership of a shard.
+pub(super) struct Owned {
+    pub(super) shard: u32,
+    pub(super) lease: Option<Lease>,
+    pub(super) from: Instant,
+    pub(super) until: Instant,
+}
+
+#[derive(Default)]
+struct State {
+    owned: BTreeMap<u32, Owned>,
+    ended: Vec<Owned>,
+    last_leases: BTreeMap<u32, Lease>,
+    must_heal: bool,
+    is_healed: bool,
+}
+
+#[derive(Clone, Default)]
+struct Shared(Arc<Mutex<State>>);
+
+impl Shared {
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A thread that starts an instance again whenever it has ended.
+pub(super) struct Runner {
+    shared: Shared,
+    /// Dropping the sender ends the thread.
+    thread: Option<(watch::Sender<()>, JoinHandle<()>)>,
+}
+
+impl Runner {
+    pub(super) fn start(
+        process: Process,
+        members: Vec<String>,
+        is_advisory: bool,
+        mut random: fastrand::Rng,
+    ) -> Runner {
+        let (shared, (stop, mut stopped)) = (Shared::default(), watch::channel(()));
+        let mut life = Incarnation { process, generation: 0, members, is_advisory, shared: shared.clone() };
+        let thread = std::thread::spawn(move || {
+            while stopped.has_changed().is_ok() {
+                std::thread::sleep(Duration::from_millis(random.u64(..1000)));
+                life.generation += 1;
+                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+                runtime.expect("a runtime can be built").block_on(async {
+                    tokio::select! {
+                        // An instance that fails is restarted, as by a supervisor.
+                        _ = life.run(random.fork()) => {}
+                        _ = stopped.changed() => {}
+                    }
+                });
+                let State { owned, ended, .. } = &mut *life.shared.lock();
+                ended.extend(std::mem::take(owned).into_values());
+            }
+        });
+        Runner { shared, thread: Some((stop, thread)) }
+    }
+
+    pub(super) fn take_ended(&self) -> Vec<Owned> {
+        std::mem::take(&mut self.shared.lock().ended)
+    }
+
+    pub(super) fn last_lease(&self, shard: u32) -> Option<Lease> {
+        self.shared.lock().last_leases.get(&shard).cloned()
+    }
+
+    /// Makes the current fault the last one.
+    pub(super) fn heal(&self) {
+        self.shared.lock().must_heal = true;
+    }
+
+    /// Returns the instance's shards, or `None` until its last fault has ended.
+    pub(super) fn owned_when_healed(&self) -> Option<Vec<u32>> {
+        let state = self.shared.lock();
+        state.is_healed.then(|| state.owned.keys().copied().collect())
+    }
+
+    pub(super) fn stop(&mut self) {
+        if let Some((stop, thread)) = self.thread.take() {
+            drop(stop);
+            thread.join().expect("an instance does not panic");
+        }
+    }
+}
+
+struct Incarnation {
+    process: Process,
+    generation: u64,
+    members: Vec<String>,
+    is_advisory: bool,
+    shared: Shared,
+}
+
+impl Incarnation {
+    async fn run(&self, mut random: fastrand::Rng) -> Outcome {
+        let (is_cut, mut endpoints) = (watch::Sender::new(false), Vec::new());
+        for member in &self.members {
+            let listener = TcpListener::bind("127.0.0.1:0").await?;
+            endpoints.push(listener.local_addr()?.to_string());
+            tokio::spawn(relay(listener, member.clone(), is_cut.subscribe()));
+        }
+        let client =
+            Client::builder().endpoints(endpoints).session_timeout(SESSION_TIMEOUT).connect().await?;
+        // Nothing connects to this address. A new port gives each incarnation other shards.
+        let id = format!("store-{}", self.process);
+        let instance =
+            Instance { generation: self.generation, ..Instance::new(&id, "127.0.0.1", random.u16(1..)) };
+        let me = client.registry().keep_registered(SERVICE, instance).await?;
+        if self.is_advisory {
+            let ring = balance::Builder::new(&client, SERVICE).resolver().await?;
+            let check = |shard| ring.may_own(&id, shard_key(shard)).then_some(None);
+            return self.inject_faults(&me, &is_cut, random, check).await;
+        }
+        let shards =
+            me.shards(ShardOptions::new(SHARDS).with_revocation_timeout(Duration::from_millis(500))).await?;
+        let faults = self.inject_faults(&me, &is_cut, random.fork(), |shard| shards.lease(shard).map(Some));
+        let events = async {
+            while let Some(event) = shards.next().await {
+                // Some revocations are ignored.
+                if let ShardEvent::Revoked(lease) = event?
+                    && random.u8(..4) > 0
+                {
+                    lease.release();
+                }
+            }
+            Ok(())
+        };
+        tokio::select! {
+            ended = faults => ended,
+            ended = events => ended,
+        }
+    }
+
+    /// Injects faults until one ends the instance. Meanwhile samples `check`, which returns `Some` for an owned shard.
+    async fn inject_faults(
+        &self,
+        me: &ManagedRegistration,
+        is_cut: &watch::Sender<bool>,
+        mut random: fastrand::Rng,
+        check: impl Fn(u32) -> Option<Option<Lease>>,
+    ) -> Outcome {
+        let faults = async {
+            loop {
+                sleep(Duration::from_millis(random.u64(300..3000))).await;
+                if self.shared.lock().must_heal {
+                    self.shared.lock().is_healed = true;
+                    return std::future::pending().await;
+                }
+                // About half of the pauses and cuts outlast the session.
+                let length = SESSION_TIMEOUT.mul_f64(0.25 + 1.25 * random.f64());
+                match random.u8(..5) {
+                    0 => return Ok(()),
+                    1 => {
+                        me.drain(Duration::from_millis(500)).await?;
+                        me.state().wait_for(|state| state.is_final()).await?;
+                        return Ok(());
+                    }
+                    2 => {
+                        std::thread::sleep(length);
+                        // Check before the SDK's tasks have run.
+                        self.sample(&check);
+                    }
+                    _ => {
+                        is_cut.send_replace(true);
+                        sleep(length).await;
+                        is_cut.send_replace(false);
+                    }
+                }
+            }
+        };
+        tokio::pin!(faults);
+        loop {
+            tokio::select! {
+                ended = &mut faults => return ended,
+                () = sleep(SAMPLE_INTERVAL) => self.sample(&check),
+            }
+        }
+    }
+
+    fn sample(&self, check: &impl Fn(u32) -> Option<Option<Lease>>) {
+        let State { owned, ended, last_leases, .. } = &mut *self.shared.lock();
+        let token = |lease: &Option<Lease>| lease.as_ref().map(Lease::token);
+        for shard in 0..SHARDS {
+            let (before, result, after) = (Instant::now(), check(shard), Instant::now());
+            match (owned.get_mut(&shard), result) {
+                (Some(known), Some(lease)) if token(&known.lease) == token(&lease) => known.until = before,
+                (_, Some(lease)) => {
+                    last_leases.extend(lease.clone().map(|lease| (shard, lease)));
+                    ended.extend(owned.insert(shard, Owned { shard, lease, from: after, until: after }));
+                }
+                (_, None) => ended.extend(owned.remove(&shard)),
+            }
+        }
+    }
+}
+
+/// Forwards connections to a member, except while the instance is cut off. Ends with the runtime.
+async fn relay(listener: TcpListener, member: String, is_cut: watch::Receiver<bool>) {
+    while let Ok((near, _)) = listener.accept().await {
+        tokio::spawn(forward(near, member.clone(), is_cut.clone()));
+    }
+}
+
+async fn forward(
+    mut near: TcpStream,
+    member: String,
+    mut is_cut: watch::Receiver<bool>,
+) -> std::io::Result<()> {
+    let mut far = TcpStream::connect(member).await?;
+    near.set_nodelay(true).and(far.set_nodelay(true))?;
+    let mut copy = std::pin::pin!(copy_bidirectional(&mut near, &mut far));
+    loop {
+        let is_open = !*is_cut.borrow_and_update();
+        tokio::select! {
+            ended = &mut copy, if is_open => return ended.map(drop),
+            changed = is_cut.changed() => changed.map_err(std::io::Error::other)?,
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! The shards workload: instances of a sharded service join, drain, crash, pause and are cut off.
+//!
+//! Each worker runs one [`instance`] at a time, records what it owned, and writes with its tokens, stale or not.
+
+mod instance;
+
+use std::cell::{OnceCell, RefCell};
+use std::time::{Duration, Instant};
+
+use futures_util::FutureExt;
+use futures_util::future::LocalBoxFuture;
+use quorate::Client;
+
+use super::lock::RESOURCE;
+use super::{Recorded, Workload, WorkloadContext, prepare_path};
+use crate::checkers::{Checker, shards};
+use crate::history::{HARNESS_PROCESS, Operation, Process};
+use crate::observation::Observation;
+use instance::{Runner, SHARDS};
+
+/// How long after the end of all faults each shard must have an owner.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The workload that exercises leases on shards.
+#[derive(Default)]
+pub struct Shards {
+    is_advisory: bool,
+    /// The start of the history's clock.
+    epoch: OnceCell<Instant>,
+    /// The instances of the workers that have stopped. They run without faults until the final check.
+    settling: RefCell<Vec<(Process, Runner)>>,
+}
+
+impl Shards {
+    /// Returns the same workload on `may_own`, which is not exclusive. It shows that the checker finds overlaps.
+    pub fn advisory() -> Shards {
+        Shards { is_advisory: true, ..Shards::default() }
+    }
+
+    fn record(&self, context: &WorkloadContext, process: Process, runner: &Runner) {
+        let epoch = *self.epoch.get_or_init(|| Instant::now() - context.recorder.elapsed());
+        let micros = |time: Instant| time.duration_since(epoch).as_micros() as u64;
+        for owned in runner.take_ended() {
+            let (shard, token) = (owned.shard, owned.lease.map(|lease| lease.token().0));
+            let observation = Observation::Owned {
+                shard,
+                token,
+                from_us: micros(owned.from),
+                until_us: micros(owned.until),
+            };
+            context.recorder.info(process, Operation::Probe(observation), None);
+        }
+    }
+}
+
+impl Workload for Shards {
+    fn name(&self) -> &'static str {
+        if self.is_advisory { "may-own" } else { "shards" }
+    }
+
+    fn about(&self) -> &'static str {
+        match self.is_advisory {
+            true => "the shards workload without leases, which is expected to fail (checker: ownership)",
+            false => "holders of shards join, drain, crash, pause and are cut off (checker: ownership)",
+        }
+    }
+
+    fn prepare(&self, context: WorkloadContext) -> LocalBoxFuture<'_, quorate::Result<()>> {
+        async move { prepare_path(&context, RESOURCE).await }.boxed_local()
+    }
+
+    fn work(
+        &self,
+        context: WorkloadContext,
+        process: Process,
+        mut random: fastrand::Rng,
+    ) -> LocalBoxFuture<'_, ()> {
+        async move {
+            let runner = Runner::start(process, context.endpoints.clone(), self.is_advisory, random.fork());
+            while !context.stop.get() {
+                let Ok(client) = context.connect().await else { continue };
+                while !context.stop.get() && operate(&context, &client, process, &runner, &mut random).await {
+                    self.record(&context, process, &runner);
+                    context.pace(&mut random).await;
+                }
+            }
+            runner.heal();
+            self.settling.borrow_mut().push((process, runner));
+        }
+        .boxed_local()
+    }
+
+    fn finish(&self, context: WorkloadContext) -> LocalBoxFuture<'_, quorate::Result<()>> {
+        async move {
+            let (runners, began) = (self.settling.take(), Instant::now());
+            let mut shards: Vec<u32> = (0..SHARDS).collect();
+            while !shards.is_empty() && began.elapsed() < SETTLE_TIMEOUT {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+                let owned: Option<Vec<_>> =
+                    runners.iter().map(|(_, runner)| runner.owned_when_healed()).collect();
+                let owned = owned.unwrap_or_default().concat();
+                shards = (0..SHARDS).filter(|shard| !owned.contains(shard)).collect();
+            }
+            for (process, mut runner) in runners {
+                runner.stop();
+                self.record(&context, process, &runner);
+            }
+            context.recorder.info(HARNESS_PROCESS, Operation::Probe(Observation::Unowned { shards }), None);
+            Ok(())
+        }
+        .boxed_local()
+    }
+
+    fn checkers(&self) -> Vec<Box<dyn Checker>> {
+        vec![Box::new(shards::Ownership)]
+    }
+}
+
+/// Writes with the instance's last lease on a random shard, or reads, which measures the cluster's availability.
+/// Returns whether the client is still usable.
+async fn operate(
+    context: &WorkloadContext,
+    client: &Client,
+    process: Process,
+    runner: &Runner,
+    random: &mut fastrand::Rng,
+) -> bool {
+    let (key, writes) = (random.u32(..SHARDS), random.bool());
+    let (operation, call) = match runner.last_lease(key).filter(|_| writes) {
+        Some(lease) => {
+            let write = client.transaction().guard_lock(lease.path(), lease.token()).set(RESOURCE, "");
+            (
+                Operation::Write { key, value: lease.token().0, version: None },
+                async { Ok(write.await?.zxid) }.boxed_local(),
+            )
+        }
+        None => (Operation::Read { key, value: None }, async { client.sync(RESOURCE).await }.boxed_local()),
+    };
+    !matches!(
+        context.record(process, operation.clone(), call, |zxid| (operation, Some(zxid.0))).await,
+        Recorded::Ended
+    )
+}
