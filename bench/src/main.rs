@@ -8,6 +8,7 @@
 //! - `instructions` counts the instructions of a single write.
 //! - `scale` measures how costs change when the number of sessions, watches or other resources grows tenfold.
 //! - `followers` measures the cost of pushing a service change to many subscribers.
+//! - `shards` measures hand-overs, balance and idle cost of a sharded service.
 //! - `backup` measures backup and restore of a large tree, and the overhead of a continuous backup.
 //! - `train` generates the load for profile-guided optimisation (deploy/tune.sh).
 //! - `floor` measures the baseline performance of the disk, of replication and of gRPC.
@@ -26,6 +27,7 @@ mod isolation;
 mod progress;
 mod report;
 mod scale;
+mod shards;
 mod targets;
 mod threads;
 mod training;
@@ -89,6 +91,8 @@ enum Command {
     Scale(Scale),
     /// Measure the cost of pushing a service change to many subscribers.
     Followers(Followers),
+    /// Measure hand-overs, balance and idle cost of a sharded service.
+    Shards(shards::Options),
     /// Measure backup and restore of a large tree, and the overhead of a continuous backup.
     Backup(Backups),
     /// Run a mixed load for profile-guided optimisation (used by deploy/tune.sh).
@@ -182,6 +186,9 @@ async fn run(command: Command) -> Outcome<ExitCode> {
         Command::Backup(backups) => {
             backups.run().await?;
             Ok(ExitCode::SUCCESS)
+        }
+        Command::Shards(shards) => {
+            Ok(if shards.run().await? { ExitCode::SUCCESS } else { ExitCode::FAILURE })
         }
         Command::Train => training::run().await.map(|()| ExitCode::SUCCESS),
         Command::Floor { seconds } => {
