@@ -21,6 +21,7 @@ const SERVICE: &str = "store";
 const GAP_MAX: Duration = Duration::from_millis(100);
 const IDLE_TIME: Duration = Duration::from_secs(5);
 const EVENT_TIMEOUT: Duration = Duration::from_secs(120);
+const WRITES: u32 = 20;
 const LOOKUPS: u32 = 10_000;
 
 /// Options of `quorate-bench shards`.
@@ -82,6 +83,12 @@ impl Options {
         tokio::time::sleep(IDLE_TIME).await;
         let writes = fleet.client.sync("/").await?.0 - before.0;
         println!("  idle       {writes} writes in {IDLE_TIME:?}");
+
+        let began = Instant::now();
+        for number in 0..WRITES {
+            fleet.client.create(&format!("/baseline-{number}"), "").await?;
+        }
+        println!("  baseline   {:.1?} for one write", began.elapsed() / WRITES);
 
         // Without a cluster, a lookup that needed a request could not succeed.
         (0..cluster.endpoints().len()).for_each(|member| cluster.kill(member));

@@ -27,8 +27,14 @@ use crate::error::{Error, Result};
 use crate::failover::backoff;
 use crate::registry::{Entry, ServiceFollower, ShardMap, View};
 
-/// The maximum number of claims in one transaction, and of deletions in flight.
+/// The maximum number of claims in one transaction.
 const BATCH_MAX: usize = 256;
+/// The maximum number of transactions in flight that delete claims.
+const DELETIONS_MAX: usize = 4;
+/// The time between two waves of revocations.
+const WAVE_INTERVAL_MIN: Duration = Duration::from_millis(2);
+/// The longest that a wave of claims waits for earlier grants, or a wave of revocations for deletions in flight.
+const WAVE_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 type Claimed = Result<Vec<(Queue, Created)>>;
 
@@ -43,7 +49,9 @@ pub(super) struct Participant<'a> {
     claims: BTreeMap<Queue, OwnClaim>,
     /// At most one transaction.
     claiming: FuturesUnordered<BoxFuture<'a, Claimed>>,
-    deleting: FuturesUnordered<BoxFuture<'a, Queue>>,
+    deleting: FuturesUnordered<BoxFuture<'a, Vec<Queue>>>,
+    last_claimed: Instant,
+    last_revoked: Instant,
     /// The size of the next transaction, which shrinks to fit limits and quotas.
     batch: usize,
     failures: u32,
@@ -84,6 +92,8 @@ impl<'a> Participant<'a> {
             claims: BTreeMap::new(),
             claiming: FuturesUnordered::new(),
             deleting: FuturesUnordered::new(),
+            last_claimed: Instant::now(),
+            last_revoked: Instant::now(),
             batch: BATCH_MAX,
             failures: 0,
             error: None,
@@ -104,22 +114,22 @@ impl<'a> Participant<'a> {
             }
             // Read before the leases are checked, so that a lapse in between still sets the timer.
             let remaining = view.session.remaining();
-            let due = self.advance_all(&view);
-            self.claim_missing(&view);
+            let now = Instant::now();
+            self.advance_all(&view, now);
+            self.delete_ended(now);
+            let due = [self.revoke_wave(&view, now), self.claim_missing(&view, now), self.next_due(now)];
+            let due = due.into_iter().flatten().min();
             tokio::select! {
                 error = client.ended() => {
                     self.error.get_or_insert(error);
-                    self.advance_all(&view);
+                    self.advance_all(&view, Instant::now());
                     return self.error;
                 }
                 changed = follower.changed(), if self.error.is_none() => self.error = changed.err(),
                 Some(claimed) = self.claiming.next() => self.record(claimed),
-                Some(queue) = self.deleting.next() => {
+                Some(queues) = self.deleting.next() => for queue in queues {
                     self.claims.remove(&queue);
-                    while let Some(Some(queue)) = self.deleting.next().now_or_never() {
-                        self.claims.remove(&queue);
-                    }
-                }
+                },
                 () = self.holdings.changed.notified() => {}
                 () = sleep(remaining), if !remaining.is_zero() => {}
                 Ok(()) = deadline.changed(), if remaining.is_zero() => {}
@@ -152,17 +162,19 @@ impl<'a> Participant<'a> {
         self.basis = view.shards.clone();
     }
 
-    /// Advances each claim as far as possible, and returns the time at which the next one is due.
-    fn advance_all(&mut self, view: &View) -> Option<Instant> {
-        let is_serving =
-            !self.wanted.is_empty() && view.service.ring().entries.iter().any(|entry| self.is_own(entry));
-        let (now, mut claims) = (Instant::now(), std::mem::take(&mut self.claims));
+    /// Grants and ends leases.
+    fn advance_all(&mut self, view: &View, now: Instant) {
+        let mut claims = std::mem::take(&mut self.claims);
         for (queue, claim) in &mut claims {
-            while let Some(next) = self.advance(*queue, claim, view, is_serving, now) {
+            if let Some(next) = self.advance(*queue, claim, view, now) {
                 claim.phase = next;
             }
         }
         self.claims = claims;
+    }
+
+    /// Returns the time at which the next lease is lost or the next claim may be deleted.
+    fn next_due(&self, now: Instant) -> Option<Instant> {
         let due = self.claims.values().filter_map(|claim| match claim.phase {
             Phase::Revoked(_, due) => due,
             Phase::Ended(due) if due > now => Some(due),
@@ -171,15 +183,49 @@ impl<'a> Participant<'a> {
         due.min()
     }
 
+    /// Revokes the next wave of the leases that must move. If more remain, returns when to call this again.
+    fn revoke_wave(&mut self, view: &View, now: Instant) -> Option<Instant> {
+        let is_serving =
+            !self.wanted.is_empty() && view.service.ring().entries.iter().any(|entry| self.is_own(entry));
+        let interval = if self.deleting.is_empty() { WAVE_INTERVAL_MIN } else { WAVE_INTERVAL_MAX };
+        let mut left = if self.last_revoked + interval <= now { wave_size(self.claims.len()) } else { 0 };
+        for (queue, claim) in &mut self.claims {
+            let Phase::Held(lease) = &claim.phase else { continue };
+            // An instance that can serve keeps a shard until its successor is in the queue.
+            if self.wanted.contains(queue) || is_serving && view.table.claims(*queue).nth(1).is_none() {
+                continue;
+            }
+            if left == 0 {
+                return Some(self.last_revoked + interval);
+            }
+            (left, self.last_revoked) = (left - 1, now);
+            lease.revoke();
+            self.holdings.publish(ShardEvent::Revoked(lease.clone()));
+            claim.phase = Phase::Revoked(lease.clone(), now.checked_add(self.revocation_timeout));
+        }
+        None
+    }
+
+    fn delete_ended(&mut self, now: Instant) {
+        if self.deleting.len() == DELETIONS_MAX {
+            return;
+        }
+        let ended = self
+            .claims
+            .iter_mut()
+            .filter(|(_, claim)| matches!(claim.phase, Phase::Ended(due) if due <= now));
+        let mut batch = Vec::new();
+        for (queue, claim) in ended.take(BATCH_MAX) {
+            claim.phase = Phase::Deleting;
+            batch.push((*queue, claim.node.clone()));
+        }
+        if !batch.is_empty() {
+            self.deleting.push(self.writer.delete(batch).boxed());
+        }
+    }
+
     /// Performs a claim's next transition, if there is one, and returns its new phase.
-    fn advance(
-        &self,
-        queue: Queue,
-        claim: &OwnClaim,
-        view: &View,
-        is_serving: bool,
-        now: Instant,
-    ) -> Option<Phase> {
+    fn advance(&self, queue: Queue, claim: &OwnClaim, view: &View, now: Instant) -> Option<Phase> {
         let (token, is_wanted) = (claim.node.stat.czxid, self.wanted.contains(&queue));
         let is_void = self.error.is_some() || view.table.is_deleted(queue, token);
         match &claim.phase {
@@ -199,18 +245,6 @@ impl<'a> Participant<'a> {
                 Some(self.end(lease, view, now))
             }
             Phase::Revoked(lease, Some(due)) if *due <= now => Some(self.end(lease, view, now)),
-            // An instance that can serve keeps a shard until its successor is in the queue.
-            Phase::Held(lease)
-                if !is_wanted && (!is_serving || view.table.claims(queue).nth(1).is_some()) =>
-            {
-                lease.revoke();
-                self.holdings.publish(ShardEvent::Revoked(lease.clone()));
-                Some(Phase::Revoked(lease.clone(), now.checked_add(self.revocation_timeout)))
-            }
-            Phase::Ended(due) if *due <= now && self.deleting.len() < BATCH_MAX => {
-                self.deleting.push(self.writer.delete(queue, claim.node.clone()).boxed());
-                Some(Phase::Deleting)
-            }
             _ => None,
         }
     }
@@ -226,15 +260,26 @@ impl<'a> Participant<'a> {
         Phase::Ended(if is_lost { now + view.session.margin } else { now })
     }
 
-    fn claim_missing(&mut self, view: &View) {
+    /// Sends the next claims. Claiming a held shard revokes its lease, so those claims go in waves, each after the
+    /// previous one was granted. If a wave has to wait, returns when to call this again.
+    fn claim_missing(&mut self, view: &View, now: Instant) -> Option<Instant> {
         if !self.claiming.is_empty() {
-            return;
+            return None;
         }
         let missing = self.wanted.iter().filter(|queue| !self.claims.contains_key(queue));
-        let queues: Vec<Queue> = missing.take(self.batch).copied().collect();
-        if queues.is_empty() {
-            return;
+        let (held, mut queues): (Vec<Queue>, Vec<Queue>) =
+            missing.partition(|queue| view.table.claims(**queue).next().is_some());
+        let is_waiting =
+            self.claims.range(Queue::Shard(0)..).any(|(_, claim)| matches!(claim.phase, Phase::Waiting));
+        let due = self.last_claimed + WAVE_INTERVAL_MAX;
+        if !is_waiting || due <= now {
+            queues.extend(held.iter().take(wave_size(self.wanted.len())));
         }
+        if queues.is_empty() {
+            return (!held.is_empty()).then_some(due);
+        }
+        queues.truncate(self.batch);
+        self.last_claimed = now;
         let (claim, delay) = (self.writer.claim(queues, view.table.declared()), backoff(self.failures));
         self.claiming.push(Box::pin(async move {
             let claimed = claim.await;
@@ -243,6 +288,7 @@ impl<'a> Participant<'a> {
             }
             claimed
         }));
+        None
     }
 
     fn record(&mut self, claimed: Claimed) {
@@ -267,4 +313,10 @@ impl<'a> Participant<'a> {
             Err(error) => _ = self.error.get_or_insert(error),
         }
     }
+}
+
+/// Returns how many of an instance's shards move at once. If all did, each would wait for the others' writes and
+/// events while it has no holder.
+fn wave_size(shards: usize) -> usize {
+    (shards / 16).max(16)
 }

@@ -127,8 +127,20 @@ impl Writer {
         transaction.await.map(drop)
     }
 
-    /// Deletes a claim, and returns its queue. Retries until it succeeds, so drop the future when the session ends.
-    pub(super) async fn delete(&self, queue: Queue, claim: Created) -> Queue {
+    /// Deletes claims, and returns their queues. Retries until it succeeds, so drop the future when the session ends.
+    pub(super) async fn delete(&self, claims: Vec<(Queue, Created)>) -> Vec<Queue> {
+        let mut transaction = self.registry.client.transaction();
+        for (_, claim) in &claims {
+            transaction = transaction.guard_created(&claim.path, claim.stat.czxid).delete(&claim.path);
+        }
+        // One missing node or a limit fails the whole transaction.
+        if transaction.await.is_err() {
+            join_all(claims.iter().map(|(_, claim)| self.delete_one(claim))).await;
+        }
+        claims.into_iter().map(|(queue, _)| queue).collect()
+    }
+
+    async fn delete_one(&self, claim: &Created) {
         let (client, mut backoff) = (&self.registry.client, Backoff::default());
         while let Err(error) = client.delete_own(&claim.path, claim.stat.czxid).await {
             if error.kind() == ErrorKind::NoAuth {
@@ -137,7 +149,6 @@ impl Writer {
             }
             backoff.wait().await;
         }
-        queue
     }
 }
 
