@@ -14,11 +14,11 @@ use quorate::registry::{Instance, Route, ShardOptions};
 use quorate::{Client, ErrorKind};
 use serde_json::{Value, json};
 
-fn history_of(workload: &str) -> Result<History, RunError> {
+fn history_of(workload: &str, nemesis: &str) -> Result<History, RunError> {
     let directory = tempfile::tempdir()?;
     let plan = Plan {
         workload: workload.into(),
-        nemesis: vec!["kill-leader".into()],
+        nemesis: vec![nemesis.into()],
         members: 3,
         time_ms: 6000,
         seed: 2,
@@ -42,7 +42,7 @@ fn assert_finds(history: &History, what: &str) {
 
 #[test]
 fn leases_are_exclusive_under_faults() -> Result<(), RunError> {
-    let mut history = history_of("shards")?;
+    let mut history = history_of("shards", "kill-leader")?;
     let verdict = Ownership.check(&history);
     assert!(verdict.is_valid(), "{verdict:?}");
     for entry in &mut history.entries {
@@ -59,7 +59,7 @@ fn leases_are_exclusive_under_faults() -> Result<(), RunError> {
 
 #[test]
 fn the_checker_finds_two_owners_without_leases() -> Result<(), RunError> {
-    assert_finds(&history_of("may-own")?, "two owners");
+    assert_finds(&history_of("may-own", "none")?, "two owners");
     Ok(())
 }
 

@@ -19,6 +19,8 @@ use crate::history::Process;
 use crate::workloads::SESSION_TIMEOUT;
 
 pub(super) const SHARDS: u32 = 32;
+/// The worker whose instance starts alone, and is cut off while the others join.
+pub(super) const FIRST: Process = 1;
 const SERVICE: &str = "store";
 /// How often an instance checks what it owns.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(5);
@@ -38,6 +40,7 @@ struct State {
     owned: BTreeMap<u32, Owned>,
     ended: Vec<Owned>,
     last_leases: BTreeMap<u32, Lease>,
+    was_cut_off: bool,
     must_heal: bool,
     is_healed: bool,
 }
@@ -69,7 +72,9 @@ impl Runner {
         let mut life = Incarnation { process, generation: 0, members, is_advisory, shared: shared.clone() };
         let thread = std::thread::spawn(move || {
             while stopped.has_changed().is_ok() {
-                std::thread::sleep(Duration::from_millis(random.u64(..1000)));
+                if life.generation > 0 {
+                    std::thread::sleep(Duration::from_millis(random.u64(..1000)));
+                }
                 life.generation += 1;
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
                 runtime.expect("a runtime can be built").block_on(async {
@@ -92,6 +97,10 @@ impl Runner {
 
     pub(super) fn last_lease(&self, shard: u32) -> Option<Lease> {
         self.shared.lock().last_leases.get(&shard).cloned()
+    }
+
+    pub(super) fn was_cut_off(&self) -> bool {
+        self.shared.lock().was_cut_off
     }
 
     /// Makes the current fault the last one.
@@ -169,7 +178,19 @@ impl Incarnation {
         mut random: fastrand::Rng,
         check: impl Fn(u32) -> Option<Option<Lease>>,
     ) -> Outcome {
+        let cut_off = async |length| {
+            is_cut.send_replace(true);
+            self.shared.lock().was_cut_off = true;
+            sleep(length).await;
+            is_cut.send_replace(false);
+        };
         let faults = async {
+            if self.process == FIRST && !self.shared.lock().was_cut_off {
+                while self.shared.lock().owned.is_empty() && !self.shared.lock().must_heal {
+                    sleep(SAMPLE_INTERVAL).await;
+                }
+                cut_off(SESSION_TIMEOUT).await;
+            }
             loop {
                 sleep(Duration::from_millis(random.u64(300..3000))).await;
                 if self.shared.lock().must_heal {
@@ -190,11 +211,7 @@ impl Incarnation {
                         // Check before the SDK's tasks have run.
                         self.sample(&check);
                     }
-                    _ => {
-                        is_cut.send_replace(true);
-                        sleep(length).await;
-                        is_cut.send_replace(false);
-                    }
+                    _ => cut_off(length).await,
                 }
             }
         };

@@ -4,7 +4,7 @@
 
 mod instance;
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
@@ -16,7 +16,7 @@ use super::{Recorded, Workload, WorkloadContext, prepare_path};
 use crate::checkers::{Checker, shards};
 use crate::history::{HARNESS_PROCESS, Operation, Process};
 use crate::observation::Observation;
-use instance::{Runner, SHARDS};
+use instance::{FIRST, Runner, SHARDS};
 
 /// How long after the end of all faults each shard must have an owner.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -25,6 +25,8 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Default)]
 pub struct Shards {
     is_advisory: bool,
+    /// Whether the first instance was cut off, which lets the others start.
+    may_join: Cell<bool>,
     /// The start of the history's clock.
     epoch: OnceCell<Instant>,
     /// The instances of the workers that have stopped. They run without faults until the final check.
@@ -76,7 +78,15 @@ impl Workload for Shards {
         mut random: fastrand::Rng,
     ) -> LocalBoxFuture<'_, ()> {
         async move {
+            let wait_until = async |condition: &dyn Fn() -> bool| {
+                while !condition() && !context.stop.get() {
+                    tokio::time::sleep(Duration::from_millis(10)).await;
+                }
+            };
+            wait_until(&|| process == FIRST || self.may_join.get()).await;
             let runner = Runner::start(process, context.endpoints.clone(), self.is_advisory, random.fork());
+            wait_until(&|| process != FIRST || runner.was_cut_off()).await;
+            self.may_join.set(true);
             while !context.stop.get() {
                 let Ok(client) = context.connect().await else { continue };
                 while !context.stop.get() && operate(&context, &client, process, &runner, &mut random).await {
