@@ -41,6 +41,7 @@ mod rolling_upgrade;
 mod run;
 mod sequence_end;
 mod session_move;
+mod shards;
 mod simulated;
 mod stale_member;
 mod stalled_disk;

@@ -20,7 +20,7 @@ use quorate_core::id::{AttachEpoch, SessionId, WriteNumber};
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_core::operations::bulk::{BulkOperation, BulkWrite};
 use quorate_core::operations::command::{Command, Operation, Origin, RequestId};
-use quorate_core::registry::sets_fixed_points;
+use quorate_core::registry::{sets_fixed_points, shards};
 use quorate_runtime::traces::TARGET;
 use quorate_state::local_state::{AttachParams, CallResult};
 use quorate_state::proposal::Proposal;
@@ -78,6 +78,9 @@ impl Writes<'_> {
         }
         if sets_fixed_points(operation) {
             Box::pin(self.0.availability().require_fixed_points()).await?;
+        }
+        if shards::needs_check(operation) {
+            self.0.shared.local.with_state(|state| shards::check_write(state, operation, identities))?;
         }
         if roles::touches_quotas(operation) {
             self.check_admin(identities, "quotas")?;

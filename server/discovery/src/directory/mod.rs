@@ -13,6 +13,7 @@
 //! - The catalog's lock is always taken before the state machine's lock.
 
 mod aliases;
+mod shards;
 #[cfg(test)]
 mod tests;
 mod views;
