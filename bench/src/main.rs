@@ -8,6 +8,7 @@
 //! - `instructions` counts the instructions of a single write.
 //! - `scale` measures how costs change when the number of sessions, watches or other resources grows tenfold.
 //! - `followers` measures the cost of pushing a service change to many subscribers.
+//! - `shards` measures hand-overs, balance and idle cost of a sharded service.
 //! - `backup` measures backup and restore of a large tree, and the overhead of a continuous backup.
 //! - `age` measures disk space, writes and memory while the same amount of data is rewritten again and again.
 //! - `train` generates the load for profile-guided optimisation (deploy/tune.sh).
@@ -28,6 +29,7 @@ mod isolation;
 mod progress;
 mod report;
 mod scale;
+mod shards;
 mod targets;
 mod threads;
 mod training;
@@ -92,6 +94,8 @@ enum Command {
     Scale(Scale),
     /// Measure the cost of pushing a service change to many subscribers.
     Followers(Followers),
+    /// Measure hand-overs, balance and idle cost of a sharded service.
+    Shards(shards::Options),
     /// Measure backup and restore of a large tree, and the overhead of a continuous backup.
     Backup(Backups),
     /// Measure disk space, writes and memory while the data is overwritten, deleted and refilled.
@@ -189,6 +193,9 @@ async fn run(command: Command) -> Outcome<ExitCode> {
             Ok(ExitCode::SUCCESS)
         }
         Command::Age(age) => age.run().await.map(|()| ExitCode::SUCCESS),
+        Command::Shards(shards) => {
+            Ok(if shards.run().await? { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+        }
         Command::Train => training::run().await.map(|()| ExitCode::SUCCESS),
         Command::Floor { seconds } => {
             let floor = floor::run(Duration::from_secs_f64(seconds.clamp(0.1, 3600.0))).await?;

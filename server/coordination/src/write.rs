@@ -22,7 +22,7 @@ use quorate_core::id::{AttachEpoch, SessionId, WriteNumber};
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_core::operations::command::{Command, Operation, Origin, RequestId};
 use quorate_core::operations::description::Feature;
-use quorate_core::registry::sets_fixed_points;
+use quorate_core::registry::{sets_fixed_points, shards};
 use quorate_runtime::traces::TARGET;
 use quorate_state::local_state::{AttachParams, CallResult};
 use quorate_state::proposal::Proposal;
@@ -77,6 +77,9 @@ impl Writes {
         }
         if sets_fixed_points(operation) {
             Box::pin(self.availability.require_fixed_points()).await?;
+        }
+        if shards::needs_check(operation) {
+            self.local.with_state(|state| shards::check_write(state, operation, identities))?;
         }
         if roles::touches_quotas(operation) {
             self.check_admin(identities, "quotas")?;
