@@ -3,9 +3,10 @@
 //! All members share the simulation's monotonic time. Their wall clocks differ, drift and jump.
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use quorate_core::id::Timestamp;
 use quorate_runtime::environment::EnvironmentSource;
 use tokio::time::Instant;
@@ -47,7 +48,7 @@ impl EnvironmentSource for Clock {
     }
 
     fn entropy(&self) -> [u8; 16] {
-        let mut random = self.random.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut random = self.random.lock();
         random.u128(..).to_le_bytes()
     }
 }

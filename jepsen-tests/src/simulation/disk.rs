@@ -6,10 +6,11 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_consensus::startup::{Disk, SegmentSizes};
 use quorate_core::record::RecordWrite;
 use quorate_storage::checkpoint::{
@@ -63,7 +64,7 @@ impl Tripwire {
     /// Schedules a crash at the nth mutating disk operation from now, where n is `operations`; 0 cancels the
     /// crash. `takes_effect` says whether that operation is still performed before the crash.
     pub fn set(&self, operations: u64, takes_effect: bool) {
-        *self.takes_effect.lock().unwrap_or_else(PoisonError::into_inner) = takes_effect;
+        *self.takes_effect.lock() = takes_effect;
         self.countdown.store(operations, Ordering::Relaxed);
     }
 
@@ -84,7 +85,7 @@ impl Tripwire {
         if left != 1 {
             return act();
         }
-        if *self.takes_effect.lock().unwrap_or_else(PoisonError::into_inner) {
+        if *self.takes_effect.lock() {
             drop(act());
         }
         self.incarnation.end();
@@ -133,7 +134,7 @@ impl DiskContents {
         let pace = TaskHooks {
             spawn: Arc::new(move |task| incarnation.spawn(gate.clone().run_writer(task))),
             pause: Arc::new(move || {
-                let mut random = random.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut random = random.lock();
                 let factor = if random.u32(..30) == 0 { 10 } else { 1 };
                 Duration::from_micros(random.u64(..=slowest) * factor)
                     + with_jitter(latency.begin_sync(), &mut random)

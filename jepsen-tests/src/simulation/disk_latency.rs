@@ -1,11 +1,12 @@
 //! The time that a simulated disk takes to sync the log: a steady part, and a fault.
 
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 
 /// A fault that delays the syncs that begin while it lasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,6 +79,6 @@ impl DiskLatency {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

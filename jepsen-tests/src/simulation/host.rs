@@ -1,9 +1,10 @@
 //! A simulated host. Its disk and clock persist while its member starts, crashes and restarts.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_consensus::bootstrap::BootstrapError;
 use quorate_consensus::peers::messages::MemberStatus;
 use quorate_consensus::startup::SegmentSizes;
@@ -227,7 +228,7 @@ impl Host {
         // loss on most disks.
         let spared = [0, 50, 90][random.usize(..3)];
         self.media.crash(|| random.u32(..100) < spared);
-        let Some(Member { replica, tasks, .. }) = lock(&components).take() else { return };
+        let Some(Member { replica, tasks, .. }) = components.lock().take() else { return };
         drop(tasks);
         // The replica can no longer reach the disk or the network. Shutting it down only frees its memory.
         self.shared.network.spawn_detached(async move { replica.shut_down().await });
@@ -287,7 +288,7 @@ impl Host {
     /// Calls `inspect` with the components of the member. Returns `None` if it has not finished starting.
     pub fn with_components<T>(&self, inspect: impl FnOnce(&Member) -> T) -> Option<T> {
         let running = self.running.as_ref()?;
-        let components = lock(&running.components);
+        let components = running.components.lock();
         components.as_ref().map(inspect)
     }
 
@@ -382,7 +383,7 @@ impl Boot {
         let linked = LinkedCluster { network: shared.network.clone(), member: node };
         components.tasks.push(TaskGuard::spawn("links", components.backend.links.clone().run(linked)));
         let (replica, clients) = (components.replica.clone(), Some(components.backend.coordinator.clone()));
-        *lock(&slot) = Some(components);
+        *slot.lock() = Some(components);
         let serve = async {
             until_repaired(&replica, &platform.switch).await;
             shared.network.listen(Endpoint {
@@ -407,8 +408,4 @@ impl Boot {
         incarnation.end();
         stopped.notify_one();
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

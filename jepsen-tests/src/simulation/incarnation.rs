@@ -4,9 +4,10 @@
 //! then they have no effect, because the disk, the network and connections check [`Incarnation::is_alive`]
 //! before every action.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 /// An address on the simulated network. Members use their ids, and clients use higher numbers.
@@ -47,7 +48,7 @@ impl Incarnation {
         if !self.is_alive() {
             return;
         }
-        let mut tasks = self.inner.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tasks = self.inner.tasks.lock();
         while tasks.try_join_next().is_some() {}
         tasks.spawn(task);
     }
@@ -55,6 +56,6 @@ impl Incarnation {
     /// Crashes the process: aborts its tasks and fences it off from the disk and the network.
     pub fn end(&self) {
         self.inner.is_alive.store(false, Ordering::Relaxed);
-        self.inner.tasks.lock().unwrap_or_else(PoisonError::into_inner).abort_all();
+        self.inner.tasks.lock().abort_all();
     }
 }

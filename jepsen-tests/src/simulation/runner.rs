@@ -9,10 +9,10 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
+use parking_lot::Mutex;
 
 use super::one::{Ending, Outcome};
 
@@ -102,7 +102,7 @@ pub fn run(batch: &Batch) -> Summary {
                     let index = next.fetch_add(1, Ordering::Relaxed) as usize;
                     let Some(seed) = batch.seeds.get(index) else { return };
                     let result = run_seed(batch, *seed);
-                    let mut summary = summary.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut summary = summary.lock();
                     match result {
                         Ok(outcome) => summary.outcomes.push(outcome),
                         Err(failure) => {
@@ -124,7 +124,7 @@ pub fn run(batch: &Batch) -> Summary {
         }
     });
     bar.finish_and_clear();
-    let mut summary = summary.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let mut summary = summary.into_inner();
     summary.outcomes.sort_by_key(|outcome| outcome.seed);
     summary.failures.sort_by_key(|failure| failure.seed);
     summary.wall = started.elapsed();

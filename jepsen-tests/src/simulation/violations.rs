@@ -1,8 +1,9 @@
 //! Collects the invariant violations and the operation history of a simulation.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::trace::Trace;
@@ -35,7 +36,7 @@ impl Violations {
     pub fn violated(&self, invariant: &str, what: impl fmt::Display) {
         let line = format!("{invariant}: {what}");
         self.trace.note(format_args!("VIOLATION {line}"));
-        let mut found = lock(&self.found);
+        let mut found = self.found.lock();
         if found.len() < MAX_VIOLATIONS {
             found.push(format!("{} at {:.3} s", line, self.trace.now_us() as f64 / 1e6));
         }
@@ -57,7 +58,7 @@ impl Violations {
 
     /// Returns the violations recorded so far.
     pub fn found(&self) -> Vec<String> {
-        lock(&self.found).clone()
+        self.found.lock().clone()
     }
 }
 
@@ -85,15 +86,11 @@ impl Recorder {
     ) {
         self.trace.note(format_args!("p{process} {kind:?} {operation:?} {zxid:?}"));
         let time_us = self.trace.now_us();
-        lock(&self.history).entries.push(Entry { time_us, process, kind, operation, zxid, error });
+        self.history.lock().entries.push(Entry { time_us, process, kind, operation, zxid, error });
     }
 
     /// Returns a copy of the history so far.
     pub fn history(&self) -> History {
-        lock(&self.history).clone()
+        self.history.lock().clone()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -5,11 +5,12 @@
 //! verified by the same checkers as in tests of real clusters. A client runs several workers on one session,
 //! so its requests are pipelined.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_coordination::Coordinator;
 use quorate_core::access::acl::AclEntry;
 use quorate_core::error::ErrorKind;
@@ -296,7 +297,7 @@ impl Worker {
         let response = self.handle.read(get(register(key)), consistency).await;
         let ended = match self.was_read(response) {
             Ok((ReadResult::Data { data, stat }, zxid)) => {
-                self.seen.lock().unwrap_or_else(PoisonError::into_inner)[key as usize] = stat.version;
+                self.seen.lock()[key as usize] = stat.version;
                 let value = number(data.as_ref()).map(|value| (value, stat.version));
                 Ended::Ok(Operation::Read { key, value }, Some(zxid))
             }
@@ -329,7 +330,7 @@ impl Worker {
 
     async fn compare_and_set(&mut self) {
         let (key, value) = (self.random.u32(..REGISTERS), self.tag());
-        let expected = self.seen.lock().unwrap_or_else(PoisonError::into_inner)[key as usize];
+        let expected = self.seen.lock()[key as usize];
         let invocation = Operation::CompareAndSet { key, expected, value, applied: None };
         let completed = |applied| Operation::CompareAndSet { key, expected, value, applied };
         self.begin(invocation.clone());

@@ -6,8 +6,9 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_core::cluster::Boot;
 
 use crate::files::{self, Files};
@@ -86,13 +87,13 @@ impl BootCounterFile {
 
     /// Writes the boot counter atomically and durably.
     pub fn write(&self, counter: BootCounter) -> Result<(), BootCounterFileError> {
-        let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut written = self.written.lock();
         self.store(*written.insert(counter))
     }
 
     /// Rewrites the file if it differs from what this process has written, and then returns its path.
     pub fn repair(&self) -> Result<Option<PathBuf>, BootCounterFileError> {
-        let written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        let written = self.written.lock();
         match (*written, self.read()) {
             (_, Err(error @ BootCounterFileError::Io { .. })) => Err(error),
             (Some(counter), stored) if stored.as_ref().ok() != Some(&counter) => {

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_core::record::RecordWrite;
 use quorate_storage::checkpoint::{
     CheckpointBackend, CheckpointError, CheckpointMeta, CheckpointStore, RecordVisitor, Replacement, Ticket,
@@ -61,7 +62,7 @@ impl MemoryCheckpoints {
     }
 
     fn lock(&self) -> MutexGuard<'_, Stored> {
-        self.0.lock().expect("no code panics while it holds the checkpoint lock")
+        self.0.lock()
     }
 }
 

@@ -8,8 +8,9 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_storage::files::{File, Files};
 
 /// The size of a disk sector in bytes. In a power loss, each sector is written either completely or not at
@@ -75,7 +76,7 @@ impl MemoryFiles {
         disk.names = disk.durable_names.clone();
         for node in disk.names.values() {
             let Node::File(content) = node else { continue };
-            let mut content = lock(content);
+            let mut content = content.lock();
             let synced = content.durable.len();
             let mut unsynced = std::mem::take(&mut content.failed);
             unsynced.append(&mut content.dirty);
@@ -122,7 +123,7 @@ impl MemoryFiles {
     /// Returns a file's contents as a running process sees them.
     pub fn contents(&self, path: &Path) -> Option<Vec<u8>> {
         match self.disk().names.get(path) {
-            Some(Node::File(content)) => Some(lock(content).seen.clone()),
+            Some(Node::File(content)) => Some(content.lock().seen.clone()),
             _ => None,
         }
     }
@@ -140,7 +141,7 @@ impl MemoryFiles {
     /// Durably changes the bytes of a file, also for its open handles. Does nothing if there is no such file.
     pub fn corrupt(&self, path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
         if let Ok(content) = self.disk().file(path) {
-            let mut content = lock(content);
+            let mut content = content.lock();
             let mut bytes = std::mem::take(&mut content.seen);
             change(&mut bytes);
             *content = Content { seen: bytes.clone(), durable: bytes, ..Content::default() };
@@ -148,7 +149,7 @@ impl MemoryFiles {
     }
 
     fn disk(&self) -> MutexGuard<'_, Disk> {
-        lock(&self.0)
+        self.0.lock()
     }
 
     fn handle(&self, disk: &Disk, content: &Arc<Mutex<Content>>) -> Arc<dyn File> {
@@ -293,12 +294,12 @@ impl MemoryFile {
 impl File for MemoryFile {
     fn length(&self) -> io::Result<u64> {
         self.alive(&self.files.disk())?;
-        Ok(lock(&self.content).seen.len() as u64)
+        Ok(self.content.lock().seen.len() as u64)
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
         self.alive(&self.files.disk())?;
-        let content = lock(&self.content);
+        let content = self.content.lock();
         let offset = usize::try_from(offset).unwrap_or(usize::MAX).min(content.seen.len());
         let count = buffer.len().min(content.seen.len() - offset);
         buffer[..count].copy_from_slice(&content.seen[offset..offset + count]);
@@ -311,7 +312,7 @@ impl File for MemoryFile {
         if disk.take_fault(Fault::WriteFails) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let mut content = lock(&self.content);
+        let mut content = self.content.lock();
         let offset = usize::try_from(offset).map_err(|_| io::ErrorKind::FileTooLarge)?;
         let end = offset + bytes.len();
         if content.seen.len() < end {
@@ -325,7 +326,7 @@ impl File for MemoryFile {
     fn sync(&self) -> io::Result<()> {
         let mut disk = self.files.disk();
         self.alive(&disk)?;
-        let mut content = lock(&self.content);
+        let mut content = self.content.lock();
         let is_killed = disk.take_fault(Fault::KilledBeforeSync);
         if disk.take_fault(Fault::SyncFails) {
             let lost = std::mem::take(&mut content.dirty);
@@ -346,10 +347,6 @@ impl File for MemoryFile {
         }
         Ok(())
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no code panics while it holds this lock")
 }
 
 #[cfg(test)]

@@ -2,10 +2,11 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use openraft::storage::RaftLogStorage;
+use parking_lot::Mutex;
 use quorate_storage::files::{File, Files};
 use quorate_storage::log_store::{LogOptions, LogStore, OpenMode};
 use quorate_testing::MemoryFiles;
@@ -54,7 +55,7 @@ struct SlowFile {
 impl Drop for SlowFile {
     fn drop(&mut self) {
         if self.slow.files.open(&self.path).is_err() {
-            let released = self.slow.released.lock().expect("no panic").recv_timeout(TIMEOUT);
+            let released = self.slow.released.lock().recv_timeout(TIMEOUT);
             let _ = self.slow.freed.send(released.is_ok());
         }
     }

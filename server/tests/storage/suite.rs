@@ -28,28 +28,28 @@ impl RaftSnapshotBuilder<TypeConfig> for MachineState {
 }
 
 /// A snapshot builder that stores its snapshot in the state machine, as the suite expects.
-struct Builder(std::sync::Arc<std::sync::Mutex<MachineState>>);
+struct Builder(std::sync::Arc<parking_lot::Mutex<MachineState>>);
 
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
     type SnapshotData = ();
 
     async fn build_snapshot(&mut self) -> io::Result<NoSnapshot> {
-        let mut copy = self.0.lock().expect("not poisoned").clone();
+        let mut copy = self.0.lock().clone();
         let built = copy.build_snapshot().await?;
-        self.0.lock().expect("not poisoned").snapshot = Some(built.meta.clone());
+        self.0.lock().snapshot = Some(built.meta.clone());
         Ok(built)
     }
 }
 
 #[derive(Default)]
-struct Machine(std::sync::Arc<std::sync::Mutex<MachineState>>);
+struct Machine(std::sync::Arc<parking_lot::Mutex<MachineState>>);
 
 impl RaftStateMachine<TypeConfig> for Machine {
     type SnapshotData = ();
     type SnapshotBuilder = Builder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        let inner = self.0.lock().expect("not poisoned");
+        let inner = self.0.lock();
         Ok((inner.applied, inner.membership.clone()))
     }
 
@@ -58,7 +58,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + Send,
     {
         while let Some((entry, responder)) = entries.try_next().await? {
-            let mut inner = self.0.lock().expect("not poisoned");
+            let mut inner = self.0.lock();
             inner.applied = Some(entry.log_id);
             if let EntryPayload::Membership(membership) = entry.payload {
                 inner.membership = StoredMembership::new(Some(entry.log_id), membership);
@@ -76,7 +76,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, _data: ()) -> io::Result<()> {
-        let mut inner = self.0.lock().expect("not poisoned");
+        let mut inner = self.0.lock();
         inner.applied = meta.last_log_id;
         inner.membership = meta.last_membership.clone();
         inner.snapshot = Some(meta.clone());
@@ -84,7 +84,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<NoSnapshot>> {
-        let inner = self.0.lock().expect("not poisoned");
+        let inner = self.0.lock();
         Ok(inner.snapshot.clone().map(|meta| Snapshot { meta, snapshot: () }))
     }
 }

@@ -2,9 +2,10 @@
 //! the records that the checkpoint must contain.
 
 use std::ops::ControlFlow;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_core::access::acl::AclEntry;
 use quorate_core::id::{MemberId, Timestamp};
 use quorate_core::operations::command::{Command, Create, EntryHeader, Operation, Origin};
@@ -33,7 +34,7 @@ impl TestTree {
 
     /// Applies `commands` random commands: creates, updates (some large) and deletes.
     pub fn change(&self, commands: u64) {
-        let mut inner = self.0.lock().expect("not poisoned");
+        let mut inner = self.0.lock();
         for _ in 0..commands {
             inner.step();
         }
@@ -41,7 +42,7 @@ impl TestTree {
 
     /// Creates `nodes` znodes with `bytes` of data each.
     pub fn grow(&self, nodes: u64, bytes: usize) {
-        let mut inner = self.0.lock().expect("not poisoned");
+        let mut inner = self.0.lock();
         for _ in 0..nodes {
             inner.create(bytes);
         }
@@ -49,11 +50,11 @@ impl TestTree {
 
     /// Returns the records that a full checkpoint of the current state must contain.
     pub fn records(&self) -> Vec<Record> {
-        self.0.lock().expect("not poisoned").state.all_records().collect()
+        self.0.lock().state.all_records().collect()
     }
 
     pub fn meta(&self) -> CheckpointMeta {
-        self.0.lock().expect("not poisoned").meta()
+        self.0.lock().meta()
     }
 }
 
@@ -104,13 +105,13 @@ impl Inner {
 
 impl FrozenSource for TestTree {
     fn begin(&self) -> Option<CheckpointMeta> {
-        let mut inner = self.0.lock().expect("not poisoned");
+        let mut inner = self.0.lock();
         inner.state.freeze();
         Some(inner.meta())
     }
 
     fn chunk(&self, bytes_max: usize) -> Vec<RecordWrite> {
-        let mut inner = self.0.lock().expect("not poisoned");
+        let mut inner = self.0.lock();
         let chunk = inner.state.frozen_chunk(bytes_max);
         // Keep applying writes while the checkpoint is being written.
         if !chunk.is_empty() && inner.applied > 0 {
@@ -120,7 +121,7 @@ impl FrozenSource for TestTree {
     }
 
     fn abandon(&self) {
-        self.0.lock().expect("not poisoned").state.abandon_frozen();
+        self.0.lock().state.abandon_frozen();
     }
 }
 
@@ -136,7 +137,7 @@ impl Compacting {
     }
 
     fn state<T>(&self, access: impl FnOnce(&mut State) -> T) -> T {
-        access(&mut self.0.0.lock().expect("not poisoned").state)
+        access(&mut self.0.0.lock().state)
     }
 }
 

@@ -1,8 +1,9 @@
 //! The inspector observes every applied entry on every member and checks the invariants against it.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_core::id::{MemberId, SessionId};
 use quorate_core::operations::command::{CloseReason, Command, Operation};
 use quorate_core::state::{Applied, State};
@@ -105,7 +106,7 @@ impl Inspector {
     }
 
     fn invariants(&self) -> MutexGuard<'_, Invariants> {
-        self.invariants.lock().unwrap_or_else(PoisonError::into_inner)
+        self.invariants.lock()
     }
 }
 
@@ -140,7 +141,7 @@ impl ApplyObserver for Observer {
             return;
         }
         let inspector = &self.inspector;
-        let before = lock(&self.at).replace(index);
+        let before = self.at.lock().replace(index);
         if let Some(before) = before
             && index <= before
         {
@@ -157,8 +158,4 @@ impl ApplyObserver for Observer {
         inspector.trace.note(format_args!("{member} applied {index} zxid {zxid} {:016x}", digest.0 as u64));
         inspector.violations.check("agreement", invariants.agreement.applied(member, index, zxid, digest));
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

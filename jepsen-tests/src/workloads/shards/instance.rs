@@ -4,10 +4,11 @@
 //! runtime ends it without cleanup, like a crash. Its connections pass through relays that can stall.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate::registry::{Instance, Lease, ManagedRegistration, ShardEvent, ShardOptions, shard_key};
 use quorate::{Client, balance};
 use tokio::io::copy_bidirectional;
@@ -50,7 +51,7 @@ struct Shared(Arc<Mutex<State>>);
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

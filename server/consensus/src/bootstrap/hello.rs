@@ -5,13 +5,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, Stream, StreamExt};
+use parking_lot::Mutex;
 use prost::Message;
 use quorate_core::cluster::Boot;
 use quorate_core::id::MemberId;
@@ -176,10 +177,7 @@ impl Bootstrap {
         while let Some((peer, address, response)) = responses.next().await {
             match response {
                 Ok(Hello::Bootstrap { incarnation_id, incarnation_ids }) => {
-                    self.incarnation_ids
-                        .lock()
-                        .unwrap_or_else(PoisonError::into_inner)
-                        .insert(*peer, incarnation_id);
+                    self.incarnation_ids.lock().insert(*peer, incarnation_id);
                     // Bootstrap is complete only when the peer has recorded this member's incarnation id.
                     // Otherwise the peer would later reject this member as having lost its disk.
                     complete &= incarnation_ids.get(&self.member) == Some(&self.incarnation_id)
@@ -198,7 +196,7 @@ impl Bootstrap {
                         continue;
                     }
                     let rejection = self.disk_lost(&incarnation_ids, &members);
-                    *self.incarnation_ids.lock().unwrap_or_else(PoisonError::into_inner) = incarnation_ids;
+                    *self.incarnation_ids.lock() = incarnation_ids;
                     return if is_mine || is_injected(InjectedBug::WipedIdVotes) {
                         Ok(None)
                     } else {
@@ -240,8 +238,7 @@ impl Bootstrap {
                     return match members.get(&self.member) {
                         Some(true) => Err(self.disk_lost(&incarnation_ids, &members)),
                         Some(false) if self.has_reported_id(*peer) => {
-                            *self.incarnation_ids.lock().unwrap_or_else(PoisonError::into_inner) =
-                                incarnation_ids;
+                            *self.incarnation_ids.lock() = incarnation_ids;
                             let Ok(start) = self.recorded_boot(*peer, &address.peer, self.id()?).await else {
                                 continue;
                             };
@@ -279,8 +276,7 @@ impl Bootstrap {
             pending.push(async move {
                 let response = self.send_hello(*peer, &address.peer).await;
                 if let Err(PeerError::Timeout(waited)) = response {
-                    *self.timeout.lock().unwrap_or_else(PoisonError::into_inner) =
-                        (2 * waited).min(RESPONSE_WAIT_MAX);
+                    *self.timeout.lock() = (2 * waited).min(RESPONSE_WAIT_MAX);
                 }
                 (peer, address, response)
             });
@@ -289,7 +285,7 @@ impl Bootstrap {
     }
 
     fn timeout(&self) -> Duration {
-        *self.timeout.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.timeout.lock()
     }
 
     /// Sends a peer a handshake, which identifies its cluster, and then a `Hello` request.
@@ -304,7 +300,7 @@ impl Bootstrap {
             // under the old id.
             return Err(PeerError::Unreachable(format!("{address} is this member's own address")));
         }
-        self.handshakes.lock().unwrap_or_else(PoisonError::into_inner).insert(peer, response);
+        self.handshakes.lock().insert(peer, response);
         let hello =
             PeerRequest::Hello { incarnation_id: self.incarnation_id, is_initial_member: !self.joins() };
         let response = match self.transport.call(address, encode(&envelope, &hello), self.timeout()).await {
@@ -332,14 +328,14 @@ impl Bootstrap {
 
     /// Returns whether the peer `member` has reported its cluster id in a handshake.
     fn has_reported_id(&self, member: u64) -> bool {
-        let handshakes = self.handshakes.lock().unwrap_or_else(PoisonError::into_inner);
+        let handshakes = self.handshakes.lock();
         handshakes.get(&member).is_some_and(|theirs| !theirs.cluster.is_empty())
     }
 
     /// Returns the cluster id. If no peer has reported one, it is computed from the cluster name and the
     /// random ids of the initial members' data directories.
     fn id(&self) -> Result<u128, BootstrapError> {
-        let handshakes = self.handshakes.lock().unwrap_or_else(PoisonError::into_inner);
+        let handshakes = self.handshakes.lock();
         let incarnation_ids = self.known_incarnation_ids();
         let reported =
             handshakes.iter().find_map(|(peer, theirs)| Some((*peer, handshake::id_of(&theirs.cluster)?)));
@@ -372,7 +368,7 @@ impl Bootstrap {
 
     /// Returns the versions from the latest handshake response of each peer.
     pub fn peer_versions(&self) -> Vec<MemberVersion> {
-        let handshakes = self.handshakes.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let handshakes = self.handshakes.lock().clone();
         handshakes
             .into_iter()
             .map(|(peer, response)| MemberVersion::new(MemberId(peer), Some(response)))
@@ -380,7 +376,7 @@ impl Bootstrap {
     }
 
     pub fn known_incarnation_ids(&self) -> BTreeMap<u64, IncarnationId> {
-        self.incarnation_ids.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.incarnation_ids.lock().clone()
     }
 }
 
@@ -415,8 +411,7 @@ impl PeerHandler for BootstrapHandler {
             }
             match request {
                 PeerRequest::Hello { incarnation_id, is_initial_member } if self.is_initial_member => {
-                    let mut incarnation_ids =
-                        self.incarnation_ids.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut incarnation_ids = self.incarnation_ids.lock();
                     if is_initial_member {
                         incarnation_ids.insert(envelope.from, incarnation_id);
                     }

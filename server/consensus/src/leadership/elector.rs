@@ -1,9 +1,10 @@
 //! Shares the leadership [state machine](super::machine) with the tasks that report events to it, and gives it the
 //! clock and Raft's state.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_runtime::ticker::Ticker;
 use quorate_storage::types::LogId;
 use tokio::sync::{Notify, watch};
@@ -131,7 +132,7 @@ impl Elector {
     }
 
     fn lock(&self) -> MutexGuard<'_, Machine> {
-        self.machine.lock().unwrap_or_else(PoisonError::into_inner)
+        self.machine.lock()
     }
 }
 

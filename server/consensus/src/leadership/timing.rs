@@ -4,9 +4,9 @@
 //! speed: reads and session heartbeats rely on a real quorum round.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_storage::log_store::LogReader;
 use tokio::time::Instant;
 
@@ -136,7 +136,7 @@ impl TimingModel {
     }
 
     fn lock(&self) -> MutexGuard<'_, Measured> {
-        self.measured.lock().unwrap_or_else(PoisonError::into_inner)
+        self.measured.lock()
     }
 }
 

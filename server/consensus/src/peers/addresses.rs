@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::PoisonError;
 
 use quorate_storage::types::MemberAddress;
 
@@ -49,7 +48,7 @@ impl Peers {
                 addresses.push(address.to_owned());
             }
         };
-        for (member, other) in self.table.others.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+        for (member, other) in self.table.others.lock().iter() {
             add(*member, other.announced.as_ref().map_or("", |announced| &announced.peer));
         }
         let stored = self.node.membership();
@@ -70,7 +69,7 @@ impl Peers {
     /// Returns the members that have been reached at another address than the one in the membership.
     pub(crate) fn moved_members(&self) -> BTreeMap<u64, MemberAddress> {
         let stored = self.node.membership();
-        let others = self.table.others.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let others = self.table.others.lock().clone();
         let own = self.advertised_address().filter(|own| {
             let is_alone = stored.membership().nodes().count() == 1;
             is_alone || others.values().any(|other| other.reaches_us_at == own.peer)

@@ -1,10 +1,11 @@
 //! Passes peer requests that are not about consensus to the layer that serves them.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use quorate_transport::peer::PeerError;
 
 use super::messages::{PeerRequest, PeerResponse};
@@ -52,13 +53,13 @@ impl Routes {
         F: Future<Output = Response> + Send + 'static,
     {
         let handler: Arc<Handler> = Arc::new(move |from, request| handler(from, request).boxed());
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(topic, Arc::downgrade(&handler));
+        self.0.lock().insert(topic, Arc::downgrade(&handler));
         Route { _handler: handler }
     }
 
     /// Returns the handler's response, or `None` if no handler is registered.
     pub async fn call(&self, topic: Topic, from: u64, request: PeerRequest) -> Option<Response> {
-        let handler = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&topic)?.upgrade()?;
+        let handler = self.0.lock().get(&topic)?.upgrade()?;
         Some(handler(from, request).await)
     }
 }

@@ -2,9 +2,9 @@
 //! must complete a handshake with a peer before the two exchange Raft messages.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_storage::boot_counter_file::BootCounter;
 use quorate_storage::types::MemberAddress;
 use quorate_transport::peer::PeerError;
@@ -85,7 +85,7 @@ impl PeerTable {
 
     /// Returns the address at which `member` last responded, or else `stored`, its address in the membership.
     pub fn address_of(&self, member: u64, stored: &str) -> String {
-        let others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
+        let others = self.others.lock();
         let reached_at = others.get(&member).and_then(|other| other.reached_at.clone());
         reached_at.unwrap_or_else(|| stored.to_owned())
     }
@@ -129,21 +129,21 @@ impl PeerTable {
     /// Returns how many more peers must accept this member's handshake before it may exchange Raft messages.
     /// See [`LocalMember::peers_required`].
     pub(super) fn peers_missing(&self) -> usize {
-        let others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
+        let others = self.others.lock();
         self.own.peers_required().saturating_sub(others.values().filter(|other| other.has_accepted).count())
     }
 
     pub(super) fn of(&self, member: u64) -> Peer {
-        self.others.lock().unwrap_or_else(PoisonError::into_inner).get(&member).cloned().unwrap_or_default()
+        self.others.lock().get(&member).cloned().unwrap_or_default()
     }
 
     pub(super) fn update(&self, member: u64, change: impl FnOnce(&mut Peer)) {
-        change(self.others.lock().unwrap_or_else(PoisonError::into_inner).entry(member).or_default());
+        change(self.others.lock().entry(member).or_default());
         self.changes.send_modify(|changes| *changes += 1);
     }
 
     pub(super) fn set_zookeeper_address(&self, member: u64, address: &str) {
-        let mut others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut others = self.others.lock();
         let other = others.entry(member).or_default();
         if other.zookeeper != address {
             address.clone_into(&mut other.zookeeper);
@@ -152,7 +152,7 @@ impl PeerTable {
 
     /// Returns each member's ZooKeeper client address, where known.
     pub fn zookeeper_addresses(&self) -> BTreeMap<u64, String> {
-        let others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
+        let others = self.others.lock();
         let own = (self.own.member, self.own.address.zookeeper.clone());
         let known = others.iter().map(|(member, other)| (*member, other.zookeeper.clone()));
         known.chain([own]).filter(|(_, address)| !address.is_empty()).collect()
@@ -160,7 +160,7 @@ impl PeerTable {
 
     /// Logs a warning about a peer, unless it repeats the previous one.
     pub(super) fn warn_once(&self, member: u64, last_warning: String) {
-        let mut others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut others = self.others.lock();
         let other = others.entry(member).or_default();
         if other.last_warning != last_warning {
             tracing::warn!("{last_warning}");

@@ -14,9 +14,10 @@
 //! expire.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_core::id::Timestamp;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
@@ -234,7 +235,7 @@ impl ClusterClock {
     }
 
     fn lock(&self) -> MutexGuard<'_, ClockState> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 }
 

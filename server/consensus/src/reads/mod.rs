@@ -13,9 +13,10 @@ pub(crate) mod rounds;
 pub mod serving;
 pub(crate) mod session_touches;
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_state::local_state::LocalState;
@@ -73,7 +74,7 @@ impl Reads {
     pub async fn index(&self) -> Result<u64, Error> {
         let (sender, receiver) = oneshot::channel();
         {
-            let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut waiting = self.waiting.lock();
             if waiting.len() >= WAITING_MAX {
                 return Err(Error::new(
                     ErrorKind::Overloaded,
@@ -90,6 +91,6 @@ impl Reads {
     }
 
     fn take(&self) -> Vec<oneshot::Sender<u64>> {
-        std::mem::take(&mut *self.waiting.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.waiting.lock())
     }
 }

@@ -78,7 +78,7 @@ impl Snapshots {
     pub(crate) fn unrepaired_damage(&self) -> Option<String> {
         let (damage, live) = (self.damage.found.borrow().clone()?, self.live_bytes());
         let missing = self.budget.missing(live).div_ceil(1 << 20).max(1);
-        (super::lock(&self.frozen).is_none() && !self.budget.can_compact(live))
+        (self.frozen.lock().is_none() && !self.budget.can_compact(live))
             .then(|| format!("{damage}; free up at least {missing} MiB, so that the member can rewrite it"))
     }
 }

@@ -7,9 +7,10 @@
 //! [`snapshots`](crate::snapshots) decides when to purge.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 /// How long the log is retained for a peer that has received its snapshot, but acknowledges no further entry.
@@ -102,7 +103,7 @@ impl LogHolds {
     }
 
     fn lock(&self) -> MutexGuard<'_, Holds> {
-        self.holds.lock().unwrap_or_else(PoisonError::into_inner)
+        self.holds.lock()
     }
 }
 

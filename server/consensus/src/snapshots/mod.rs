@@ -26,10 +26,11 @@ pub(crate) mod schedule;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
+use parking_lot::Mutex;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::record::{Record, RecordWrite};
 use quorate_core::state::State;
@@ -151,7 +152,7 @@ impl Snapshots {
     /// Returns false if a checkpoint is already in progress or there is nothing to write. The caller must
     /// ensure that no log entry is applied during the call.
     pub fn freeze(&self, meta: &SnapshotMeta) -> bool {
-        let Some(applied) = meta.last_log_id.filter(|_| lock(&self.frozen).is_none()) else { return false };
+        let Some(applied) = meta.last_log_id.filter(|_| self.frozen.lock().is_none()) else { return false };
         let is_rewrite = self.damage.begin_checkpoint();
         if is_rewrite && !self.budget.can_compact(self.live_bytes()) {
             return false;
@@ -173,7 +174,7 @@ impl Snapshots {
                 cluster_version: state.cluster_version(),
             }
         });
-        *lock(&self.frozen) = Some(frozen);
+        *self.frozen.lock() = Some(frozen);
         true
     }
 
@@ -186,11 +187,11 @@ impl Snapshots {
             Err(error) => {
                 // The log is kept until the rewrite, because `durable` does not advance.
                 self.damage.record(error).map_err(io::Error::other)?;
-                *lock(&self.frozen) = None;
+                *self.frozen.lock() = None;
                 None
             }
         };
-        let mut frozen = lock(&self.frozen);
+        let mut frozen = self.frozen.lock();
         // If a snapshot was installed meanwhile, `frozen` may belong to a newer checkpoint.
         if let Some(done) = done
             && frozen.as_ref() == Some(&done)
@@ -199,7 +200,7 @@ impl Snapshots {
                 self.damage.clear();
             }
             *frozen = None;
-            *lock(&self.durable) = Some(done);
+            *self.durable.lock() = Some(done);
         }
         Ok(())
     }
@@ -213,14 +214,14 @@ impl Snapshots {
             ));
         };
         // Discard the frozen view first, so that old state is not written into the new checkpoint.
-        *lock(&self.frozen) = None;
+        *self.frozen.lock() = None;
         let applied = received.meta.applied;
         let installed = self.checkpointer.run(move |_| received.install()).await;
         if matches!(installed, Ok(Err(CheckpointError::NotLoaded))) {
             self.unloaded.get_or_init(|| applied);
         }
         let (state, meta) = installed.and_then(|installed| installed).map_err(io::Error::other)?;
-        *lock(&self.durable) = Some(meta);
+        *self.durable.lock() = Some(meta);
         self.damage.clear();
         Ok(state)
     }
@@ -233,7 +234,7 @@ impl Snapshots {
 
     /// Returns the durable checkpoint as an openraft snapshot.
     pub fn current(&self) -> Option<Snapshot> {
-        let durable = lock(&self.durable);
+        let durable = self.durable.lock();
         durable
             .as_ref()
             .map(|meta| Snapshot { meta: meta.snapshot_meta(), snapshot: SnapshotHandle::Checkpoint })
@@ -241,7 +242,7 @@ impl Snapshots {
 
     /// Returns the log index of the durable checkpoint.
     pub fn durable_index(&self) -> u64 {
-        lock(&self.durable).as_ref().map_or(0, |meta| meta.applied.index)
+        self.durable.lock().as_ref().map_or(0, |meta| meta.applied.index)
     }
 
     /// Returns the files of the log and the checkpoint.
@@ -404,7 +405,7 @@ impl Snapshots {
 /// locked for only one chunk at a time.
 impl FrozenSource for Snapshots {
     fn begin(&self) -> Option<CheckpointMeta> {
-        lock(&self.frozen).clone()
+        self.frozen.lock().clone()
     }
 
     fn chunk(&self, bytes_max: usize) -> Vec<RecordWrite> {
@@ -450,8 +451,4 @@ async fn next_piece(input: &mut Inbound) -> Result<Option<Bytes>, String> {
 /// Returns the name that errors use for a received snapshot, in place of a file path.
 fn source() -> PathBuf {
     Path::new("snapshot from the leader").into()
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -7,8 +7,8 @@ use quorate_runtime::ticker::Ticker;
 use quorate_storage::checkpoint::Pressure;
 use tokio::time::{Duration, Instant};
 
+use super::Snapshots;
 use super::log_retention::Log;
-use super::{Snapshots, lock};
 use crate::raft::Node;
 
 /// How often to check whether a checkpoint is due.
@@ -57,7 +57,7 @@ pub(crate) async fn run_checkpoints(snapshots: Arc<Snapshots>, node: Node, ticke
         let applied = snapshots.local.progress_now().index;
         let is_postponed = !is_low_on_disk && snapshots.local.cluster().imports.contains("/");
         let factor = if is_postponed { IMPORT_FACTOR } else { 1 };
-        let is_in_flight = lock(&snapshots.frozen).is_some();
+        let is_in_flight = snapshots.frozen.lock().is_some();
         let has_waited = written.1.elapsed() >= snapshots.policy.interval;
         // An early checkpoint lets the rest of the log be purged, but must itself fit on the disk.
         let frees_log = needs_space

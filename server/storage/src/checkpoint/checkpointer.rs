@@ -2,9 +2,10 @@
 //! installing a received snapshot. The worker has a dedicated thread, because these jobs take from
 //! milliseconds to seconds and must not run concurrently.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 
+use parking_lot::Mutex;
 use quorate_core::record::RecordWrite;
 use tokio::sync::{mpsc, oneshot};
 
@@ -151,7 +152,7 @@ impl Drop for Worker {
     fn drop(&mut self) {
         let Worker::Thread { queue, thread } = self else { return };
         queue.take();
-        let thread = thread.get_mut().map_or(None, Option::take);
+        let thread = thread.get_mut().take();
         if let Some(thread) = thread
             && thread.thread().id() != std::thread::current().id()
             && thread.join().is_err()

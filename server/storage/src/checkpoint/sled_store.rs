@@ -19,9 +19,10 @@
 
 use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, mpsc};
+use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_core::record::RecordWrite;
 
 use super::apply::{Overlay, cost, plan, sort};
@@ -191,11 +192,11 @@ impl SledCheckpoints {
 
 impl Shared {
     fn current(&self) -> MutexGuard<'_, Current> {
-        self.current.lock().expect("no code panics while it holds the checkpoint lock")
+        self.current.lock()
     }
 
     fn open(&self) -> MutexGuard<'_, Option<Arc<Database>>> {
-        self.open.lock().expect("no code panics while it holds the checkpoint lock")
+        self.open.lock()
     }
 
     /// Returns the current checkpoint's database, reopening it if it was closed while idle.

@@ -2,14 +2,15 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use super::error::LogError;
 use super::side_files::SideFiles;
 use super::view::View;
-use super::writer::{Job, lock};
+use super::writer::Job;
 use super::{recovery, writer_gone};
 
 /// A handle to an open log. Cheap to clone. The methods that are not async can block on the disk.
@@ -55,7 +56,7 @@ impl LogMaintenance {
 
     /// Reads the segments from the disk, and returns the newest one that is damaged.
     pub fn verify(&self) -> Result<Option<DamagedSegment>, LogError> {
-        let segments = lock(&self.view).segments.clone();
+        let segments = self.view.lock().segments.clone();
         for mut segment in segments.into_iter().rev() {
             if let Err(error) = recovery::verify(&mut segment) {
                 return Ok(Some(DamagedSegment { damage: error.damage().ok_or(error)?, path: segment.path }));

@@ -33,12 +33,13 @@ mod writer;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use openraft::storage::{RaftLogReader, RaftLogStorage};
+use parking_lot::Mutex;
 use prometheus::Histogram;
 use tokio::sync::{mpsc, oneshot};
 
@@ -52,7 +53,7 @@ use self::format::SegmentHeader;
 use self::side_files::SideFiles;
 use self::state::State;
 use self::view::View;
-use self::writer::{Job, Writer, begin_segment, lock};
+use self::writer::{Job, Writer, begin_segment};
 use crate::damaged_files;
 use crate::files::{DiskFiles, Files};
 use crate::types::{Entry, IoFlushed, LogId, LogState, TypeConfig, Vote};
@@ -211,7 +212,7 @@ impl LogStore {
         let mut writer = Writer::new(options, view.clone(), active, state, next_sequence, side_files.clone());
         if let Some(vote) = newer_vote {
             writer.process(&mut vec![Job::Vote { vote, done: oneshot::channel().0 }]);
-            lock(&view).check().map_err(LogError::io("store the vote in", &directory))?;
+            view.lock().check().map_err(LogError::io("store the vote in", &directory))?;
         }
         let worker = match mode {
             WriterMode::Inline => Worker::Inline(Box::new(Mutex::new(writer))),
@@ -274,7 +275,7 @@ impl LogStore {
     ///   openraft compares log ids by term first, so it would consider this log ahead of the checkpoint and
     ///   append at the wrong index.
     pub async fn reconcile_with_checkpoint(&mut self, applied: LogId) -> io::Result<()> {
-        let state = lock(&self.view).state.clone();
+        let state = self.view.lock().state.clone();
         if applied.index < state.first_index() {
             return Ok(());
         }
@@ -291,7 +292,7 @@ impl LogStore {
             self.truncate_after(keep).await?;
             is_changed = true;
         }
-        let last = lock(&self.view).state.last;
+        let last = self.view.lock().state.last;
         if last > Some(applied) {
             tracing::warn!(
                 %applied,
@@ -319,7 +320,7 @@ impl LogStore {
             }
             Worker::Inline(writer) => {
                 self.accept(accept)?;
-                let mut writer = writer.lock().expect("the writer does not panic");
+                let mut writer = writer.lock();
                 writer.process(&mut vec![job]);
             }
         }
@@ -340,7 +341,7 @@ impl LogStore {
     /// The view is locked only during this call. The log writer needs the same lock, so the caller wakes the
     /// writer afterwards.
     fn accept(&self, change: impl FnOnce(&mut View) -> io::Result<()>) -> io::Result<()> {
-        let mut view = lock(&self.view);
+        let mut view = self.view.lock();
         view.check()?;
         change(&mut view)
     }
@@ -363,7 +364,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = LogReader;
 
     async fn get_log_state(&mut self) -> io::Result<LogState> {
-        let view = lock(&self.view);
+        let view = self.view.lock();
         Ok(LogState { last_purged_log_id: view.state.purged, last_log_id: view.state.last })
     }
 
@@ -380,14 +381,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     /// Updates the commit index in memory. The index is persisted with the next batch. Losing it in a crash
     /// is safe, because the member learns it again from the leader.
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        let mut view = lock(&self.view);
+        let mut view = self.view.lock();
         view.check()?;
         view.state.committed = committed;
         Ok(())
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        Ok(lock(&self.view).state.committed)
+        Ok(self.view.lock().state.committed)
     }
 
     async fn append<I>(&mut self, entries: I, callback: IoFlushed) -> io::Result<()>

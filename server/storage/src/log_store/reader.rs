@@ -10,7 +10,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,6 +18,7 @@ use futures_util::Stream;
 use futures_util::stream;
 use openraft::errors::LeaderChanged;
 use openraft::storage::{LeaderBoundedStreamError, LeaderBoundedStreamResult, RaftLogReader};
+use parking_lot::Mutex;
 use quorate_runtime::threads::blocking_io;
 use tokio::sync::watch;
 
@@ -26,7 +27,6 @@ use super::format::{self, Malformed};
 use super::locations::Location;
 use super::segment::Segment;
 use super::view::{Found, View};
-use super::writer::lock;
 use crate::files;
 use crate::types::{Entry, LeaderId, LogId, TypeConfig, Vote};
 
@@ -59,7 +59,7 @@ pub struct LogStats {
 impl LogReader {
     /// Returns the log's current statistics.
     pub fn stats(&self) -> LogStats {
-        let view = lock(&self.view);
+        let view = self.view.lock();
         let last = view.state.next_index().unwrap_or(0);
         LogStats {
             entries: last.saturating_sub(view.state.first_index()),
@@ -73,56 +73,56 @@ impl LogReader {
 
     /// Returns the paths of the segment files.
     pub fn paths(&self) -> Vec<PathBuf> {
-        lock(&self.view).segments.iter().map(|segment| segment.path.clone()).collect()
+        self.view.lock().segments.iter().map(|segment| segment.path.clone()).collect()
     }
 
     /// Returns how long the current write to the disk has taken so far, or zero if there is none.
     pub fn write_in_progress(&self) -> Duration {
-        lock(&self.view).writing.map_or(Duration::ZERO, |since| since.elapsed())
+        self.view.lock().writing.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// Returns the median duration of the latest synced writes, which a single stall does not affect.
     pub fn sync_time(&self) -> Option<Duration> {
-        lock(&self.view).sync_times.median()
+        self.view.lock().sync_times.median()
     }
 
     /// Returns how long the next synced write is expected to take. A stall that is over soon stops counting.
     pub fn expected_sync_time(&self) -> Duration {
-        lock(&self.view).sync_times.expected(tokio::time::Instant::now())
+        self.view.lock().sync_times.expected(tokio::time::Instant::now())
     }
 
     /// Returns whether the entries that wait for the disk exceed the cache's size limit.
     pub fn is_overfull(&self) -> bool {
-        lock(&self.view).is_overfull()
+        self.view.lock().is_overfull()
     }
 
     /// Returns the available entries of `range` in order, stopping after about `bytes_max` bytes. Returns at
     /// least one entry if any is available.
     pub fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
-        let found = lock(&self.view).find(range, bytes_max)?;
+        let found = self.view.lock().find(range, bytes_max)?;
         Ok(load(found)?)
     }
 
     /// Like [`LogReader::read`], but does not block the calling thread.
     pub async fn fetch(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
-        let found = lock(&self.view).find(range, bytes_max)?;
+        let found = self.view.lock().find(range, bytes_max)?;
         Ok(load_in_background(found)
             .await
-            .inspect_err(|error| lock(&self.view).is_damaged |= error.damage().is_some())?)
+            .inspect_err(|error| self.view.lock().is_damaged |= error.damage().is_some())?)
     }
 
     /// Returns whether [`LogReader::fetch`] has found damage, which stops Raft.
     pub fn is_damaged(&self) -> bool {
-        lock(&self.view).is_damaged
+        self.view.lock().is_damaged
     }
 
     /// Subscribes to the highest index from which damage has kept entries from being replicated.
     pub fn unreadable_from(&self) -> watch::Receiver<Option<u64>> {
-        lock(&self.view).unreadable_from.subscribe()
+        self.view.lock().unreadable_from.subscribe()
     }
 
     fn vote(&self) -> Option<Vote> {
-        lock(&self.view).state.vote
+        self.view.lock().state.vote
     }
 
     /// Checks that the leader has not changed. Fails unless the stored vote is for `leader` and is marked as
@@ -190,10 +190,10 @@ impl RaftLogReader<TypeConfig> for LogReader {
     /// Reads entries for a follower. An error would stop Raft, and lose a state that may now be intact only in
     /// memory. So damage gives no entries, for which openraft sends an empty request (`read_log_entries`).
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        let found = lock(&self.view).find(start..end, CHUNK)?;
+        let found = self.view.lock().find(start..end, CHUNK)?;
         match load_in_background(found).await {
             Err(error) if error.damage().is_some() => {
-                lock(&self.view).unreadable_from.send_modify(|from| *from = Some(start).max(*from));
+                self.view.lock().unreadable_from.send_modify(|from| *from = Some(start).max(*from));
                 Ok(Vec::new())
             }
             loaded => Ok(loaded?),

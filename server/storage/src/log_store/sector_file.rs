@@ -2,7 +2,9 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::error::LogError;
 use crate::files::{self, File, Files};
@@ -99,6 +101,6 @@ impl<const N: usize> SectorFile<N> {
     }
 
     fn lock(&self) -> MutexGuard<'_, Current<N>> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        self.current.lock()
     }
 }

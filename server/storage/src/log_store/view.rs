@@ -25,7 +25,7 @@ use crate::types::{Entry, EntryPayload, LogId};
 /// Estimated memory in bytes of a cached entry, excluding its payload.
 const ENTRY_OVERHEAD: usize = 64;
 
-/// The log as readers see it.
+/// The log as readers see it. No slow operation may run while it is locked.
 pub struct View {
     /// The log's state, including changes that are still queued for writing. The exception is the vote, which
     /// changes here only once it is durable.

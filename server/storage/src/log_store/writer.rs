@@ -5,10 +5,11 @@
 //! even if a later sync succeeds. The member must stop.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use prometheus::Histogram;
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_runtime::log_throttle::SlowLog;
@@ -158,7 +159,7 @@ impl Writer {
     ) {
         while let Some(job) = queue.recv().await {
             let mut jobs = group(job, &mut queue);
-            lock(&self.view).writing = Some(Instant::now());
+            self.view.lock().writing = Some(Instant::now());
             tokio::time::sleep(pause()).await;
             self.process(&mut jobs);
         }
@@ -168,7 +169,7 @@ impl Writer {
     /// it deleted, which are still open.
     pub fn process(&mut self, jobs: &mut Vec<Job>) -> Vec<Segment> {
         let failed_before = {
-            let mut view = lock(&self.view);
+            let mut view = self.view.lock();
             view.writing.get_or_insert_with(Instant::now);
             view.failure.clone()
         };
@@ -187,7 +188,7 @@ impl Writer {
         {
             fail(&self.view, error);
         }
-        lock(&self.view).writing = None;
+        self.view.lock().writing = None;
         deleted
     }
 
@@ -216,7 +217,7 @@ impl Writer {
         } else if !self.batch.is_empty() {
             self.commit_batch()?;
         }
-        let mut view = lock(&self.view);
+        let mut view = self.view.lock();
         for effect in self.effects.drain(..) {
             match effect {
                 Effect::Located(index, location) => view.locations.push(index, location),
@@ -285,7 +286,7 @@ impl Writer {
                 Job::Flush { .. } | Job::Rotate { .. } => {}
             }
         }
-        let committed = lock(&self.view).state.committed;
+        let committed = self.view.lock().state.committed;
         let flush = jobs.iter().any(|job| matches!(job, Job::Flush { .. }));
         // Write the commit index only if it has changed and its entry is in this batch or an earlier one.
         // Otherwise a later batch writes it.
@@ -346,7 +347,7 @@ impl Writer {
         self.commit_batch()?;
         self.next_sequence += 1;
         let sealed = std::mem::replace(&mut self.active, next);
-        let mut view = lock(&self.view);
+        let mut view = self.view.lock();
         view.segments.pop_back();
         view.segments.push_back(sealed.segment);
         view.segments.push_back(self.active.segment.clone());
@@ -359,7 +360,7 @@ impl Writer {
         let Some(purged) = self.state.purged else { return Ok(()) };
         loop {
             let victim = {
-                let mut view = lock(&self.view);
+                let mut view = self.view.lock();
                 let removable = view.segments.front().is_some_and(|oldest| {
                     oldest.number < self.active.segment.number && oldest.highest_index <= Some(purged.index)
                 });
@@ -399,7 +400,7 @@ fn run_background(deleted: Receiver<Segment>, side_files: &SideFiles, view: &Mut
 /// Makes all later writes fail with `error`, and returns its message.
 fn fail(view: &Mutex<View>, error: LogError) -> Arc<str> {
     let reason: Arc<str> = error.to_string().into();
-    lock(view).failure = Some(reason.clone());
+    view.lock().failure = Some(reason.clone());
     tracing::error!("the log cannot be written, so this member must stop: {reason}");
     reason
 }
@@ -433,9 +434,4 @@ pub fn begin_segment(
         .and_then(|bytes| segment.append(&bytes).map_err(LogError::io("write", &path)))?;
     segment.publish(files, &options.directory)?;
     Ok(segment)
-}
-
-/// Locks the readers' view of the log. No slow operation may run while this lock is held.
-pub fn lock(view: &Mutex<View>) -> MutexGuard<'_, View> {
-    view.lock().expect("no code panics while it holds the view lock")
 }

@@ -9,8 +9,8 @@ use std::fs::{File, TryLockError};
 use std::io;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::net::TcpSocket;
 
 const FIRST: u16 = 11_000;
@@ -80,7 +80,7 @@ pub fn free_ports(count: u16) -> u16 {
     /// The reserved blocks, and how many ports of each have been handed out.
     static RESERVED: Mutex<Vec<(PortBlock, u16)>> = Mutex::new(Vec::new());
     assert!(count <= BLOCK, "a block has only {BLOCK} ports");
-    let mut reserved = RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut reserved = RESERVED.lock();
     loop {
         if let Some((block, used)) = reserved.iter_mut().find(|(_, used)| used + count <= BLOCK) {
             *used += count;
