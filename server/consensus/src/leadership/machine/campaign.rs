@@ -9,16 +9,19 @@ use quorate_runtime::backoff::Backoff;
 
 use super::types::{Action, Ballot, LogPosition, PreVote, PreVoteResponse, Time, View};
 use crate::leadership::Reason;
+use crate::leadership::timeouts::Timeouts;
 
 /// The state of a member from the expiry of a lease until the next one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Campaign {
-    pub began_at: Time,
+    began_at: Time,
     pub reason: Reason,
     /// When polling begins. Responses to earlier requests are ignored.
     turn_at: Time,
     /// Whether this member has let a rival go first. It does so only once, since the rival may never win.
     has_yielded: bool,
+    /// The first rival that got this member's pre-vote, and when.
+    first_grant: Option<(u64, Time)>,
     /// The highest term that a voter has reported. It is no reason to lose: Raft learns it from the real vote.
     term: u64,
     polls: BTreeMap<u64, Poll>,
@@ -44,6 +47,7 @@ impl Campaign {
             reason,
             turn_at,
             has_yielded: false,
+            first_grant: None,
             term: 0,
             polls: BTreeMap::new(),
             initial_log,
@@ -63,6 +67,21 @@ impl Campaign {
         self.polls.clear();
         self.turn_at = self.turn_at.max(until);
         self.turn_at
+    }
+
+    /// Returns when `suspect`, whose lease has expired, may have this member's pre-vote. The others come first: a
+    /// member that can win elections but cannot lead would otherwise win every one.
+    ///
+    /// A rival that is already under way may lose for its short log. This member's turn then follows that election.
+    pub fn turn_of(&self, suspect: u64, timeouts: Timeouts, failures: u32) -> Time {
+        let rival = self.first_grant.filter(|(rival, _)| *rival != suspect);
+        let others_turn =
+            rival.map_or(self.began_at, |(_, at)| at + timeouts.election(0) + timeouts.election(failures));
+        others_turn + timeouts.first_turn()
+    }
+
+    pub fn record_grant(&mut self, now: Time, rival: u64) {
+        self.first_grant.get_or_insert((rival, now));
     }
 
     /// Lets a rival go first. Of two members that are both polling, only one is preferred by the other.

@@ -218,12 +218,12 @@ impl Machine {
             Role::Following => false,
             Role::Leading(_) => self.has_resigned() || now >= self.expiry(now, view).0,
             Role::Campaigning(campaign) => {
-                // A member that can win elections but cannot lead would otherwise win every one.
                 if self.suspects.contains(&rival)
-                    && now < campaign.began_at + view.without_leader.first_turn()
+                    && now < campaign.turn_of(rival, view.without_leader, self.failures)
                 {
                     return false;
                 }
+                campaign.record_grant(now, rival);
                 let is_preferred = request.last_log > view.last_log || rival < self.member;
                 campaign.yield_to_rival(is_preferred, now + view.without_leader.election(0));
                 true
