@@ -1,20 +1,29 @@
 //! A short run of the simulation: seeds that must pass, and checks of determinism and of the runner.
 
+#[expect(dead_code, reason = "the cluster tests use the rest")]
+#[path = "clusters/simulated.rs"]
+mod simulated;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
+use jepsen_tests::simulation::disk_latency::DiskFault;
 use jepsen_tests::simulation::one::Ending;
 use jepsen_tests::simulation::runner::{Batch, Summary, run};
+use quorate_core::injected_bugs::{InjectedBug, inject};
+use tokio::time::{sleep, timeout};
+
+use self::simulated::{Cluster, write_through};
 
 /// Fixed bugs, each with a simulation seed that triggered it. After a change to the simulation or to the
-/// server's timing, a seed may no longer trigger its bug. `jepsen-tests injected-bugs --bugs NAME --time 8s`
-/// finds a new seed.
-const REGRESSION_SEEDS: &[(&str, u64)] = &[
-    ("forgets_new_leader", 1),
-    ("no_peer_idle_timeout", 5),
-    ("slow_leader_is_kept", 6),
-    ("failed_writes_stay_queued", 37),
-    ("failed_transfer_stalls", 67),
+/// server's timing, a seed may no longer trigger its bug. `jepsen-tests injected-bugs --bugs NAME --time 8s
+/// --ending ENDING` finds a new seed.
+const REGRESSION_SEEDS: &[(&str, Ending, u64)] = &[
+    ("forgets_new_leader", Ending::Healed, 0),
+    ("no_peer_idle_timeout", Ending::Healed, 7),
+    ("slow_leader_is_kept", Ending::Healed, 6),
+    ("failed_writes_stay_queued", Ending::Healed, 29),
+    ("damaged_member_votes", Ending::Damaged, 3),
 ];
 
 /// The seeds of the short run. Together they take under a minute on two busy cores in a debug build.
@@ -75,8 +84,9 @@ fn damaged_members_heal_or_stop_and_lose_no_write() {
 
 #[test]
 fn regression_seeds_pass_and_fail_with_their_bugs() {
-    for (bug, seed) in REGRESSION_SEEDS {
+    for (bug, ending, seed) in REGRESSION_SEEDS {
         let mut batch = batch([*seed], Duration::from_secs(8));
+        batch.ending = Some(*ending);
         assert_passed(&batch, &run(&batch));
         batch.bug = Some(bug);
         let failures = run(&batch).failures;
@@ -85,6 +95,32 @@ fn regression_seeds_pass_and_fail_with_their_bugs() {
             "seed {seed} no longer reaches {bug}: {failures:#?}"
         );
     }
+}
+
+/// Few seeds reach this bug, so its faults are scripted. The other tests simulate in child processes, which the
+/// injection does not affect.
+#[tokio::test(start_paused = true)]
+async fn a_transfer_whose_target_dies_while_the_third_member_lags_stalls_only_with_its_bug() {
+    let commits = async || {
+        let mut cluster = Cluster::start().await;
+        drop(cluster.settle().await);
+        // The target must have all entries, including those that a new cluster writes by itself.
+        sleep(Duration::from_secs(5)).await;
+        let [leader, target, third] = [2, 0, 1].map(|offset| (cluster.leader().node as usize + offset) % 3);
+        cluster.network.cut(cluster.hosts[leader].node, cluster.hosts[third].node);
+        write_through(&cluster.hosts[leader]).await;
+        cluster.hosts[target].set_disk_fault(Some(DiskFault::Stalled));
+        let admin =
+            cluster.hosts[leader].with_components(|member| member.backend.admin.clone()).expect("it runs");
+        admin.transfer(Some(cluster.hosts[target].node)).await.expect_err("the target cannot store its vote");
+        cluster.hosts[target].crash();
+        sleep(Duration::from_secs(10)).await;
+        cluster.network.heal();
+        timeout(Duration::from_secs(60), write_through(&cluster.hosts[third])).await.is_ok()
+    };
+    assert!(commits().await);
+    inject(InjectedBug::FailedTransferStalls);
+    assert!(!commits().await);
 }
 
 #[test]

@@ -390,7 +390,8 @@ impl Machine {
             lease.stalled_since = None;
         }
         let (expiry, reason) = self.expiry(now, view);
-        if now < expiry {
+        let never_ends = is_injected(InjectedBug::FailedTransferStalls) && self.is_campaigning();
+        if now < expiry && !never_ends {
             self.role = Role::Following;
             return expiry;
         }
