@@ -94,7 +94,8 @@ impl Age {
         }
         let (data_mib, idle) =
             (bytes as f64 / f64::from(1 << 20), Duration::from_secs(self.idle_seconds.into()));
-        sleep(idle).await;
+        // The last checkpoint of the load can make the next one a compaction.
+        sleep(2 * idle).await;
         let (io, cpu) = (disk_bytes(pid)?, cpu_micros(&[pid]));
         let sent = data.nodes * value_bytes * (usize::from(self.rounds) + 1);
         println!("  largest directory  {:.0} MiB, {:.1} × the data", peak.get(), peak.get() / data_mib);
