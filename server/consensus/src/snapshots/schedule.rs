@@ -19,7 +19,7 @@ const SLOW_CHECKPOINT: Duration = Duration::from_secs(60);
 const SHORTFALL_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Checkpoints are this many times less frequent during a bulk import of the whole znode tree: their
-/// threshold, [`Checkpoints::log_bytes`], is multiplied by this factor. Frequent checkpoints would slow the
+/// threshold, `Checkpoints::log_bytes`, is multiplied by this factor. Frequent checkpoints would slow the
 /// import down.
 const IMPORT_FACTOR: u64 = 4;
 
