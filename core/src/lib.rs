@@ -6,8 +6,7 @@
 //!
 //! [`state`] applies [`operations`] to the [`tree`], the sessions and the [`watches`], under the rules of
 //! [`access`] and of the [`cluster`]'s version, and stores the result as [`record`]s. The [`registry`] and the
-//! [`ring`], like the [`kv`] store, interpret nodes of the tree. The [`codec`] fits newer types into released
-//! formats.
+//! [`ring`], like the [`kv`] store, interpret nodes of the tree. The [`codec`] has every released encoding.
 
 pub mod access;
 pub mod cluster;
@@ -18,7 +17,6 @@ pub mod id;
 pub mod injected_bugs;
 pub mod kv;
 pub mod operations;
-pub mod record;
 pub mod registry;
 pub mod ring;
 mod sessions;
@@ -28,3 +26,4 @@ pub mod tree;
 pub mod watches;
 
 pub use codec::primitives::DecodeError;
+pub use codec::record;

@@ -1,5 +1,7 @@
-//! Fits the state machine's types into the formats of earlier releases, whose bytes and digests must not change.
+//! Every released encoding of the state machine's types. Their bytes and digests must not change.
 //!
+//! - [`batch`] and `command`: the payload of a log entry;
+//! - [`record`]: the stored state, and the files that carry it;
 //! - [`released`]: the result of a write as it is stored, and as the SDK exports it;
 //! - `reply`: encodes cached replies;
 //! - [`reason`]: what an error says beyond its kind; `error_texts`: the wording of older cluster versions;
@@ -9,8 +11,11 @@
 //! No other module packs data into a field that was meant for something else.
 
 pub(crate) mod attributes;
+pub mod batch;
+mod command;
 pub(crate) mod error_texts;
 pub(crate) mod primitives;
 pub mod reason;
+pub mod record;
 pub mod released;
 pub(crate) mod reply;

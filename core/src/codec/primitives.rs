@@ -26,6 +26,17 @@ impl fmt::Display for DecodeError {
 
 impl std::error::Error for DecodeError {}
 
+/// Decodes a value in postcard, which must take all of `bytes`. `what` names it in the error.
+pub(crate) fn from_postcard<'a, T: serde::Deserialize<'a>>(
+    bytes: &'a [u8],
+    what: &'static str,
+) -> Result<T, DecodeError> {
+    match postcard::take_from_bytes(bytes) {
+        Ok((decoded, [])) => Ok(decoded),
+        _ => Err(DecodeError::new(what)),
+    }
+}
+
 /// A stack buffer of varints, so that several can be appended to the output in one copy.
 pub(crate) struct VarintBuffer<const N: usize> {
     bytes: [u8; N],

@@ -2,12 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::primitives::{put_bytes, put_u64};
+use super::primitives::{DecodeError, VarintBuffer, from_postcard, put_bytes, put_u64};
 use super::released;
 use crate::error::Error;
 use crate::id::Zxid;
 use crate::operations::command::Operation;
 use crate::operations::reply::{WriteReply, WriteResult};
+use crate::tree::znode::Stat;
 
 /// A cached reply, whose encoding is postcard.
 #[derive(Serialize, Deserialize)]
@@ -64,6 +65,30 @@ pub(crate) fn decode(bytes: &[u8]) -> WriteReply {
 pub(crate) fn decode_for(operation: &Operation, bytes: &[u8]) -> WriteReply {
     let StoredReply { zxid, result } = stored(bytes);
     WriteReply { zxid, result: released::unpack(result, operation) }
+}
+
+impl Stat {
+    /// Appends the Stat in postcard encoding.
+    fn encode(&self, out: &mut Vec<u8>) {
+        let mut integers = VarintBuffer::<90>::new();
+        for zxid in [self.czxid, self.mzxid, self.pzxid] {
+            integers.put_u64(zxid.0);
+        }
+        integers.put_i64(self.ctime.0);
+        integers.put_i64(self.mtime.0);
+        for version in [self.version, self.cversion, self.aversion] {
+            integers.put_i64(version.into());
+        }
+        integers.put_u64(self.ephemeral_owner.0);
+        integers.put_i64(self.data_length.into());
+        integers.put_i64(self.num_children.into());
+        out.extend_from_slice(integers.as_slice());
+    }
+}
+
+/// Checks a cached reply that was read from storage.
+pub(crate) fn check(bytes: &[u8]) -> Result<(), DecodeError> {
+    from_postcard::<StoredReply>(bytes, "cached reply of a session").map(drop)
 }
 
 fn stored(bytes: &[u8]) -> StoredReply {

@@ -4,7 +4,6 @@
 //! [`request`]s. Both get a [`reply`]. [`reserve`] decides which commands a leader accepts when it is low on
 //! disk space or memory. Like the other checks, it reads an operation's [`description`], which lists its [`step`]s.
 
-pub mod batch;
 pub mod bulk;
 pub mod command;
 pub mod description;
@@ -12,3 +11,5 @@ pub mod reply;
 pub mod request;
 pub mod reserve;
 pub mod step;
+
+pub use crate::codec::batch;

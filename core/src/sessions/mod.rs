@@ -9,12 +9,10 @@ pub(crate) mod request_table;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::codec::primitives::{DecodeError, Reader, put_bytes, put_u64};
-use crate::codec::reply::results_in;
 use crate::id::{AttachEpoch, MemberId, SessionId, WriteNumber};
-use crate::injected_bugs::{InjectedBug, is_injected};
 use crate::kv::session::KvSession;
-use crate::record::{ELEMENT_REPLY, RecordId, element_hash};
+use crate::record::element_hash;
+use crate::record::session::{reply_element, start_element};
 use crate::tree::node::{Mark, Slot};
 
 /// The maximum number of cached replies per session. Above this limit the oldest replies are dropped, even if
@@ -27,9 +25,6 @@ const REPLY_WEIGHT_MAX: usize = 32 << 20;
 /// The estimated memory in bytes that one operation's result takes in a decoded reply. The reply cache counts
 /// a reply's size as its encoded length plus this amount per result.
 const RESULT_WEIGHT: usize = 128;
-
-/// The size in bytes of the fixed part of a session's record.
-const HEAD_BYTES: usize = 16 + 3 * 8 + 4;
 
 /// All sessions by id.
 pub(crate) type Sessions = BTreeMap<SessionId, Session>;
@@ -103,21 +98,14 @@ impl Session {
     /// Recomputes the session's cached hash, which is part of the replicated state's checksum. Call this
     /// after changing any field other than the cached replies and the ephemeral nodes.
     pub fn rehash(&mut self, id: SessionId, scratch: &mut Vec<u8>) {
-        scratch.clear();
-        RecordId::Session(id).put_prefix(scratch);
-        self.encode_head(scratch);
-        self.encode_kv(scratch);
-        self.head_hash = element_hash(scratch);
+        self.head_hash = self.head_element(id, scratch);
     }
 
     /// Computes the same value as `hash`, but from the session's fields and replies instead of from cached
     /// hashes.
     pub fn recompute_hash(&self, id: SessionId) -> u128 {
         let mut scratch = Vec::new();
-        RecordId::Session(id).put_prefix(&mut scratch);
-        self.encode_head(&mut scratch);
-        self.encode_kv(&mut scratch);
-        let mut hash = element_hash(&scratch);
+        let mut hash = self.head_element(id, &mut scratch);
         for (number, reply) in self.replies_after(WriteNumber(0)) {
             hash = hash.wrapping_add(reply_element(id, number, reply, &mut scratch));
         }
@@ -202,94 +190,19 @@ impl Session {
         self.reply_bytes + self.replies.len() * size_of::<CachedReply>()
     }
 
-    /// Returns an upper bound on the encoded size in bytes.
-    pub fn encoded_length_max(&self) -> usize {
-        let mut kv = Vec::new();
-        self.encode_kv(&mut kv);
-        HEAD_BYTES + 10 + self.reply_bytes + self.replies.len() * 5 + kv.len()
-    }
-
     /// Returns the total size of the cached replies.
     pub fn cached_bytes(&self) -> u64 {
         self.reply_bytes as u64
     }
 
-    /// Appends the value of the session's record.
-    pub fn encode(&self, out: &mut Vec<u8>) {
-        self.encode_head(out);
-        if is_injected(InjectedBug::RepliesNotStored) {
-            return put_u64(out, 0);
-        }
-        put_u64(out, self.replies.len() as u64);
-        for reply in &self.replies {
-            put_bytes(out, &reply.bytes);
-        }
-        self.encode_kv(out);
-    }
-
-    /// Decodes the value of a session's record.
-    pub fn decode(id: SessionId, value: &[u8]) -> Result<Session, DecodeError> {
-        let mut reader = Reader::new(value, "session record");
-        let password = reader.array()?;
-        let member = MemberId(u64::from_le_bytes(reader.array()?));
-        let epoch = AttachEpoch(reader.counter()?);
-        let last_applied = reader.counter()?;
-        let timeout_ms = u32::from_le_bytes(reader.array()?);
-        let count = reader.u64()?;
-        let mut session = Session { epoch, ..Session::new(password, member, timeout_ms) };
-        session.last_applied = WriteNumber(last_applied.checked_sub(count).ok_or(reader.error())?);
-        let mut scratch = Vec::new();
-        for _ in 0..count {
-            let reply = reader.bytes()?;
-            let results = results_in(reply);
-            session.applied(id, results, |out| out.extend_from_slice(reply), &mut scratch);
-        }
-        if !reader.is_empty() {
-            session.kv = Some(postcard::from_bytes(reader.bytes()?).map_err(|_| reader.error())?);
-        }
-        session.rehash(id, &mut scratch);
-        reader.finish()?;
-        Ok(session)
-    }
-
-    fn encode_head(&self, out: &mut Vec<u8>) {
-        let mut head = [0; HEAD_BYTES];
-        head[..16].copy_from_slice(&self.password);
-        head[16..24].copy_from_slice(&self.member.0.to_le_bytes());
-        head[24..32].copy_from_slice(&self.epoch.0.to_le_bytes());
-        head[32..40].copy_from_slice(&self.last_applied.0.to_le_bytes());
-        head[40..].copy_from_slice(&self.timeout_ms.to_le_bytes());
-        out.extend_from_slice(&head);
-    }
-
-    fn encode_kv(&self, out: &mut Vec<u8>) {
-        if let Some(kv) = &self.kv {
-            put_bytes(out, &postcard::to_stdvec(kv).expect("a session is always serializable"));
-        }
+    /// Returns the number of cached replies.
+    pub fn reply_count(&self) -> usize {
+        self.replies.len()
     }
 
     fn reply_first(&self) -> u64 {
         self.last_applied.0 + 1 - self.replies.len() as u64
     }
-}
-
-fn reply_element(id: SessionId, number: WriteNumber, reply: &[u8], scratch: &mut Vec<u8>) -> u128 {
-    start_element(id, number, scratch);
-    scratch.extend_from_slice(reply);
-    element_hash(scratch)
-}
-
-/// Replaces the contents of `scratch` with the prefix under which a cached reply is hashed: a tag byte, the
-/// session id and the write's sequence number. Returns the length of the prefix. The caller then appends the
-/// reply and hashes the buffer.
-fn start_element(id: SessionId, number: WriteNumber, scratch: &mut Vec<u8>) -> usize {
-    let mut head = [0; 17];
-    head[0] = ELEMENT_REPLY;
-    head[1..9].copy_from_slice(&id.0.to_be_bytes());
-    head[9..].copy_from_slice(&number.0.to_be_bytes());
-    scratch.clear();
-    scratch.extend_from_slice(&head);
-    head.len()
 }
 
 #[cfg(test)]

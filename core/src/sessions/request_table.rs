@@ -20,10 +20,9 @@ use sha2::{Digest as _, Sha256};
 
 use crate::access::acl::Identity;
 use crate::codec::primitives::DecodeError;
-use crate::codec::reply::StoredReply;
 use crate::id::Timestamp;
 use crate::operations::command::RequestId;
-use crate::record::{RecordId, element_hash};
+use crate::record::{RecordId, element_hash, request};
 use crate::tree::node::Mark;
 
 /// The estimated overhead of a table entry in bytes. It counts towards the table's size limit, in addition to
@@ -49,8 +48,8 @@ const RESERVE_DIVISOR: u64 = 8;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Owner {
     /// A hash of the client's authenticated identities, or of its IP address if it has not authenticated.
-    principal: u64,
-    address: u64,
+    pub principal: u64,
+    pub address: u64,
 }
 
 impl Owner {
@@ -68,18 +67,6 @@ impl Owner {
         let address = hash(true);
         let is_anonymous = identities.iter().all(|identity| identity.scheme == "ip");
         Owner { principal: if is_anonymous { address } else { hash(false) }, address }
-    }
-
-    /// Appends the encoded owner to `out`. In a stored table entry, the owner follows the reply.
-    pub fn encode(self, out: &mut Vec<u8>) {
-        out.extend(self.principal.to_le_bytes());
-        out.extend(self.address.to_le_bytes());
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Owner> {
-        let (principal, address) = bytes.split_first_chunk::<8>()?;
-        let address = u64::from_le_bytes(address.try_into().ok()?);
-        Some(Owner { principal: u64::from_le_bytes(*principal), address })
     }
 }
 
@@ -230,11 +217,7 @@ impl RequestTable {
 
     /// Decodes an entry that was read from storage, and inserts it under `id`.
     pub fn load(&mut self, id: RequestId, value: &[u8]) -> Result<(), DecodeError> {
-        let malformed = || DecodeError::new("cached reply of a request id");
-        let owner = match postcard::take_from_bytes::<StoredReply>(value).map_err(|_| malformed())? {
-            (_, []) => None,
-            (_, rest) => Some(Owner::decode(rest).ok_or_else(malformed)?),
-        };
+        let owner = request::owner_in(value)?;
         self.insert(id, CachedRequest { reply: value.into(), owner, mark: Mark::Clean });
         Ok(())
     }

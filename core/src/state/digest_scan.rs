@@ -9,8 +9,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::records::encode_node;
 use super::{Digest, State};
+use crate::record::node::encode_node;
 use crate::record::{RecordId, element_hash};
 use crate::tree::node::Slot;
 

@@ -14,13 +14,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::journal::Dirty;
-use super::records::{encode_acl, encode_node, encode_settings};
 use super::{Digest, State};
 use crate::access::acl::AclEntry;
 use crate::access::acl_table::AclId;
 use crate::id::SessionId;
 use crate::injected_bugs::{InjectedBug, is_injected};
 use crate::operations::command::RequestId;
+use crate::record::meta::{encode_acl, encode_settings};
+use crate::record::node::encode_node;
 use crate::record::{RecordId, RecordWrite};
 use crate::tree::node::{Mark, Slot};
 use crate::tree::slab::SlotSet;

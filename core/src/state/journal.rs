@@ -12,20 +12,20 @@ use std::ops::Range;
 use super::digest_scan::DigestScan;
 use super::frozen::Frozen;
 use super::full_view::FullView;
-use super::records::{cluster_element, encode_node, encode_settings};
 use super::{Digest, State};
 use crate::access::acl::AclEntry;
 use crate::access::acl_table::AclId;
 use crate::id::SessionId;
 use crate::injected_bugs::{InjectedBug, is_injected};
 use crate::operations::command::RequestId;
+use crate::record::meta::{acl_parts, cluster_element, encode_settings};
+use crate::record::node::encode_node;
 use crate::record::{ELEMENT_CHANGE, RecordId, element_hash, part_count};
 use crate::sessions::Session;
 use crate::sessions::request_table::{CachedRequest, request_element};
 use crate::tree::node::{DataStorage, INLINE_DATA_MAX, Mark, Slot};
 use crate::tree::slab::SlotSet;
 use crate::watches::change::Change;
-use crate::watches::change_log;
 
 /// Tracks changes to the state, in order to keep the state's checksum (`digest`) current and to know what the
 /// next checkpoint must write. The journal itself is kept only in memory.
@@ -211,7 +211,7 @@ impl State {
         let hash = self.acl_element(id);
         self.journal.subtract(hash);
         let list = self.acls.list(id);
-        let parts = super::records::acl_parts(list);
+        let parts = acl_parts(list);
         self.journal.dirty.acls.entry(id).or_insert(parts);
         if let Some(frozen) = &mut self.journal.frozen {
             frozen.acls.save(id, || Some(list.clone()));
@@ -315,7 +315,7 @@ impl State {
         let scratch = &mut self.journal.scratch;
         scratch.clear();
         scratch.push(ELEMENT_CHANGE);
-        change_log::encode(change, acls, scratch);
+        crate::record::change::encode(change, acls, scratch);
         let hash = element_hash(scratch);
         let weighed = acls.map(|acl| (acl, self.acls.weight(acl)));
         self.changes.append(&scratch[1..], hash, change.position, weighed);

@@ -6,22 +6,20 @@
 
 use bytes::Bytes;
 
-use super::records::RECORDS_VERSION;
 use super::{CONFIG, QUOTA, State, ZOOKEEPER};
-use crate::access::acl::AclEntry;
 use crate::access::acl_table::ID_LOADED_MAX;
 use crate::cluster::ClusterRecord;
-use crate::codec::primitives::{DecodeError, Reader};
-use crate::tree::path::CONFIG_PATH;
-use crate::watches::change_log::ChangeLog;
-
-use crate::codec::reply::StoredReply;
-use crate::id::{Position, SessionId, Timestamp, Zxid};
+use crate::codec::primitives::DecodeError;
+use crate::codec::reply;
+use crate::id::SessionId;
+use crate::record::meta::{Meta, decode_acl, decode_settings};
 use crate::record::{ELEMENT_CHANGE, PART_BYTES, RecordId, element_hash};
 use crate::sessions::Session;
 use crate::sessions::request_table::RequestTable;
 use crate::tree::ROOT;
 use crate::tree::node::{Kind, Slot};
+use crate::tree::path::CONFIG_PATH;
+use crate::watches::change_log::ChangeLog;
 
 /// Why records could not be loaded as a state.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -181,11 +179,11 @@ impl StateLoader {
             RecordId::Meta => self.accept_meta(&value),
             RecordId::Settings => {
                 self.has_settings = true;
-                self.state.settings = from_postcard(&value, "settings record")?;
+                self.state.settings = decode_settings(&value)?;
                 Ok(())
             }
             RecordId::Acl(acl) => {
-                let list: Vec<AclEntry> = from_postcard(&value, "ACL record")?;
+                let list = decode_acl(&value)?;
                 if acl > ID_LOADED_MAX || !self.state.acls.load(acl, list) {
                     return Err(LoadError::Inconsistent("an ACL is stored twice, or its id is out of range"));
                 }
@@ -200,7 +198,7 @@ impl StateLoader {
             RecordId::Session(id) => {
                 let session = Session::decode(id, &value)?;
                 for (_, reply) in session.replies_after(crate::id::WriteNumber(0)) {
-                    from_postcard::<StoredReply>(reply, "cached reply of a session")?;
+                    reply::check(reply)?;
                 }
                 self.state.sessions.insert(id, session);
                 Ok(())
@@ -215,19 +213,13 @@ impl StateLoader {
     }
 
     fn accept_meta(&mut self, value: &[u8]) -> Result<(), LoadError> {
-        let mut reader = Reader::new(value, "meta record");
-        if reader.u8()? != RECORDS_VERSION {
-            return Err(LoadError::Inconsistent("unsupported record format version"));
-        }
+        let meta =
+            Meta::decode(value)?.ok_or(LoadError::Inconsistent("unsupported record format version"))?;
         let state = &mut self.state;
-        state.zxid = Zxid(reader.counter()?);
-        state.time = Timestamp(i64::from_le_bytes(reader.array()?));
-        state.session_last = reader.counter()?;
-        state.requests = RequestTable::with_floor(Timestamp(i64::from_le_bytes(reader.array()?)));
-        self.blocks_end = reader.counter()?;
-        let floor = Position { zxid: Zxid(reader.counter()?), ordinal: u32::from_le_bytes(reader.array()?) };
-        state.changes = ChangeLog::starting_at(self.blocks_end, floor);
-        reader.finish()?;
+        (state.zxid, state.time, state.session_last) = (meta.zxid, meta.time, meta.session_last);
+        state.requests = RequestTable::with_floor(meta.requests_floor);
+        state.changes = ChangeLog::starting_at(meta.blocks_end, meta.changes_floor);
+        self.blocks_end = meta.blocks_end;
         self.has_meta = true;
         Ok(())
     }
@@ -263,12 +255,5 @@ impl StateLoader {
             acls.contains(acl).then(|| acls.weight(acl))
         })?;
         Ok(())
-    }
-}
-
-fn from_postcard<'a, T: serde::Deserialize<'a>>(value: &'a [u8], what: &'static str) -> Result<T, LoadError> {
-    match postcard::take_from_bytes(value) {
-        Ok((decoded, [])) => Ok(decoded),
-        _ => Err(DecodeError::new(what).into()),
     }
 }

@@ -1,94 +1,18 @@
-//! Encodes the replicated state as the key-value records in which it is stored (docs/formats.md, "Records").
+//! Lists the replicated state as the [records](crate::record) in which it is stored, and sums their digest.
 
 use bytes::Bytes;
 
 use super::{Digest, State};
-use crate::access::acl::AclEntry;
-use crate::cluster::settings::Settings;
-use crate::record::{ELEMENT_CHANGE, Record, RecordId, element_hash, part_count};
+use crate::record::meta::{Meta, cluster_element, encode_acl, encode_settings};
+use crate::record::node::encode_node;
+use crate::record::{ELEMENT_CHANGE, Record, RecordId, element_hash};
 use crate::sessions::request_table::request_element;
-use crate::tree::Tree;
-use crate::tree::node::{DataStorage, NODE_HEAD_BYTES, Slot};
+use crate::tree::node::Slot;
 
-/// The version of the record format, stored as the first byte of the meta record.
-pub(super) const RECORDS_VERSION: u8 = 1;
-
-const META_BYTES: usize = 1 + 6 * 8 + 4;
 /// The estimated stored size of a node, with its key and framing but without its name and data.
 const NODE_BYTES: u64 = 100;
 /// The estimated stored size of a session without its cached replies.
 const SESSION_BYTES: u64 = 256;
-
-/// Encodes the node in `slot` as the value of its storage record, and appends it to `out`. Returns false,
-/// appending nothing, if the slot is vacant.
-///
-/// The fields have fixed widths, which are faster to encode than varints. Speed matters because every write
-/// encodes nodes several times to update the state's checksum.
-pub(super) fn encode_node(tree: &Tree, slot: Slot, out: &mut Vec<u8>) -> bool {
-    let Some(node) = tree.get(slot) else { return false };
-    let (kind, extra) = node.kind_fields();
-    let mut head = [0; NODE_HEAD_BYTES];
-    let mut fields = FieldWriter { head: &mut head, at: 0 };
-    fields.put(node.parent.to_le_bytes());
-    fields.put(node.acl.to_le_bytes());
-    fields.put(node.czxid.0.to_le_bytes());
-    fields.put(node.mzxid.0.to_le_bytes());
-    fields.put(node.pzxid.0.to_le_bytes());
-    fields.put(node.ctime.0.to_le_bytes());
-    fields.put(node.mtime.0.to_le_bytes());
-    fields.put(extra.to_le_bytes());
-    fields.put(node.version.to_le_bytes());
-    fields.put(node.aversion.to_le_bytes());
-    fields.put(node.creates.to_le_bytes());
-    fields.put([kind, node.data_storage() as u8]);
-    fields.put(node.name_length().to_le_bytes());
-    out.extend_from_slice(&head);
-    out.extend_from_slice(node.text());
-    if let Some(large) = tree.large(slot).filter(|_| node.data_storage() == DataStorage::Large) {
-        out.extend_from_slice(&(large.data.len() as u64).to_le_bytes());
-        out.extend_from_slice(&large.hash.to_le_bytes());
-    }
-    true
-}
-
-/// Writes consecutive fields into the fixed-size part of a record.
-struct FieldWriter<'a> {
-    head: &'a mut [u8],
-    at: usize,
-}
-
-impl FieldWriter<'_> {
-    #[inline(always)]
-    fn put<const N: usize>(&mut self, field: [u8; N]) {
-        self.head[self.at..self.at + N].copy_from_slice(&field);
-        self.at += N;
-    }
-}
-
-/// Appends the value of the settings record.
-pub(super) fn encode_settings(settings: &Settings, out: &mut Vec<u8>) {
-    out.extend(postcard::to_stdvec(settings).expect("settings are always serializable"));
-}
-
-/// Hashes the storage record that holds the cluster's metadata, given its encoded `value`. The state digest
-/// (a checksum of the replicated state) is the sum of such hashes.
-pub(super) fn cluster_element(value: &[u8]) -> u128 {
-    let mut element = Vec::with_capacity(1 + value.len());
-    RecordId::Cluster.put_prefix(&mut element);
-    element.extend_from_slice(value);
-    element_hash(&element)
-}
-
-/// Returns the value of an ACL's record.
-pub(super) fn encode_acl(list: &[AclEntry]) -> Vec<u8> {
-    postcard::to_stdvec(list).expect("an ACL is always serializable")
-}
-
-/// Returns the number of key-value pairs that store this ACL. Storage splits large values into 32 KiB parts,
-/// each with its own key.
-pub(super) fn acl_parts(list: &[AclEntry]) -> u16 {
-    part_count(encode_acl(list).len())
-}
 
 impl State {
     /// Returns all records, sorted by key. Equal states produce identical bytes.
@@ -197,17 +121,15 @@ impl State {
     /// Appends the value of the meta record to `out`. This storage record holds the format version and the
     /// state's counters, such as the last zxid and the last session id.
     pub(super) fn encode_meta(&self, out: &mut Vec<u8>) {
-        let mut head = [0; META_BYTES];
-        let mut fields = FieldWriter { head: &mut head, at: 0 };
-        fields.put([RECORDS_VERSION]);
-        fields.put(self.zxid.0.to_le_bytes());
-        fields.put(self.time.0.to_le_bytes());
-        fields.put(self.session_last.to_le_bytes());
-        fields.put(self.requests.floor.0.to_le_bytes());
-        fields.put(self.changes.numbers().end.to_le_bytes());
-        fields.put(self.changes.floor.zxid.0.to_le_bytes());
-        fields.put(self.changes.floor.ordinal.to_le_bytes());
-        out.extend_from_slice(&head);
+        let meta = Meta {
+            zxid: self.zxid,
+            time: self.time,
+            session_last: self.session_last,
+            requests_floor: self.requests.floor,
+            blocks_end: self.changes.numbers().end,
+            changes_floor: self.changes.floor,
+        };
+        meta.encode(out);
     }
 
     /// Hashes the storage record of the ACL `id`. The state digest (a checksum of the replicated state) is

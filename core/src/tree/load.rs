@@ -4,10 +4,10 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::index::NameIndex;
-use super::node::{DataStorage, INLINE_DATA_MAX, Kind, NO_SLOT, Slot};
+use super::node::{DataStorage, Kind, NO_SLOT, Slot};
 use super::{Large, ROOT, Tree};
-use crate::codec::primitives::{DecodeError, Reader};
-use crate::id::{SessionId, Timestamp, Zxid};
+use crate::codec::primitives::DecodeError;
+use crate::record::node::{NodeRecord, StoredData, decode_node};
 
 /// The highest slot accepted when loading. Linking the nodes iterates over every slot up to the highest one
 /// in use, so a corrupt slot number could otherwise make loading very slow.
@@ -20,65 +20,38 @@ impl Tree {
     /// The caller later links the node to its parent with `link_all`. Large data has a record of its own,
     /// which the caller passes to `load_data`.
     pub fn load_node(&mut self, slot: Slot, value: &[u8]) -> Result<u32, DecodeError> {
-        let mut reader = Reader::new(value, "node record");
-        let parent = u32::from_le_bytes(reader.array()?);
-        let acl = u32::from_le_bytes(reader.array()?);
-        let mut long = || reader.array().map(u64::from_le_bytes);
-        let (czxid, mzxid, pzxid) = (Zxid(long()?), Zxid(long()?), Zxid(long()?));
-        let (ctime, mtime) = (Timestamp(long()? as i64), Timestamp(long()? as i64));
-        let extra = long()?;
-        let mut int = || reader.array().map(i32::from_le_bytes);
-        let (version, aversion, creates) = (int()?, int()?, int()?);
-        let [kind, storage] = reader.array()?;
-        let name_length = u16::from_le_bytes(reader.array()?);
-        let name = reader.take(name_length.into())?;
-        let name = std::str::from_utf8(name).map_err(|_| reader.error())?;
+        let NodeRecord { parent, acl, zxids, times, counters, kind, name, data } = decode_node(value)?;
         let is_name =
             !name.is_empty() && !name.contains('/') && name.len() < crate::tree::path::PATH_BYTES_MAX;
-        if slot > SLOT_LOADED_MAX || is_name == (slot == ROOT) || (parent == NO_SLOT) != (slot == ROOT) {
-            return Err(reader.error());
-        }
-        let kind = match (kind, extra) {
-            (0, 0) => Kind::Persistent,
-            (1, owner) => Kind::Ephemeral(SessionId(owner)),
-            (2, 0) => Kind::Container,
-            (3, ttl_ms) => Kind::Ttl(ttl_ms as i64),
-            _ => return Err(reader.error()),
-        };
-        if !self.slab.take(slot) {
-            return Err(reader.error());
+        if slot > SLOT_LOADED_MAX
+            || is_name == (slot == ROOT)
+            || (parent == NO_SLOT) != (slot == ROOT)
+            || !self.slab.take(slot)
+        {
+            return Err(DecodeError::new("node record"));
         }
         let node = &mut self.slab[slot];
         node.occupy(name, kind);
         (node.parent, node.acl) = (parent, acl);
-        (node.czxid, node.mzxid, node.pzxid) = (czxid, mzxid, pzxid);
-        (node.ctime, node.mtime) = (ctime, mtime);
-        (node.version, node.aversion, node.creates) = (version, aversion, creates);
-        match storage {
-            0 => {}
-            1 => {
-                let data = reader.take(reader.rest().len())?;
-                if data.len() > INLINE_DATA_MAX {
-                    return Err(reader.error());
-                }
+        [node.czxid, node.mzxid, node.pzxid] = zxids;
+        [node.ctime, node.mtime] = times;
+        [node.version, node.aversion, node.creates] = counters;
+        match data {
+            StoredData::Null => {}
+            StoredData::Inline(data) => {
                 node.put_inline(data);
                 self.data_bytes += data.len() as u64;
             }
-            2 => {
-                let length = u64::from_le_bytes(reader.array()?);
-                let hash = u128::from_le_bytes(reader.array()?);
-                let length = usize::try_from(length).map_err(|_| reader.error())?;
+            StoredData::Large { length, hash } => {
                 node.clear_inline(DataStorage::Large);
                 self.large_expected.insert(slot, (length, hash));
             }
-            _ => return Err(reader.error()),
         }
         if matches!(kind, Kind::Container | Kind::Ttl(_)) {
             self.expirable.insert(slot);
         }
         self.reindex(slot);
         self.count += 1;
-        reader.finish()?;
         Ok(acl)
     }
 

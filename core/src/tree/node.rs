@@ -16,9 +16,6 @@ pub(crate) const NO_SLOT: Slot = u32::MAX;
 /// copying.
 pub(crate) const INLINE_DATA_MAX: usize = 1024;
 
-/// The size in bytes of the fixed-length fields at the start of a node's on-disk record.
-pub(crate) const NODE_HEAD_BYTES: usize = 2 * 4 + 6 * 8 + 3 * 4 + 2 + 2;
-
 /// Whether a storage record is dirty, which means that a checkpoint must write it to disk.
 ///
 /// Modified records are marked `Even` until the next checkpoint starts, then `Odd` until the following one

@@ -2,7 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::codec::primitives::VarintBuffer;
 use crate::id::{SessionId, Timestamp, Zxid};
 
 /// The kind of node to create, and whether its name gets a sequence number.
@@ -83,23 +82,4 @@ pub struct Stat {
     pub data_length: i32,
     /// The current number of children.
     pub num_children: i32,
-}
-
-impl Stat {
-    /// Appends the Stat in postcard encoding.
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        let mut integers = VarintBuffer::<90>::new();
-        for zxid in [self.czxid, self.mzxid, self.pzxid] {
-            integers.put_u64(zxid.0);
-        }
-        integers.put_i64(self.ctime.0);
-        integers.put_i64(self.mtime.0);
-        for version in [self.version, self.cversion, self.aversion] {
-            integers.put_i64(version.into());
-        }
-        integers.put_u64(self.ephemeral_owner.0);
-        integers.put_i64(self.data_length.into());
-        integers.put_i64(self.num_children.into());
-        out.extend_from_slice(integers.as_slice());
-    }
 }

@@ -4,7 +4,13 @@
 //! A record holds, for example, one znode, one session, or a batch of recent znode changes. A value above 32
 //! KiB is split into parts, each with its own key, so that no stored value is large.
 
+pub(crate) mod change;
+mod cluster;
 pub mod file;
+pub(crate) mod meta;
+pub(crate) mod node;
+pub(crate) mod request;
+pub(crate) mod session;
 pub mod snapshot_summary;
 
 use bytes::Bytes;
@@ -137,6 +143,20 @@ impl RecordId {
             let end = value.len().min(start + PART_BYTES);
             Record { key, value: value.slice(start..end) }
         })
+    }
+}
+
+/// Writes consecutive fields into the fixed-size part of a record.
+struct FieldWriter<'a> {
+    head: &'a mut [u8],
+    at: usize,
+}
+
+impl FieldWriter<'_> {
+    #[inline(always)]
+    fn put<const N: usize>(&mut self, field: [u8; N]) {
+        self.head[self.at..self.at + N].copy_from_slice(&field);
+        self.at += N;
     }
 }
 
