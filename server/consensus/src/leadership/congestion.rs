@@ -10,12 +10,10 @@ use futures_util::future::join_all;
 use quorate_transport::peer::StreamKind;
 use tokio::time::{Instant, timeout};
 
-use super::timeouts::RESPONSE_WAIT_MAX;
+use super::timeouts::{RESPONSE_WAIT_MAX, SPEEDUP_MIN};
 use crate::peers::Peers;
 use crate::peers::messages::{PeerRequest, PeerResponse};
 
-/// Another voter must be this many times as fast.
-const SPEEDUP_MIN: u64 = 4;
 /// The sizes of the test messages. They grow, so that a slow link fails the test before it is flooded.
 const TEST_BYTES: [usize; 3] = [12 << 10, 48 << 10, 192 << 10];
 /// A leader that sends more bytes per second is kept. The test messages are too small for a comparison with it.
@@ -61,7 +59,7 @@ impl Congestion {
         let Some(&rival) = others.intersection(&responding).max_by_key(|voter| matched(**voter)) else {
             return false;
         };
-        let response = peers.call(rival, &PeerRequest::Bandwidth(SPEEDUP_MIN * rate), limit).await;
+        let response = peers.call(rival, &PeerRequest::Bandwidth(u64::from(SPEEDUP_MIN) * rate), limit).await;
         matches!(response, Ok(PeerResponse::Confirmed(true)))
     }
 }

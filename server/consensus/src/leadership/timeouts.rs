@@ -14,6 +14,8 @@ pub(crate) const RESPONSE_WAIT_MAX: Duration = Duration::from_secs(16);
 pub(crate) const MEASURING_INTERVAL: Duration = Duration::from_secs(2);
 /// A leader with a longer round trip endangers sessions of the default timeout.
 pub(crate) const ROUND_TRIP_SLOW: Duration = Duration::from_millis(500);
+/// A slow leader is replaced only by a voter that is this many times as fast, in round trip or in bandwidth.
+pub(super) const SPEEDUP_MIN: u32 = 4;
 /// The assumed round trip to a peer that has not responded yet.
 pub(super) const ROUND_TRIP_UNMEASURED: Duration = Duration::from_millis(150);
 /// A sync time counts up to this limit where a failing disk would otherwise delay the detection of a failure.

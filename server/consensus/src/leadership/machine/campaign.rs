@@ -72,7 +72,7 @@ impl Campaign {
     /// Returns when `suspect`, whose lease has expired, may have this member's pre-vote. The others come first: a
     /// member that can win elections but cannot lead would otherwise win every one.
     ///
-    /// A rival that is already under way may lose for its short log. This member's turn then follows that election.
+    /// A rival that has a pre-vote already may lose for its short log. This member's turn then follows that election.
     pub fn turn_of(&self, suspect: u64, timeouts: Timeouts, failures: u32) -> Time {
         let rival = self.first_grant.filter(|(rival, _)| *rival != suspect);
         let others_turn =

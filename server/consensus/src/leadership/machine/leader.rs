@@ -10,10 +10,7 @@ use quorate_core::injected_bugs::{InjectedBug, is_injected};
 
 use super::types::{LeaderStatus, Time, View};
 use crate::leadership::Reason;
-use crate::leadership::timeouts::{MEASURING_INTERVAL, ROUND_TRIP_SLOW};
-
-/// A successor's round trip to its quorum must be this many times shorter than the leader's.
-const SPEEDUP_MIN: u32 = 4;
+use crate::leadership::timeouts::{MEASURING_INTERVAL, ROUND_TRIP_SLOW, SPEEDUP_MIN};
 
 /// The state of a member while it leads.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

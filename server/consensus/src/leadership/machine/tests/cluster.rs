@@ -1,6 +1,6 @@
 //! Three state machines, with just enough of Raft and of a network to connect them.
 //!
-//! Heartbeats arrive at once, and stand for replication and read index rounds too. The messages of elections and
+//! Heartbeats arrive at once, and model replication and read index rounds too. The messages of elections and
 //! transfers stay in flight until a test delivers them.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -331,7 +331,7 @@ impl Cluster {
         !self.faults.contains(&Fault::Down(id))
     }
 
-    fn view(&self, id: u64) -> View {
+    pub fn view(&self, id: u64) -> View {
         View {
             last_log: self.members[&id].log,
             voters: Voters(vec![self.voters.clone()]),

@@ -3,3 +3,4 @@
 mod cluster;
 mod model;
 mod scenarios;
+mod turns;
