@@ -152,7 +152,7 @@ fn a_report_delayed_by_a_partition_does_not_replace_a_newer_one() -> Result<(), 
     })
 }
 
-fn copy_directory(from: &Path, to: &Path) {
+pub fn copy_directory(from: &Path, to: &Path) {
     let status = std::process::Command::new("cp").arg("-aT").args([from, to]).status();
     assert!(status.expect("cp starts").success());
 }

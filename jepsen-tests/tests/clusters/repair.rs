@@ -6,15 +6,17 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use jepsen_tests::cluster::admin::{http_get, metric, status};
-use jepsen_tests::cluster::{Binaries, Cluster, Options};
+use jepsen_tests::cluster::{Binaries, Build, Cluster, Options, Release};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
 use tokio::time::{sleep, timeout};
 
+use crate::fencing::copy_directory;
+
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SEGMENT: &str = "log/log-0000000000000001.seg";
 
-async fn wait_until(what: &str, mut is_done: impl AsyncFnMut() -> bool) {
+pub async fn wait_until(what: &str, mut is_done: impl AsyncFnMut() -> bool) {
     let done = async {
         while !is_done().await {
             sleep(Duration::from_millis(50)).await;
@@ -108,6 +110,47 @@ fn a_member_with_a_shortened_log_waits_for_the_one_that_has_its_writes() -> Resu
         assert!(output(&cluster, &["cluster", "check"]).await.contains("member 3 needed a repair"));
         cluster.kill(1)?;
         assert!(output(&cluster, &["ls", "/"]).await.contains("acknowledged"), "member 3 votes again");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_member_whose_intact_log_lacks_acknowledged_entries_is_repaired() -> Result<(), Failure> {
+    run_local(async {
+        let mut cluster = start(Options::members(3)).await?;
+        output(&cluster, &["cluster", "transfer", "1"]).await;
+        cluster.wait_digests_agree(TIMEOUT).await?;
+        let (data, copy) = (cluster.member(3).data_dir.clone(), cluster.base_dir().join("copy"));
+        cluster.pause(3)?;
+        copy_directory(&data, &copy);
+        cluster.resume(3)?;
+        output(&cluster, &["create", "/acknowledged"]).await;
+        cluster.wait_digests_agree(TIMEOUT).await?;
+        cluster.kill(3)?;
+        fs::remove_dir_all(&data)?;
+        fs::rename(&copy, &data)?;
+        cluster.restart(3).await?;
+        cluster.wait_digests_agree(TIMEOUT).await?;
+        assert!(output(&cluster, &["cluster", "check"]).await.contains("older copy of its disk"));
+        cluster.kill(1)?;
+        assert!(output(&cluster, &["ls", "/"]).await.contains("acknowledged"), "member 3 votes again");
+        Ok(())
+    })
+}
+
+#[test]
+#[ignore = "needs the released binaries in QUORATE_RELEASED"]
+fn the_last_release_refuses_a_directory_that_is_under_repair() -> Result<(), Failure> {
+    run_local(async {
+        let mut cluster = start(Options::members(3)).await?;
+        cluster.ids().into_iter().try_for_each(|id| cluster.kill(id))?;
+        corrupt(&file(&cluster, 3, SEGMENT))?;
+        cluster.launch(3)?;
+        wait_until("the log is set aside", async || file(&cluster, 3, "log/damaged-1").exists()).await;
+        cluster.kill(3)?;
+        cluster.install(3, Build::Released(Release::selected()));
+        let refusal = refusal(&mut cluster, 3).await?;
+        assert!(refusal.contains("founding"), "{refusal}");
         Ok(())
     })
 }

@@ -31,6 +31,8 @@ pub struct Metrics {
     pub commands_proposed: IntCounter,
     /// How often this member has found damaged files.
     pub repairs: IntCounter,
+    /// How many snapshots this member has received from a leader and installed.
+    pub snapshots_installed: IntCounter,
     /// Requests by frontend, method and outcome.
     pub requests: IntCounterVec,
     /// Sessions that this member expired while it was the leader, because their heartbeats stopped.
@@ -144,6 +146,10 @@ impl Metrics {
             repairs: register(
                 &registry,
                 IntCounter::new("quorate_repairs_total", "Repairs of this member's damaged files."),
+            ),
+            snapshots_installed: register(
+                &registry,
+                IntCounter::new("quorate_snapshots_installed_total", "Snapshots installed from a leader."),
             ),
             commands_proposed: register(
                 &registry,

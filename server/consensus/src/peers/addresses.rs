@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use quorate_core::text::HostPort;
 use quorate_storage::types::MemberAddress;
 
 use super::Peers;
@@ -98,6 +99,5 @@ impl Peers {
 
 /// Returns whether the host in `host:port` is an IP address.
 fn is_ip_address(address: &str) -> bool {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>().is_ok()
+    HostPort::with_optional_port(address).bare_host().parse::<IpAddr>().is_ok()
 }

@@ -113,6 +113,13 @@ pub enum PeerRequest {
     LogEnd,
     /// Asks a voter whether it could lead, and send this many bytes per second to a quorum. Returns `Confirmed`.
     Bandwidth(u64),
+    /// Notifies a follower that it lacks an entry that it has acknowledged. Returns `Done` if it repairs itself.
+    EntryLost {
+        /// The leader's vote.
+        vote: Vote,
+        /// The entry's index.
+        index: u64,
+    },
 }
 
 /// The response to a [`PeerRequest`].

@@ -19,27 +19,33 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, v2::RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendResult, SnapshotResponse, StreamAppendResult, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, StreamAppendError, StreamAppendResult,
+    VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, OptionalSend};
+use quorate_runtime::log_throttle::LogThrottle;
 use quorate_storage::types::{MemberAddress, TypeConfig, Vote};
 use quorate_transport::peer::{Inbound, PeerError, PeerTransport, StreamKind};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::leadership::elector::Elector;
 use crate::leadership::machine::Machine;
 use crate::leadership::timeouts::{RESPONSE_WAIT_MAX, Timeouts};
 use crate::leadership::timing::TimingModel;
 use crate::peers::messages::{
-    Envelope, Extension, PeerRequest, PeerResponse, SnapshotOffer, decode, decode_extended, encode,
+    Envelope, Extension, PeerRequest, PeerResponse, SnapshotOffer, decode, decode_extended, encode, rejected,
 };
 use crate::peers::raft_messages::{self, Hint, join_hint};
 use crate::peers::table::PeerTable;
-use crate::repair::reverts::Reverts;
-use crate::snapshots::{SnapshotHandle, Snapshots};
+use crate::repair::reverts::{Conflict, Reverts, Verdict};
+use crate::snapshots::{Chunks, SnapshotHandle, Snapshots};
 
 /// A larger append needs a stream, because a call does not report its progress.
 const CALL_BYTES_MAX: usize = 8 << 10;
+/// After a failed snapshot, the leader waits this many times as long as it took to build the file. A peer that can
+/// never install one thus costs a bounded share of the leader's disk time.
+const RETRY_FACTOR: u32 = 4;
 
 /// Makes a [`PeerNetwork`] for each peer.
 #[derive(Clone)]
@@ -58,7 +64,7 @@ pub(crate) struct PeerNetworkFactory {
     pub timing: Arc<TimingModel>,
     /// Blocks outgoing Raft messages while this member is suspended, so that the others elect a new leader.
     pub elector: Arc<Elector>,
-    /// Prepares Raft for the conflicts of a member under repair.
+    /// Checks each conflict before Raft sees it.
     pub reverts: Reverts,
     /// The highest index from which damage has kept entries from being replicated.
     pub unreadable_from: watch::Receiver<Option<u64>>,
@@ -69,6 +75,7 @@ pub(crate) struct PeerNetwork {
     shared: PeerNetworkFactory,
     envelope: Envelope,
     stored_address: String,
+    losses: LogThrottle,
 }
 
 impl RaftNetworkFactory<TypeConfig> for PeerNetworkFactory {
@@ -76,7 +83,12 @@ impl RaftNetworkFactory<TypeConfig> for PeerNetworkFactory {
 
     async fn new_client(&mut self, target: u64, node: &MemberAddress) -> PeerNetwork {
         let envelope = Envelope { cluster: self.cluster, from: self.member, to: target };
-        PeerNetwork { shared: self.clone(), envelope, stored_address: node.peer.clone() }
+        PeerNetwork {
+            shared: self.clone(),
+            envelope,
+            stored_address: node.peer.clone(),
+            losses: LogThrottle::default(),
+        }
     }
 }
 
@@ -101,15 +113,61 @@ impl PeerNetwork {
         result: StreamAppendResult<TypeConfig>,
         hint: Option<Hint>,
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
-        if hint.as_ref().is_some_and(|hint| hint.is_repairing) {
+        if let Err(StreamAppendError::Conflict(missing)) = result {
+            let is_repairing = hint.as_ref().is_some_and(|hint| hint.is_repairing);
+            let conflict = Conflict { member: self.envelope.to, index: missing.index, is_repairing };
             // Raft may be waiting for this task to end.
-            let allowed =
-                tokio::time::timeout(self.timeouts().request(), self.shared.reverts.allow(self.envelope.to));
-            if Box::pin(allowed).await != Ok(true) {
-                return Err(unreachable(PeerError::rejected("the member under repair has another leader")));
+            let verdict =
+                tokio::time::timeout(self.timeouts().request(), self.shared.reverts.check(conflict));
+            match Box::pin(verdict).await.ok().flatten() {
+                Some(Verdict::Pass) => {}
+                Some(Verdict::EntriesLost(vote)) => {
+                    return Err(Box::pin(self.report_loss(vote, missing.index)).await);
+                }
+                None => return Err(unreachable(PeerError::rejected("the follower has another leader"))),
             }
         }
         Ok(join_hint(result, hint))
+    }
+
+    /// Notifies the peer that it lacks an entry that it has acknowledged, so that it repairs itself.
+    async fn report_loss(&self, vote: Vote, index: u64) -> RPCError<TypeConfig> {
+        let request = encode(&self.envelope, &PeerRequest::EntryLost { vote, index });
+        if let Err(error) = self.call(request, self.timeouts().request()).await
+            && self.losses.admit()
+        {
+            tracing::warn!(
+                %error,
+                peer = self.envelope.to,
+                index,
+                "a member lacks a log entry that it has acknowledged, and has not begun a repair; replace it with \
+                 `quorate cluster replace`"
+            );
+        }
+        unreachable(PeerError::rejected("the follower has lost entries"))
+    }
+
+    /// Streams a snapshot to the peer, and returns the peer's vote once it has installed the snapshot.
+    async fn send_snapshot(&self, offer: SnapshotOffer, chunks: Chunks) -> Result<Vote, PeerError> {
+        let (address, transport) = (self.address().await?, &self.shared.transport);
+        let offer = encode(&self.envelope, &offer);
+        // A read error truncates the stream. The receiver then finds no footer and rejects the snapshot.
+        let chunks = chunks.scan((), |(), chunk| std::future::ready(chunk.ok()));
+        let chunks_sent = Arc::new(AtomicU64::new(0));
+        let counter = chunks_sent.clone();
+        let chunks = chunks.inspect(move |_| _ = counter.fetch_add(1, Ordering::Relaxed));
+        let outbound = Box::pin(futures_util::stream::once(async move { offer }).chain(chunks));
+        let mut inbound = transport
+            .stream(&address, StreamKind::Snapshot, outbound, self.timeouts().quorum_round())
+            .await?;
+        // Older releases do not acknowledge bytes, so chunks that the transport has taken also count as progress.
+        let position = || {
+            let acknowledged = transport.progress(&address, StreamKind::Snapshot).acknowledged;
+            Some(acknowledged + chunks_sent.load(Ordering::Relaxed))
+        };
+        let response = next_response(&mut inbound, self.timeouts().snapshot(), position).await;
+        let ended = || PeerError::Unreachable("snapshot stream ended without a response".into());
+        decode(&response.ok_or_else(ended)??).map(|(_, vote)| vote)
     }
 
     async fn call(
@@ -256,50 +314,42 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         vote: Vote,
         snapshot: openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotHandle>,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        drop(snapshot); // openraft's handle holds no data; the latest checkpoint is sent, which may be newer
+        // The latest checkpoint is sent, which may be newer. Raft still resumes after the one that it has named.
+        let index = snapshot.meta.last_log_id.map_or(0, |log_id| log_id.index);
+        let transfer = self.shared.snapshots.retain_log(self.envelope.to, index);
         let send = async {
-            let address = self.address().await?;
-            let opened = self.shared.snapshots.open_for_peer(self.envelope.to).await;
-            let (meta, chunks, transfer) = opened.map_err(PeerError::rejected)?;
-            let offer = encode(&self.envelope, &SnapshotOffer { vote, meta });
-            // A read error truncates the stream. The receiver then finds no footer and rejects the snapshot.
-            let chunks = chunks.scan((), |(), chunk| std::future::ready(chunk.ok()));
-            let chunks_sent = Arc::new(AtomicU64::new(0));
-            let counter = chunks_sent.clone();
-            let chunks = chunks.inspect(move |_| _ = counter.fetch_add(1, Ordering::Relaxed));
-            let outbound = futures_util::stream::once(async move { offer }).chain(chunks);
-            let mut inbound = self
-                .shared
-                .transport
-                .stream(&address, StreamKind::Snapshot, Box::pin(outbound), self.timeouts().quorum_round())
-                .await?;
-            // Older releases do not acknowledge bytes, so chunks that the transport has taken also count as
-            // progress.
-            let position = || {
-                let acknowledged =
-                    self.shared.transport.progress(&address, StreamKind::Snapshot).acknowledged;
-                Some(acknowledged + chunks_sent.load(Ordering::Relaxed))
+            // Building the file reads and writes the whole checkpoint, so first see that the peer responds.
+            let heartbeat =
+                AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+            if let Err(AppendError::HigherVote(vote)) = self.append_entries(heartbeat, option).await? {
+                return Ok(SnapshotResponse::new(vote));
+            }
+            let began = Instant::now();
+            let opened = self.shared.snapshots.open_for_peer().await.map_err(rejected);
+            let pause = RETRY_FACTOR * began.elapsed();
+            let sent = match opened {
+                Ok((meta, chunks)) => self.send_snapshot(SnapshotOffer { vote, meta }, chunks).await,
+                Err(error) => Err(error),
             };
-            let response: Bytes = match next_response(&mut inbound, self.timeouts().snapshot(), position)
-                .await
-            {
-                Some(response) => response?,
-                None => {
-                    return Err(PeerError::Unreachable("snapshot stream ended without a response".into()));
+            match sent {
+                Ok(vote) => {
+                    transfer.arrived();
+                    Ok(SnapshotResponse::new(vote))
                 }
-            };
-            let (_, vote) = decode::<Vote>(&response)?;
-            transfer.arrived();
-            Ok(SnapshotResponse::new(vote))
+                Err(error) => {
+                    drop(transfer);
+                    tracing::warn!(%error, peer = self.envelope.to, "failed to send a snapshot");
+                    tokio::time::sleep(pause).await;
+                    Err(unreachable(error).into())
+                }
+            }
         };
         tokio::select! {
+            biased;
             closed = cancel => Err(StreamingError::Closed(closed)),
-            sent = send => sent.map_err(|error: PeerError| {
-                tracing::warn!(%error, peer = self.envelope.to, "failed to send a snapshot");
-                StreamingError::Unreachable(Unreachable::new(&error))
-            }),
+            sent = send => sent,
         }
     }
 }

@@ -7,7 +7,7 @@ use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteResponse};
 use quorate_storage::log_store::{LogMaintenance, LogReader};
 use quorate_storage::types::{TypeConfig, Vote};
 use quorate_transport::peer::{Inbound, PeerError};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -33,6 +33,8 @@ pub(crate) struct RaftService {
     pub snapshots: Arc<Snapshots>,
     pub log: LogReader,
     pub maintenance: LogMaintenance,
+    /// Begins a repair, unless one is in progress.
+    pub entries_lost: Arc<Notify>,
 }
 
 impl RaftService {
@@ -109,6 +111,20 @@ impl RaftService {
     pub async fn confirm(&self, leader: Vote) -> Result<PeerResponse, PeerError> {
         let (vote, _) = self.node.vote_and_log().await.map_err(rejected)?;
         Ok(PeerResponse::Confirmed(vote <= leader && self.elector.read(Machine::may_vote)))
+    }
+
+    /// Begins a repair if this member lacks entry `index`, which it has acknowledged to `leader`.
+    pub async fn entry_lost(&self, leader: Vote, index: u64) -> Result<PeerResponse, PeerError> {
+        if !self.maintenance.has_vote_file() {
+            return Err(rejected("a repair needs cluster version 5"));
+        }
+        let (vote, last) = self.node.vote_and_log().await.map_err(rejected)?;
+        // A delayed request finds the entry here, or another leader.
+        if vote == leader && last.is_none_or(|last| last.index < index || last.leader_id != leader.leader_id)
+        {
+            self.entries_lost.notify_waiters();
+        }
+        Ok(PeerResponse::Done)
     }
 
     pub fn append_stream(self: Arc<Self>, input: Inbound) -> Inbound {

@@ -199,6 +199,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let state = self.snapshots.install(snapshot).await?;
         let index = meta.last_log_id.as_ref().map_or(0, |log_id| log_id.index());
         self.local.on_state_thread(move |local| local.install(state, index)).await;
+        self.metrics.snapshots_installed.inc();
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
         Ok(())

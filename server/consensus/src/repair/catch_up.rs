@@ -11,6 +11,7 @@ use quorate_core::id::MemberId;
 use quorate_runtime::backoff::Backoff;
 use quorate_runtime::threads::blocking_io;
 use quorate_state::local_state::LocalState;
+use quorate_storage::bootstrap_file::RepairStage;
 use quorate_storage::log_store::LogMaintenance;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -52,7 +53,7 @@ pub(crate) struct CatchUp {
 
 impl CatchUp {
     /// Returns once this member is not under repair.
-    pub async fn run(self) -> Result<(), RepairError> {
+    pub async fn run(&self) -> Result<(), RepairError> {
         if self.wait.borrow().is_none() {
             return Ok(());
         }
@@ -73,6 +74,21 @@ impl CatchUp {
         tracing::info!(index, "the repair is complete, and this member votes again");
         self.elector.report(Event::Repairing(false));
         self.wait.send_replace(None);
+        Ok(())
+    }
+
+    /// Puts this member under repair, because its leader has reported entries missing from its intact log.
+    pub async fn begin(&self) -> Result<(), RepairError> {
+        const DAMAGE: &str = "the log lacks entries that this member has acknowledged; if it was started from an \
+                              older copy of its disk, it may have lost votes too, so replace it";
+        tracing::error!("repairing this member from its peers: {DAMAGE}");
+        let history = self.history.clone();
+        blocking_io(move || {
+            opening::set_stage(&history, Some(RepairStage::Fetching)).and_then(|()| history.record(DAMAGE))
+        })
+        .await?;
+        self.elector.report(Event::Repairing(true));
+        self.set_wait(RepairWait::Quorum);
         Ok(())
     }
 

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_core::text::human::duration;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_storage::files::{self, Files};
-use tokio::sync::watch;
 
 use super::RepairError;
 
@@ -24,7 +24,7 @@ pub struct RepairHistory {
     environment: Environment,
     metrics: Metrics,
     /// The time in Unix milliseconds and the damage of each repair, oldest first.
-    repairs: watch::Sender<Vec<(i64, String)>>,
+    repairs: Mutex<Vec<(i64, String)>>,
 }
 
 impl RepairHistory {
@@ -42,7 +42,7 @@ impl RepairHistory {
             let (time, damage) = line.split_once(' ')?;
             Some((time.parse().ok()?, damage.to_owned()))
         };
-        let repairs = watch::Sender::new(String::from_utf8_lossy(&bytes).lines().filter_map(parse).collect());
+        let repairs = Mutex::new(String::from_utf8_lossy(&bytes).lines().filter_map(parse).collect());
         RepairHistory { files, directory, environment, metrics: metrics.clone(), repairs }
     }
 
@@ -75,13 +75,13 @@ impl RepairHistory {
         let lines: Vec<String> = repairs.iter().map(|(time, damage)| format!("{time} {damage}\n")).collect();
         files::replace_whole(self.files.as_ref(), &path, lines.concat().as_bytes())
             .map_err(RepairError::io(&path))?;
-        self.repairs.send_replace(repairs);
+        *self.repairs.lock() = repairs;
         self.metrics.repairs.inc();
         self.check()
     }
 
     fn recent(&self) -> Vec<(i64, String)> {
-        self.repairs.borrow().iter().filter(|(time, _)| self.age_ms(*time) < WEEK_MS).cloned().collect()
+        self.repairs.lock().iter().filter(|(time, _)| self.age_ms(*time) < WEEK_MS).cloned().collect()
     }
 
     fn age_ms(&self, time: i64) -> u64 {

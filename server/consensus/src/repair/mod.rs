@@ -9,7 +9,10 @@
 //!                        (`opening`)                 (`catch_up`; `reverts` on the leader)
 //! ```
 //!
-//! The `history` counts both kinds of repair, and stops a member whose disk keeps failing.
+//! A loss that leaves no damage, such as a power loss with a disk that ignores syncs, is noticed by the leader. Its
+//! report sets the marker too.
+//!
+//! The `history` counts all kinds of repair, and stops a member whose disk keeps failing.
 //! docs/decisions/0033-repair.md gives the reasons.
 
 pub(crate) mod catch_up;
@@ -20,14 +23,35 @@ pub(crate) mod verifier;
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use quorate_storage::boot_counter_file::BootCounterFileError;
 use quorate_storage::bootstrap_file::BootstrapFileError;
 use quorate_storage::log_store::LogError;
+use tokio::sync::Notify;
 
+use self::catch_up::CatchUp;
 pub use self::catch_up::RepairWait;
 pub use self::history::RepairHistory;
 pub use self::opening::open;
+use self::verifier::Verifier;
+
+/// Alternates between repairing this member and verifying its files. Returns only if the member must stop.
+pub(crate) async fn run(
+    catch_up: CatchUp,
+    verifier: Verifier,
+    entries_lost: Arc<Notify>,
+) -> Result<(), RepairError> {
+    let verifier = Arc::new(verifier);
+    loop {
+        catch_up.run().await?;
+        tokio::select! {
+            biased;
+            () = entries_lost.notified() => catch_up.begin().await?,
+            stopped = verifier.run() => return stopped,
+        }
+    }
+}
 
 /// Why a member cannot repair itself.
 #[derive(Debug, thiserror::Error)]

@@ -18,6 +18,8 @@ use crate::snapshots::Snapshots;
 
 /// The pause between two passes grows with the data, so that on average no more than this is read.
 const BYTES_PER_SECOND: u64 = 256 << 10;
+/// The pause if `checkpoint_seconds` is 0.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// The minimum pause between two checks of the cluster version.
 const VERSION_POLL_DELAY: Duration = Duration::from_millis(50);
 
@@ -35,15 +37,14 @@ pub(crate) struct Verifier {
 
 impl Verifier {
     /// Returns only if this member must stop.
-    pub async fn run(self) -> Result<(), RepairError> {
-        let verifier = Arc::new(self);
-        tokio::try_join!(biased; verifier.create_vote_file(), verifier.run_passes()).map(drop)
+    pub async fn run(self: &Arc<Self>) -> Result<(), RepairError> {
+        tokio::try_join!(biased; self.create_vote_file(), self.run_passes()).map(drop)
     }
 
     /// Creates the vote file, and thereby permits repairs, once the cluster supports them and has another voter.
     async fn create_vote_file(self: &Arc<Self>) -> Result<(), RepairError> {
         let mut progress = self.local.progress();
-        loop {
+        while !self.log.has_vote_file() {
             progress.mark_unchanged();
             if self.local.cluster().cluster_version.supports_repair()
                 && !self.node.voters().except(self.node.member.0).is_empty()
@@ -54,9 +55,10 @@ impl Verifier {
             }
             sleep(VERSION_POLL_DELAY).await;
             if progress.changed().await.is_err() {
-                return Ok(());
+                break;
             }
         }
+        Ok(())
     }
 
     async fn run_passes(self: &Arc<Self>) -> Result<(), RepairError> {
@@ -73,7 +75,7 @@ impl Verifier {
                     true
                 }
                 Ok(()) = unreadable_from.changed() => true,
-                () = sleep(self.snapshots.interval()) => verified_at.elapsed().as_secs() >= bytes / BYTES_PER_SECOND,
+                () = sleep(self.snapshots.interval().max(PAUSE_MIN)) => verified_at.elapsed().as_secs() >= bytes / BYTES_PER_SECOND,
             };
             if is_due {
                 verified_at = Instant::now();

@@ -126,6 +126,7 @@ impl PeerService {
                     && parts.elector.unfitness().is_none();
                 PeerResponse::Confirmed(is_fit && reaches_quorum_at(&parts.peers, from, rate).await)
             }
+            PeerRequest::EntryLost { vote, index } => parts.raft.entry_lost(vote, index).await?,
             PeerRequest::Echo(bytes) => PeerResponse::Echo(bytes),
             PeerRequest::Status => return Ok(encode(&back, &(status(), parts.membership.fitness()))),
             PeerRequest::Identify => PeerResponse::Occupant(Box::new(parts.membership.occupant())),
@@ -170,8 +171,8 @@ fn outcome(result: Result<(), Error>) -> PeerResponse {
 
 /// Returns whether a request is part of the Raft protocol, and so requires a completed handshake.
 fn is_raft_request(request: &PeerRequest) -> bool {
-    use PeerRequest::{Append, Confirm, PreVote, TransferLeader, Vote};
-    matches!(request, Append(_) | Vote(_) | PreVote(_) | TransferLeader(_) | Confirm(_))
+    use PeerRequest::{Append, Confirm, EntryLost, PreVote, TransferLeader, Vote};
+    matches!(request, Append(_) | Vote(_) | PreVote(_) | TransferLeader(_) | Confirm(_) | EntryLost { .. })
 }
 
 /// Returns whether a peer's request is handled directly on the thread that runs Raft, and so must not lock

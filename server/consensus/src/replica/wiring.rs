@@ -13,7 +13,7 @@ use quorate_runtime::threads::Executor;
 use quorate_state::local_state::LocalState;
 use quorate_storage::boot_counter_file::BootCounterFile;
 use quorate_storage::bootstrap_file::IncarnationId;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::{Parts, Replica};
 use crate::leadership::Leadership;
@@ -38,7 +38,7 @@ use crate::reads::session_touches::{SessionTouches, Touches};
 use crate::reads::{Reads, rounds};
 use crate::repair::catch_up::CatchUp;
 use crate::repair::verifier::Verifier;
-use crate::repair::{RepairHistory, RepairWait};
+use crate::repair::{self, RepairHistory, RepairWait};
 use crate::snapshots::schedule::run_checkpoints;
 use crate::startup::Started;
 
@@ -148,10 +148,8 @@ impl Wiring {
             boot_counter: boots.file.clone(),
             history: self.repairs.clone(),
         };
-        let repair = async {
-            catch_up.run().await?;
-            verifier.run().await
-        };
+        let entries_lost = Arc::new(Notify::new());
+        let repair = repair::run(catch_up, verifier, entries_lost.clone());
         let freshness = serving::run(
             serving.clone(),
             reads.clone(),
@@ -187,6 +185,7 @@ impl Wiring {
                 snapshots: snapshots.clone(),
                 log,
                 maintenance,
+                entries_lost,
             }),
             membership: Membership {
                 node: node.clone(),

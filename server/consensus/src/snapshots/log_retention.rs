@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// How long the log is retained for a peer that has received its snapshot, but acknowledges no further entry.
@@ -65,7 +65,7 @@ pub struct Transfer {
 impl LogHolds {
     /// Retains the log after `index` while the snapshot at that index is sent to `peer`.
     pub fn begin(self: &Arc<Self>, peer: u64, index: u64) -> Transfer {
-        let mut holds = self.lock();
+        let mut holds = self.holds.lock();
         holds.last_transfer += 1;
         let number = holds.last_transfer;
         holds.by_peer.insert(peer, Hold { transfer: number, index, advanced_at: None });
@@ -77,7 +77,7 @@ impl LogHolds {
     /// have stalled, and for all peers if the space is needed.
     pub fn limit(&self, log: Log<'_>) -> u64 {
         let now = Instant::now();
-        let mut holds = self.lock();
+        let mut holds = self.holds.lock();
         holds.by_peer.retain(|peer, hold| {
             let Some(matched) = log.matched.get(peer) else { return false };
             let has = matched.unwrap_or(0);
@@ -102,8 +102,9 @@ impl LogHolds {
         holds.by_peer.values().map(|hold| hold.index).fold(log.purgeable, u64::min)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Holds> {
-        self.holds.lock()
+    /// Returns whether a snapshot is in flight.
+    pub fn is_sending(&self) -> bool {
+        self.holds.lock().by_peer.values().any(|hold| hold.advanced_at.is_none())
     }
 }
 
@@ -111,7 +112,7 @@ impl Transfer {
     /// Records that the peer has received the whole snapshot. The log remains retained while the peer catches
     /// up.
     pub fn arrived(self) {
-        if let Some(hold) = self.own(&mut self.holds.lock()) {
+        if let Some(hold) = self.own(&mut self.holds.holds.lock()) {
             hold.advanced_at = Some(Instant::now());
         }
     }
@@ -123,7 +124,7 @@ impl Transfer {
 
 impl Drop for Transfer {
     fn drop(&mut self) {
-        let mut holds = self.holds.lock();
+        let mut holds = self.holds.holds.lock();
         if self.own(&mut holds).is_some_and(|hold| hold.advanced_at.is_none()) {
             holds.by_peer.remove(&self.peer);
         }

@@ -277,12 +277,15 @@ impl Snapshots {
         Ok(entries)
     }
 
-    /// Opens the durable checkpoint as a stream of snapshot chunks for `peer`. Also keeps the log entries
-    /// after the checkpoint from being purged, because the peer needs them next.
-    pub async fn open_for_peer(&self, peer: u64) -> Result<(SnapshotMeta, Chunks, Transfer), String> {
-        let (meta, pieces) = self.open_file(PEER_RESERVE_DIVISOR).await.map_err(|error| error.to_string())?;
-        let transfer = self.holds.begin(peer, meta.applied.index);
-        Ok((meta.snapshot_meta(), pieces, transfer))
+    /// Keeps the log entries after `index` from being purged, because `peer` needs them after its snapshot.
+    pub fn retain_log(&self, peer: u64, index: u64) -> Transfer {
+        self.holds.begin(peer, index)
+    }
+
+    /// Opens the durable checkpoint as a stream of snapshot chunks for a peer.
+    pub async fn open_for_peer(&self) -> Result<(SnapshotMeta, Chunks), CheckpointError> {
+        let (meta, chunks) = self.open_file(PEER_RESERVE_DIVISOR).await?;
+        Ok((meta.snapshot_meta(), chunks))
     }
 
     /// Opens the durable checkpoint as a stream of chunks for an export.
@@ -353,7 +356,9 @@ impl Snapshots {
     }
 
     fn should_compact(&self) -> bool {
-        self.budget.should_compact(self.live_bytes(), self.checkpointer.store().disk_bytes())
+        // A snapshot file and a new checkpoint each take the size of the data, so they take turns.
+        (!self.holds.is_sending() || self.is_short_of_space())
+            && self.budget.should_compact(self.live_bytes(), self.checkpointer.store().disk_bytes())
     }
 
     /// Logs a warning and returns true if a compaction is due but does not fit on the disk.

@@ -68,8 +68,9 @@ pub(crate) async fn run_checkpoints(snapshots: Arc<Snapshots>, node: Node, ticke
             || ((has_waited || frees_log) && applied > durable)
             || ((has_waited || is_low_on_disk) && snapshots.should_compact());
         if !is_in_flight {
-            // A snapshot file is useless without the log that follows it.
-            let obsolete = if pressure == Pressure::None { snapshots.purged_index() } else { u64::MAX };
+            // A snapshot file is useless without the log that follows it, and gives way to a compaction.
+            let keeps_files = pressure == Pressure::None && !snapshots.should_compact();
+            let obsolete = if keeps_files { snapshots.purged_index() } else { u64::MAX };
             if std::mem::replace(&mut files_removed_before, obsolete) != obsolete {
                 snapshots.remove_files_before(obsolete).await;
             }

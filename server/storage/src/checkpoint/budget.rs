@@ -99,9 +99,10 @@ impl DiskBudget {
 
     /// Returns how many more free bytes a compaction needs, or `None` if it would reclaim too little.
     pub fn shortfall(&self, live: u64, stored: u64) -> Option<u64> {
-        // Garbage in proportion to the live data keeps the bytes written in proportion to the changes.
+        // Garbage in proportion to the live data keeps the bytes written in proportion to the changes. The old and
+        // the new checkpoint and the log that grows meanwhile must fit into three times the live data.
         let garbage_min = match self.pressure(live) {
-            Pressure::None => live.max(64 << 20),
+            Pressure::None => (live / 4 * 3).max(64 << 20),
             Pressure::Moderate => (live / 2).max(32 << 20),
             Pressure::Severe => (live / 16).max(8 << 20),
         };
@@ -166,16 +167,16 @@ mod tests {
             assert!(reserve >= 256 * MIB);
             assert!(budget(reserve - 64 * MIB).should_compact(live, 1 << 40), "{live}");
         }
-        assert_eq!(budget(200 * MIB).shortfall(500 * MIB, 1 << 40), Some(364 * MIB));
+        assert_eq!(budget(200 * MIB).shortfall(500 * MIB, 1 << 40), Some(348 * MIB));
     }
 
     #[test]
     fn a_compaction_needs_garbage_in_proportion_to_the_live_data_and_is_not_repeated() {
-        let (live, roomy) = (1000 * MIB, budget(1 << 40));
-        assert!(!roomy.should_compact(live, 1900 * MIB) && roomy.should_compact(live, 2100 * MIB));
+        let (live, ample) = (1000 * MIB, budget(1 << 40));
+        assert!(!ample.should_compact(live, 1700 * MIB) && ample.should_compact(live, 1800 * MIB));
         assert!(budget(1100 * MIB).should_compact(live, 1100 * MIB));
-        roomy.compacted(live, 2100 * MIB);
-        assert_eq!(roomy.shortfall(live, 2100 * MIB), None);
+        ample.compacted(live, 2100 * MIB);
+        assert_eq!(ample.shortfall(live, 2100 * MIB), None);
     }
 
     #[test]

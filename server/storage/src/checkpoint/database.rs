@@ -432,14 +432,7 @@ fn sync_file(path: &Path) -> Result<(), CheckpointError> {
 /// disk.
 fn evict_page_cache(path: &Path) {
     let names = DiskFiles.list(path).unwrap_or_default();
-    for file in names.iter().filter_map(|name| File::open(path.join(name)).ok()) {
-        #[cfg(target_os = "linux")]
-        if let Err(error) = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed) {
-            tracing::warn!(path = %path.display(), %error, "failed to evict unwritten data from the page cache");
-        }
-        #[cfg(not(target_os = "linux"))]
-        drop(file);
-    }
+    names.iter().filter_map(|name| DiskFiles.open(&path.join(name)).ok()).for_each(|file| file.evict_cache());
 }
 
 /// Syncs a directory, making its entries durable.

@@ -13,8 +13,9 @@ use super::manifest::Manifest;
 use super::runs::{self, Merge, RunWriter};
 use super::{CheckpointError, CheckpointMeta};
 
-/// sled takes small records, such as nodes, until it holds this many bytes.
-const SLED_BYTES_MAX: u64 = 32 << 20;
+/// sled takes small records, such as nodes, until it holds this many bytes. Filling it takes about three times as
+/// much memory.
+const SLED_BYTES_MAX: u64 = 16 << 20;
 /// sled takes large records until it holds this many bytes, so that a small state needs no run.
 const SLED_LARGE_BYTES_MAX: u64 = 4 << 20;
 /// A record above this size is large.

@@ -44,7 +44,12 @@ impl LogMaintenance {
 
     /// Keeps a copy of the vote outside the log from now on, which [`super::OpenMode::Repair`] needs.
     pub fn create_vote_file(&self) -> Result<(), LogError> {
-        if self.side_files.vote.is_created() { Ok(()) } else { self.side_files.vote.create() }
+        if self.has_vote_file() { Ok(()) } else { self.side_files.vote.create() }
+    }
+
+    /// Returns whether a copy of the vote is kept outside the log.
+    pub fn has_vote_file(&self) -> bool {
+        self.side_files.vote.is_created()
     }
 
     /// Rewrites the synced end and the vote file if they are damaged, and returns the path of one that was.
