@@ -4,6 +4,8 @@
 //! quarter of the rounds, and then needs a snapshot. A rejected write fails the run.
 
 use std::cell::Cell;
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -25,6 +27,8 @@ const TRANSACTION_BYTES: usize = 100_000;
 const TRANSACTIONS_IN_FLIGHT: usize = 8;
 /// What the manual's sizing advice counts for a node besides its value.
 const NODE_BYTES: usize = 150;
+/// How long the leader may take to purge the log that it has kept.
+const PURGE_TIME: Duration = Duration::from_secs(5);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Options of the ageing benchmark, which starts a three-member cluster for each size.
@@ -58,6 +62,53 @@ struct Data {
     value: Bytes,
 }
 
+/// The peak size of the members' data directories, in MiB.
+struct DiskUsage {
+    directories: Vec<PathBuf>,
+    leader: usize,
+    /// Whether the leader keeps its log for the follower that was down.
+    is_catching_up: Cell<bool>,
+    /// Without the leader's log while the follower catches up.
+    peak: Cell<f64>,
+    peak_with_kept_log: Cell<f64>,
+}
+
+impl DiskUsage {
+    fn new(home: &Path, leader: usize) -> DiskUsage {
+        let directories = (1..=MEMBERS).map(|id| home.join(format!("member-{id}"))).collect();
+        let (is_catching_up, peak, peak_with_kept_log) = Default::default();
+        DiskUsage { directories, leader, is_catching_up, peak, peak_with_kept_log }
+    }
+
+    fn sizes(&self) -> impl Iterator<Item = f64> {
+        self.directories.iter().map(|directory| dir_size_mib(directory))
+    }
+
+    /// Records the peaks until it is cancelled.
+    async fn sample(&self, follower: &str) {
+        let measure = async {
+            loop {
+                let log = || dir_size_mib(&self.directories[self.leader].join("log"));
+                for (member, size) in self.sizes().enumerate() {
+                    let kept = if member == self.leader && self.is_catching_up.get() { log() } else { 0.0 };
+                    self.peak.set(self.peak.get().max(size - kept));
+                    self.peak_with_kept_log.set(self.peak_with_kept_log.get().max(size));
+                }
+                sleep(SAMPLE_INTERVAL).await;
+            }
+        };
+        let follow = async {
+            // A member accepts a session only once it has caught up.
+            while !self.is_catching_up.get() || tls::client(&[follower.to_owned()]).connect().await.is_err() {
+                sleep(SAMPLE_INTERVAL).await;
+            }
+            sleep(PURGE_TIME).await;
+            self.is_catching_up.set(false);
+        };
+        tokio::join!(measure, follow);
+    }
+}
+
 impl Age {
     /// Prints the measurements for each amount of data and size of a value.
     pub async fn run(self) -> Outcome<()> {
@@ -79,26 +130,26 @@ impl Age {
             nodes: bytes / (value_bytes + NODE_BYTES),
             value: std::iter::repeat_with(|| fastrand::u8(..)).take(value_bytes).collect(),
         };
-        let (pid, home, peak) = (cluster.pids()[leader], cluster.directory().to_owned(), Cell::new(0.0_f64));
-        let largest =
-            || (1..=MEMBERS).map(|id| dir_size_mib(&home.join(format!("member-{id}")))).fold(0.0, f64::max);
-        let sample = async {
-            loop {
-                peak.set(peak.get().max(largest()));
-                sleep(SAMPLE_INTERVAL).await;
-            }
-        };
+        let (pid, home) = (cluster.pids()[leader], cluster.directory().to_owned());
+        let (follower, disk) = ((leader + 1) % MEMBERS, DiskUsage::new(&home, leader));
+        let follower_endpoint = cluster.endpoint(follower).to_owned();
         tokio::select! {
-            () = sample => {}
-            aged = self.rewrite(&mut cluster, &data, (leader + 1) % MEMBERS) => aged?,
+            () = disk.sample(&follower_endpoint) => {}
+            aged = self.rewrite(&mut cluster, &data, follower, &disk) => aged?,
         }
+        let snapshots = fs::read_to_string(home.join(format!("{}.log", follower + 1)))?;
+        println!("  snapshots          {}", snapshots.matches("received a snapshot").count());
         let (data_mib, idle) =
             (bytes as f64 / f64::from(1 << 20), Duration::from_secs(self.idle_seconds.into()));
         // The last checkpoint of the load can make the next one a compaction.
         sleep(2 * idle).await;
         let (io, cpu) = (disk_bytes(pid)?, cpu_micros(&[pid]));
         let sent = data.nodes * value_bytes * (usize::from(self.rounds) + 1);
-        println!("  largest directory  {:.0} MiB, {:.1} × the data", peak.get(), peak.get() / data_mib);
+        let (peak, with_log) = (disk.peak.get(), disk.peak_with_kept_log.get());
+        println!(
+            "  largest directory  {peak:.0} MiB, {:.1} × the data; {with_log:.0} MiB with the log kept for a snapshot",
+            peak / data_mib
+        );
         println!("  written            {:.2} bytes per byte of values", io[1] as f64 / sent as f64);
         let (highest, resident) =
             peak_resident_mib(pid).zip(resident_mib(&[pid])).ok_or("the member has exited")?;
@@ -124,11 +175,17 @@ impl Age {
 
         data.write(Pass::Delete).await?;
         sleep(2 * idle).await;
-        println!("  after deletion     {:.0} MiB on disk", largest());
+        println!("  after deletion     {:.0} MiB on disk", disk.sizes().fold(0.0, f64::max));
         Ok(())
     }
 
-    async fn rewrite(&self, cluster: &mut Cluster, data: &Data, follower: usize) -> Outcome<()> {
+    async fn rewrite(
+        &self,
+        cluster: &mut Cluster,
+        data: &Data,
+        follower: usize,
+        disk: &DiskUsage,
+    ) -> Outcome<()> {
         let bar = progress_bar(self.rounds.into());
         data.client.create("/age", "").await?;
         data.write(Pass::Create).await?;
@@ -139,6 +196,7 @@ impl Age {
             }
             if round == self.rounds / 2 {
                 cluster.launch(follower)?;
+                disk.is_catching_up.set(true);
             }
             if round % 3 == 2 {
                 data.write(Pass::Delete).await?;
