@@ -93,8 +93,8 @@ impl Contender {
     /// The read need not be linearizable: a member that has this contender's node also has all earlier ones.
     pub(super) async fn before(&self, with_data: bool) -> Result<Vec<(String, Option<Bytes>)>> {
         let (queue, check_own_node) = (self.queue(with_data), self.check_own_node());
-        check_own_node.await?;
         let queue = queue.await?;
+        check_own_node.await?;
         self.before_in(queue)
     }
 
@@ -105,8 +105,8 @@ impl Contender {
         let check_own_node = self.check_own_node();
         async move {
             let (own, lists) = pending?;
-            check_own_node.await?;
             let lists = lists.await?;
+            check_own_node.await?;
             if let Some(before) = nearest::predecessors_in(&lists, own) {
                 return Ok(before);
             }
@@ -189,8 +189,8 @@ impl Contender {
     pub(super) async fn count_and_watch(&self) -> Result<(usize, OneShot)> {
         let list = self.client.list(&self.parent).consistency(Consistency::Session);
         let (list, check_own_node) = (list.and_watch().into_future(), self.check_own_node());
-        check_own_node.await?;
         let (list, change) = list.await?;
+        check_own_node.await?;
         let own = self.number()?;
         let numbers = list.children.iter().filter_map(|child| queue_number(&child.name));
         Ok((numbers.filter(|number| *number < own).count(), change))

@@ -72,7 +72,8 @@ impl Election {
             match elected.await {
                 Ok(()) => return Ok(Leadership { contender }),
                 Err(error)
-                    if error.kind() == ErrorKind::GuardFailed && contender.is_queue_deleted().await? => {}
+                    if matches!(error.kind(), ErrorKind::GuardFailed | ErrorKind::NoNode)
+                        && contender.is_queue_deleted().await? => {}
                 Err(error) => return Err(error),
             }
         }

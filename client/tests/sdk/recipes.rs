@@ -280,6 +280,17 @@ async fn a_lock_is_lost_when_its_node_is_deleted() {
     assert_eq!(with_timeout(guard.lost()).await.kind(), ErrorKind::GuardFailed);
 }
 
+#[tokio::test]
+async fn a_waiter_whose_whole_queue_is_deleted_gets_no_node() {
+    let fake = Fake::start().await;
+    let (_tasks, mut acquired) = contenders(&fake, 2).await;
+    assert_eq!(with_timeout(acquired.recv()).await.expect("an update should arrive").0, 0);
+    // The waiter's last read of its own node must be too old to rely on.
+    assert_blocks(acquired.recv()).await;
+    fake.client().await.delete_recursive("/l").await.expect("delete should succeed");
+    assert_eq!(with_timeout(acquired.recv()).await, Some((1, Err(ErrorKind::NoNode))));
+}
+
 /// Checks that releasing a lost lock does not delete the new holder's node. The two nodes can have the same
 /// path, because a lock that is deleted and recreated restarts its sequence numbers.
 #[tokio::test]

@@ -9,7 +9,7 @@ use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 
 use super::caller::{ServiceContext, acquire_error_to_status, to_status};
-use super::leases::{self, AcquireParams};
+use super::leases::{self, AcquireParams, IfDeleted};
 use super::observe::{Observed, observe};
 
 /// The `Elections` service.
@@ -38,6 +38,7 @@ impl v1::elections_server::Elections for ElectionsService {
             data: message.value,
             request: message.request_id.map(TryInto::try_into).transpose().map_err(to_status)?,
             identities,
+            if_deleted: IfDeleted::Rejoin,
         };
         let lease =
             leases::acquire(&self.context.coordinator, params).await.map_err(acquire_error_to_status)?;

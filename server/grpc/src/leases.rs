@@ -36,6 +36,15 @@ use quorate_discovery::registrar::SessionGuard;
 /// longer, the session is left to expire.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// What a waiting caller does when the node of its whole queue is deleted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IfDeleted {
+    /// The call fails.
+    Fail,
+    /// The caller creates the node, and joins the new queue.
+    Rejoin,
+}
+
 /// The parameters of a request to acquire a lock.
 #[derive(Debug)]
 pub struct AcquireParams {
@@ -51,6 +60,8 @@ pub struct AcquireParams {
     pub request: Option<RequestId>,
     /// The caller's identities.
     pub identities: Vec<Identity>,
+    /// What to do when the lock's node is deleted during the wait.
+    pub if_deleted: IfDeleted,
 }
 
 /// Joins the queue for a lock, and waits until the caller holds the lock.
@@ -80,7 +91,7 @@ pub async fn acquire(coordinator: &Coordinator, params: AcquireParams) -> Result
     coordinator.authorizer().report_denied_watches(&connection.attachment);
     let mut abandon = SessionGuard::new(coordinator, &connection, params.request.as_ref());
     let mut queue = Contender::new(coordinator, connection, &params.identities);
-    let granted = queue.enqueue_and_wait(&params.path, params.data, deadline).await;
+    let granted = queue.enqueue_and_wait(&params, deadline).await;
     if !matches!(granted, Ok(None)) {
         abandon.disarm_on_success(&granted);
     } else if queue.leave().await {
@@ -214,17 +225,43 @@ impl<'a> Contender<'a> {
     /// if the deadline passes.
     async fn enqueue_and_wait(
         &mut self,
-        path: &str,
-        data: Option<Bytes>,
+        params: &AcquireParams,
         deadline: Option<Instant>,
     ) -> Result<Option<(String, Zxid)>, Error> {
-        let (contender, token) = self.enqueue(path, data).await?;
-        let is_first = self.wait_first(path, &contender, deadline).await?;
-        Ok(is_first.then_some((contender, token)))
+        let (path, mut earlier) = (&params.path, self.written);
+        loop {
+            let (contender, token) = self.enqueue(path, params.data.clone(), earlier).await?;
+            match self.wait_first(path, &contender, token, deadline).await {
+                Err(error) if params.if_deleted == IfDeleted::Rejoin => {
+                    let is_lost = matches!(error.kind, ErrorKind::NoNode | ErrorKind::SessionExpired);
+                    if !is_lost || self.created(path).await?.is_some_and(|created| created < token) {
+                        return Err(error);
+                    }
+                    earlier = WriteNumber(0);
+                }
+                is_first => return Ok(is_first?.then_some((contender, token))),
+            }
+        }
     }
 
-    /// Creates the contender's node, at most once across retries. Returns its path and fencing token.
-    async fn enqueue(&mut self, path: &str, data: Option<Bytes>) -> Result<(String, Zxid), Error> {
+    /// Returns the zxid that created the node at `path`, if it exists.
+    async fn created(&mut self, path: &str) -> Result<Option<Zxid>, Error> {
+        match self.send_read(ReadRequest::Exists { path: path.into(), watch: None }).await {
+            Ok(ReadResult::Exists(stat)) => Ok(Some(stat.czxid)),
+            Ok(_) => Err(Error::new(ErrorKind::Internal, "an exists request returned an unexpected result")),
+            Err(error) if error.kind == ErrorKind::NoNode => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Creates the contender's node, at most once across retries. Returns its path and fencing token. `earlier` is
+    /// the last write of earlier attempts, or 0 to create a node in any case.
+    async fn enqueue(
+        &mut self,
+        path: &str,
+        data: Option<Bytes>,
+        earlier: WriteNumber,
+    ) -> Result<(String, Zxid), Error> {
         let create = Create {
             path: format!("{}/{CONTENDER}", path.trim_end_matches('/')),
             data,
@@ -232,7 +269,6 @@ impl<'a> Contender<'a> {
             mode: CreateMode::EphemeralSequential,
         };
         // A retry first receives the replayed responses to the writes of earlier attempts.
-        let earlier = self.written;
         if earlier == WriteNumber(0) {
             self.create(&create).await?;
         }
@@ -240,6 +276,7 @@ impl<'a> Contender<'a> {
             for outgoing in self.connection.outbox.take(16).await? {
                 let Outgoing::Write { number, reply } = outgoing else { continue };
                 match reply.result {
+                    _ if number < earlier => {}
                     Ok(WriteResult::Created { path, stat }) => return Ok((path, stat.czxid)),
                     Ok(other) => {
                         return Err(Error::new(
@@ -247,7 +284,6 @@ impl<'a> Contender<'a> {
                             format!("creating the contender's node returned an unexpected result: {other:?}"),
                         ));
                     }
-                    Err(_) if number < earlier => {}
                     // The lock's node was unused, and has just been removed.
                     Err(error) if error.kind == ErrorKind::NoNode => {
                         create_parents(self.coordinator, path, self.identities).await?;
@@ -292,9 +328,10 @@ impl<'a> Contender<'a> {
         &mut self,
         path: &str,
         contender: &str,
+        token: Zxid,
         deadline: Option<Instant>,
     ) -> Result<bool, Error> {
-        let own = contender.rsplit('/').next().unwrap_or(contender).to_owned();
+        let own_number = queue_number(contender.rsplit('/').next().unwrap_or(contender));
         loop {
             let ReadResult::Children { children, .. } = self.send_read(list_children(path)).await? else {
                 return Err(Error::new(
@@ -302,16 +339,16 @@ impl<'a> Contender<'a> {
                     "listing the lock's queue returned an unexpected result",
                 ));
             };
-            let own_number = queue_number(&own);
+            // Finding the name is not enough: in a recreated queue, it may belong to another caller.
+            if self.created(contender).await? != Some(token) {
+                return Err(Error::new(
+                    ErrorKind::SessionExpired,
+                    "cannot acquire the lock: this caller's node in the lock queue was deleted",
+                ));
+            }
             let queued = children.iter().filter_map(|child| Some((queue_number(&child.name)?, &child.name)));
             let Some((_, before)) = queued.filter(|(number, _)| Some(*number) < own_number).max() else {
-                return match children.iter().any(|child| child.name == own) {
-                    true => Ok(true),
-                    false => Err(Error::new(
-                        ErrorKind::SessionExpired,
-                        "cannot acquire the lock: this caller's node in the lock queue was deleted",
-                    )),
-                };
+                return Ok(true);
             };
             let path = format!("{}/{before}", path.trim_end_matches('/'));
             match self.send_read(ReadRequest::Exists { path, watch: Some(WatchId(1)) }).await {

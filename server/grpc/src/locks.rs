@@ -6,7 +6,7 @@ use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 
 use super::caller::{ServiceContext, acquire_error_to_status, to_status};
-use super::leases::{self, AcquireParams};
+use super::leases::{self, AcquireParams, IfDeleted};
 use super::observe::{Observed, observe};
 
 /// The `Locks` service.
@@ -35,6 +35,7 @@ impl v1::locks_server::Locks for LocksService {
             data: message.data,
             request: message.request_id.map(TryInto::try_into).transpose().map_err(to_status)?,
             identities,
+            if_deleted: IfDeleted::Fail,
         };
         let lease =
             leases::acquire(&self.context.coordinator, params).await.map_err(acquire_error_to_status)?;

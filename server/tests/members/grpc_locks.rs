@@ -233,3 +233,41 @@ async fn a_leader_can_proclaim_under_a_private_acl() {
     let proclaim = v1::ProclaimRequest { lease, value: Some("here".into()), credentials: vec![credential] };
     elections.proclaim(proclaim).await.expect("the leader may proclaim");
 }
+
+#[tokio::test]
+async fn a_waiter_does_not_take_a_node_of_a_recreated_queue_for_its_own() {
+    use v1::multi_operation::Operation::{Create, Delete};
+    let member = Member::start(&[]);
+    let channel = connect(&member).await;
+    let locks = LocksClient::new(channel.clone());
+    let held = acquire(locks.clone(), acquire_request(TTL_MS, None)).await.expect("the lock is free");
+    let waiter = tokio::spawn(acquire(locks.clone(), acquire_request(TTL_MS, None)));
+    waiting(&locks, 1).await;
+    let (held, queued) = (held.expect("a lease").path, format!("{LOCK}/lock-0000000001"));
+    let deletes =
+        [&held, &queued, LOCK].map(|path| Delete(v1::Delete { path: path.into(), ..Default::default() }));
+    let creates = [LOCK, &queued].map(|path| Create(v1::Create { path: path.into(), ..Default::default() }));
+    let operations =
+        deletes.into_iter().chain(creates).map(|step| v1::MultiOperation { operation: Some(step) }).collect();
+    let recreate = v1::MultiRequest { operations, ..Default::default() };
+    ZnodesClient::new(channel).multi(recreate).await.expect("recreated");
+    let error = waiter.await.expect("no panic").expect_err("the first node belongs to another client");
+    assert_eq!(error_from_status(&error).kind, ErrorKind::SessionExpired);
+}
+
+#[tokio::test]
+async fn a_waiting_candidate_joins_a_deleted_election_again() {
+    let member = Member::start(&[]);
+    let channel = connect(&member).await;
+    let campaign = async |channel: Channel| {
+        let request = v1::CampaignRequest { path: LOCK.into(), ttl_ms: TTL_MS, ..Default::default() };
+        let elected = timeout(WAIT_TIMEOUT, ElectionsClient::new(channel).campaign(request)).await;
+        elected.expect("a response in time").expect("elected").into_inner().lease.expect("a lease")
+    };
+    campaign(channel.clone()).await;
+    let candidate = tokio::spawn(campaign(channel.clone()));
+    waiting(&LocksClient::new(channel.clone()), 1).await;
+    let delete = v1::DeleteRequest { path: LOCK.into(), recursive: true, ..Default::default() };
+    let deleted = ZnodesClient::new(channel).delete(delete).await.expect("deleted").into_inner().zxid;
+    assert!(candidate.await.expect("no panic").token > deleted);
+}
