@@ -119,7 +119,6 @@ impl Limits {
         Step { path, extent, rights, effect, data, acl, .. }: Step<'_>,
     ) -> Result<(), Error> {
         match extent {
-            _ if effect == Effect::Guard => {}
             Extent::Subtree { limit } if limit > DELETE_LIMIT_MAX => {
                 return Err(too_large("limit", limit, DELETE_LIMIT_MAX as usize));
             }
@@ -180,4 +179,18 @@ pub fn request_too_large(bytes: impl std::fmt::Display, limit: usize) -> Error {
 /// Returns a `TooLarge` error that names the field, its size and its limit.
 pub fn too_large(field: &str, found: impl std::fmt::Display, limit: usize) -> Error {
     Error::new(ErrorKind::TooLarge, format!("{field}: got {found}, but at most {limit} are allowed"))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_core::operations::command::{Guard, MultiOperation};
+
+    use super::*;
+
+    #[test]
+    fn the_path_of_a_guard_has_the_limits_of_any_other() {
+        let guard = MultiOperation::Guard(Guard::Absent { path: "/a".repeat(257) });
+        let checked = Limits::default().check(&Operation::Multi(vec![guard]));
+        assert_eq!(checked.map_err(|error| error.kind), Err(ErrorKind::TooLarge));
+    }
 }
