@@ -1,28 +1,31 @@
 //! Reports on standard error when a long-running command disconnects and reconnects.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use quorate::failover::backoff;
 
 use crate::output::Output;
 
+/// The maximum number of different reasons that are printed for one outage.
+const REASONS_MAX: usize = 8;
+
 /// Tracks whether a long-running command is disconnected, so that each disconnect and reconnect is reported
 /// only once.
 #[derive(Debug, Default)]
 pub struct Outage {
-    is_disconnected: bool,
-    has_named_certificate: bool,
+    /// What has been printed since the command was last connected.
+    reasons: BTreeSet<String>,
     failures: u32,
 }
 
 impl Outage {
-    /// Records that a stream or connection attempt has failed. Prints a warning with `reason` only for the
-    /// first failure of an outage, and for the first about a certificate, which waiting will not repair.
+    /// Records that a stream or connection attempt has failed, and prints `reason` if it is new in this outage. A
+    /// later reason, such as an expired certificate, may be one that waiting will not repair.
     pub fn begin(&mut self, output: &Output, reason: &dyn Display) {
-        let is_new_reason = reason.to_string().contains("certificate")
-            && !std::mem::replace(&mut self.has_named_certificate, true);
-        if !std::mem::replace(&mut self.is_disconnected, true) || is_new_reason {
-            output.warn(&format!("disconnected: {reason}; reconnecting"));
+        let state = if self.reasons.is_empty() { "disconnected" } else { "still not connected" };
+        if self.reasons.len() < REASONS_MAX && self.reasons.insert(reason.to_string()) {
+            output.warn(&format!("{state}: {reason}; reconnecting"));
         }
     }
 
@@ -34,7 +37,7 @@ impl Outage {
 
     /// Records that the command is connected, and reports the end of an outage.
     pub fn end(&mut self, output: &Output) {
-        if std::mem::take(self).is_disconnected {
+        if !std::mem::take(self).reasons.is_empty() {
             output.warn("reconnected");
         }
     }
