@@ -66,6 +66,26 @@ impl fmt::Display for RestorePoint {
     }
 }
 
+impl RestorePoint {
+    /// Returns whether `text` is a time that names no zone, and is therefore taken as UTC.
+    pub fn lacks_zone(text: &str) -> bool {
+        humantime::parse_rfc3339_weak(text.trim())
+            .is_ok_and(|_| !text.trim().ends_with('Z') && split_offset(text.trim()).is_none())
+    }
+}
+
+/// Splits a time that ends in `+02:00`, `-0530` or `+02` into the local time and the offset in milliseconds.
+fn split_offset(text: &str) -> Option<(&str, i64)> {
+    let (local, offset) = text.split_at(text.rfind(['+', '-']).filter(|at| text[..*at].contains(':'))?);
+    let digits = offset[1..].replacen(':', "", 1);
+    let (hours, minutes) =
+        digits.split_at_checked(2).filter(|(_, minutes)| matches!(minutes.len(), 0 | 2))?;
+    let (hours, minutes): (i64, i64) =
+        (hours.parse().ok()?, if minutes.is_empty() { 0 } else { minutes.parse().ok()? });
+    let sign = if offset.starts_with('-') { -1 } else { 1 };
+    (hours < 24 && minutes < 60).then_some((local, sign * (60 * hours + minutes) * 60_000))
+}
+
 impl FromStr for RestorePoint {
     type Err = String;
 
@@ -74,10 +94,11 @@ impl FromStr for RestorePoint {
         if let Ok(zxid) = text.parse() {
             return Ok(RestorePoint::Zxid(zxid));
         }
-        let time = humantime::parse_rfc3339_weak(text)
+        let (local, offset_ms) = split_offset(text).unwrap_or((text, 0));
+        let time = humantime::parse_rfc3339_weak(local.trim_end())
             .map_err(|_| "expected a UTC time (2026-01-31 13:05:00) or a zxid".to_owned())?;
         let since = time.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
-        Ok(RestorePoint::Time(i64::try_from(since.as_millis()).unwrap_or(i64::MAX)))
+        Ok(RestorePoint::Time(i64::try_from(since.as_millis()).unwrap_or(i64::MAX).saturating_sub(offset_ms)))
     }
 }
 
@@ -91,8 +112,13 @@ mod tests {
         for text in ["2026-01-31 13:05:00", "2026-01-31T13:05:00Z", " 2026-01-31T13:05:00 "] {
             assert_eq!(text.parse(), Ok(time), "{text}");
         }
+        for text in ["2026-01-31T15:05:00+02:00", "2026-01-31 07:35:00 -0530", "2026-01-31 14:05:00+01"] {
+            assert_eq!((text.parse(), RestorePoint::lacks_zone(text)), (Ok(time), false), "{text}");
+        }
+        assert!(RestorePoint::lacks_zone("2026-01-31 13:05:00"));
         assert_eq!("1234".parse(), Ok(RestorePoint::Zxid(1234)));
-        for text in ["", "yesterday", "31.01.2026", "2026-13-01 00:00:00", "-5"] {
+        for text in ["", "yesterday", "31.01.2026", "2026-13-01 00:00:00", "-5", "2026-01-31 13:05:00+25:00"]
+        {
             assert!(text.parse::<RestorePoint>().is_err(), "{text}");
         }
     }

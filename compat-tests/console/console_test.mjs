@@ -139,6 +139,18 @@ async function checkPages(browser) {
   await page.getByText(/ ago$/).nth(2).waitFor();
   for (const row of await rows.allInnerTexts()) assert.match(row, /127\.0\.0\.1.* ago/s);
   await screenshot("sessions");
+  const writer = start("sh", "-c", 'while "$0" set "$1" "$2"; do :; done', QUORATE, `/${XSS_PAYLOAD}`, XSS_PAYLOAD);
+  await open("activity", "there was no leader at startup", "Measure again");
+  const busy = page.getByRole("cell", { name: `/${XSS_PAYLOAD}` });
+  // A slow machine may start no command within one sample.
+  for (let samples = 1; !(await busy.isVisible()); samples++) {
+    assert.ok(samples < 15, "the busy path is listed");
+    await page.getByRole("button", { name: "Measure again" }).click();
+    await page.getByRole("button", { name: "Measure again" }).waitFor();
+  }
+  writer.kill("SIGKILL");
+  assert.notEqual(await page.locator("#cluster-name").textContent(), "");
+  await screenshot("activity");
   await open("tree/nothing", "/nothing");
   assert.deepEqual([errors.filter((error) => !error.includes("404")), externalRequests], [[], []]);
   assert.equal(await page.locator("img").count(), 0);
@@ -211,6 +223,14 @@ async function change(page, open, screenshot) {
   await press("Restore");
   await done();
   assert.equal(value("/config/plain"), "one");
+
+  quorate(["create", "/config/crlf", "a=1\r\nb=2\r\n"]);
+  await open("tree/config/crlf", "a=1");
+  await press("Edit value");
+  await dialog.getByLabel("New value").fill("a=1\nb=3\n");
+  await press("Save");
+  await done();
+  assert.equal(value("/config/crlf"), "a=1\r\nb=3");
 
   await open("tree/config", "children");
   await press("New node");

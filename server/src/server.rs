@@ -189,10 +189,11 @@ fn open_audit_log(
 }
 
 /// Spawns the tasks that measure this machine and report to the other members.
-fn spawn_monitoring(config: &Config, backend: &Backend, acceptors: &Acceptors) -> [TaskGuard; 2] {
-    let Backend { admin, monitor, .. } = backend.clone();
+fn spawn_monitoring(config: &Config, backend: &Backend, acceptors: &Acceptors) -> [TaskGuard; 3] {
+    let Backend { admin, monitor, diagnostics, .. } = backend.clone();
     let (data_dir, reserve_bytes) = (config.replica.data_dir.clone(), config.replica.disk_reserve_bytes);
     [
+        TaskGuard::spawn("events", diagnostics.run(data_dir.clone())),
         TaskGuard::spawn("resource guard", admin.run_resource_guard(data_dir, reserve_bytes)),
         TaskGuard::spawn("monitor", monitor.run(acceptors.certificates.clone())),
     ]

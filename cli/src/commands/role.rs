@@ -175,6 +175,7 @@ pub async fn run(arguments: RoleArguments, context: &mut Context) -> Outcome {
             let identity = holder.identity()?;
             let is_verbatim = identity.scheme == "digest" && holder.identity.ends_with(&identity.id);
             add_lines(context, &holder.role, &[Line::Holder(identity)]).await?;
+            warn_if_powerless(context, &holder.role).await;
             if is_verbatim {
                 context.output.note(
                     "The secret was stored as given, because it looks like a password hash. If it is a \
@@ -189,7 +190,19 @@ pub async fn run(arguments: RoleArguments, context: &mut Context) -> Outcome {
             let missing =
                 format!("{}:{} does not have the role {}", normal.scheme, normal.user(), holder.role);
             let is_meant = |line: &Line| matches!(line, Line::Holder(known) if *known == normal || Some(known) == verbatim.as_ref());
+            // The caller may lose the right to read the role.
+            let lines =
+                if holder.role == Role::Admin.name() { lines_of(context, &holder.role).await } else { None };
+            let is_last = lines.is_some_and(|lines| {
+                lines.iter().filter(|line| matches!(line, Line::Holder(_))).all(is_meant)
+            });
             remove(context, &holder.role, missing, is_meant).await?;
+            if is_last {
+                context.output.warn(
+                    "no identity has the role admin now; to grant it, run on a member's host: \
+                     quorate --endpoints unix:DATA_DIR/admin.sock role grant admin SCHEME:ID",
+                );
+            }
         }
         RoleCommand::Allow { role, permissions, scope } => {
             check_rule_path(&scope.path).map_err(|error| Failure::usage(error.detail))?;
@@ -238,6 +251,26 @@ pub(super) async fn add_lines(context: &mut Context, role: &str, lines: &[Line])
         }
     }
     Ok(())
+}
+
+/// Returns the holders and rules of a role, or `None` if they cannot be read.
+async fn lines_of(context: &mut Context, role: &str) -> Option<Vec<Line>> {
+    let (known, _) = children(context, roles::ROOT, true).await.ok()?;
+    let data = known.into_iter().find(|known| known.name == role)?.data;
+    Some(roles::lines(data.as_deref().unwrap_or_default()).flatten().collect())
+}
+
+/// Warns if a role is neither built in nor has a rule, as after a typing error.
+async fn warn_if_powerless(context: &mut Context, role: &str) {
+    let has_no_rule = |lines: Vec<Line>| lines.iter().all(|line| matches!(line, Line::Holder(_)));
+    if [Role::Reader, Role::Operator, Role::Admin].iter().all(|known| known.name() != role)
+        && lines_of(context, role).await.is_some_and(has_no_rule)
+    {
+        context.output.warn(&format!(
+            "the role {role} is not reader, operator or admin, and has no rule, so it permits nothing yet; \
+             check its name, or add a rule with `quorate role allow`"
+        ));
+    }
 }
 
 /// Warns if no rule restricts `path` any longer. Failures are ignored, because the change has succeeded.

@@ -1,6 +1,7 @@
 //! `quorate session`: lists or closes client sessions.
 
 use clap::{Args, Subcommand};
+use quorate_core::error::ErrorKind;
 use quorate_core::id::SessionId;
 use quorate_proto::v1;
 use serde::Serialize;
@@ -25,9 +26,61 @@ enum SessionCommand {
     /// Close a session, which deletes its ephemeral nodes and releases its locks.
     Close {
         /// Session id as shown by `session list` (0x…).
-        #[arg(value_parser = parse_session_id)]
-        id: SessionId,
+        #[arg(value_parser = parse_readings)]
+        id: Readings,
     },
+}
+
+/// The maximum number of sessions whose clients are requested at once.
+const PAGE_SIZE: usize = 2_000;
+
+/// The sessions that an id may name. Without `0x` it is decimal, but the audit log's `session` is hexadecimal.
+#[derive(Clone, Copy, Debug)]
+struct Readings {
+    id: SessionId,
+    hexadecimal: Option<SessionId>,
+}
+
+fn parse_readings(text: &str) -> Result<Readings, String> {
+    let hexadecimal = SessionId::from_hex(&format!("0x{text}"));
+    let id = parse_session_id(text).or_else(|error| hexadecimal.ok_or(error))?;
+    Ok(Readings { id, hexadecimal: hexadecimal.filter(|other| *other != id) })
+}
+
+/// The client of a session.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct ClientJson {
+    address: Option<String>,
+    identities: Vec<String>,
+    connected: Option<bool>,
+    /// The time since the last heartbeat.
+    idle_ms: Option<u64>,
+}
+
+impl ClientJson {
+    pub(super) fn name(&self) -> String {
+        let names: Vec<&str> = self.address.iter().chain(&self.identities).map(String::as_str).collect();
+        if names.is_empty() { "-".into() } else { names.join(" ") }
+    }
+}
+
+/// Returns the clients of sessions, in their order. The list is empty if the member's release does not report them.
+pub(super) async fn clients_of(context: &mut Context, sessions: Vec<u64>) -> Outcome<Vec<ClientJson>> {
+    let mut clients = Vec::new();
+    for page in sessions.chunks(PAGE_SIZE) {
+        let request = v1::DescribeSessionsRequest { session_ids: page.to_vec() };
+        let described = match context.api.admin.describe_sessions(request).await {
+            Err(error) if error.kind() == ErrorKind::Unimplemented => return Ok(Vec::new()),
+            described => described?,
+        };
+        clients.extend(described.clients.into_iter().map(|client| ClientJson {
+            address: Some(client.address).filter(|address| !address.is_empty()),
+            identities: client.identities,
+            connected: Some(client.is_connected),
+            idle_ms: client.idle_ms,
+        }));
+    }
+    Ok(clients)
 }
 
 #[derive(Debug, Serialize)]
@@ -42,6 +95,8 @@ struct SessionJson {
     epoch: u64,
     timeout_ms: u32,
     ephemerals: u32,
+    #[serde(flatten)]
+    client: ClientJson,
 }
 
 #[derive(Debug, Serialize)]
@@ -59,7 +114,10 @@ pub async fn run(arguments: SessionArguments, context: &mut Context) -> Outcome 
 
 async fn list(context: &mut Context) -> Outcome {
     let response = context.api.admin.list_sessions().await?;
+    let ids = response.sessions.iter().map(|session| session.session_id).collect();
+    let mut clients = clients_of(context, ids).await?.into_iter();
     let session = |session: v1::SessionInfo| SessionJson {
+        client: clients.next().unwrap_or_default(),
         id: SessionId(session.session_id).to_string(),
         member: session.member_id,
         epoch: session.epoch,
@@ -71,7 +129,8 @@ async fn list(context: &mut Context) -> Outcome {
         if document.sessions.is_empty() {
             return style.dim("no sessions");
         }
-        let mut table = Table::new(&["ID", "MEMBER", "TIMEOUT", "EPHEMERALS", "CONNECTS"]);
+        let mut table =
+            Table::new(&["ID", "MEMBER", "TIMEOUT", "EPHEMERALS", "CONNECTS", "HEARTBEAT", "CLIENT"]);
         for session in &document.sessions {
             table.row(vec![
                 Cell::text(&session.id),
@@ -79,13 +138,34 @@ async fn list(context: &mut Context) -> Outcome {
                 Cell::number(duration(session.timeout_ms.into())),
                 Cell::number(session.ephemerals),
                 Cell::number(format!("{}×", session.epoch)),
+                Cell::number(
+                    session.client.idle_ms.map_or("-".into(), |idle| format!("{} ago", duration(idle))),
+                ),
+                Cell::text(session.client.name()),
             ]);
         }
         table.render(style)
     })
 }
 
-async fn close(context: &mut Context, id: SessionId) -> Outcome {
+async fn close(context: &mut Context, Readings { id, hexadecimal }: Readings) -> Outcome {
+    if let Some(other) = hexadecimal {
+        let sessions = context.api.admin.list_sessions().await?.sessions;
+        let is_live = |id: SessionId| sessions.iter().any(|session| session.session_id == id.0);
+        match (is_live(id), is_live(other)) {
+            (true, true) => {
+                let message =
+                    format!("{} names two sessions: {id} in decimal, and {other} in hexadecimal", id.0);
+                let hint = format!("for the session in an audit record, run: quorate session close {other}");
+                return Err(Failure::usage(message).with_hint(hint));
+            }
+            (false, true) => {
+                let hint = format!("if the id is hexadecimal, run: quorate session close {other}");
+                return Err(Failure::not_found(format!("no such session: {id}")).with_hint(hint));
+            }
+            (_, false) => {}
+        }
+    }
     let request = v1::CloseSessionRequest { session_id: id.0 };
     let response = context.api.admin.close_session(request);
     let zxid = match response.await.map_err(Failure::from) {

@@ -98,6 +98,29 @@ impl Admin {
         unary!(self, Read, MemberClient::list_sessions, v1::ListSessionsRequest {})
     }
 
+    /// Returns the clients of sessions.
+    pub async fn describe_sessions(
+        &mut self,
+        request: v1::DescribeSessionsRequest,
+    ) -> Result<v1::DescribeSessionsResponse> {
+        unary!(self, Read, MemberClient::describe_sessions, request)
+    }
+
+    /// Returns a page of locks, with their holders and waiters.
+    pub async fn list_locks(&mut self, request: v1::ListLocksRequest) -> Result<v1::ListLocksResponse> {
+        unary!(self, Read, MemberClient::list_locks, request)
+    }
+
+    /// Returns the cluster's recent events.
+    pub async fn list_events(&mut self) -> Result<v1::ListEventsResponse> {
+        unary!(self, Read, MemberClient::list_events, v1::ListEventsRequest {})
+    }
+
+    /// Measures the load of clients and on paths. The timeout must be longer than the request's duration.
+    pub async fn top(&mut self, request: v1::TopRequest) -> Result<v1::TopResponse> {
+        unary!(self, Read, MemberClient::top, request)
+    }
+
     /// Ends a session.
     pub async fn close_session(
         &mut self,

@@ -2,15 +2,15 @@
 
 use bytes::Bytes;
 use quorate_core::id::Zxid;
+use quorate_core::operations::contenders::READER;
 
 use super::MonitoredGuard;
 use super::contender::Contender;
 use crate::client::Client;
 use crate::error::{Error, Result};
 
-/// The data that marks a node in the lock's wait queue as a reader. A node with any other data counts as a
-/// writer, including the nodes that [`super::Lock`] creates.
-const READER: &[u8] = b"r";
+/// The data of a writer's node. A node with any other data than a [`READER`]'s counts as a writer too,
+/// including the nodes that [`super::Lock`] creates.
 const WRITER: &[u8] = b"w";
 
 /// A read-write lock at a path. A reader waits for all earlier writers, and a writer for all earlier

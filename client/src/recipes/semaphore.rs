@@ -1,7 +1,7 @@
 //! A fair distributed semaphore: a limited number of holders at a time.
 
-use bytes::Bytes;
 use quorate_core::id::Zxid;
+use quorate_core::operations::contenders::semaphore_data;
 
 use super::MonitoredGuard;
 use super::contender::{Contender, wait_for_event};
@@ -47,7 +47,8 @@ impl Semaphore {
         if self.permits == 0 {
             return Err(Error::BadArguments("a semaphore needs at least one permit".into()));
         }
-        let contender = Contender::join(&self.client, &self.path, Bytes::new()).await?;
+        let contender =
+            Contender::join(&self.client, &self.path, semaphore_data(self.permits).into()).await?;
         loop {
             let (before, changed) = contender.count_and_watch().await?;
             if before < self.permits {
@@ -65,7 +66,8 @@ impl Semaphore {
     /// # Cancel safety
     /// Dropping the future removes this client from the semaphore's wait queue.
     pub async fn try_acquire(&self) -> Result<Option<Permit>> {
-        let contender = Contender::join(&self.client, &self.path, Bytes::new()).await?;
+        let contender =
+            Contender::join(&self.client, &self.path, semaphore_data(self.permits).into()).await?;
         if contender.before(false).await?.len() < self.permits {
             return Ok(Some(Permit { contender }));
         }

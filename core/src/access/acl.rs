@@ -123,6 +123,15 @@ pub struct Identity {
 }
 
 impl Identity {
+    /// Formats the identity as `scheme:id` for operators. It omits a password's hash, which could be cracked offline.
+    pub fn public_name(&self) -> String {
+        match self.scheme.as_str() {
+            Identity::SUPER => Identity::SUPER.into(),
+            "digest" => format!("digest:{}", digest_user(&self.id).unwrap_or("(malformed)")),
+            scheme => format!("{scheme}:{}", self.id),
+        }
+    }
+
     /// The scheme of the superuser, who passes all checks. The server grants it, and no ACL can name it.
     pub const SUPER: &'static str = "super";
 

@@ -72,6 +72,8 @@ pub enum Cause {
     SequenceNumbers,
     /// A member is repairing damaged files, or has recently done so.
     Repair,
+    /// A member's writes to its log complete, but slowly.
+    SlowDisk,
 }
 
 /// A problem that a health check found, or a check that could not be completed.
@@ -145,6 +147,7 @@ impl Cause {
             Cause::Endpoint => "endpoint",
             Cause::SequenceNumbers => "sequence_numbers",
             Cause::Repair => "repair",
+            Cause::SlowDisk => "slow_disk",
         }
     }
 }

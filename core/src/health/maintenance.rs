@@ -14,6 +14,8 @@ pub const CLOCK_SKEW_MS: u64 = 2_000;
 const CERTIFICATE_MS: i64 = 14 * 24 * 3_600_000;
 /// The time in milliseconds without new data after which a backup is reported as stalled.
 const BACKUP_MS: i64 = 3_600_000;
+/// The usual sync time in milliseconds from which a disk is reported as slow. A hard disk takes a tenth of it.
+const SLOW_SYNC_MS: u64 = 200;
 /// The percentage of its open file limit above which a member gets a warning.
 const FILES_PERCENT: u64 = 85;
 
@@ -57,6 +59,7 @@ pub(super) fn of_member(
     }
     if fault.is_none() {
         findings.extend(unknown(view, member));
+        findings.extend(slow_disk(member));
     }
     if let Some(ahead) = member.clock_ahead_ms.filter(|ahead| ahead.unsigned_abs() >= CLOCK_SKEW_MS) {
         let ahead_or_behind = if ahead > 0 { "ahead" } else { "behind" };
@@ -81,6 +84,15 @@ pub(super) fn of_member(
             remedy,
         ));
     }
+}
+
+fn slow_disk(member: &MemberView) -> Option<Finding> {
+    let sync_ms = member.diagnostics().map(|own| own.sync_ms).filter(|ms| *ms >= SLOW_SYNC_MS)?;
+    let what =
+        format!("the disk of member {} usually takes {} to sync a write", member.id, duration(sync_ms));
+    let remedy =
+        "give the member a faster disk, or move other work off it; every write waits for a majority of disks";
+    Some(Finding::new(Severity::Warning, Cause::SlowDisk, what, remedy))
 }
 
 fn low_sequence(path: &str, remaining: u32) -> Finding {

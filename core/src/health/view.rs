@@ -99,6 +99,8 @@ pub struct Diagnostics {
     pub stale_reason: String,
     /// How long a write to the member's log has been outstanding, in milliseconds.
     pub disk_stalled_ms: u64,
+    /// The usual duration of a synced write to the member's log, in milliseconds.
+    pub sync_ms: u64,
     /// How long the leader has had uncommitted entries without committing any, in milliseconds. Set only by
     /// the leader.
     pub commit_stalled_ms: u64,

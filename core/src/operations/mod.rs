@@ -3,9 +3,11 @@
 //! A log entry is a [`batch`] of [`command`]s, of which the [`bulk`] write is one kind. Reads and watches are
 //! [`request`]s. Both get a [`reply`]. [`reserve`] decides which commands a leader accepts when it is low on
 //! disk space or memory. Like the other checks, it reads an operation's [`description`], which lists its [`step`]s.
+//! [`contenders`] reads the queue of a lock.
 
 pub mod bulk;
 pub mod command;
+pub mod contenders;
 pub mod description;
 pub mod reply;
 pub mod request;

@@ -5,12 +5,13 @@ use std::collections::BTreeSet;
 
 use super::State;
 use crate::id::SessionId;
+use crate::kv::layout;
 use crate::operations::command::queue_number;
 use crate::tree::node::{Node, Slot};
 
 impl State {
-    /// Returns the sorted paths of all nodes that have an ephemeral child named like a lock contender. Runs
-    /// in time linear in the total number of ephemeral nodes.
+    /// Returns the sorted paths of all nodes that have an ephemeral child named like a lock contender, and of
+    /// all keys that a Consul session holds. Runs in time linear in the total number of ephemeral nodes.
     pub fn lock_paths(&self) -> Vec<String> {
         let owned = self.sessions.values().flat_map(|session| &session.ephemerals);
         let locks: BTreeSet<_> = self.contenders(owned).map(|node| node.parent).collect();
@@ -27,6 +28,8 @@ impl State {
     }
 
     fn contenders<'a>(&'a self, owned: impl Iterator<Item = &'a Slot>) -> impl Iterator<Item = &'a Node> {
-        owned.map(|slot| self.tree.node(*slot)).filter(|node| queue_number(node.name()).is_some())
+        owned
+            .map(|slot| self.tree.node(*slot))
+            .filter(|node| queue_number(node.name()).is_some() || node.name() == layout::LOCK)
     }
 }

@@ -30,6 +30,7 @@ mod long_faults;
 mod lost_disk;
 mod many_services;
 mod observers;
+mod on_call;
 mod operator_mistakes;
 mod outage_timers;
 mod quotas;

@@ -49,7 +49,7 @@ fn corrupt_entry(cluster: &Cluster, text: &[u8]) -> std::io::Result<()> {
     fs::File::options().write(true).open(path)?.write_all_at(b"?", offset as u64)
 }
 
-async fn output(cluster: &Cluster, arguments: &[&str]) -> String {
+pub async fn output(cluster: &Cluster, arguments: &[&str]) -> String {
     let output = cluster.quorate(arguments).await.expect("the CLI runs");
     String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into()
 }

@@ -157,6 +157,7 @@ fn diagnostics(wire: &v1::Diagnostics) -> Diagnostics {
         repairs: Repairs { count, last, waits_for },
         stale_reason: wire.stale_reason.clone(),
         disk_stalled_ms: wire.disk_stalled_ms,
+        sync_ms: wire.sync_us.unwrap_or(0) / 1000,
         commit_stalled_ms: wire.commit_stalled_ms,
         writes_stalled_ms: wire.writes_stalled_ms,
         has_backlog: wire.has_backlog,

@@ -17,6 +17,7 @@
 //! Paths and size limits are not validated here. `quorate_core` and the server check them later.
 
 mod bulk;
+pub mod diagnostics;
 pub mod errors;
 pub mod events;
 pub mod health;

@@ -3,11 +3,13 @@
 //! - [`membership`], [`operators`], [`upgrade`]: change members and leader, close sessions, raise the cluster version;
 //! - [`access`]: the access policy, users and tokens; [`initial_access`]: those of a new cluster;
 //! - [`digests`], [`publication`], [`resource_guard`]: periodic maintenance;
-//! - [`backup`]: the log and snapshots for backups; [`health`]: the cluster monitor; [`audit`]: the audit log.
+//! - [`backup`]: the log and snapshots for backups; [`health`]: the cluster monitor; [`audit`]: the audit log;
+//! - [`diagnostics`]: the cluster's recent events, and its busiest clients.
 
 pub mod access;
 pub mod audit;
 pub mod backup;
+pub mod diagnostics;
 pub mod digests;
 pub mod health;
 pub mod initial_access;
@@ -27,6 +29,7 @@ use quorate_coordination::Coordinator;
 use quorate_transport::peer::PeerError;
 
 pub use self::backup::Backups;
+pub use self::diagnostics::Diagnostics;
 pub use self::health::Monitor;
 
 /// Carries out administrative operations and periodic maintenance. Cheap to clone.

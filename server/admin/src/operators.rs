@@ -5,6 +5,7 @@ use quorate_core::access::acl::Identity;
 use quorate_core::error::Error;
 use quorate_core::id::{MemberId, SessionId, Zxid};
 use quorate_core::operations::command::{CloseReason, Operation};
+use quorate_state::load::client_name;
 
 use crate::ClusterAdmin;
 pub use quorate_consensus::peers::messages::SessionDetails;
@@ -36,8 +37,10 @@ impl ClusterAdmin {
     /// The same as [`Writes::write`](quorate_coordination::Writes::write).
     pub async fn force_close_session(&self, session: SessionId) -> Result<Zxid, Error> {
         let operation = Operation::CloseSession { session, reason: CloseReason::ByOperator };
+        let client = client_name(&self.coordinator.local().last_identities(session));
         let reply = self.coordinator.writes().write(vec![Identity::superuser()], operation, None).await?;
         reply.result?;
+        tracing::info!(%session, client, "an operator has closed a session");
         Ok(reply.zxid)
     }
 }

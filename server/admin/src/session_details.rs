@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 use quorate_consensus::peers::messages::{PeerRequest, PeerResponse, SessionDetails};
 use quorate_core::access::acl::Identity;
 use quorate_core::id::SessionId;
+use quorate_proto::v1;
+use quorate_state::client_memory::client_of;
 
 use crate::ClusterAdmin;
 
@@ -19,6 +21,24 @@ impl ClusterAdmin {
             (*session, SessionDetails { identities, silent_ms })
         };
         sessions.iter().zip(identities).map(facts).collect()
+    }
+
+    /// Describes the client of each session. For one that is not connected, this is its latest connection.
+    pub async fn session_clients(&self, sessions: Vec<SessionId>) -> Vec<v1::SessionClient> {
+        let details = self.session_details(sessions.clone()).await;
+        let describe = |session: SessionId| {
+            let SessionDetails { mut identities, silent_ms } =
+                details.get(&session).cloned().unwrap_or_default();
+            let is_connected = !identities.is_empty();
+            if !is_connected {
+                identities = self.coordinator.local().last_identities(session);
+            }
+            let address = client_of(&identities).map(|address| address.to_string()).unwrap_or_default();
+            let others = identities.iter().filter(|identity| identity.scheme != "ip");
+            let identities = others.map(Identity::public_name).collect();
+            v1::SessionClient { address, identities, is_connected, idle_ms: silent_ms }
+        };
+        sessions.into_iter().map(describe).collect()
     }
 
     /// Collects and merges the details of the sessions from all members. Members that time out are skipped.

@@ -9,7 +9,7 @@ const CSS: &str = "text/css; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// The URL path, content type and content of each file.
-const ASSETS: [(&str, &str, &str); 20] = [
+const ASSETS: [(&str, &str, &str); 21] = [
     ("/", HTML, include_str!("assets/index.html")),
     ("/console.css", CSS, include_str!("assets/console.css")),
     ("/console.js", SCRIPT, include_str!("assets/console.js")),
@@ -29,6 +29,7 @@ const ASSETS: [(&str, &str, &str); 20] = [
     ("/balancing.js", SCRIPT, include_str!("assets/balancing.js")),
     ("/locks.js", SCRIPT, include_str!("assets/locks.js")),
     ("/sessions.js", SCRIPT, include_str!("assets/sessions.js")),
+    ("/activity.js", SCRIPT, include_str!("assets/activity.js")),
     ("/configuration.js", SCRIPT, include_str!("assets/configuration.js")),
 ];
 

@@ -7,12 +7,13 @@
 //! - [`cluster`] and [`samples`]: the Cluster page and its charts;
 //! - [`tree`], [`writes`] and [`history`]: a node's contents, writes and recent changes;
 //! - [`walk`]: subtree traversal, used by [`search`] and by the export in [`subtree`];
-//! - [`services`] with [`rings`], [`locks`], [`sessions`] and [`configuration`]: the other pages.
+//! - [`services`] with [`rings`], [`locks`], [`sessions`], [`activity`] and [`configuration`]: the other pages.
 //!
 //! As in the gRPC frontend, a caller is identified by its address, certificate and login, and ACLs and roles
 //! authorize every read and write. Values are sent as JSON or plain text, and the page inserts them as text,
 //! never as HTML.
 
+pub mod activity;
 pub mod assets;
 pub mod cluster;
 pub mod configuration;
@@ -67,6 +68,8 @@ pub struct ConsoleFrontend {
     pub switch: PeerSwitch,
     /// The active password logins.
     pub logins: Logins,
+    /// The `cluster_name` setting.
+    pub cluster_name: Arc<str>,
     /// Whether `console_writes` is set.
     pub may_write: bool,
     /// Recent throughput and latency samples for the charts.
@@ -182,6 +185,8 @@ async fn route(State(frontend): State<ConsoleFrontend>, request: Request) -> Res
         ("GET", "/api/sessions") => call.handle(sessions::sessions),
         ("GET", "/api/session") => call.handle(sessions::session),
         ("DELETE", "/api/session") => call.handle(sessions::close),
+        ("GET", "/api/events") => call.handle(activity::events),
+        ("GET", "/api/top") => call.handle(activity::top),
         ("GET", "/api/settings") => call.handle(configuration::settings),
         ("GET", "/api/setting") => call.handle(configuration::setting),
         ("PUT", "/api/setting") => call.handle_with_body(configuration::put),

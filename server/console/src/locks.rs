@@ -9,8 +9,6 @@ use crate::tree::owner;
 
 /// The maximum number of locks in one response.
 const PAGE_SIZE: usize = 50;
-/// A contender's data is truncated to this many bytes.
-const DATA_BYTES_MAX: usize = 200;
 
 /// The query of `GET /api/locks`.
 #[derive(Debug, Default, Deserialize)]
@@ -37,7 +35,10 @@ pub struct LocksJson {
 #[derive(Debug, Serialize)]
 pub struct LockJson {
     path: String,
-    /// The first contenders in queue order, starting with the holder. The list may be truncated.
+    kind: &'static str,
+    /// The number of contenders that hold the lock.
+    holders: usize,
+    /// The first contenders in queue order, starting with the holders. The list may be truncated.
     queue: Vec<ContenderJson>,
     /// The total number of waiters, or `None` if the lock's node has too many children to scan.
     waiting: Option<usize>,
@@ -57,7 +58,7 @@ struct ContenderJson {
 /// Returns one page of the locks that the caller may read.
 pub async fn locks(principal: Principal, query: LocksQuery) -> JsonResult<LocksJson> {
     let (locks, more) =
-        principal.coordinator().reads().locks(&principal.identities, &query.after, PAGE_SIZE).await?;
+        principal.coordinator().reads().locks(&principal.identities, "/", &query.after, PAGE_SIZE).await?;
     Ok(Json(LocksJson { locks: locks.into_iter().map(Into::into).collect(), more }))
 }
 
@@ -69,7 +70,13 @@ pub async fn lock(principal: Principal, query: LockQuery) -> JsonResult<LockJson
 impl From<Lock> for LockJson {
     fn from(lock: Lock) -> LockJson {
         let queue = lock.queue.into_iter().map(Into::into).collect();
-        LockJson { path: lock.path, queue, waiting: lock.waiting }
+        LockJson {
+            path: lock.path,
+            kind: lock.kind.name(),
+            holders: lock.holders,
+            queue,
+            waiting: lock.waiting,
+        }
     }
 }
 
@@ -78,8 +85,7 @@ impl From<Contender> for ContenderJson {
         let data = details.as_ref().and_then(|details| details.data.as_ref());
         ContenderJson {
             name,
-            data: data
-                .map(|data| String::from_utf8_lossy(&data[..data.len().min(DATA_BYTES_MAX)]).into_owned()),
+            data: data.map(|data| String::from_utf8_lossy(data).into_owned()),
             token: details.as_ref().map(|details| details.token.0),
             since_ms: details.as_ref().map(|details| details.since.0),
             session: details.and_then(|details| owner(details.session)),

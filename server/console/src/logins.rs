@@ -101,6 +101,8 @@ pub struct MeJson {
     may_write: bool,
     /// Whether this connection is secure enough to send a password.
     may_log_in: bool,
+    /// The cluster's name, for the page's header.
+    cluster_name: String,
 }
 
 /// Returns the caller's identities and whether it may write and log in.
@@ -109,6 +111,7 @@ pub async fn me(principal: Principal, frontend: ConsoleFrontend) -> JsonResult<M
         names: principal.names(),
         may_write: frontend.may_write,
         may_log_in: principal.is_secure,
+        cluster_name: frontend.cluster_name.to_string(),
     }))
 }
 

@@ -17,6 +17,7 @@ use crate::access::AccessControl;
 use crate::deadlines::Deadlines;
 use crate::heartbeat::Heartbeats;
 use crate::limits::Limits;
+use crate::slow_requests::SlowRequests;
 
 /// Inspects this member's state. The caller checks freshness and rights.
 #[derive(Debug)]
@@ -53,6 +54,7 @@ pub struct Authorizer {
 pub struct Reads {
     /// Ensures that only one slow read, such as counting all descendants of a znode, runs at a time.
     pub(crate) long_read: Semaphore,
+    pub(crate) slow: SlowRequests,
     pub(crate) availability: Opaque<Availability>,
     pub(crate) authorizer: Opaque<Authorizer>,
     pub(crate) local: Opaque<Arc<LocalState>>,

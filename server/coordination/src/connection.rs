@@ -24,6 +24,7 @@ use quorate_core::operations::request::{Consistency, ReadRequest};
 use quorate_core::state::Caller;
 use quorate_runtime::tasks::TaskGuard;
 use quorate_state::client_memory::{IDLE_QUEUE_CAPACITY, SHORT_QUEUE_BYTES, client_of};
+use quorate_state::load::path_of;
 use quorate_state::local_state::AttachParams;
 use quorate_state::sessions::inbox::{
     InboxReceiver, InboxSender, Incoming, QueuedRequest, RequestPermit, inbox,
@@ -413,7 +414,7 @@ impl SessionLoop {
                 Consistency::Session => {}
             }
         }
-        let mut fresh = Ok(());
+        let (began, mut fresh) = (Instant::now(), Ok(()));
         if is_linearizable {
             fresh = self.sessions.reads.wait_fresh(Consistency::Linearizable).await;
         }
@@ -426,7 +427,12 @@ impl SessionLoop {
         }
         let local = &self.sessions.local;
         let waiting_max = (RESERVED_REPLY_BYTES / self.sessions.limits.znode_bytes.max(1)).max(1);
-        let mut slice_end = Instant::now() + TIME_SLICE;
+        let now = Instant::now();
+        if fresh.is_ok() {
+            let (path, took) = (path_of(&reads[0].1), now - began);
+            self.sessions.reads.slow.read(&self.sessions.replica, &self.identities, path, took);
+        }
+        let mut slice_end = now + TIME_SLICE;
         let backlog_deadline = slice_end + self.timeout / 3;
         for (xid, request, consistency, _permit) in reads.drain(..) {
             if !self.outbox.has_capacity() {

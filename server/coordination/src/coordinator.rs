@@ -14,6 +14,7 @@ use crate::access::AccessControl;
 use crate::deadlines::Deadlines;
 use crate::heartbeat::Heartbeats;
 use crate::limits::Limits;
+use crate::slow_requests::SlowRequests;
 use crate::{Authorizer, Availability, Reads, Sessions, System, View, Writes, client_memory};
 
 /// The entry point through which frontends use sessions, reads, writes and watches. Cheap to clone.
@@ -64,6 +65,7 @@ impl Coordinator {
         });
         let reads = Opaque::new(Reads {
             long_read: Semaphore::new(1),
+            slow: SlowRequests::default(),
             availability: availability.clone(),
             authorizer: authorizer.clone(),
             local: local.clone(),

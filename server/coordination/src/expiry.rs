@@ -10,6 +10,7 @@ use std::time::Duration;
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_core::operations::command::{CloseReason, Operation};
 use quorate_core::state::State;
+use quorate_state::load::client_name;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::Sessions;
@@ -97,7 +98,10 @@ impl Sessions {
         let expiries =
             local.with_applied_state(|index, state| deadlines.mark_timed_out(index, state.sessions()));
         for Expiry { session, .. } in expiries.iter().filter(|ending| ending.is_new) {
-            tracing::info!(%session, "session timed out; expiring it");
+            let client = client_name(&local.last_identities(*session));
+            let member = local.with_state(|state| state.session(*session).map(|known| known.member.0));
+            let last_heartbeat_ms = deadlines.idle_time(*session).map(|idle| idle.as_millis());
+            tracing::info!(%session, client, member, last_heartbeat_ms, "session timed out; expiring it");
             self.metrics.sessions_expired.inc();
         }
         for Expiry { session, epoch, .. } in expiries {

@@ -35,6 +35,7 @@ mod node_expiry;
 pub mod outages;
 pub mod read;
 pub mod serving;
+mod slow_requests;
 mod system_nodes;
 pub mod view;
 pub mod watcher;

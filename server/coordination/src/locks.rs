@@ -6,15 +6,19 @@ use bytes::Bytes;
 use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, Timestamp, Zxid};
+use quorate_core::kv::layout;
 use quorate_core::operations::command::queue_number;
+use quorate_core::operations::contenders::{self, LockKind};
 use quorate_core::operations::reply::ReadResult;
 use quorate_core::operations::request::ReadRequest;
-use quorate_core::tree::path::join;
+use quorate_core::tree::path::{is_within, join};
 
 use crate::Reads;
 
 /// Maximum number of contenders described per lock. Further contenders are only counted.
 const SHOWN_MAX: usize = 20;
+/// A contender's data is truncated to this many bytes.
+const DATA_BYTES_MAX: usize = 200;
 /// The maximum number of children of a lock node that are scanned. A larger lock is listed without its queue.
 /// The limit is needed because clients can create any number of children.
 const CHILDREN_MAX: i32 = 10_000;
@@ -24,7 +28,11 @@ const CHILDREN_MAX: i32 = 10_000;
 pub struct Lock {
     /// The path of the lock's node.
     pub path: String,
-    /// The holder followed by the waiters in queue order, truncated to the first 20.
+    /// How the lock is held.
+    pub kind: LockKind,
+    /// The number of contenders that hold the lock.
+    pub holders: usize,
+    /// The holders followed by the waiters in queue order, truncated to the first 20.
     pub queue: Vec<Contender>,
     /// The number of waiters, or `None` if the node has too many children to scan.
     pub waiting: Option<usize>,
@@ -48,25 +56,28 @@ pub struct ContenderDetails {
     pub since: Timestamp,
     /// The session that owns the contender's node.
     pub session: SessionId,
-    /// The data that the contender stored to describe itself.
+    /// The start of the data that the contender stored to describe itself.
     pub data: Option<Bytes>,
 }
 
 impl Reads {
-    /// Returns a page of the locks that the caller may READ, in path order starting after `after`, and
-    /// whether more follow.
+    /// Returns a page of the locks within `root` that the caller may READ, in path order starting after `after`,
+    /// and whether more follow.
     ///
     /// # Errors
     /// The same as [`Reads::read`].
     pub async fn locks(
         &self,
         identities: &[Identity],
+        root: &str,
         after: &str,
         page_size: usize,
     ) -> Result<(Vec<Lock>, bool), Error> {
         let paths = self.run_long_read(|| self.local.with_state(|state| state.lock_paths())).await;
         let mut found = Vec::new();
-        for path in paths.into_iter().filter(|path| path.as_str() > after) {
+        for path in
+            paths.into_iter().filter(|path| path.as_str() > after && (root == "/" || is_within(path, root)))
+        {
             if found.len() == page_size {
                 return Ok((found, true));
             }
@@ -90,7 +101,8 @@ impl Reads {
         if let ReadResult::Exists(stat) = self.read_local(identities, &exists).await?
             && stat.num_children > CHILDREN_MAX
         {
-            return Ok(Lock { path: path.into(), queue: Vec::new(), waiting: None });
+            let kind = LockKind::Exclusive;
+            return Ok(Lock { path: path.into(), kind, holders: 0, queue: Vec::new(), waiting: None });
         }
         let list = ReadRequest::List {
             path: path.into(),
@@ -103,27 +115,42 @@ impl Reads {
         let ReadResult::Children { children, .. } = self.read_local(identities, &list).await? else {
             return Err(Error::new(ErrorKind::Internal, "unexpected result of a list request"));
         };
-        let mut queue: Vec<(u32, String)> = children
-            .into_iter()
-            .filter_map(|child| queue_number(&child.name).map(|number| (number, child.name)))
-            .collect();
-        queue.sort_unstable();
-        let waiting = queue.len().saturating_sub(1);
-        let mut shown = Vec::new();
-        for (_, name) in queue.into_iter().take(SHOWN_MAX) {
+        let is_key = layout::key_of(path).is_some();
+        let position =
+            |name: &str| if is_key { (name == layout::LOCK).then_some(0) } else { queue_number(name) };
+        let mut names: Vec<(u32, String)> =
+            children.into_iter().filter_map(|child| Some((position(&child.name)?, child.name))).collect();
+        names.sort_unstable();
+        let (mut queue, mut length) = (Vec::new(), names.len());
+        for (_, name) in names {
             let get = ReadRequest::Get { path: join(path, &name), watch: None };
             let details = match self.read_local(identities, &get).await {
                 Ok(ReadResult::Data { data, stat }) => Some(ContenderDetails {
                     token: stat.czxid,
                     since: stat.ctime,
                     session: stat.ephemeral_owner,
-                    data,
+                    data: data.map(|data| data.slice(..data.len().min(DATA_BYTES_MAX))),
                 }),
-                Err(error) if error.kind == ErrorKind::NoNode => continue,
+                Err(error) if error.kind == ErrorKind::NoNode => {
+                    length -= 1;
+                    continue;
+                }
                 _ => None,
             };
-            shown.push(Contender { name, details });
+            queue.push(Contender { name, details });
+            // Read on only while every contender so far is a holder.
+            if queue.len().is_multiple_of(SHOWN_MAX) && holders(&queue).1 < queue.len() {
+                break;
+            }
         }
-        Ok(Lock { path: path.into(), queue: shown, waiting: Some(waiting) })
+        let (kind, holders) = if is_key { (LockKind::Consul, length) } else { holders(&queue) };
+        queue.truncate(SHOWN_MAX);
+        Ok(Lock { path: path.into(), kind, holders, queue, waiting: Some(length - holders) })
     }
+}
+
+fn holders(queue: &[Contender]) -> (LockKind, usize) {
+    contenders::holders(queue.iter().map(|Contender { name, details }| {
+        (name.as_str(), details.as_ref().and_then(|details| details.data.as_deref()).unwrap_or_default())
+    }))
 }

@@ -16,6 +16,7 @@ use quorate_core::operations::reply::{ReadReply, ReadResult};
 use quorate_core::operations::request::{Consistency, ReadRequest};
 use quorate_runtime::threads::long_work;
 use quorate_runtime::traces::TARGET;
+use quorate_state::load::path_of;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{Instrument, trace_span};
 
@@ -39,7 +40,9 @@ impl Reads {
     ) -> Result<ReadReply, Error> {
         let _started = self.metrics.read.start_timer();
         check_paths(&self.limits, request)?;
+        let began = Instant::now();
         self.wait_fresh(required_consistency(request, consistency)).await?;
+        self.slow.read(&self.replica, identities, path_of(request), began.elapsed());
         Ok(self.run_read(request, || self.local.read(identities, request)).await)
     }
 
@@ -163,17 +166,7 @@ pub(super) fn required_consistency(request: &ReadRequest, requested: Consistency
 /// Rejects a read whose paths exceed the admission limits.
 pub(super) fn check_paths(limits: &Limits, request: &ReadRequest) -> Result<(), Error> {
     match request {
-        ReadRequest::Get { path, .. }
-        | ReadRequest::Exists { path, .. }
-        | ReadRequest::GetAcl { path }
-        | ReadRequest::List { path, .. }
-        | ReadRequest::CountDescendants { path }
-        | ReadRequest::Sync { path }
-        | ReadRequest::AddWatch { path, .. }
-        | ReadRequest::RemoveWatch { path, .. }
-        | ReadRequest::CheckWatch { path, .. } => limits.check_path(path),
-        ReadRequest::Ephemerals { prefix } => limits.check_path(prefix),
         ReadRequest::Multi(requests) => requests.iter().try_for_each(|request| check_paths(limits, request)),
-        ReadRequest::WhoAmI | ReadRequest::Sessions => Ok(()),
+        single => limits.check_path(path_of(single)),
     }
 }

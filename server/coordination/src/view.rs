@@ -9,11 +9,17 @@ use quorate_core::id::{SessionId, Timestamp, Zxid};
 use quorate_core::operations::reply::ReadResult;
 use quorate_core::operations::request::ReadRequest;
 use quorate_core::state::{Caller, QuotaUse, State};
+use quorate_state::load::Usage;
 use quorate_state::local_state::Sizes;
 
 use crate::View;
 
 impl View {
+    /// Adds to a client's load the size of a response that a frontend has read from the state itself.
+    pub fn count_response(&self, client: &[Identity], path: &str, bytes: usize) {
+        self.local.load().count(client, path, Usage { bytes: bytes as u64, ..Usage::default() });
+    }
+
     /// Runs `read` on the state. No entry can be applied meanwhile, so `read` must be short.
     pub fn with_state<T>(&self, read: impl FnOnce(&State) -> T) -> T {
         self.local.with_state(read)

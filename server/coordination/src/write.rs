@@ -22,8 +22,10 @@ use quorate_core::id::{AttachEpoch, SessionId, WriteNumber};
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_core::operations::command::{Command, Operation, Origin, RequestId};
 use quorate_core::operations::description::Feature;
+use quorate_core::operations::step::{Rights, Step};
 use quorate_core::registry::{sets_fixed_points, shards};
 use quorate_runtime::traces::TARGET;
+use quorate_state::load::Usage;
 use quorate_state::local_state::{AttachParams, CallResult};
 use quorate_state::proposal::Proposal;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -63,6 +65,18 @@ impl Writes {
 
     /// Rejects a write that exceeds a limit, or lacks a required role or cluster version, before it reaches the log.
     async fn admit(&self, operation: &Operation, identities: &[Identity]) -> Result<(), Error> {
+        if self.local.load().is_counting() {
+            let usage = |step: &Step<'_>| Usage {
+                writes: 1,
+                bytes: step.data.map_or(0, <[u8]>::len) as u64,
+                ..Usage::default()
+            };
+            let mut parts = operation
+                .steps()
+                .filter(|step| step.rights != Rights::Precondition)
+                .map(|step| (step.path, usage(&step)));
+            self.local.load().count_parts(identities, &mut parts);
+        }
         // An operation that older members cannot decode must not reach the log before the upgrade.
         match operation.describe().feature {
             Feature::Base => {}
@@ -127,7 +141,7 @@ impl Writes {
         let _started = self.metrics.proposal.start_timer();
         let submitted = Instant::now();
         // However this call ends, the guard withdraws the copies that still wait on this member.
-        let (proposal, _guard) = Proposal::guarded(command, submitted + APPEND_TIMEOUT);
+        let (proposal, _guard) = Proposal::guarded(command.clone(), submitted + APPEND_TIMEOUT);
         let response = self.local.expect_call(ticket, attaching, is_resent.then(|| proposal.clone()));
         let _forget = ForgetCall { writes: self, ticket };
         if let Some(term) = fence {
@@ -152,7 +166,9 @@ impl Writes {
         let committed = timeout_at(submitted + CALL_TIMEOUT, response)
             .instrument(trace_span!(target: TARGET, "commit and apply"));
         match committed.await {
-            Ok(Ok(result)) => result,
+            Ok(Ok(result)) => {
+                result.inspect(|_| self.reads.slow.write(&self.replica, &command, submitted.elapsed()))
+            }
             Ok(Err(_)) | Err(_) => Err(Error::new(
                 ErrorKind::OutcomeUnknown,
                 format!(
@@ -247,6 +263,9 @@ impl Writes {
             let progress = *applied.borrow_and_update();
             if progress != progress_seen {
                 (progress_seen, moved, stalled_since) = (progress, now, None);
+            }
+            if let Some((command, took)) = self.local.take_slow_write() {
+                self.reads.slow.write(&self.replica, &command, took);
             }
             let mut resend = self.local.gap_seen() || broken;
             let mut may_be_lost = broken;

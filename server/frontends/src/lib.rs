@@ -13,7 +13,7 @@ pub mod hosts;
 pub mod requests;
 pub mod xds_clients;
 
-use quorate_admin::{Backups, ClusterAdmin, Monitor};
+use quorate_admin::{Backups, ClusterAdmin, Diagnostics, Monitor};
 use quorate_coordination::Coordinator;
 use quorate_discovery::{Discovery, Links};
 
@@ -32,6 +32,8 @@ pub struct Backend {
     pub admin: ClusterAdmin,
     /// Reports this member's status and the cluster's health.
     pub monitor: Monitor,
+    /// Reports the cluster's recent events and its load.
+    pub diagnostics: Diagnostics,
 }
 
 impl Backend {
@@ -42,6 +44,7 @@ impl Backend {
         let backups = Backups::new(coordinator.clone());
         let admin = ClusterAdmin::new(coordinator.clone());
         let monitor = Monitor::new(admin.clone(), links.clone(), backups.clone());
-        Backend { coordinator, discovery, links, backups, admin, monitor }
+        let diagnostics = Diagnostics::new(coordinator.clone(), monitor.clone());
+        Backend { coordinator, discovery, links, backups, admin, monitor, diagnostics }
     }
 }

@@ -8,6 +8,8 @@ use quorate_admin::backup::{BackupProgress, ClusterIds, LogPart};
 use quorate_admin::digests::{self, MemberDigest};
 use quorate_admin::membership::MemberAddress;
 use quorate_admin::membership::MembershipChange;
+use quorate_coordination::limits::too_large;
+use quorate_coordination::locks::{Contender, ContenderDetails, Lock};
 use quorate_core::access::acl::Identity;
 use quorate_core::access::roles::Role;
 use quorate_core::error::Error;
@@ -21,6 +23,11 @@ use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 
 use super::caller::{ServiceContext, to_status};
+
+/// The maximum number of sessions that one request describes.
+const DESCRIBED_SESSIONS_MAX: usize = 10_000;
+/// The maximum number of locks in one response.
+const LOCKS_PAGE_SIZE: usize = 500;
 
 /// The `Cluster` service.
 #[derive(Debug)]
@@ -42,10 +49,20 @@ impl ClusterService {
         request: Request<M>,
         role: Role,
     ) -> Result<M, Status> {
+        Ok(self.authorise_caller(operation, request, role).await?.0)
+    }
+
+    /// Like [`ClusterService::authorise`], and also returns the caller's identities.
+    async fn authorise_caller<M>(
+        &self,
+        operation: &'static str,
+        request: Request<M>,
+        role: Role,
+    ) -> Result<(M, Vec<Identity>), Status> {
         let (request, identities) = self.context.open(request, |_| &[])?;
         let coordinator = &self.context.coordinator;
         self.administration.authorise(coordinator, operation, &identities, role).await.map_err(to_status)?;
-        Ok(request)
+        Ok((request, identities))
     }
 
     /// Runs a membership change if the caller is an admin, and responds with the resulting member list.
@@ -307,6 +324,44 @@ impl v1::cluster_server::Cluster for ClusterService {
         }
     }
 
+    async fn describe_sessions(
+        &self,
+        request: Request<v1::DescribeSessionsRequest>,
+    ) -> Result<Response<v1::DescribeSessionsResponse>, Status> {
+        let ids = self.authorise("describe_sessions", request, Role::Operator).await?.session_ids;
+        if ids.len() > DESCRIBED_SESSIONS_MAX {
+            return Err(to_status(too_large("session_ids", ids.len(), DESCRIBED_SESSIONS_MAX)));
+        }
+        let clients = self.backend.admin.session_clients(ids.into_iter().map(SessionId).collect()).await;
+        Ok(Response::new(v1::DescribeSessionsResponse { clients }))
+    }
+
+    async fn list_locks(
+        &self,
+        request: Request<v1::ListLocksRequest>,
+    ) -> Result<Response<v1::ListLocksResponse>, Status> {
+        let (message, identities) = self.authorise_caller("list_locks", request, Role::Operator).await?;
+        let root = if message.path.is_empty() { "/" } else { &message.path };
+        quorate_core::tree::path::validate(root).map_err(to_status)?;
+        let listed =
+            self.context.coordinator.reads().locks(&identities, root, &message.after, LOCKS_PAGE_SIZE);
+        let (locks, more) = listed.await.map_err(to_status)?;
+        Ok(Response::new(v1::ListLocksResponse { locks: locks.into_iter().map(lock_info).collect(), more }))
+    }
+
+    async fn list_events(
+        &self,
+        request: Request<v1::ListEventsRequest>,
+    ) -> Result<Response<v1::ListEventsResponse>, Status> {
+        self.authorise("list_events", request, Role::Operator).await?;
+        Ok(Response::new(self.backend.diagnostics.events().await))
+    }
+
+    async fn top(&self, request: Request<v1::TopRequest>) -> Result<Response<v1::TopResponse>, Status> {
+        let (message, identities) = self.authorise_caller("top", request, Role::Operator).await?;
+        Ok(Response::new(self.backend.diagnostics.top(&identities, message).await.map_err(to_status)?))
+    }
+
     async fn close_session(
         &self,
         request: Request<v1::CloseSessionRequest>,
@@ -356,6 +411,23 @@ fn check_address(field: &str, value: &str) -> Result<(), Error> {
         return Ok(());
     }
     Err(Error::bad_arguments(format!("{field}: {value:?} is not a valid address; expected HOST:PORT")))
+}
+
+fn lock_info(lock: Lock) -> v1::LockInfo {
+    let contender = |Contender { name, details }| match details {
+        Some(ContenderDetails { token, since, session, data }) => {
+            let data = data.unwrap_or_default();
+            v1::LockContender { name, session_id: session.0, token: token.0, since_ms: since.0, data }
+        }
+        None => v1::LockContender { name, ..Default::default() },
+    };
+    v1::LockInfo {
+        path: lock.path,
+        kind: lock.kind.name().into(),
+        queue: lock.queue.into_iter().map(contender).collect(),
+        holders: lock.holders as u32,
+        waiters: lock.waiting.unwrap_or(0) as u32,
+    }
 }
 
 fn log_part(part: &LogPart) -> v1::LogPart {

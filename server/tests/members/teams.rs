@@ -61,7 +61,7 @@ const QUERY: &str = "path=/retail&namespace=shop&service=web&instance=known&mode
 
 /// Every route of the web console, as (method and path, request body, expected outcome for a caller from
 /// another team).
-const CONSOLE_ROUTES: [(&str, &str, Outcome); 36] = [
+const CONSOLE_ROUTES: [(&str, &str, Outcome); 38] = [
     ("GET /api/me", "", Filtered),
     ("POST /api/login", "shop:guessed", Filtered),
     ("DELETE /api/login", "", Filtered),
@@ -94,6 +94,8 @@ const CONSOLE_ROUTES: [(&str, &str, Outcome); 36] = [
     ("GET /api/sessions", "", Denied),
     ("GET /api/session", "", Denied),
     ("DELETE /api/session", "", Denied),
+    ("GET /api/events", "", Denied),
+    ("GET /api/top", "", Denied),
     ("GET /api/settings", "", Filtered),
     ("GET /api/setting", "", Denied),
     ("PUT /api/setting", "x", Denied),

@@ -34,7 +34,7 @@ pub struct RestoreArguments {
     from: String,
     /// Restore point: a UTC time (2026-01-31 13:05:00), an age (10m) or a zxid. Defaults to the latest point.
     #[arg(long, value_name = "TIME|ZXID", value_parser = parse_restore_point)]
-    at: Option<RestorePoint>,
+    at: Option<At>,
     /// Data directory of the new member. Must be empty or not exist.
     #[arg(long)]
     data_dir: Option<PathBuf>,
@@ -63,7 +63,7 @@ pub async fn run(arguments: RestoreArguments, context: &mut Context) -> Outcome 
         return Err(Failure::conflict(what));
     }
     let store = location::open(&from, &context.output).await?;
-    let point = at.unwrap_or(RestorePoint::Newest);
+    let point = At::point(at, context);
     let state = state_at(&store, point, &Reporter::new(context.output, PROGRESS_TEMPLATE)).await?;
     let (restored_time, zxid) = (instant(state.time()), state.zxid());
     context.output.note(&format!("restoring the state as of {restored_time} UTC, transaction {zxid}"));
@@ -102,17 +102,33 @@ fn is_non_empty(directory: &std::path::Path) -> bool {
     std::fs::read_dir(directory).is_ok_and(|entries| entries.flatten().any(is_content))
 }
 
-/// Parses a time, an age or a zxid.
-pub fn parse_restore_point(text: &str) -> Result<RestorePoint, &'static str> {
-    let text = text.trim();
-    match parse_duration(text.strip_suffix("ago").unwrap_or(text).trim()) {
-        Ok(age) => {
-            Ok(RestorePoint::Time(now_ms().saturating_sub(age.as_millis().try_into().unwrap_or(i64::MAX))))
+/// The value of `--at`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct At {
+    point: RestorePoint,
+    lacks_zone: bool,
+}
+
+impl At {
+    /// Returns the point to restore, and notes if its time zone was assumed.
+    pub fn point(at: Option<At>, context: &Context) -> RestorePoint {
+        if at.is_some_and(|at| at.lacks_zone) {
+            context.output.note("--at names no time zone, so it is taken as UTC; for another zone, add an offset such as +02:00");
         }
-        Err(_) => {
-            text.parse().map_err(|_| "expected a UTC time (2026-01-31 13:05:00), an age (10m) or a zxid")
-        }
+        at.map_or(RestorePoint::Newest, |at| at.point)
     }
+}
+
+/// Parses a time, an age or a zxid.
+pub fn parse_restore_point(text: &str) -> Result<At, &'static str> {
+    let text = text.trim();
+    let point = match parse_duration(text.strip_suffix("ago").unwrap_or(text).trim()) {
+        Ok(age) => RestorePoint::Time(now_ms().saturating_sub(age.as_millis().try_into().unwrap_or(i64::MAX))),
+        Err(_) => text
+            .parse()
+            .map_err(|_| "expected a UTC time (2026-01-31 13:05:00), one with an offset (+02:00), an age (10m) or a zxid")?,
+    };
+    Ok(At { point, lacks_zone: RestorePoint::lacks_zone(text) })
 }
 
 #[cfg(test)]
@@ -122,9 +138,11 @@ mod tests {
     #[test]
     fn an_age_counts_back_from_now() {
         let before = now_ms();
-        let Ok(RestorePoint::Time(time)) = parse_restore_point("10m ago") else { panic!("expected a time") };
+        let Ok(RestorePoint::Time(time)) = parse_restore_point("10m ago").map(|at| at.point) else {
+            panic!("expected a time")
+        };
         assert!((before..=now_ms()).contains(&(time + 600_000)));
-        assert_eq!(parse_restore_point("10"), Ok(RestorePoint::Zxid(10)));
+        assert_eq!(parse_restore_point("10").map(|at| at.point), Ok(RestorePoint::Zxid(10)));
     }
 
     #[test]

@@ -4,6 +4,7 @@ mod add;
 mod can_stop;
 mod check;
 mod digest;
+mod events;
 pub mod health;
 mod promote;
 mod reconcile;
@@ -37,6 +38,7 @@ pub struct ClusterArguments {
 enum ClusterCommand {
     Status(status::StatusArguments),
     Check(check::CheckArguments),
+    Events(events::EventsArguments),
     CanStop(can_stop::CanStopArguments),
     Reconcile(reconcile::ReconcileArguments),
     Add(add::AddArguments),
@@ -52,6 +54,7 @@ pub async fn run(arguments: ClusterArguments, context: &mut Context) -> Outcome 
     match arguments.command {
         ClusterCommand::Status(arguments) => status::run(arguments, context).await,
         ClusterCommand::Check(arguments) => check::run(arguments, context).await,
+        ClusterCommand::Events(arguments) => events::run(arguments, context).await,
         ClusterCommand::CanStop(arguments) => can_stop::run(arguments, context).await,
         ClusterCommand::Reconcile(arguments) => reconcile::run(arguments, context).await,
         ClusterCommand::Add(arguments) => add::run(arguments, context).await,
@@ -61,6 +64,15 @@ pub async fn run(arguments: ClusterArguments, context: &mut Context) -> Outcome 
         ClusterCommand::Transfer(arguments) => transfer::run(arguments, context).await,
         ClusterCommand::Digest(arguments) => digest::run(arguments, context).await,
         ClusterCommand::Upgrade(arguments) => upgrade::run(arguments, context).await,
+    }
+}
+
+/// Warns that a result lacks the share of these members.
+pub(super) fn warn_of_missing(context: &Context, members: &[u64]) {
+    for id in members {
+        context
+            .output
+            .warn(&format!("member {id} is not included: it does not respond, or runs an older release"));
     }
 }
 

@@ -3,13 +3,12 @@
 use std::path::PathBuf;
 
 use clap::{ArgGroup, Args};
-use quorate_backup::restore_point::RestorePoint;
 use quorate_backup::{replay, snapshot_file};
 use quorate_migrate::back::{self, Options, Written};
 use quorate_migrate::in_place::Directory;
 
 use crate::commands::backup::location;
-use crate::commands::backup::restore::parse_restore_point;
+use crate::commands::backup::restore::{At, parse_restore_point};
 use crate::context::Context;
 use crate::failure::{CONFLICT, Failure, Outcome};
 use crate::reporter::Reporter;
@@ -35,7 +34,7 @@ pub struct BackArguments {
     backup: Option<String>,
     /// The backup's restore point: a UTC time, an age or a zxid. Defaults to the latest point.
     #[arg(long, value_name = "TIME|ZXID", value_parser = parse_restore_point, conflicts_with_all = ["retire", "snapshot"])]
-    at: Option<RestorePoint>,
+    at: Option<At>,
     /// Write the state in this snapshot file. Later writes are lost.
     #[arg(long, value_name = "FILE")]
     snapshot: Option<PathBuf>,
@@ -57,7 +56,7 @@ pub async fn run(arguments: BackArguments, context: &Context, progress: &Reporte
     let saved = match backup {
         Some(backup) => {
             let store = location::open(&backup, &context.output).await?;
-            Some(replay::state_at(&store, at.unwrap_or(RestorePoint::Newest), progress).await?)
+            Some(replay::state_at(&store, At::point(at, context), progress).await?)
         }
         None => snapshot.map(|file| snapshot_file::read(&file)).transpose()?.map(|file| file.state),
     };

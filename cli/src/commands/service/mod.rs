@@ -9,6 +9,7 @@ mod check_options;
 mod checks;
 mod command;
 mod demand;
+mod own_address;
 mod policy;
 mod register;
 mod scale;

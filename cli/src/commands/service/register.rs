@@ -16,7 +16,7 @@ use quorate_proto::v1;
 use tokio::time::Instant;
 
 use super::check_options::CheckOptions;
-use super::{ChangedJson, command, parse_new_service, parse_pair};
+use super::{ChangedJson, command, own_address, parse_new_service, parse_pair};
 use crate::api::Call;
 use crate::child;
 use crate::context::Context;
@@ -47,9 +47,10 @@ pub struct RegisterArguments {
     service: ServiceName,
     /// The instance's id: a DNS label, unique within the service.
     id: String,
-    /// The instance's IP address or host name.
-    #[arg(long, default_value = "127.0.0.1")]
-    address: String,
+    /// The instance's IP address or host name, or `auto` for the address from which this host reaches the cluster.
+    /// The default is 127.0.0.1.
+    #[arg(long)]
+    address: Option<String>,
     /// Port as NAME=NUMBER, or a number for the port named main. Can be repeated.
     #[arg(long, value_name = "[NAME=]PORT", required = true, value_parser = parse_port)]
     port: Vec<(String, u16)>,
@@ -121,7 +122,7 @@ fn parse_weight(text: &str) -> Result<u32, String> {
 }
 
 impl RegisterArguments {
-    fn instance(&self) -> Outcome<Instance> {
+    fn instance(&self, address: &str) -> Outcome<Instance> {
         let invalid = |error| Failure::from_cluster(&error, "");
         if let Some((key, _)) = self.meta.iter().find(|(key, _)| is_reserved_key(key)) {
             return Err(invalid(reserved_key_error(key)));
@@ -140,7 +141,7 @@ impl RegisterArguments {
             cluster: self.cluster.clone(),
             priority: self.priority,
             generation: self.generation,
-            ..Instance::new(&self.id, &self.address, 1)
+            ..Instance::new(&self.id, address, 1)
         };
         instance.normalize_address().map_err(invalid)?;
         instance.set_tags(&self.tag);
@@ -157,7 +158,7 @@ impl RegisterArguments {
 }
 
 pub async fn run(arguments: RegisterArguments, context: &mut Context) -> Outcome {
-    let instance = arguments.instance()?;
+    let instance = arguments.instance(&own_address::choose(context, arguments.address.as_deref()).await?)?;
     let RegisterArguments { service, id, ttl, persistent, drain, command, .. } = arguments;
     let request = v1::RegisterRequest {
         namespace: service.namespace().into(),

@@ -1350,6 +1350,179 @@ pub mod bulk_server {
         }
     }
 }
+/// The request for Cluster.Top.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TopRequest {
+    /// How long to count, from 100 to 60,000 ms. 0 means 2,000.
+    #[prost(uint32, tag = "1")]
+    pub duration_ms: u32,
+    /// How many names of a path form its prefix, up to 32. 0 means 2. Paths below /quorate get two more.
+    #[prost(uint32, tag = "2")]
+    pub depth: u32,
+}
+/// The response of Cluster.Top. The counts are totals for the whole duration.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TopResponse {
+    /// How long the members counted.
+    #[prost(uint32, tag = "1")]
+    pub duration_ms: u32,
+    /// The load of each client, which is named by its address and identities. Most requests first.
+    #[prost(message, repeated, tag = "2")]
+    pub clients: ::prost::alloc::vec::Vec<LoadEntry>,
+    /// The load on each path prefix. Most requests first.
+    #[prost(message, repeated, tag = "3")]
+    pub paths: ::prost::alloc::vec::Vec<LoadEntry>,
+    /// The members whose load is missing, because they did not respond or run an older release.
+    #[prost(uint64, repeated, tag = "4")]
+    pub missing_members: ::prost::alloc::vec::Vec<u64>,
+}
+/// The load of one client or path prefix.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LoadEntry {
+    /// The client or the prefix. "(other)" sums up what did not fit into the table, and "(hidden)" the paths that the
+    /// caller may not read.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The number of reads.
+    #[prost(uint64, tag = "2")]
+    pub reads: u64,
+    /// The number of writes. For a path, each operation of a transaction counts.
+    #[prost(uint64, tag = "3")]
+    pub writes: u64,
+    /// The approximate bytes of the values, lists and events that were read, written or delivered.
+    #[prost(uint64, tag = "4")]
+    pub bytes: u64,
+    /// The number of watch events that were delivered.
+    #[prost(uint64, tag = "5")]
+    pub events: u64,
+}
+/// The request for Cluster.ListEvents.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListEventsRequest {}
+/// The response of Cluster.ListEvents.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListEventsResponse {
+    /// The events, oldest first. One that several members have recorded is listed once.
+    #[prost(message, repeated, tag = "1")]
+    pub events: ::prost::alloc::vec::Vec<ClusterEvent>,
+    /// The members whose records are missing, because they did not respond or run an older release.
+    #[prost(uint64, repeated, tag = "2")]
+    pub missing_members: ::prost::alloc::vec::Vec<u64>,
+}
+/// Something that happened to the cluster.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClusterEvent {
+    /// When it was noticed, in milliseconds since the Unix epoch on the cluster's clock.
+    #[prost(int64, tag = "1")]
+    pub time_ms: i64,
+    /// What happened: "leader", "started", "restored", "added", "promoted", "removed", or the cause of a finding of
+    /// Cluster.Health, such as "unreachable".
+    #[prost(string, tag = "2")]
+    pub kind: ::prost::alloc::string::String,
+    /// The member that it happened to, if there is one.
+    #[prost(uint64, optional, tag = "3")]
+    pub member_id: ::core::option::Option<u64>,
+    /// A description for people.
+    #[prost(string, tag = "4")]
+    pub message: ::prost::alloc::string::String,
+    /// Whether this is the end of a finding.
+    #[prost(bool, tag = "5")]
+    pub is_resolved: bool,
+    /// The term of a "leader" event.
+    #[prost(uint64, tag = "6")]
+    pub term: u64,
+    /// The members that have recorded the event.
+    #[prost(uint64, repeated, tag = "7")]
+    pub reporters: ::prost::alloc::vec::Vec<u64>,
+}
+/// The request for Cluster.DescribeSessions.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeSessionsRequest {
+    /// The sessions, at most 10,000.
+    #[prost(uint64, repeated, tag = "1")]
+    pub session_ids: ::prost::alloc::vec::Vec<u64>,
+}
+/// The response of Cluster.DescribeSessions.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DescribeSessionsResponse {
+    /// The client of each session, in the order of the request.
+    #[prost(message, repeated, tag = "1")]
+    pub clients: ::prost::alloc::vec::Vec<SessionClient>,
+}
+/// The client of a session.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SessionClient {
+    /// The address from which the client last connected. Empty if no member knows it.
+    #[prost(string, tag = "1")]
+    pub address: ::prost::alloc::string::String,
+    /// The client's other identities, such as "user:ann".
+    #[prost(string, repeated, tag = "2")]
+    pub identities: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether the client is connected to a member that responded.
+    #[prost(bool, tag = "3")]
+    pub is_connected: bool,
+    /// The time since the session's last heartbeat. Absent without a leader.
+    #[prost(uint64, optional, tag = "4")]
+    pub idle_ms: ::core::option::Option<u64>,
+}
+/// The request for Cluster.ListLocks.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListLocksRequest {
+    /// Lists only the locks at or below this path. Empty means all.
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    /// Lists the locks after this path, to get the next page.
+    #[prost(string, tag = "2")]
+    pub after: ::prost::alloc::string::String,
+}
+/// The response of Cluster.ListLocks.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListLocksResponse {
+    /// One page of locks, in the order of their paths.
+    #[prost(message, repeated, tag = "1")]
+    pub locks: ::prost::alloc::vec::Vec<LockInfo>,
+    /// Whether another page follows.
+    #[prost(bool, tag = "2")]
+    pub more: bool,
+}
+/// A lock, an election or a semaphore that has a holder.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LockInfo {
+    /// The path of the lock's node, or of a Consul key's.
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    /// "exclusive", "shared", "semaphore" or "consul".
+    #[prost(string, tag = "2")]
+    pub kind: ::prost::alloc::string::String,
+    /// The holders, and then the waiters in their order. A long queue is truncated.
+    #[prost(message, repeated, tag = "3")]
+    pub queue: ::prost::alloc::vec::Vec<LockContender>,
+    /// The number of holders. It is 0 if the node has too many children to scan.
+    #[prost(uint32, tag = "4")]
+    pub holders: u32,
+    /// The number of waiters. Those of a Consul lock are unknown.
+    #[prost(uint32, tag = "5")]
+    pub waiters: u32,
+}
+/// A holder of a lock, or a waiter. Only its name is set if the caller may not read its node.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LockContender {
+    /// The name of its node.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Its session.
+    #[prost(uint64, tag = "2")]
+    pub session_id: u64,
+    /// Its fencing token.
+    #[prost(uint64, tag = "3")]
+    pub token: u64,
+    /// When it joined the queue, in milliseconds since the Unix epoch.
+    #[prost(int64, tag = "4")]
+    pub since_ms: i64,
+    /// The start of the data with which it describes itself.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub data: ::prost::bytes::Bytes,
+}
 /// Creates a node.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Create {
@@ -3056,6 +3229,54 @@ pub mod cluster_client {
             };
             self.unary(AT, request).await
         }
+        ///Returns the clients of sessions, and the age of their last heartbeats.
+        pub async fn describe_sessions(
+            &mut self,
+            request: impl IntoRequest<super::DescribeSessionsRequest>,
+        ) -> Result<Response<super::DescribeSessionsResponse>, Status> {
+            const AT: Path = Path {
+                service: "quorate.v1.Cluster",
+                method: "DescribeSessions",
+                path: "/quorate.v1.Cluster/DescribeSessions",
+            };
+            self.unary(AT, request).await
+        }
+        ///Lists the locks that the caller may read, with their holders and waiters. Works without a quorum.
+        pub async fn list_locks(
+            &mut self,
+            request: impl IntoRequest<super::ListLocksRequest>,
+        ) -> Result<Response<super::ListLocksResponse>, Status> {
+            const AT: Path = Path {
+                service: "quorate.v1.Cluster",
+                method: "ListLocks",
+                path: "/quorate.v1.Cluster/ListLocks",
+            };
+            self.unary(AT, request).await
+        }
+        ///Returns what the members have recorded of the cluster's recent history. Works without a quorum.
+        pub async fn list_events(
+            &mut self,
+            request: impl IntoRequest<super::ListEventsRequest>,
+        ) -> Result<Response<super::ListEventsResponse>, Status> {
+            const AT: Path = Path {
+                service: "quorate.v1.Cluster",
+                method: "ListEvents",
+                path: "/quorate.v1.Cluster/ListEvents",
+            };
+            self.unary(AT, request).await
+        }
+        ///Counts the requests on all members for a while, and returns the busiest clients and paths.
+        pub async fn top(
+            &mut self,
+            request: impl IntoRequest<super::TopRequest>,
+        ) -> Result<Response<super::TopResponse>, Status> {
+            const AT: Path = Path {
+                service: "quorate.v1.Cluster",
+                method: "Top",
+                path: "/quorate.v1.Cluster/Top",
+            };
+            self.unary(AT, request).await
+        }
     }
 }
 /// The server side of Cluster.
@@ -3174,6 +3395,26 @@ pub mod cluster_server {
             &self,
             request: Request<super::ListXdsClientsRequest>,
         ) -> Result<Response<super::ListXdsClientsResponse>, Status>;
+        ///Returns the clients of sessions, and the age of their last heartbeats.
+        async fn describe_sessions(
+            &self,
+            request: Request<super::DescribeSessionsRequest>,
+        ) -> Result<Response<super::DescribeSessionsResponse>, Status>;
+        ///Lists the locks that the caller may read, with their holders and waiters. Works without a quorum.
+        async fn list_locks(
+            &self,
+            request: Request<super::ListLocksRequest>,
+        ) -> Result<Response<super::ListLocksResponse>, Status>;
+        ///Returns what the members have recorded of the cluster's recent history. Works without a quorum.
+        async fn list_events(
+            &self,
+            request: Request<super::ListEventsRequest>,
+        ) -> Result<Response<super::ListEventsResponse>, Status>;
+        ///Counts the requests on all members for a while, and returns the busiest clients and paths.
+        async fn top(
+            &self,
+            request: Request<super::TopRequest>,
+        ) -> Result<Response<super::TopResponse>, Status>;
     }
     /// Serves an implementation of [`Cluster`].
     pub type ClusterServer<T> = Server<ClusterMethods, T>;
@@ -3353,6 +3594,41 @@ pub mod cluster_server {
                                     .await?
                                     .map(Outgoing::new),
                             )
+                        }))
+                    }
+                    "/quorate.v1.Cluster/DescribeSessions" => {
+                        Method::Unary(|service, request| Box::pin(async move {
+                            Ok(
+                                service
+                                    .describe_sessions(decode(request)?)
+                                    .await?
+                                    .map(Outgoing::new),
+                            )
+                        }))
+                    }
+                    "/quorate.v1.Cluster/ListLocks" => {
+                        Method::Unary(|service, request| Box::pin(async move {
+                            Ok(
+                                service
+                                    .list_locks(decode(request)?)
+                                    .await?
+                                    .map(Outgoing::new),
+                            )
+                        }))
+                    }
+                    "/quorate.v1.Cluster/ListEvents" => {
+                        Method::Unary(|service, request| Box::pin(async move {
+                            Ok(
+                                service
+                                    .list_events(decode(request)?)
+                                    .await?
+                                    .map(Outgoing::new),
+                            )
+                        }))
+                    }
+                    "/quorate.v1.Cluster/Top" => {
+                        Method::Unary(|service, request| Box::pin(async move {
+                            Ok(service.top(decode(request)?).await?.map(Outgoing::new))
                         }))
                     }
                     _ => return None,

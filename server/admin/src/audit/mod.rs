@@ -54,8 +54,8 @@ struct Entry<'a> {
     /// restarted member uses it to avoid recording the same write twice.
     #[serde(skip_serializing_if = "Option::is_none")]
     index: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    session: Option<String>,
+    #[serde(flatten)]
+    session: Option<Session>,
     #[serde(flatten)]
     who: Who,
     what: &'static str,
@@ -72,6 +72,21 @@ struct Entry<'a> {
     /// `done` if the operation succeeded, `allowed` if an administrative call was authorized, and otherwise
     /// the kind of the error.
     outcome: String,
+}
+
+/// A session's id, in both forms.
+#[derive(Debug, Serialize)]
+struct Session {
+    /// Hexadecimal digits without a prefix.
+    session: String,
+    /// The form that the commands print and accept.
+    session_id: String,
+}
+
+impl From<SessionId> for Session {
+    fn from(id: SessionId) -> Session {
+        Session { session: format!("{:x}", id.0), session_id: id.to_string() }
+    }
 }
 
 #[derive(Debug, Serialize)]
@@ -237,7 +252,7 @@ impl ApplyObserver for Audit {
         };
         self.writer.write(&Entry {
             time_ms: self.environment.wall_clock().0,
-            session: session.map(|session| format!("{:x}", session.0)),
+            session: session.map(Session::from),
             who: self.who(caller),
             what,
             path,
@@ -341,7 +356,7 @@ fn entry<'a>(
     };
     Some(Entry {
         time_ms: time.0,
-        session: session.map(|session| format!("{:x}", session.0)),
+        session: session.copied().map(Session::from),
         who,
         what,
         path,

@@ -37,14 +37,14 @@ impl Who {
             let user = (identity.scheme == "digest").then(|| acl::digest_user(&identity.id)).flatten();
             let shown = match user {
                 Some(user) => match access.verify_digest(&identity.id) {
-                    Some(true) => name(identity),
+                    Some(true) => identity.public_name(),
                     Some(false) => format!("unverified:{user}"),
                     None => {
-                        caller.unverified.push(name(identity));
-                        name(identity)
+                        caller.unverified.push(identity.public_name());
+                        identity.public_name()
                     }
                 },
-                None => name(identity),
+                None => identity.public_name(),
             };
             caller.who.push(shown);
         }
@@ -91,17 +91,8 @@ fn missing(role: &str, present: &Access, absent: &Access) -> Vec<String> {
     let known: BTreeSet<String> = absent.lines_of(role).iter().map(Line::to_string).collect();
     let lines = present.lines_of(role).iter().filter(|line| !known.contains(&line.to_string()));
     let describe = |line: &Line| match line {
-        Line::Holder(holder) => format!("{role} {}", name(holder)),
+        Line::Holder(holder) => format!("{role} {}", holder.public_name()),
         Line::Allows { .. } => format!("{role} {line}"),
     };
     lines.map(describe).collect()
-}
-
-/// Formats an identity in ACL syntax. Omits password hashes, because they could be cracked offline.
-fn name(Identity { scheme, id }: &Identity) -> String {
-    match scheme.as_str() {
-        Identity::SUPER => Identity::SUPER.into(),
-        "digest" => format!("digest:{}", acl::digest_user(id).unwrap_or("(malformed)")),
-        _ => format!("{scheme}:{id}"),
-    }
 }

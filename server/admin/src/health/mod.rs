@@ -49,7 +49,7 @@ use self::progress::ProgressTracker;
 use crate::{Backups, ClusterAdmin};
 
 /// How often the other members' reports are collected.
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a health check waits for probes. Later results appear in the next report.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(4_500);
 /// How often open files are counted. Counting is slow with many clients, so reports use the last count.

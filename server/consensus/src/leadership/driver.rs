@@ -13,6 +13,7 @@ use quorate_storage::types::{CommittedLeaderId, LogId, TypeConfig};
 use tokio::sync::watch;
 use tokio::time::{sleep_until, timeout};
 
+use super::Election;
 use super::elector::Elector;
 use super::machine::{Action, Ballot, Event, Machine, PreVote, PreVoteResponse, Transfer};
 use super::timeouts::RESPONSE_WAIT_MAX;
@@ -33,6 +34,7 @@ pub(crate) struct Driver {
     pub peers: Arc<Peers>,
     pub reads: Arc<Reads>,
     pub published: watch::Sender<Leadership>,
+    pub elections: watch::Sender<Option<Election>>,
 }
 
 impl Driver {
@@ -119,6 +121,7 @@ impl Driver {
             }
             Action::Announce(Ballot { term, member, .. }, reason) => {
                 tracing::info!(leader = %MemberId(member), term, %reason, "a leader was elected");
+                self.elections.send_replace(Some(Election { leader: MemberId(member), term, reason }));
             }
         }
         Ok(())

@@ -27,3 +27,14 @@ pub struct Leadership {
     /// The current term.
     pub term: u64,
 }
+
+/// An election that this member has seen won.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Election {
+    /// The winner.
+    pub leader: MemberId,
+    /// Its term.
+    pub term: u64,
+    /// Why there was an election.
+    pub reason: Reason,
+}

@@ -120,6 +120,10 @@ pub enum PeerRequest {
         /// The entry's index.
         index: u64,
     },
+    /// Requests the recipient's events. Returns `Report` with a protobuf `ListEventsResponse`.
+    Events,
+    /// A protobuf `TopRequest`, for the recipient's own load. Returns `Report` with a protobuf `TopResponse`.
+    Top(Bytes),
 }
 
 /// The response to a [`PeerRequest`].

@@ -21,6 +21,8 @@ pub enum Topic {
     Checks,
     /// `LinkLags`.
     Links,
+    /// `Events` and `Top`.
+    Diagnostics,
 }
 
 type Response = Result<PeerResponse, PeerError>;

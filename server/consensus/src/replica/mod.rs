@@ -70,6 +70,7 @@ struct Parts {
     snapshots: Arc<Snapshots>,
     repairs: Arc<RepairHistory>,
     repair_wait: watch::Receiver<Option<RepairWait>>,
+    elections: watch::Receiver<Option<crate::leadership::Election>>,
     local: Arc<LocalState>,
     workers: Executor,
     ticker: Ticker,

@@ -10,6 +10,7 @@ use quorate_storage::checkpoint::DiskBudget;
 use tokio::sync::watch;
 
 use super::{Parts, Replica};
+use crate::leadership::Election;
 use crate::leadership::machine::Machine;
 use crate::peers::messages::MemberStatus;
 use crate::repair::{RepairHistory, RepairWait};
@@ -98,6 +99,11 @@ impl Replica {
     /// Subscribes to what this member's repair waits for. The value is `None` unless it is under repair.
     pub fn repair_wait(&self) -> watch::Receiver<Option<RepairWait>> {
         self.parts.repair_wait.clone()
+    }
+
+    /// Subscribes to the latest election that this member has seen since it started.
+    pub fn elections(&self) -> watch::Receiver<Option<Election>> {
+        self.parts.elections.clone()
     }
 
     /// Returns this member's recent repairs.

@@ -108,7 +108,9 @@ impl Wiring {
         let (steps, pending) = reconfiguration::steps();
         let (serving, fatal) = (ServingState::default(), watch::Sender::new(None));
 
+        let (announced, elections) = watch::channel(None);
         let driver = Driver {
+            elections: announced,
             elector: elector.clone(),
             node: node.clone(),
             peers: peers.clone(),
@@ -203,6 +205,7 @@ impl Wiring {
             routes: Routes::default(),
             repairs: self.repairs,
             repair_wait,
+            elections,
             node,
             peers,
             handshaker,

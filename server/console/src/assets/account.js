@@ -3,7 +3,7 @@
 import { button, change, get, make, section } from "./common.js";
 
 /** The last response of `/api/me`. Pages hide their write actions unless `may_write` is set. */
-export const me = { names: [], may_write: false, may_log_in: false };
+export const me = { names: [], may_write: false, may_log_in: false, cluster_name: "" };
 
 export async function loadIdentity() {
   Object.assign(me, await get("me"));

@@ -7,10 +7,11 @@ import { tree } from "./tree.js";
 import { services } from "./services.js";
 import { locks } from "./locks.js";
 import { sessions } from "./sessions.js";
+import { activity } from "./activity.js";
 import { config } from "./configuration.js";
-import { loadIdentity, you } from "./account.js";
+import { loadIdentity, me, you } from "./account.js";
 
-const pages = { cluster, tree, services, locks, sessions, config, you };
+const pages = { cluster, tree, services, locks, sessions, activity, config, you };
 const main = document.getElementById("main");
 let shown = new AbortController();
 
@@ -75,4 +76,5 @@ addEventListener("keydown", (event) => {
 });
 // This fails while the member has not joined its cluster. The page's own request then shows the reason.
 await loadIdentity().catch(() => {});
+document.getElementById("cluster-name").textContent = me.cluster_name;
 show();

@@ -32,7 +32,8 @@ function draw(now, after, go) {
 }
 
 function lock(held, name) {
-  const [holder, ...waiting] = held.queue;
+  const [holder, ...others] = held.queue.slice(0, held.holders);
+  const waiting = held.queue.slice(held.holders);
   if (holder === undefined) return section(name, make("p", null, held.waiting === null ? "The lock's node has too many children to scan." : "The lock is not held."));
   const hidden = held.waiting - waiting.length;
   return make(
@@ -41,6 +42,7 @@ function lock(held, name) {
     name && make("h2", null, name),
     definitionList([
       ["Held by", make("span", null, who(holder), " ", holder.since_ms !== null && since(holder.since_ms))],
+      ["Also held by", others.length > 0 && make("ol", { class: "queue" }, others.map(waits))],
       ["Fencing token", holder.token !== null && make("span", { class: "mono" }, String(holder.token))],
       ["Session", holder.session && make("span", { class: "mono" }, holder.session)],
       ["Waiters", held.waiting === 0 ? "none" : make("div", null, make("ol", { class: "queue" }, waiting.map(waits)), hidden > 0 && `and ${count(hidden)} more`)],

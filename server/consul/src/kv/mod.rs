@@ -117,6 +117,8 @@ pub async fn get(call: &Call<'_>, key: &[u8]) -> Result<Response, Failure> {
         (if selection.is_prefix { "list" } else { "get" }, first.as_ref().err().map(|error| error.kind));
     call.coordinator().authorizer().audit_read(what, &path, &call.identities, rejection);
     let (mut listing, mut index) = first?;
+    let bytes = listing.entries.iter().map(|entry| entry.key.len() + entry.value.len()).sum();
+    call.coordinator().view().count_response(&call.identities, &path, bytes);
     let is_known = || selection.inspect(call, |state| selection.changed(state).0 <= wait.index);
     if wait.index > 0 && is_known().await {
         drop(listing);

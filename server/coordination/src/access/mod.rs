@@ -22,6 +22,8 @@ use quorate_transport::security::socket::Caller;
 use tokio::sync::watch;
 
 use self::passwords::Passwords;
+use quorate_state::load::Usage;
+
 use crate::Authorizer;
 
 /// Receives audit events for requests that never enter the Raft log, such as reads and failed logins.
@@ -117,7 +119,7 @@ impl Authorizer {
         check_connection(self.view.with_state(|state| state.access().policy().connections), caller)
     }
 
-    /// Records a read of `path` in the audit log, if reads are audited. `what` names the kind of request, and
+    /// Counts a read of `path` as load, and records it in the audit log if reads are audited. `what` names the kind of request, and
     /// `rejection` is its error, if any. Reads through [`Reads::read`](crate::Reads::read) are already audited and do not
     /// need this call.
     pub fn audit_read(
@@ -127,17 +129,23 @@ impl Authorizer {
         caller: &[Identity],
         rejection: Option<ErrorKind>,
     ) {
+        self.local.load().count(caller, path, Usage::read(0));
         if let Some(auditor) = self.auditor().filter(|auditor| auditor.has_reads()) {
             auditor.request(what, Some(path), caller, rejection);
         }
     }
 
-    /// Records a read of the service registry in the audit log, if reads are audited. `path` returns the
+    /// Like [`Authorizer::audit_read`], for a read of the service registry. `path` returns the
     /// znode path to record. The record also says whether the caller's roles allow reading that path. Must
     /// not be called while the state is locked.
     pub fn audit_registry_read(&self, path: impl FnOnce() -> String, caller: &[Identity]) {
-        if let Some(auditor) = self.auditor().filter(|auditor| auditor.has_reads()) {
-            let path = path();
+        let auditor = self.auditor().filter(|auditor| auditor.has_reads());
+        if auditor.is_none() && !self.local.load().is_counting() {
+            return;
+        }
+        let path = path();
+        self.local.load().count(caller, &path, Usage::read(0));
+        if let Some(auditor) = auditor {
             let checked =
                 self.view.with_state(|state| state.check_role_permissions(&path, Permissions::READ, caller));
             auditor.request("discover", Some(&path), caller, checked.err().map(|error| error.kind));

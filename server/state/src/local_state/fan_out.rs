@@ -18,8 +18,9 @@ use super::Inner;
 use super::revocation::Withheld;
 use super::wakes::{WAKE_BATCH, Wake};
 use super::watches::Watcher;
+use crate::load::{Load, Usage};
 use crate::sessions::outbox::{Outbox, Outgoing, Pushed};
-use crate::sessions::shared_events::SharedEvents;
+use crate::sessions::shared_events::{SharedEvents, weight_of_event};
 
 /// The maximum number of events in a batch. A slow connection keeps a whole batch in memory until it has taken
 /// the last event.
@@ -37,7 +38,7 @@ struct Batch<'a> {
 impl Inner {
     /// Queues the events of `changes` for the connections that may read them, in order.
     pub(super) fn fire(&mut self, state: &State, changes: &[Change]) {
-        let Inner { watches, watchers, wakes, pending_wakes, .. } = self;
+        let Inner { watches, watchers, wakes, pending_wakes, load, .. } = self;
         let mut woken_count = 0;
         let mut wake = |outbox: &Outbox| {
             woken_count += 1;
@@ -59,12 +60,12 @@ impl Inner {
                 }
                 let next = Batch { change, matched: matched.to_vec(), acl: acl.clone(), bodies: vec![body] };
                 if let Some(complete) = current.replace(next) {
-                    complete.deliver(state, watchers, &mut withheld, &mut wake);
+                    complete.deliver(state, watchers, load, &mut withheld, &mut wake);
                 }
             });
         }
         if let Some(last) = current {
-            last.deliver(state, watchers, &mut withheld, &mut wake);
+            last.deliver(state, watchers, load, &mut withheld, &mut wake);
         }
         self.report_withheld(state, withheld);
     }
@@ -95,6 +96,7 @@ impl Batch<'_> {
         self,
         state: &State,
         watchers: &FxHashMap<WatcherId, Watcher>,
+        load: &Load,
         withheld: &mut Withheld,
         wake: &mut dyn FnMut(&Outbox),
     ) {
@@ -103,6 +105,12 @@ impl Batch<'_> {
             if acl::permits(&self.acl, Permissions::READ, identities)
                 && state.roles_permit_read(&first.body.path, identities)
             {
+                if load.is_counting() {
+                    let events = self.bodies.len() as u64;
+                    let usage =
+                        Usage { events, bytes: events * weight_of_event(&first) as u64, ..Usage::default() };
+                    load.count(identities, &first.body.path, usage);
+                }
                 return Some((outbox, hide_child(state, self.change, first, identities)));
             }
             for id in first.watches.iter().filter(|_| denial.is_some()) {

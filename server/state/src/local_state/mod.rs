@@ -35,7 +35,9 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
+use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use quorate_core::access::acl::Identity;
 use quorate_core::access::tenants::Tenants;
@@ -54,13 +56,14 @@ use tokio::sync::{Notify, Semaphore, watch};
 
 pub use self::large_reads::{Encoding, SharedRead};
 use self::session_owners::SessionOwners;
-pub use self::subscribers::{AttachParams, CallResult};
+pub use self::subscribers::{AttachParams, CallResult, SLOW_REQUEST};
 use self::subscribers::{Attached, PendingCall};
 use self::summary::Published;
 pub use self::summary::{Progress, Summary};
 use self::wakes::{Wake, WakeQueue};
 use self::watches::Watcher;
 use crate::client_memory::{Backlog, RequestBudget, client_share};
+use crate::load::Load;
 use crate::sessions::outbox::Outbox;
 
 /// The number of znodes that are hashed in one step when the digest (the hash of the whole state) is
@@ -105,6 +108,7 @@ pub struct LocalState {
     digest_scan: Semaphore,
     request_budget: RequestBudget,
     backlog: Backlog,
+    load: Arc<Load>,
 }
 
 /// The watches and the waiting clients.
@@ -119,6 +123,9 @@ struct Inner {
     owners: SessionOwners,
     calls: FxHashMap<u64, PendingCall>,
     gap_seen: bool,
+    load: Arc<Load>,
+    /// A session's write that took long, and its duration, until it is logged.
+    slow_write: Option<(Bytes, Duration)>,
     /// The number of applied commands that were submitted at this member.
     completed_writes: u64,
     /// The connection tasks to wake once the current log entry has been fully applied. If the tasks were
@@ -164,6 +171,7 @@ impl LocalState {
             published: Mutex::new(Published::new(&state, applied_index)),
             state: Opaque::new(RwLock::new(state)),
             attached_count: inner.attached_count.clone(),
+            load: inner.load.clone(),
             inner: Opaque::new(Mutex::new(inner)),
             shared_reads: Mutex::default(),
             progress: watch::Sender::new(progress),
@@ -201,6 +209,11 @@ impl LocalState {
     /// Returns the shared counter of the bytes that are queued for all connections.
     pub fn backlog(&self) -> &Backlog {
         &self.backlog
+    }
+
+    /// Returns the counters of the load by client and path.
+    pub fn load(&self) -> &Load {
+        &self.load
     }
 
     /// Runs `work` on the state thread. The consensus thread uses this for everything that locks the state.

@@ -47,6 +47,8 @@ pub(super) struct SessionOwners {
 struct Owned {
     slot: Reservation,
     reply_bytes: Reservation,
+    /// The identities of the latest connection, for operators. A connection only ever gains identities.
+    identities: Vec<Identity>,
 }
 
 impl LocalState {
@@ -62,6 +64,12 @@ impl LocalState {
             Err(_) if state.has_role(identities, Role::Admin) => Ok(()),
             admitted => admitted,
         }
+    }
+
+    /// Returns the identities with which a session last connected or wrote, on any member. Empty if that was before
+    /// this member's checkpoint.
+    pub fn last_identities(&self, session: SessionId) -> Vec<Identity> {
+        self.lock().owners.sessions.get(&session).map(|owned| owned.identities.clone()).unwrap_or_default()
     }
 }
 
@@ -84,6 +92,15 @@ impl SessionOwners {
                 _,
                 CommandOutcome::Reply(WriteReply { result: Ok(WriteResult::SessionOpened(opened)), .. }),
             ) => self.charge(opened.session, &command.identities, 0),
+            (
+                None,
+                _,
+                CommandOutcome::Reply(WriteReply { result: Ok(WriteResult::Attached(resumed)), .. }),
+            ) => {
+                if let Some(owned) = self.sessions.get_mut(&resumed.session) {
+                    owned.identities.clone_from(&command.identities);
+                }
+            }
             _ => {}
         }
     }
@@ -137,10 +154,14 @@ impl SessionOwners {
         let reply_bytes = reply_bytes - reply_bytes % REPLY_STEP_BYTES;
         if let Some(owned) = self.sessions.get_mut(&session) {
             owned.reply_bytes.set(reply_bytes);
+            if caller.len() > owned.identities.len() {
+                owned.identities = caller.to_vec();
+            }
         } else if let client @ Some(_) = client_of(caller) {
             let mut owned = Owned {
                 slot: self.slots.reservation(client),
                 reply_bytes: self.reply_bytes.reservation(client),
+                identities: caller.to_vec(),
             };
             owned.slot.set(1);
             owned.reply_bytes.set(reply_bytes);

@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_core::access::acl::Identity;
@@ -29,6 +30,9 @@ use crate::sessions::outbox::{Outbox, Outgoing, Pushed};
 /// Ends an `OutcomeUnknown` message that a client without request ids, such as Consul's, may get.
 const RETRY_ADVICE: &str =
     "the write may have taken effect, so retry only if it is idempotent, or with the same request_id";
+
+/// A request that takes this long is logged.
+pub const SLOW_REQUEST: Duration = Duration::from_millis(500);
 
 /// The result of a unary call, or of attaching a session.
 pub type CallResult = Result<WriteReply, Error>;
@@ -182,6 +186,11 @@ impl LocalState {
         writes.map(Proposal::from).chain(calls).collect()
     }
 
+    /// Returns an encoded write of a session that took [long](SLOW_REQUEST) since the last call, and its duration.
+    pub fn take_slow_write(&self) -> Option<(Bytes, Duration)> {
+        self.lock().slow_write.take()
+    }
+
     /// Returns whether a session's write has reached the log before its predecessor, which means that the
     /// predecessor was lost. Only gaps since the last call to [`LocalState::unapplied`] count.
     pub fn gap_seen(&self) -> bool {
@@ -299,6 +308,9 @@ impl Inner {
         self.completed_writes += 1;
         match outcome {
             CommandOutcome::Reply(reply) | CommandOutcome::Repeat(reply) => {
+                if self.slow_write.is_none() {
+                    self.slow_write = attached.in_flight.older_than(SLOW_REQUEST);
+                }
                 if attached.in_flight.applied(number)
                     && attached.outbox.push_quietly(Outgoing::Write { number, reply }) == Pushed::First
                 {

@@ -19,6 +19,7 @@ use super::fan_out::filter_by_roles;
 use super::large_reads::Found;
 use super::subscribers::DeferredRead;
 use super::{Inner, LocalState};
+use crate::load::{self, Usage};
 use crate::sessions::outbox::{Outbox, Outgoing, weight_of_read};
 
 /// The placeholder id of all watches that [`LocalState::rearm_for_session`] restores. ZooKeeper's protocol
@@ -68,6 +69,10 @@ impl LocalState {
         request: &ReadRequest,
         reply: &ReadReply,
     ) {
+        if self.load.is_counting() {
+            let bytes = reply.result.as_ref().map_or(0, weight_of_read);
+            self.load.count(identities, load::path_of(request), Usage::read(bytes));
+        }
         if let Some(observer) = &self.observer {
             observer.read(session, identities, request, reply);
         }

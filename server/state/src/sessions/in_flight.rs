@@ -5,9 +5,11 @@
 //! is harmless. It rejects a write whose predecessor is missing, so a lost write is detected.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_core::id::WriteNumber;
+use tokio::time::Instant;
 
 use crate::client_memory::{Backlog, BacklogShare, IDLE_QUEUE_CAPACITY};
 
@@ -19,8 +21,8 @@ pub struct InFlight {
     share: BacklogShare,
 }
 
-/// A write's number, its encoded command, and the estimated bytes of command and reply.
-type Write = (WriteNumber, Bytes, usize);
+/// A write's number, its encoded command, the estimated bytes of command and reply, and when it was submitted.
+type Write = (WriteNumber, Bytes, usize, Instant);
 
 /// The maximum number of bytes by which an operation's reply can be larger than its request.
 const REPLY_OVERHEAD: usize = 256;
@@ -34,17 +36,17 @@ impl InFlight {
 
     /// Adds the next write, which contains `operations` operations. Write numbers must be consecutive.
     pub fn push(&mut self, number: WriteNumber, command: Bytes, operations: usize) {
-        debug_assert!(self.writes.back().is_none_or(|(last, _, _)| last.next() == number));
+        debug_assert!(self.writes.back().is_none_or(|(last, ..)| last.next() == number));
         let weight = command.len() + REPLY_OVERHEAD * operations;
         self.weight += weight;
         self.share.set(self.weight);
-        self.writes.push_back((number, command, weight));
+        self.writes.push_back((number, command, weight, Instant::now()));
     }
 
     /// Removes all writes up to and including `number`. Returns whether `number` itself was in flight.
     pub fn applied(&mut self, number: WriteNumber) -> bool {
         let mut found = false;
-        while let Some((first, _, weight)) = self.writes.front() {
+        while let Some((first, _, weight, _)) = self.writes.front() {
             if *first > number {
                 break;
             }
@@ -59,6 +61,12 @@ impl InFlight {
         found
     }
 
+    /// Returns the oldest write and its age, if it has been in flight for at least `age_min`.
+    pub fn older_than(&self, age_min: Duration) -> Option<(Bytes, Duration)> {
+        let (_, command, _, submitted) = self.writes.front()?;
+        Some(submitted.elapsed()).filter(|age| *age >= age_min).map(|age| (command.clone(), age))
+    }
+
     /// Returns the numbers of the oldest and the newest write in flight.
     pub fn ends(&self) -> Option<(WriteNumber, WriteNumber)> {
         Some((self.writes.front()?.0, self.writes.back()?.0))
@@ -66,7 +74,7 @@ impl InFlight {
 
     /// Returns the encoded commands in order, so that they can be proposed again.
     pub fn commands(&self) -> impl Iterator<Item = Bytes> + '_ {
-        self.writes.iter().map(|(_, command, _)| command.clone())
+        self.writes.iter().map(|(_, command, ..)| command.clone())
     }
 
     /// Returns the number of writes in flight.

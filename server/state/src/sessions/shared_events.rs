@@ -76,7 +76,7 @@ impl EventCursor {
 }
 
 /// Estimates an event's memory use in bytes, beyond [`MESSAGE_BYTES`].
-pub(super) fn weight_of_event(event: &WatchEvent) -> usize {
+pub(crate) fn weight_of_event(event: &WatchEvent) -> usize {
     let value_bytes = if event.with_value { value_length(&event.body) } else { 0 };
     size_of_val(event.watches.as_slice()) + event.body.path.len() + value_bytes
 }

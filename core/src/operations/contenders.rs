@@ -1,0 +1,55 @@
+//! Finds the holders in a lock's queue, from the marks that the known recipes leave on their contenders.
+
+/// The data of a reader's node in the SDK's read-write lock.
+pub const READER: &[u8] = b"r";
+/// What the names of readers contain in the read-write locks of kazoo and Curator.
+const READER_MARKERS: [&str; 2] = ["__rlock__", "__READ__"];
+/// Precedes the number of permits in the data of a semaphore's contender.
+const PERMITS: &str = "permits=";
+
+/// How a lock is held.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LockKind {
+    /// By the first contender. Elections and the writers of a read-write lock are of this kind.
+    Exclusive,
+    /// By the readers before the first writer.
+    Shared,
+    /// By as many contenders as it has permits.
+    Semaphore,
+    /// By a session of Consul's API. Waiters do not queue.
+    Consul,
+}
+
+impl LockKind {
+    /// Returns the stable name used in gRPC and JSON.
+    pub fn name(self) -> &'static str {
+        match self {
+            LockKind::Exclusive => "exclusive",
+            LockKind::Shared => "shared",
+            LockKind::Semaphore => "semaphore",
+            LockKind::Consul => "consul",
+        }
+    }
+}
+
+/// Returns the data with which a semaphore's contender shows the number of permits to operators.
+pub fn semaphore_data(permits: usize) -> String {
+    format!("{PERMITS}{permits}")
+}
+
+/// Returns the kind of a lock and the number of its holders. `queue` has each contender's name and data, in order.
+pub fn holders<'a>(queue: impl ExactSizeIterator<Item = (&'a str, &'a [u8])>) -> (LockKind, usize) {
+    let (length, mut queue) = (queue.len(), queue.peekable());
+    let permits = |data| str::from_utf8(data).ok()?.strip_prefix(PERMITS)?.parse::<usize>().ok();
+    if let Some(permits) = queue.peek().and_then(|(_, data)| permits(*data)) {
+        return (LockKind::Semaphore, permits.clamp(1, length));
+    }
+    let is_reader = |(name, data): &(&str, &[u8])| {
+        *data == READER || READER_MARKERS.iter().any(|marker| name.contains(marker))
+    };
+    match queue.take_while(is_reader).count() {
+        0 => (LockKind::Exclusive, length.min(1)),
+        readers => (LockKind::Shared, readers),
+    }
+}
