@@ -7,11 +7,10 @@ use std::time::Duration;
 use clap::builder::FalseyValueParser;
 use clap::{Args, ValueEnum};
 use quorate::tls::TlsFiles;
+pub use quorate_terminal::failure::DEFAULT_ENDPOINTS;
+pub use quorate_terminal::output::Format;
 
 use crate::values::{AuthArgument, parse_duration};
-
-/// The client addresses of `quorated dev`.
-pub const DEFAULT_ENDPOINTS: &str = "127.0.0.1:7400,127.0.0.1:7410,127.0.0.1:7420";
 
 /// Options shared by all commands.
 #[derive(Args, Clone, Debug)]
@@ -151,13 +150,6 @@ impl TlsArguments {
         }
         (files != TlsFiles::new()).then_some(files)
     }
-}
-
-/// The output format.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Format {
-    Table,
-    Json,
 }
 
 /// The consistency level of reads.

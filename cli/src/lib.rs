@@ -10,27 +10,22 @@
 
 mod api;
 mod arguments;
-mod child;
 mod clusters;
 mod command_line;
 mod commands;
 mod context;
-mod failure;
-mod fence;
 mod home;
-mod job;
 mod outage;
-mod output;
 pub mod parsers;
 mod reporter;
 mod shell;
-mod supervisor;
 mod values;
 mod words;
 
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches};
+use quorate_terminal::{child, failure, fence, job, output, supervisor};
 
 use arguments::Format;
 use command_line::{Arguments, Command};
@@ -92,7 +87,7 @@ fn exit_with_clap_error(error: &clap::Error) -> ! {
         wants_json = value.map_or(wants_json, |value| value.trim_start_matches('=') == "json");
     }
     let text = error.render().to_string();
-    let quotes_token = values::without_tokens(&text) != text;
+    let quotes_token = failure::without_tokens(&text) != text;
     if !(wants_json || quotes_token) || !error.use_stderr() {
         error.exit();
     }

@@ -148,23 +148,6 @@ impl<T: Clone + Send + Sync + 'static> TypedValueParser for Secret<T> {
     }
 }
 
-/// Replaces each token in a message, wherever on the command line it was put by mistake.
-pub fn without_tokens(message: &str) -> String {
-    /// Fewer hexadecimal digits than a token's id has are more likely a name.
-    const DIGITS_MIN: usize = 16;
-    let hide = |rest: &str| {
-        let after = rest.trim_start_matches(|letter: char| letter.is_ascii_alphanumeric() || letter == '_');
-        let digits = rest[..rest.len() - after.len()].bytes().filter(u8::is_ascii_hexdigit).count();
-        if digits < DIGITS_MIN {
-            format!("{TOKEN_PREFIX}{rest}")
-        } else {
-            format!("{TOKEN_PREFIX}…{after}")
-        }
-    };
-    let mut parts = message.split(TOKEN_PREFIX);
-    parts.next().map(str::to_owned).into_iter().chain(parts.map(hide)).collect()
-}
-
 impl ValueParserFactory for AclArgument {
     type Parser = Secret<AclArgument>;
 

@@ -27,7 +27,7 @@ const LAYERS: [&str; 16] = [
 /// The layers that serve clients.
 const FRONTENDS: [&str; 8] = ["frontends", "grpc", "xds", "zookeeper", "dns", "http", "console", "consul"];
 /// The SDK and the crates of the command-line tool, from the bottom up.
-const CLIENT_LAYERS: [&str; 4] = ["client", "backup", "migrate", "cli"];
+const CLIENT_LAYERS: [&str; 5] = ["client", "backup", "migrate", "cli/terminal", "cli"];
 /// The maximum number of lines of production code in one crate. A larger crate should be split.
 const CRATE_LINES_MAX: usize = 12_000;
 
@@ -110,7 +110,7 @@ fn the_tools_depend_only_on_lower_layers_and_not_on_the_server() {
 fn only_the_cli_parses_arguments_and_draws_progress() {
     for package in ["clap", "indicatif"] {
         let users: Vec<_> = CLIENT_LAYERS.into_iter().filter(|layer| depends_on(layer, package)).collect();
-        assert_eq!(users, ["cli"], "{package}");
+        assert_eq!(users, ["cli/terminal", "cli"], "{package}");
     }
 }
 

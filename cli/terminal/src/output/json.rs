@@ -159,7 +159,11 @@ mod tests {
 
     #[test]
     fn acl_entry_json_is_stable() {
-        let entry = crate::values::parse_acl_entry("digest:alice:h:rw").expect("an entry");
+        let entry = AclEntry {
+            permissions: "rw".parse().expect("permissions"),
+            scheme: "digest".into(),
+            id: "alice:h".into(),
+        };
         assert_eq!(
             shape(&AclEntryJson::from(&entry)),
             r#"{"scheme":"digest","id":"alice:h","permissions":"rw"}"#

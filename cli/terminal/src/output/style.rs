@@ -10,7 +10,6 @@ pub struct Style {
 
 impl Style {
     /// Returns a style without colours.
-    #[cfg(test)]
     pub fn plain() -> Style {
         Style { colours: false }
     }

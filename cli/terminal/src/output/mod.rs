@@ -14,13 +14,20 @@ pub mod table;
 
 use std::io::{IsTerminal, Write};
 
+use clap::ValueEnum;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use quorate_core::text::{escape_bytes, escape_json};
 use serde::Serialize;
 
-use crate::arguments::Format;
 use crate::failure::Outcome;
 use style::Style;
+
+/// The output format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Format {
+    Table,
+    Json,
+}
 
 /// How a command's result is printed.
 #[derive(Clone, Copy, Debug)]

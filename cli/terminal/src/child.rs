@@ -11,11 +11,10 @@ use std::time::Duration;
 
 use tokio::process::{Child, Command};
 
-use crate::arguments::Format;
 use crate::failure::{Failure, Outcome};
 use crate::fence::{Fence, GRACE};
 use crate::job::{Job, Signals};
-use crate::output::Output;
+use crate::output::{Format, Output};
 
 /// How long to wait after SIGKILL for the command's process group to become empty.
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);

@@ -7,12 +7,16 @@ use std::process::ExitCode;
 
 use quorate::admin;
 use quorate_backup::Cause;
+use quorate_core::access::accounts::TOKEN_PREFIX;
 use quorate_core::error::ErrorKind;
 use serde_json::json;
 
-use crate::arguments::{DEFAULT_ENDPOINTS, Format};
+use crate::output::Format;
 use crate::output::human::block;
 use crate::output::style::Style;
+
+/// The client addresses of `quorated dev`.
+pub const DEFAULT_ENDPOINTS: &str = "127.0.0.1:7400,127.0.0.1:7410,127.0.0.1:7420";
 
 /// Exit code: the node or other object does not exist.
 pub const NOT_FOUND: u8 = 3;
@@ -168,7 +172,7 @@ impl Failure {
                     quorate_core::text::escape_json(json!({ "error": error }).to_string())
                 }
             };
-            let text = crate::values::without_tokens(&text);
+            let text = without_tokens(&text);
             // Ignore a failed write: if standard error is closed, the error cannot be reported anywhere else.
             let _ = std::io::Write::write_fmt(&mut std::io::stderr(), format_args!("{text}\n"));
         }
@@ -223,6 +227,23 @@ impl From<quorate_backup::Error> for Failure {
         };
         hint.into_iter().fold(failure, Failure::with_hint)
     }
+}
+
+/// Replaces each token in a message, wherever on the command line it was put by mistake.
+pub fn without_tokens(message: &str) -> String {
+    /// Fewer hexadecimal digits than a token's id has are more likely a name.
+    const DIGITS_MIN: usize = 16;
+    let hide = |rest: &str| {
+        let after = rest.trim_start_matches(|letter: char| letter.is_ascii_alphanumeric() || letter == '_');
+        let digits = rest[..rest.len() - after.len()].bytes().filter(u8::is_ascii_hexdigit).count();
+        if digits < DIGITS_MIN {
+            format!("{TOKEN_PREFIX}{rest}")
+        } else {
+            format!("{TOKEN_PREFIX}…{after}")
+        }
+    };
+    let mut parts = message.split(TOKEN_PREFIX);
+    parts.next().map(str::to_owned).into_iter().chain(parts.map(hide)).collect()
 }
 
 /// Returns the exit code for an error kind.
