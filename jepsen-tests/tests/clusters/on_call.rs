@@ -130,14 +130,20 @@ fn locks_of_every_kind_show_their_holders_and_can_be_broken() -> Result<(), Fail
             semaphore.acquire().await?,
             semaphore.acquire().await?,
         );
-        let put = async |path: &str| {
-            let request = format!("PUT /v1/{path} HTTP/1.0\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n");
+        let put = async |path: &str, body: &str| {
+            let request = format!(
+                "PUT /v1/{path} HTTP/1.0\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}",
+                body.len()
+            );
             // The Consul frontend takes the ZooKeeper frontend's port.
             let response = exchange(&cluster.member(1).zookeeper, &request).await.expect("a response");
             serde_json::from_str::<Value>(response.split_once("\r\n\r\n").expect("a body").1).expect("JSON")
         };
-        let session = put("session/create").await;
-        assert_eq!(put(&format!("kv/vault?acquire={}", session["ID"].as_str().expect("an id"))).await, true);
+        let session = put("session/create", r#"{"TTL": "10m"}"#).await;
+        assert_eq!(
+            put(&format!("kv/vault?acquire={}", session["ID"].as_str().expect("an id")), "").await,
+            true
+        );
 
         let waiter = Lock::new(&bob, "/l/exclusive");
         let inspect = async {
@@ -241,7 +247,8 @@ fn a_slow_disk_is_named_by_the_log_of_slow_requests_and_by_the_check() -> Result
 #[test]
 fn a_mistyped_role_and_the_loss_of_the_last_admin_get_a_warning() -> Result<(), Failure> {
     run_local(async {
-        let cluster = Cluster::start(Options::members(1)).await?;
+        let flags = vec!["--super-identities".into(), "ip:127.0.0.1".into()];
+        let cluster = Cluster::start(Options { flags, ..Options::members(1) }).await?;
         assert!(
             output(&cluster, &["role", "grant", "admins", "ip:127.0.0.1"]).await.contains("permits nothing")
         );

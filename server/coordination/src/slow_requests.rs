@@ -50,13 +50,13 @@ impl SlowRequests {
 fn cause(replica: &Replica, took: Duration) -> String {
     let (timing, status) = (replica.timing(), replica.own_status());
     let explains = |delay: &Duration| *delay >= took / 4;
-    let sync = timing.disk_stall().or(timing.own_sync()).filter(explains);
+    let sync = Some(timing.slowest_sync()).filter(explains);
     let distances = replica.members().into_iter().filter_map(|member| timing.round_trip(member.id.0));
     let round_trip = distances.filter(|delay| !delay.is_zero()).min().filter(explains);
     let (queued, unapplied) =
         (replica.proposal_queue_depth(), replica.committed_index().saturating_sub(status.applied_index));
     match (sync, round_trip) {
-        (Some(sync), _) => format!("the disk, which takes {} ms to sync", sync.as_millis()),
+        (Some(sync), _) => format!("the disk, which took {} ms to sync", sync.as_millis()),
         (_, Some(delay)) => format!("the network, which has a round trip of {} ms", delay.as_millis()),
         _ if queued > 0 => format!("the proposal queue, which holds {queued} batches; run `quorate top`"),
         _ if unapplied > 0 => format!("this member to apply {unapplied} entries; run `quorate top`"),

@@ -59,6 +59,11 @@ impl TimingModel {
         self.log.sync_time()
     }
 
+    /// Returns the duration of the slowest of the log's latest writes, including one in progress.
+    pub fn slowest_sync(&self) -> Duration {
+        self.log.slowest_sync_time().unwrap_or_default().max(self.log.write_in_progress())
+    }
+
     /// Returns how long the current write to the log has taken, if that is far longer than usual.
     pub fn disk_stall(&self) -> Option<Duration> {
         Some(self.log.write_in_progress()).filter(|taken| *taken >= SYNC_SLOW + 2 * self.expected_sync())

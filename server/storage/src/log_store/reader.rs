@@ -86,6 +86,11 @@ impl LogReader {
         self.view.lock().sync_times.median()
     }
 
+    /// Returns the duration of the slowest of the latest synced writes.
+    pub fn slowest_sync_time(&self) -> Option<Duration> {
+        self.view.lock().sync_times.slowest()
+    }
+
     /// Returns how long the next synced write is expected to take. A stall that is over soon stops counting.
     pub fn expected_sync_time(&self) -> Duration {
         self.view.lock().sync_times.expected(tokio::time::Instant::now())

@@ -33,6 +33,10 @@ impl SyncTimes {
         times[1].or(times[2])
     }
 
+    pub fn slowest(&self) -> Option<Duration> {
+        self.latest.into_iter().max().flatten()
+    }
+
     /// Returns the median while it is recent, and the baseline afterwards. An idle log is not written, so no
     /// measurement would show that a stall is over.
     pub fn expected(&self, now: Instant) -> Duration {
