@@ -21,7 +21,7 @@ pub struct LsArguments {
     #[arg(default_value = "/")]
     path: String,
     /// List all descendants as paths. The tree is read level by level, so the result is not atomic.
-    #[arg(short = 'R', long)]
+    #[arg(short = 'R', visible_short_alias = 'r', long)]
     recursive: bool,
     /// Show metadata.
     #[arg(long)]
