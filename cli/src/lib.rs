@@ -17,6 +17,8 @@ mod context;
 mod home;
 mod outage;
 pub mod parsers;
+#[cfg(test)]
+mod reference;
 mod reporter;
 mod shell;
 mod values;
