@@ -26,4 +26,5 @@ cp -r quorate "$installed"
 cp "$TOOLS/libquorate_python.so" "$installed/_native.abi3.so"
 cd "$work"
 pytest -q -p no:cacheprovider -p quorate.pytest_plugin --basetemp "$work/tests" "$here/tests" "$@"
+(cd "$root" && QUORATED=$QUORATED cargo cluster-test --locked --quiet --test manual -- --ignored the_tutorial_with_python)
 "$TOOLS/jepsen-tests" run --workload python --nemesis kill-leader,partition-halves --time 15s --seed 2 --workers 4 --folder run

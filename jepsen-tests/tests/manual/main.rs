@@ -1,4 +1,4 @@
-//! Tests the manual: runs the commands in README.md and docs/*.md as a reader would.
+//! Tests the manual: runs the commands in README.md and below docs/ as a reader would.
 //!
 //! - [`page`] extracts the fenced code blocks of a page;
 //! - [`session`] runs a page's `sh` blocks in order, in one shell, against a fresh cluster;
@@ -16,14 +16,23 @@ use jepsen_tests::cluster::Binaries;
 use parking_lot::Mutex;
 
 use page::{Page, Use};
+use session::Setting;
+
+/// The pages that need more than Quorate's programs. Each has its own test.
+const PRODUCTION: &str = "docs/production.md";
+const SHARDS: &str = "docs/tutorials/shards.md";
+const ENVOY: &str = "docs/tutorials/envoy.md";
 
 #[test]
 fn commands_in_the_manual_run() {
     let binaries = Binaries::find().expect("the binaries are built");
-    let pages = Mutex::new(page::all().into_iter());
+    let pages = page::all().into_iter().filter(|page| ![PRODUCTION, SHARDS, ENVOY].contains(&&*page.name));
+    let pages = Mutex::new(pages);
     let next = || pages.lock().next();
     let run = || -> Vec<String> {
-        std::iter::from_fn(next).filter_map(|page| session::run(&page, &binaries).err()).collect()
+        std::iter::from_fn(next)
+            .filter_map(|page| session::run(&page, Setting::DevCluster, &binaries).err())
+            .collect()
     };
     // Use two threads, so that one page's cluster starts while another page runs.
     let failures = std::thread::scope(|scope| {
@@ -31,6 +40,38 @@ fn commands_in_the_manual_run() {
         threads.map(|thread| thread.join().expect("the thread does not panic")).concat()
     });
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+}
+
+#[test]
+#[ignore = "needs network namespaces"]
+fn the_production_guide_runs_in_namespaces() {
+    check(PRODUCTION, Setting::Machines);
+}
+
+#[test]
+#[ignore = "needs the Python package, which client/python/test.sh installs"]
+fn the_tutorial_with_python_runs() {
+    check(SHARDS, Setting::DevCluster);
+}
+
+#[test]
+#[ignore = "needs Envoy, which compat-tests/xds/run.sh installs"]
+fn the_tutorial_with_envoy_runs() {
+    check(ENVOY, Setting::DevCluster);
+}
+
+fn check(name: &str, setting: Setting) {
+    let binaries = Binaries::find().expect("the binaries are built");
+    session::run(&page_named(name), setting, &binaries).unwrap_or_else(|failure| panic!("{failure}"));
+}
+
+#[test]
+fn the_index_lists_every_page() {
+    let index = page_named("docs/README.md").text;
+    let names = page::all().into_iter().filter_map(|page| Some(page.name.strip_prefix("docs/")?.to_owned()));
+    let missing: Vec<_> =
+        names.filter(|name| name != "README.md" && !index.contains(&format!("({name})"))).collect();
+    assert!(missing.is_empty(), "{missing:?}");
 }
 
 #[test]

@@ -23,6 +23,8 @@ pub struct Block {
     pub line: usize,
     /// The content, with the indentation of the fences removed.
     pub text: String,
+    /// Whether only a blank line separates this block from the previous one.
+    pub is_adjacent: bool,
 }
 
 /// What the tests do with a block.
@@ -49,10 +51,23 @@ impl Block {
     }
 }
 
-/// Loads README.md and the pages in docs/.
+impl Page {
+    /// Returns the blocks to run, each with its expected output: the `text` block that directly follows it.
+    pub fn steps(&self) -> Vec<(&Block, Option<&str>)> {
+        let output = |index: usize| {
+            let next = self.blocks.get(index + 1).filter(|next| next.is_adjacent && next.language == "text");
+            next.map(|next| next.text.as_str())
+        };
+        let runnable = self.blocks.iter().enumerate().filter(|(_, block)| block.usage() == Use::Run);
+        runnable.map(|(index, block)| (block, output(index))).collect()
+    }
+}
+
+/// Loads README.md and the pages in docs/ and docs/tutorials/.
 pub fn all() -> Vec<Page> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let docs = fs::read_dir(root.join("docs")).expect("docs/ exists");
+    let list = |directory: &str| fs::read_dir(root.join(directory)).expect("the directory exists");
+    let docs = list("docs").chain(list("docs/tutorials"));
     let mut paths: Vec<PathBuf> = docs.map(|entry| entry.expect("docs/ is readable").path()).collect();
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
     paths.sort();
@@ -69,14 +84,17 @@ pub fn all() -> Vec<Page> {
 /// Returns the fenced code blocks of a text, or the line number of an unterminated block.
 fn blocks(text: &str) -> Result<Vec<Block>, usize> {
     let mut blocks = Vec::new();
-    let mut lines = text.lines().zip(1..);
+    let (mut lines, mut previous_end) = (text.lines().zip(1..), None);
     while let Some((line, number)) = lines.next() {
         let Some(language) = line.trim_start().strip_prefix("```") else { continue };
         let indentation = line.len() - line.trim_start().len();
-        let mut block = Block { language: language.trim().into(), line: number + 1, text: String::new() };
+        let is_adjacent = previous_end.is_some_and(|end| number <= end + 2);
+        let mut block =
+            Block { language: language.trim().into(), line: number + 1, text: String::new(), is_adjacent };
         loop {
-            let (line, _) = lines.next().ok_or(number)?;
+            let (line, end) = lines.next().ok_or(number)?;
             if line.trim() == "```" {
+                previous_end = Some(end);
                 break;
             }
             let blanks = line.len() - line.trim_start().len();
@@ -91,8 +109,12 @@ fn blocks(text: &str) -> Result<Vec<Block>, usize> {
 #[test]
 fn blocks_are_found_in_lists_too() {
     let text = "a\n```sh\nls\n```\n1. b\n\n   ```console\n   $ ls \\\n       /\n   ```\n";
-    let block =
-        |language: &str, line, text: &str| Block { language: language.into(), line, text: text.into() };
+    let block = |language: &str, line, text: &str| Block {
+        language: language.into(),
+        line,
+        text: text.into(),
+        is_adjacent: false,
+    };
     let expected = [block("sh", 3, "ls\n"), block("console", 8, "$ ls \\\n    /\n")];
     assert_eq!(blocks(text).expect("all blocks are terminated"), expected);
     assert_eq!(blocks("```sh\nls\n"), Err(1));

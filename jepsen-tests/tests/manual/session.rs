@@ -1,5 +1,5 @@
 //! Runs the `sh` blocks of a manual page as a reader would: in order, in one shell, against a cluster started
-//! by `quorated dev`.
+//! by `quorated dev`, or beside three empty machines. It compares their output where the page shows it.
 //!
 //! The blocks run unchanged, except that the manual's ports are replaced with free ones. All processes of a
 //! page share one process group, which is killed when the page ends. If the test process dies first, a
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use jepsen_tests::cluster::{Binaries, PortBlock};
 use tempfile::TempDir;
 
-use crate::page::{Page, Use};
+use crate::page::Page;
 
 /// The time limit for running one page.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -28,47 +28,93 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// ZooKeeper protocol, and the third for Consul's API.
 const PORTS: [(std::ops::Range<u16>, u16); 3] = [(7400..7520, 0), (2181..2189, 120), (8500..8501, 86)];
 
-/// A shell script that starts a `quorated dev` cluster, waits until it is ready, and runs the commands of one
-/// manual page. `$1` is the cluster's first port.
-const TERMINAL: &str = r#"
-(read -r _ <&3; kill -KILL 0) &
-exec 3<&-
+/// Kills the process group when the test closes the shell's standard input, and traces commands on descriptor 4.
+const PROLOGUE: &str = "exec 3<&0 </dev/null\n(read -r _ <&3; kill -KILL 0) &\nexec 3<&- 4>&2";
+
+/// Where a page's commands run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Setting {
+    /// On loopback, beside `quorated dev`.
+    DevCluster,
+    /// In network namespaces, beside the machines of machines.sh.
+    Machines,
+}
+
+impl Setting {
+    /// Returns a script that prepares the setting, and then runs the page. `$1` is the first free port.
+    fn script(self) -> &'static str {
+        match self {
+            Setting::DevCluster => {
+                r#"
 quorated dev --port "$1" --zookeeper-port "$(($1 + 120))" --consul-port "$(($1 + 86))" --data-dir ../data >../cluster.log 2>&1 &
 until quorate --timeout 5s cluster digest >/dev/null 2>&1; do
   sleep 0.1
   kill -0 $! 2>/dev/null || { cat ../cluster.log; exit 1; }
 done
-exec bash -e -x -o pipefail ../page.sh
-"#;
+exec bash -e -o pipefail ../page.sh"#
+            }
+            Setting::Machines => concat!(
+                "exec unshare --user --map-root-user --net --mount '",
+                env!("CARGO_MANIFEST_DIR"),
+                "/tests/manual/machines.sh' bash -e -o pipefail ../page.sh"
+            ),
+        }
+    }
+}
 
 /// Runs a page's blocks. On failure, returns the block's location and the last lines of output.
-pub fn run(page: &Page, binaries: &Binaries) -> Result<(), String> {
-    let blocks: Vec<_> = page.blocks.iter().filter(|block| block.usage() == Use::Run).collect();
-    if blocks.is_empty() {
+pub fn run(page: &Page, setting: Setting, binaries: &Binaries) -> Result<(), String> {
+    let steps = page.steps();
+    if steps.is_empty() {
         return Ok(());
     }
     let ports = PortBlock::take().expect("a block of ports is free");
+    let localize = |text: &str| match setting {
+        Setting::DevCluster => with_ports(text, ports.first()),
+        Setting::Machines => text.to_owned(),
+    };
     let directory = tempfile::Builder::new()
         .prefix("quorate-manual-")
         .tempdir()
         .expect("a temporary directory can be created");
-    let mut script = String::new();
-    for block in blocks {
-        script.push_str(&format!("echo {}:{} >../at\n", page.name, block.line));
-        script.push_str(&with_ports(&block.text, ports.first()));
+    let mut script = String::from("BASH_XTRACEFD=4; set -x\n");
+    for (block, _) in &steps {
+        let (line, commands, top) = (block.line, localize(&block.text), directory.path().display());
+        script += &format!("echo {line} >'{top}/at'\n{{\n{commands}}} >'{top}/printed-{line}' 2>&1\n");
     }
     fs::write(directory.path().join("page.sh"), script).expect("the script is writable");
-    let mut terminal = Terminal::open(directory, ports.first(), binaries);
+    let mut terminal = Terminal::open(directory, setting, ports.first(), binaries);
     let ended = terminal.wait();
-    if ended.is_some_and(|status| status.success()) {
-        return Ok(());
+    let read = |name: &str| fs::read_to_string(terminal.directory.path().join(name)).unwrap_or_default();
+    if !ended.is_some_and(|status| status.success()) {
+        let how = ended.map_or_else(|| format!("timed out after {TIMEOUT:?}"), |status| status.to_string());
+        let line = read("at").trim_end().to_owned();
+        let (trace, printed) = (tail(&read("output")), tail(&read(&format!("printed-{line}"))));
+        return Err(format!("{}:{line}: {how}\n{trace}\n{printed}", page.name));
     }
-    let read = |name| fs::read_to_string(terminal.directory.path().join(name)).unwrap_or_default();
-    let how = ended.map_or_else(|| format!("timed out after {TIMEOUT:?}"), |status| status.to_string());
-    let output = read("output");
-    let tail = output.lines().rev().take(15).collect::<Vec<_>>();
-    let tail = tail.into_iter().rev().collect::<Vec<_>>().join("\n");
-    Err(format!("{}: {how}\n{tail}", read("at").trim_end()))
+    let differences = steps.iter().filter_map(|(block, expected)| {
+        let (expected, printed) = (localize((*expected)?), read(&format!("printed-{}", block.line)));
+        (!matches(&expected, &printed))
+            .then(|| format!("{}:{}: expected\n{expected}but got\n{printed}", page.name, block.line))
+    });
+    differences.reduce(|all, next| all + "\n" + &next).map_or(Ok(()), Err)
+}
+
+fn tail(text: &str) -> String {
+    let lines: Vec<&str> = text.lines().collect();
+    lines[lines.len().saturating_sub(15)..].join("\n")
+}
+
+/// Returns whether `printed` is the `expected` text, in which `…` stands for anything. White space does not count,
+/// because the widths of columns vary, and `get` ends a value with a line break only on a terminal.
+fn matches(expected: &str, printed: &str) -> bool {
+    let [expected, printed] = [expected, printed].map(|text| text.split_whitespace().collect::<String>());
+    let Some((first, later)) = expected.split_once('…') else { return expected == printed };
+    let (middle, last) = later.rsplit_once('…').unwrap_or(("", later));
+    let between = printed.strip_prefix(first).and_then(|rest| rest.strip_suffix(last));
+    between.is_some_and(|between| {
+        middle.split('…').try_fold(between, |rest, part| Some(rest.split_once(part)?.1)).is_some()
+    })
 }
 
 /// A shell and all processes that it has started. They are killed on drop.
@@ -78,7 +124,7 @@ struct Terminal {
 }
 
 impl Terminal {
-    fn open(directory: TempDir, port: u16, binaries: &Binaries) -> Terminal {
+    fn open(directory: TempDir, setting: Setting, port: u16, binaries: &Binaries) -> Terminal {
         let path = |name: &str| directory.path().join(name);
         for name in ["bin", "work"] {
             fs::create_dir(path(name)).expect("the directory can be created");
@@ -95,7 +141,7 @@ impl Terminal {
             command.env_remove(name);
         }
         command
-            .args(["-c", &format!("exec 3<&0 </dev/null\n{TERMINAL}"), "terminal", &port.to_string()])
+            .args(["-c", &format!("{PROLOGUE}\n{}", setting.script()), "terminal", &port.to_string()])
             .env("PATH", format!("{}:{search}", path("bin").display()))
             .env("QUORATE_ENDPOINTS", endpoints)
             .current_dir(path("work"))
@@ -167,4 +213,13 @@ fn with_ports(text: &str, first: u16) -> String {
 #[test]
 fn only_the_manuals_ports_are_moved() {
     assert_eq!(with_ports("a 127.0.0.1:7430, 2181 17400 é", 11000), "a 127.0.0.1:11030, 11120 17400 é");
+}
+
+#[test]
+fn output_is_compared_apart_from_its_gaps() {
+    assert!(matches("a  b\n…\nd … f\n", "a b\nc\nd e f"));
+    for printed in ["a b", "a b c f", "x a b d f", "a b d f g"] {
+        assert!(!matches("a b … d … f", printed), "{printed}");
+    }
+    assert!(!matches("a", "a b"));
 }
