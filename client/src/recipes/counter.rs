@@ -49,6 +49,9 @@ impl Counter {
 
     /// Adds `delta` exactly once, and returns the new value.
     ///
+    /// The call reads the value, and repeats if another client writes first. A client that is much more distant
+    /// than another busy one may therefore never finish. Let such clients take turns with a [`Lock`](super::Lock).
+    ///
     /// # Errors
     /// Fails in the same cases as [`Counter::value`]. Also fails with `BadArguments` if the sum overflows,
     /// and with `OutcomeUnknown` if the session ended during the write.

@@ -8,9 +8,10 @@ use quorate_core::id::Zxid;
 use quorate_core::operations::request::Consistency;
 use quorate_core::tree::path::join;
 use quorate_core::tree::znode::CreateMode;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::contender::wait_for_event;
+use crate::SessionState;
 use crate::client::Client;
 use crate::error::Result;
 
@@ -88,7 +89,7 @@ impl Queue {
         Ok(self.first_items(None).await?.swap_remove(0))
     }
 
-    /// Like [`Queue::peek`], but returns `None` if the queue is still empty after `limit`.
+    /// Like [`Queue::peek`], but returns `None` if the queue is still empty, or unreachable, after `limit`.
     pub async fn peek_within(&self, limit: Duration) -> Result<Option<Item>> {
         Ok(self.first_items(Instant::now().checked_add(limit)).await?.into_iter().next())
     }
@@ -107,8 +108,8 @@ impl Queue {
         Ok(self.take_until(None).await?.expect("only a deadline ends the wait without an item"))
     }
 
-    /// Like [`Queue::take`], but returns `None` if the queue is still empty after `limit`. Unlike a timeout around
-    /// `take`, this loses no item, because it does not interrupt a request.
+    /// Like [`Queue::take`], but returns `None` if the queue is still empty, or unreachable, after `limit`. Unlike a
+    /// timeout around `take`, this loses no item, because it does not interrupt a removal.
     pub async fn take_within(&self, limit: Duration) -> Result<Option<Item>> {
         self.take_until(Instant::now().checked_add(limit)).await
     }
@@ -132,6 +133,19 @@ impl Queue {
 
     /// Waits until there are items, and returns the first ones. Returns none at the deadline.
     async fn first_items(&self, deadline: Option<Instant>) -> Result<Vec<Item>> {
+        // A read may outlast the deadline, so that a short one still finds an item. A reconnect may not.
+        let suspended = async {
+            sleep_until(deadline?).await;
+            self.client.state().wait_for(|state| *state == SessionState::Suspended).await.ok().map(drop)
+        };
+        tokio::select! {
+            biased;
+            items = self.wait_for_items(deadline) => items,
+            Some(()) = suspended => Ok(Vec::new()),
+        }
+    }
+
+    async fn wait_for_items(&self, deadline: Option<Instant>) -> Result<Vec<Item>> {
         let (mut consistency, mut limit) = (Consistency::Linearizable, PREFETCH);
         loop {
             let list = self.client.list(&self.path).limit(limit).with_stat().with_data();

@@ -140,6 +140,20 @@ async fn a_dropped_guard_releases_even_if_the_request_queue_is_full() {
     drop(with_timeout(Lock::new(&other, "/l").acquire()).await.expect("acquire should succeed"));
 }
 
+#[tokio::test]
+async fn the_limit_of_a_queue_holds_while_the_client_is_disconnected() -> Result<(), Error> {
+    let fake = Fake::start().await;
+    let queue = Queue::new(&fake.client_with_timeout(Duration::from_secs(40)).await, "/q");
+    queue.put("job").await?;
+    assert!(queue.peek_within(Duration::ZERO).await?.is_some());
+    fake.member.faults.reject_connects.store(true, Ordering::SeqCst);
+    fake.member.cut();
+    assert_eq!(with_timeout(queue.take_within(BLOCKED_FOR)).await?, None);
+    fake.member.faults.reject_connects.store(false, Ordering::SeqCst);
+    assert_eq!(queue.take().await?.data, "job");
+    Ok(())
+}
+
 /// Drops all connections and discards the server's log of recent changes. A watch that resumes afterwards
 /// cannot receive the events that it missed.
 async fn truncate_change_log(fake: &Fake) {

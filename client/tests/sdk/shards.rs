@@ -150,6 +150,25 @@ async fn an_ignored_revocation_loses_the_lease_before_the_shard_moves() {
 }
 
 #[tokio::test]
+async fn revocations_that_wait_behind_others_do_not_time_out() {
+    let (fake, limit) = (Fake::start().await, Duration::from_secs(2));
+    let a =
+        Process::with(fake.client().await, "a", ShardOptions::new(12).with_revocation_timeout(limit)).await;
+    for _ in 0..12 {
+        a.expect(ShardEvent::Acquired).await;
+    }
+    let flush_each = async {
+        for _ in 0..12 {
+            let lease = a.expect(ShardEvent::Revoked).await;
+            tokio::time::sleep(limit / 10).await;
+            assert!(lease.is_held());
+            lease.release();
+        }
+    };
+    tokio::join!(a.shards.leave(), flush_each);
+}
+
+#[tokio::test]
 async fn a_paused_or_unheard_instance_loses_its_lease_and_joins_again() {
     let fake = Fake::start().await;
     let a = Process::with(fake.client_with_timeout(Duration::from_secs(2)).await, "a", 1.into()).await;

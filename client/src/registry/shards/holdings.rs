@@ -7,6 +7,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use arc_swap::ArcSwap;
 use quorate_core::id::Zxid;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use super::{Lease, ShardEvent};
 use crate::error::{Error, Result};
@@ -32,9 +33,26 @@ struct State {
     registered: Zxid,
     leases: BTreeMap<u32, Lease>,
     events: VecDeque<ShardEvent>,
+    /// When the application last read an event.
+    last_read: Option<Instant>,
+    /// When it read the revocation of each lease in `leases`, by shard.
+    revocations_read: BTreeMap<u32, Instant>,
     is_leaving: bool,
     has_ended: bool,
     error: Option<Error>,
+}
+
+impl State {
+    fn read_event(&mut self) -> Option<ShardEvent> {
+        let (event, now) = (self.events.pop_front()?, Instant::now());
+        self.last_read = Some(now);
+        if let ShardEvent::Revoked(lease) = &event
+            && self.leases.get(&lease.shard()).map(Lease::token) == Some(lease.token())
+        {
+            self.revocations_read.insert(lease.shard(), now);
+        }
+        Some(event)
+    }
 }
 
 impl Holdings {
@@ -79,7 +97,15 @@ impl Holdings {
 
     /// Forgets a lease that has ended and whose last event was published.
     pub(super) fn remove(&self, lease: &Lease) {
-        self.write().leases.remove(&lease.shard());
+        let mut state = self.write();
+        state.leases.remove(&lease.shard());
+        state.revocations_read.remove(&lease.shard());
+    }
+
+    /// Returns when the application read the revocation of `lease`, or else its last event before that one.
+    pub(super) fn last_progress(&self, lease: &Lease) -> Option<Instant> {
+        let state = self.read();
+        state.revocations_read.get(&lease.shard()).copied().or(state.last_read)
     }
 
     pub(super) fn publish(&self, event: ShardEvent) {
@@ -101,7 +127,7 @@ impl Holdings {
     }
 
     pub(super) async fn next(&self) -> Option<Result<ShardEvent>> {
-        self.wait_for(|state| match state.events.pop_front() {
+        self.wait_for(|state| match state.read_event() {
             Some(event) => Some(Some(Ok(event))),
             None => state.has_ended.then(|| state.error.take().map(Err)),
         })

@@ -46,7 +46,8 @@ impl ShardOptions {
         ShardOptions { count, revocation_timeout: Duration::from_secs(10) }
     }
 
-    /// Sets how long a revoked lease stays held if it is not released: 10 s by default.
+    /// Sets how long a revoked lease stays held if it is not released: 10 s by default. The time counts from
+    /// when the application reads the revocation, provided that it reads each earlier event within that time too.
     pub fn with_revocation_timeout(self, revocation_timeout: Duration) -> ShardOptions {
         ShardOptions { revocation_timeout, ..self }
     }

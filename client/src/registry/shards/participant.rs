@@ -244,7 +244,14 @@ impl<'a> Participant<'a> {
             Phase::Held(lease) | Phase::Revoked(lease, _) if is_void || !lease.is_held() => {
                 Some(self.end(lease, view, now))
             }
-            Phase::Revoked(lease, Some(due)) if *due <= now => Some(self.end(lease, view, now)),
+            Phase::Revoked(lease, Some(due)) if *due <= now => {
+                // An application that works through its events in order has not ignored this one.
+                let since = self.holdings.last_progress(lease);
+                Some(match since.and_then(|since| since.checked_add(self.revocation_timeout)) {
+                    Some(due) if due > now => Phase::Revoked(lease.clone(), Some(due)),
+                    _ => self.end(lease, view, now),
+                })
+            }
             _ => None,
         }
     }
