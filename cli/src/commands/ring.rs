@@ -2,7 +2,7 @@
 
 mod shards;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
@@ -203,6 +203,11 @@ async fn show(context: &mut Context, service: ServiceName, version: u64, svg: Op
         }
         let mut text = table.render(style);
         text += &style.dim(&format!("version {}, {} points\n", document.version, document.points));
+        let endpoints: BTreeSet<&str> = document.members.iter().map(|member| &member.endpoint[..]).collect();
+        if endpoints.len() < document.members.len() {
+            text += &style
+                .warn("instances with the same endpoint have the same points, which only one of them gets\n");
+        }
         if let Some(shards) = shards {
             return text + &shards;
         }

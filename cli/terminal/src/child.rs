@@ -287,6 +287,25 @@ mod tests {
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
     }
 
+    /// Runs in a copy of the test binary, because the signals would also reach the commands of other tests.
+    #[tokio::test]
+    async fn the_signals_that_servers_define_reach_the_command() {
+        const INNER_RUN: &str = "QUORATE_TEST_SENDS_SIGNALS";
+        if std::env::var_os(INNER_RUN).is_some() {
+            for signal in ["USR1", "USR2", "QUIT"] {
+                let script =
+                    format!("trap 'exit 7' {signal}; kill -{signal} $PPID; while :; do sleep 0.05; done");
+                assert_eq!(run_shell(&script, &[]).await.expect_err(signal).exit_code(), 7);
+            }
+            return;
+        }
+        let mut copy =
+            std::process::Command::new(std::env::current_exe().expect("the test binary has a path"));
+        copy.args(["--exact", "child::tests::the_signals_that_servers_define_reach_the_command"]);
+        let output = copy.env(INNER_RUN, "1").output().expect("it runs");
+        assert!(output.status.success(), "{output:?}");
+    }
+
     /// Checks that a child command can read from the terminal, and is terminated when the lock is lost. The
     /// test needs a terminal, so it runs the checks in a copy of the test binary inside a pseudo-terminal.
     #[cfg(target_os = "linux")]

@@ -28,6 +28,8 @@ mod platform {
 
     use crate::failure::Outcome;
 
+    const OTHERS: [Kind; 3] = [Kind::QUIT, Kind::USR1, Kind::USR2];
+
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub enum Signal {
         Hangup,
@@ -37,6 +39,8 @@ mod platform {
         Resume,
         /// SIGCHLD: a child process has stopped, continued or exited.
         Child,
+        /// SIGQUIT, SIGUSR1 or SIGUSR2, whose meaning is up to the command.
+        Other(Kind),
     }
 
     impl Signal {
@@ -59,6 +63,8 @@ mod platform {
         suspend: Option<unix::Signal>,
         resume: Option<unix::Signal>,
         child: Option<unix::Signal>,
+        /// One for each of [`OTHERS`].
+        others: [Option<unix::Signal>; 3],
     }
 
     impl Signals {
@@ -71,6 +77,7 @@ mod platform {
                 suspend: None,
                 resume: None,
                 child: None,
+                others: [None, None, None],
             })
         }
 
@@ -80,6 +87,9 @@ mod platform {
             let mut signals = Signals::new()?;
             signals.resume = Some(listen(Kind::CONT)?);
             signals.child = Some(unix::signal(SignalKind::child())?);
+            for (listener, kind) in signals.others.iter_mut().zip(OTHERS) {
+                *listener = Some(listen(kind)?);
+            }
             // If the command does not get the terminal, Ctrl-Z reaches only this process, so listen for
             // SIGTSTP in order to forward it. Also install a SIGTTIN handler, which stays installed after the
             // listener is dropped. Without that handler, a pager in the pipeline that reads the terminal from
@@ -96,7 +106,11 @@ mod platform {
         /// # Cancel safety
         /// Cancel safe: no signal is lost, but signals of the same kind may be coalesced.
         pub async fn next(&mut self) -> Signal {
+            let [first, second, third] = &mut self.others;
             tokio::select! {
+                () = recv_optional(first) => Signal::Other(OTHERS[0]),
+                () = recv_optional(second) => Signal::Other(OTHERS[1]),
+                () = recv_optional(third) => Signal::Other(OTHERS[2]),
                 () = recv_optional(&mut self.hangup) => Signal::Hangup,
                 _ = self.interrupt.recv() => Signal::Interrupt,
                 _ = self.terminate.recv() => Signal::Terminate,
@@ -161,6 +175,8 @@ mod platform {
                 }
                 Signal::Resume => self.resume(),
                 Signal::Child => self.handle_child_stop(),
+                // Only to the command, because these signals end a subprocess that does not expect them.
+                Signal::Other(kind) => _ = kill_process(self.group, kind),
             }
         }
 
