@@ -243,7 +243,7 @@ fn endpoint(name: &str, tls: Option<&TlsFiles>) -> Outcome<Endpoint> {
         |problem: &str| Failure::usage(format!("invalid endpoint {name:?}: {problem}; expected HOST:PORT"));
     let mut endpoint = Endpoint::from_shared(url).map_err(|error| bad(&error.to_string()))?;
     if endpoint.uri().port_u16().is_none() {
-        return Err(bad("the port is missing"));
+        return Err(bad("the port is missing, or is not a number up to 65535"));
     }
     if endpoint.uri().scheme_str() == Some("https") {
         let loaded = tls.cloned().unwrap_or_default().load();

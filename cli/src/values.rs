@@ -223,9 +223,7 @@ pub fn parse_session_id(text: &str) -> Result<SessionId, String> {
 /// Parses HOST:PORT.
 pub fn parse_address(text: &str) -> Result<String, String> {
     let is_good = HostPort::split(text).is_some_and(|address| {
-        !address.host.is_empty()
-            && !address.host.contains('/')
-            && address.port_number().is_some_and(|port| port > 0)
+        address.has_valid_host() && address.port_number().is_some_and(|port| port > 0)
     });
     if is_good { Ok(text.into()) } else { Err("expected HOST:PORT, such as 10.0.0.4:7401".into()) }
 }

@@ -24,3 +24,10 @@ fn an_unreachable_endpoint_exits_with_5_and_is_named() {
     assert_eq!(output.status.code(), Some(5), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stderr).contains("127.0.0.1:1"), "{output:?}");
 }
+
+#[test]
+fn a_mistyped_scheme_does_not_turn_tls_off() {
+    let output = quorate(&["--endpoints", "htps://127.0.0.1:1", "--tls-server-name", "a", "get", "/a"]);
+    assert_eq!(output.status.code(), Some(2), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("must be https"), "{output:?}");
+}

@@ -42,6 +42,15 @@ pub(super) struct Target {
 
 impl Target {
     pub(super) fn parse(name: &str, tls: &Tls, keep_alive_timeout: Duration) -> Result<Target> {
+        // Any other scheme would connect in plaintext.
+        let scheme = name.split_once("://").map(|(scheme, _)| scheme.to_ascii_lowercase());
+        if tls.scheme() == "https"
+            && scheme.is_some_and(|scheme| !["https", "http", "unix"].contains(&&*scheme))
+        {
+            return Err(Error::BadArguments(format!(
+                "endpoint {name:?}: with TLS, the scheme must be https"
+            )));
+        }
         let url = if name.contains("://") || name.starts_with("unix:") {
             name.into()
         } else {

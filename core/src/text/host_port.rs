@@ -38,6 +38,14 @@ impl<'a> HostPort<'a> {
         self.host.trim_matches(['[', ']'])
     }
 
+    /// Returns whether the host has the form of a name, of an IPv4 address, or of an IPv6 address in brackets.
+    pub fn has_valid_host(self) -> bool {
+        let inner = self.host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+        let is_foreign = |c: char| c.is_whitespace() || "=/@[]".contains(c) || c == ':' && inner.is_none();
+        let host = inner.unwrap_or(self.host);
+        !host.is_empty() && !host.contains(is_foreign)
+    }
+
     /// Returns the port if it is a number from 0 to 65535.
     pub fn port_number(self) -> Option<u16> {
         self.port.parse().ok()
@@ -47,6 +55,15 @@ impl<'a> HostPort<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_ipv6_host_needs_its_brackets() {
+        let is_valid = |text| HostPort::parse(text).is_some_and(HostPort::has_valid_host);
+        assert!(["a.b.:1", "10.0.0.1:1", "[::1]:1", "[fe80::1%eth0]:1"].into_iter().all(is_valid));
+        assert!(
+            !["::1:1", "[::1:1", "[]:1", ":1", "a b:1", "u:p@a:1", "http://a:1"].into_iter().any(is_valid)
+        );
+    }
 
     #[test]
     fn the_colons_of_an_ipv6_address_do_not_start_a_port() {

@@ -18,8 +18,7 @@ pub(super) fn is_wildcard(address: &str) -> bool {
 
 /// Returns whether `address` has the form `HOST:PORT`.
 pub(super) fn is_host_and_port(address: &str) -> bool {
-    HostPort::parse(address)
-        .is_some_and(|HostPort { host, .. }| !host.is_empty() && !host.contains(['=', '/', ' ']))
+    HostPort::parse(address).is_some_and(HostPort::has_valid_host)
 }
 
 /// Formats a listen address as ZooKeeper advertises it: a wildcard becomes 0.0.0.0, which clients replace
