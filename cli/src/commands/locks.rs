@@ -26,6 +26,8 @@ pub struct LocksArguments {
 #[derive(Debug, Serialize)]
 struct LocksJson {
     locks: Vec<LockJson>,
+    /// The number of locks that the caller may not read.
+    hidden: u32,
 }
 
 #[derive(Debug, Serialize)]
@@ -52,14 +54,16 @@ struct ContenderJson {
 }
 
 pub async fn run(arguments: LocksArguments, context: &mut Context) -> Outcome {
-    let mut document = LocksJson { locks: Vec::new() };
+    let mut document = LocksJson { locks: Vec::new(), hidden: 0 };
     loop {
         let after = document.locks.last().map(|lock| lock.path.clone()).unwrap_or_default();
-        let page = context
-            .api
-            .admin
-            .list_locks(v1::ListLocksRequest { path: arguments.path.clone(), after })
-            .await?;
+        let request = v1::ListLocksRequest {
+            path: arguments.path.clone(),
+            after,
+            consistency: context.api.consistency(),
+        };
+        let page = context.api.admin.list_locks(request).await?;
+        document.hidden += page.hidden;
         let sessions = page.locks.iter().flat_map(|lock| &lock.queue).map(|contender| contender.session_id);
         let mut clients = clients_of(context, sessions.collect()).await?.into_iter();
         for v1::LockInfo { path, kind, queue, holders, waiters } in page.locks {
@@ -79,7 +83,11 @@ pub async fn run(arguments: LocksArguments, context: &mut Context) -> Outcome {
             document.locks.push(LockJson { path, kind, holders, waiters, queue });
         }
         if !page.more {
-            return context.output.show(&document, |style| table(style, &document.locks));
+            return context.output.show(&document, |style| match (document.hidden, &document.locks[..]) {
+                (0, locks) => table(style, locks),
+                (hidden, []) => format!("locks that you may not read: {hidden}"),
+                (hidden, locks) => format!("{}\nlocks that you may not read: {hidden}", table(style, locks)),
+            });
         }
     }
 }

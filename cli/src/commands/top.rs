@@ -61,7 +61,8 @@ pub async fn run(
     context: &mut Context,
 ) -> Outcome {
     let duration_ms = u32::try_from(duration.as_millis()).unwrap_or(u32::MAX).max(1);
-    context.api.admin.extend_timeout(context.timeout().saturating_add(duration));
+    // One attempt gets half of this.
+    context.api.admin.extend_timeout(context.timeout().saturating_add(duration).saturating_mul(2));
     let mut document = TopJson::from(context.api.admin.top(v1::TopRequest { duration_ms, depth }).await?);
     for rows in [&mut document.clients, &mut document.paths] {
         rows.sort_by_key(|row| Reverse(sort.key(row)));

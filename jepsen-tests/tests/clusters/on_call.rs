@@ -145,6 +145,11 @@ fn locks_of_every_kind_show_their_holders_and_can_be_broken() -> Result<(), Fail
             true
         );
 
+        let private = AclEntry { permissions: Permissions::ALL, scheme: "auth".into(), id: String::new() };
+        ann.create("/payroll", "").acl(vec![private]).await?;
+        let _private = Lock::new(&ann, "/payroll").acquire().await?;
+        assert_eq!(run_json(&cluster, &["locks", "/payroll"]).await, json!({"locks": [], "hidden": 1}));
+
         let waiter = Lock::new(&bob, "/l/exclusive");
         let inspect = async {
             let expected =

@@ -1,7 +1,7 @@
 //! The API of the Locks page: the holder and the waiters of each lock and election.
 
 use axum::Json;
-use quorate_coordination::locks::{Contender, Lock};
+use quorate_coordination::locks::{Contender, Lock, LockPage};
 use serde::{Deserialize, Serialize};
 
 use crate::request::{JsonResult, Principal};
@@ -57,7 +57,7 @@ struct ContenderJson {
 
 /// Returns one page of the locks that the caller may read.
 pub async fn locks(principal: Principal, query: LocksQuery) -> JsonResult<LocksJson> {
-    let (locks, more) =
+    let LockPage { locks, more, .. } =
         principal.coordinator().reads().locks(&principal.identities, "/", &query.after, PAGE_SIZE).await?;
     Ok(Json(LocksJson { locks: locks.into_iter().map(Into::into).collect(), more }))
 }

@@ -60,9 +60,19 @@ pub struct ContenderDetails {
     pub data: Option<Bytes>,
 }
 
+/// Consecutive locks, in path order.
+#[derive(Clone, Debug, Default)]
+pub struct LockPage {
+    /// The locks that the caller may READ.
+    pub locks: Vec<Lock>,
+    /// The number of the others.
+    pub hidden: usize,
+    /// Whether another page follows.
+    pub more: bool,
+}
+
 impl Reads {
-    /// Returns a page of the locks within `root` that the caller may READ, in path order starting after `after`,
-    /// and whether more follow.
+    /// Returns the page of the locks within `root` that starts after `after`.
     ///
     /// # Errors
     /// The same as [`Reads::read`].
@@ -72,24 +82,25 @@ impl Reads {
         root: &str,
         after: &str,
         page_size: usize,
-    ) -> Result<(Vec<Lock>, bool), Error> {
+    ) -> Result<LockPage, Error> {
         let paths = self.run_long_read(|| self.local.with_state(|state| state.lock_paths())).await;
-        let mut found = Vec::new();
+        let mut page = LockPage::default();
         for path in
             paths.into_iter().filter(|path| path.as_str() > after && (root == "/" || is_within(path, root)))
         {
-            if found.len() == page_size {
-                return Ok((found, true));
+            if page.locks.len() == page_size {
+                return Ok(LockPage { more: true, ..page });
             }
             match self.lock(identities, &path).await {
-                Ok(lock) if !lock.queue.is_empty() || lock.waiting.is_none() => found.push(lock),
-                // Skip a lock that was released in the meantime, or that the caller may not read.
+                Ok(lock) if !lock.queue.is_empty() || lock.waiting.is_none() => page.locks.push(lock),
+                // Skip a lock that was released in the meantime.
                 Ok(_) => {}
-                Err(error) if matches!(error.kind, ErrorKind::NoNode | ErrorKind::NoAuth) => {}
+                Err(error) if error.kind == ErrorKind::NoNode => {}
+                Err(error) if error.kind == ErrorKind::NoAuth => page.hidden += 1,
                 Err(error) => return Err(error),
             }
         }
-        Ok((found, false))
+        Ok(page)
     }
 
     /// Returns the holder and the waiters of the lock at `path`.

@@ -9,7 +9,7 @@ use quorate_admin::digests::{self, MemberDigest};
 use quorate_admin::membership::MemberAddress;
 use quorate_admin::membership::MembershipChange;
 use quorate_coordination::limits::too_large;
-use quorate_coordination::locks::{Contender, ContenderDetails, Lock};
+use quorate_coordination::locks::{Contender, ContenderDetails, Lock, LockPage};
 use quorate_core::access::acl::Identity;
 use quorate_core::access::roles::Role;
 use quorate_core::error::Error;
@@ -19,6 +19,7 @@ use quorate_core::operations::request::{Consistency, ReadRequest};
 use quorate_core::text::HostPort;
 use quorate_frontends::Backend;
 use quorate_frontends::administration::Administration;
+use quorate_proto::convert::consistency_or_default;
 use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 
@@ -343,10 +344,14 @@ impl v1::cluster_server::Cluster for ClusterService {
         let (message, identities) = self.authorise_caller("list_locks", request, Role::Operator).await?;
         let root = if message.path.is_empty() { "/" } else { &message.path };
         quorate_core::tree::path::validate(root).map_err(to_status)?;
-        let listed =
-            self.context.coordinator.reads().locks(&identities, root, &message.after, LOCKS_PAGE_SIZE);
-        let (locks, more) = listed.await.map_err(to_status)?;
-        Ok(Response::new(v1::ListLocksResponse { locks: locks.into_iter().map(lock_info).collect(), more }))
+        let (reads, barrier) =
+            (self.context.coordinator.reads(), ReadRequest::Exists { path: "/".into(), watch: None });
+        let consistency = consistency_or_default(message.consistency).map_err(to_status)?;
+        reads.read(&identities, &barrier, consistency).await.map_err(to_status)?;
+        let LockPage { locks, hidden, more } =
+            reads.locks(&identities, root, &message.after, LOCKS_PAGE_SIZE).await.map_err(to_status)?;
+        let locks = locks.into_iter().map(lock_info).collect();
+        Ok(Response::new(v1::ListLocksResponse { locks, more, hidden: hidden as u32 }))
     }
 
     async fn list_events(
@@ -407,7 +412,7 @@ fn address(member: u64, peer: String, client: String) -> Result<MemberAddress, E
 }
 
 fn check_address(field: &str, value: &str) -> Result<(), Error> {
-    if HostPort::parse(value).is_some_and(|address| !address.host.is_empty()) {
+    if HostPort::parse(value).is_some_and(HostPort::has_valid_host) {
         return Ok(());
     }
     Err(Error::bad_arguments(format!("{field}: {value:?} is not a valid address; expected HOST:PORT")))

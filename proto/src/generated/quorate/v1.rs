@@ -1474,6 +1474,9 @@ pub struct ListLocksRequest {
     /// Lists the locks after this path, to get the next page.
     #[prost(string, tag = "2")]
     pub after: ::prost::alloc::string::String,
+    /// The consistency level. Defaults to linearizable.
+    #[prost(message, optional, tag = "3")]
+    pub consistency: ::core::option::Option<Consistency>,
 }
 /// The response of Cluster.ListLocks.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1484,6 +1487,9 @@ pub struct ListLocksResponse {
     /// Whether another page follows.
     #[prost(bool, tag = "2")]
     pub more: bool,
+    /// The number of locks that this page omits because the caller may not read them.
+    #[prost(uint32, tag = "3")]
+    pub hidden: u32,
 }
 /// A lock, an election or a semaphore that has a holder.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -150,8 +150,10 @@ impl<'a> Recorder<'a> {
             }
         }
         for ((cause, member), began) in before {
-            // A member that was removed has not recovered.
-            if member.is_none_or(|id| health.members.iter().any(|known| known.id == id)) {
+            // A member that was removed, or no longer responds, has not recovered.
+            if member.is_none_or(|id| health.members.iter().any(|known| known.id == id))
+                && !self.findings.contains_key(&(Cause::Unreachable.name(), member))
+            {
                 let subject = member.map_or("the cluster".into(), |id| format!("member {id}"));
                 let lasted = duration(health.time_ms.abs_diff(began));
                 let message = format!("{subject} has recovered from `{cause}` after {lasted}");
