@@ -5,13 +5,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::service::Entry;
+use super::{Entry, ParsedEntry};
 
 /// The maximum number of entries in one chunk of the instance list. A chunk that outgrows it is split in
 /// half.
 const CHUNK_ENTRIES_MAX: usize = 64;
 
-type Chunk = Arc<Vec<Arc<Entry>>>;
+type Chunk = Arc<Vec<ParsedEntry>>;
 
 /// Entries sorted by id, in copy-on-write chunks. No chunk is empty.
 #[derive(Clone, Debug, Default)]
@@ -29,10 +29,18 @@ impl Entries {
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Arc<Entry>> {
+        self.iter_parsed().map(ParsedEntry::entry)
+    }
+
+    pub(super) fn iter_parsed(&self) -> impl Iterator<Item = &ParsedEntry> {
         self.chunks.iter().flat_map(|chunk| chunk.iter())
     }
 
     pub(super) fn get(&self, id: &str) -> Option<&Arc<Entry>> {
+        self.get_parsed(id).map(ParsedEntry::entry)
+    }
+
+    pub(super) fn get_parsed(&self, id: &str) -> Option<&ParsedEntry> {
         let chunk = self.chunks.get(self.chunk_index(id))?;
         search(chunk, id).ok().map(|position| &chunk[position])
     }
@@ -44,7 +52,7 @@ impl Entries {
             self.chunks.push(Chunk::default());
         }
         let chunk = Arc::make_mut(&mut self.chunks[index]);
-        match (search(chunk, id), entry) {
+        match (search(chunk, id), entry.map(ParsedEntry::from)) {
             (Ok(position), Some(entry)) => chunk[position] = entry,
             (Ok(position), None) => drop(chunk.remove(position)),
             (Err(position), Some(entry)) => chunk.insert(position, entry),
@@ -74,7 +82,7 @@ impl Entries {
         let between: BTreeSet<usize> = others[..others.len() - trailing].iter().map(address).collect();
         let unshared =
             own[..own.len() - trailing].iter().filter(move |chunk| !between.contains(&address(chunk)));
-        unshared.flat_map(|chunk| chunk.iter())
+        unshared.flat_map(|chunk| chunk.iter().map(ParsedEntry::entry))
     }
 
     /// Returns the index of the chunk that `id` belongs in, or 0 if there are no chunks.
@@ -91,7 +99,7 @@ impl FromIterator<Arc<Entry>> for Entries {
     }
 }
 
-fn search(chunk: &[Arc<Entry>], id: &str) -> Result<usize, usize> {
+fn search(chunk: &[ParsedEntry], id: &str) -> Result<usize, usize> {
     chunk.binary_search_by(|entry| entry.instance.id.as_str().cmp(id))
 }
 

@@ -8,7 +8,8 @@
 //! Older SDK releases decode instance records themselves and reject any change to the record format. So these
 //! attributes are stored as metadata entries with reserved keys, which those SDKs accept and preserve. The
 //! entries count towards the metadata limits. The APIs hide them from users by returning
-//! [`Instance::user_metadata`].
+//! [`Instance::user_metadata`]. The accessors here parse on each call; the server reads a
+//! [`ParsedEntry`](super::ParsedEntry) instead.
 //!
 //! Any client that may write an instance's node can store arbitrary text under a reserved key. The accessors
 //! treat a malformed value as absent instead of rejecting the record. Otherwise, newer clients would drop an
@@ -16,16 +17,12 @@
 
 use std::collections::BTreeMap;
 
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::instance::{METADATA_BYTES_MAX, METADATA_ENTRIES_MAX, TEXT_BYTES_MAX};
 use super::names::{bad, check_count, check_range, check_text};
 use super::{HealthCheck, Instance, Mode};
-use crate::codec::attributes::{
-    ALIAS, CHECKS, MAINTENANCE_REASON, NO_PANIC, RESERVED_KEYS, TAGS, WITHHELD, decode_tags, encode_tags,
-    to_json,
-};
+use crate::codec::attributes::{self, Attribute, RESERVED_KEYS};
 use crate::error::Error;
 
 /// The maximum number of tags of an instance.
@@ -110,7 +107,7 @@ impl Instance {
 
     /// Returns the tags in the order in which they were set, including duplicates.
     pub fn tags(&self) -> impl Iterator<Item = &str> {
-        decode_tags(self.metadata.get(TAGS).map_or("", String::as_str))
+        attributes::tags(&self.metadata)
     }
 
     /// Returns whether the instance has this tag, ignoring ASCII case.
@@ -120,44 +117,43 @@ impl Instance {
 
     /// Replaces the tags.
     pub fn set_tags(&mut self, tags: impl IntoIterator<Item = impl AsRef<str>>) {
-        self.set_extension(TAGS, encode_tags(tags));
+        attributes::set_tags(&mut self.metadata, tags);
     }
 
     /// Returns the names that the instance was registered with, if it was registered through Consul's API.
     pub fn alias(&self) -> Option<Alias> {
-        self.json_extension(ALIAS)
+        attributes::alias(&self.metadata)
     }
 
     /// Sets or removes the alias.
     pub fn set_alias(&mut self, alias: Option<&Alias>) {
-        self.set_extension(ALIAS, alias.map(to_json));
+        attributes::set_alias(&mut self.metadata, alias);
     }
 
     /// Returns why an operator put the instance into maintenance. Empty if no reason was given.
     pub fn maintenance_reason(&self) -> &str {
-        let reason = self.metadata.get(MAINTENANCE_REASON).filter(|_| self.mode == Mode::Maintenance);
-        reason.map_or("", String::as_str)
+        if self.mode == Mode::Maintenance { attributes::maintenance_reason(&self.metadata) } else { "" }
     }
 
     /// Sets whether the instance is serving, draining or in maintenance. `reason` is the operator's
     /// explanation for [`Mode::Maintenance`], and is ignored for the other modes.
     pub fn set_mode(&mut self, mode: Mode, reason: &str) {
         self.mode = mode;
-        let has_reason = mode == Mode::Maintenance && !reason.is_empty();
-        self.set_extension(MAINTENANCE_REASON, has_reason.then(|| reason.to_owned()));
+        let reason = if mode == Mode::Maintenance { reason } else { "" };
+        attributes::set_maintenance_reason(&mut self.metadata, reason);
     }
 
     /// Returns whether the instance may receive traffic while it is critical, if the service is in panic mode
     /// (too few instances are healthy). The default is `true`.
     pub fn allows_panic(&self) -> bool {
-        !self.metadata.contains_key(NO_PANIC)
+        !Attribute::NoPanic.is_in(&self.metadata)
     }
 
     /// Sets whether the instance may receive traffic while it is critical, if the service is in panic mode
     /// (too few instances are healthy). Turn this off if a failing check is normal. For example, a database's
     /// check may pass only on the primary, so that the replicas get no traffic.
     pub fn set_allows_panic(&mut self, allows_panic: bool) {
-        self.set_extension(NO_PANIC, (!allows_panic).then(String::new));
+        attributes::set_no_panic(&mut self.metadata, !allows_panic);
     }
 
     /// Checks the attributes that are stored under reserved metadata keys.
@@ -168,8 +164,8 @@ impl Instance {
         if !self.has_extensions() {
             return Ok(());
         }
-        if self.metadata.contains_key(WITHHELD) {
-            return Err(reserved_key_error(WITHHELD));
+        if Attribute::Withheld.is_in(&self.metadata) {
+            return Err(reserved_key_error(Attribute::Withheld.key()));
         }
         check_count("instance.tags", self.tags().count(), TAGS_MAX)?;
         self.tags().try_for_each(|tag| check_text("instance.tags", tag, TAG_BYTES_MAX))?;
@@ -186,25 +182,14 @@ impl Instance {
         let mut checks = self.checks();
         // JSON escapes quotes and backslashes, so a stored reason can be twice as long as its limit.
         checks.iter_mut().for_each(|check| check.state.reason = "\"".repeat(TEXT_BYTES_MAX + 8));
-        if self.metadata.contains_key(CHECKS) {
-            largest.set_extension(CHECKS, Some(to_json(&checks)));
+        if Attribute::Checks.is_in(&self.metadata) {
+            attributes::set_checks(&mut largest.metadata, &checks);
         }
-        largest.metadata.insert(WITHHELD.into(), String::new());
+        attributes::set_withheld(&mut largest.metadata, true);
         largest.validate_metadata().map_err(|error| {
             let detail = format!("{}; tags, checks and their results count as metadata", error.detail);
             Error::new(error.kind, detail)
         })
-    }
-
-    pub(super) fn json_extension<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
-        serde_json::from_str(self.metadata.get(key)?).ok()
-    }
-
-    pub(super) fn set_extension(&mut self, key: &str, value: Option<String>) {
-        match value {
-            Some(value) => self.metadata.insert(key.into(), value),
-            None => self.metadata.remove(key),
-        };
     }
 }
 
@@ -239,7 +224,7 @@ mod tests {
     #[test]
     fn malformed_extensions_count_as_absent() {
         let mut instance = Instance::new("a", "10.0.0.1", 80);
-        for (key, value) in [(TAGS, "1:a1:é"), (ALIAS, "{"), (CHECKS, "[7]")] {
+        for (key, value) in [("quorate:tags", "1:a1:é"), ("quorate:alias", "{"), ("quorate:checks", "[7]")] {
             instance.metadata.insert(key.into(), value.into());
         }
         let decoded = Instance::decode(&instance.encode()).expect("the record is still readable");

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::Instance;
-use crate::codec::attributes::{TAGS, decode_tags, encode_tags};
+use super::{Instance, ParsedEntry};
+use crate::codec::attributes::{self, Attribute};
 
 /// Selects the instances that match all of the given criteria.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -21,18 +21,31 @@ pub struct Filter {
 impl Filter {
     /// Restricts the filter to instances that have all of these tags, ignoring ASCII case.
     pub fn with_tags(mut self, tags: impl IntoIterator<Item = impl AsRef<str>>) -> Filter {
-        self.metadata.extend(encode_tags(tags).map(|tags| (TAGS.to_owned(), tags)));
+        let mut encoded = BTreeMap::new();
+        attributes::set_tags(&mut encoded, tags);
+        self.metadata.extend(encoded);
         self
     }
 
     /// Returns whether an instance matches the filter.
     pub fn matches(&self, instance: &Instance) -> bool {
+        self.matches_with(instance, |tag| instance.has_tag(tag))
+    }
+
+    /// Like [`Filter::matches`], but reads the parsed tags.
+    #[doc(hidden)]
+    pub fn matches_parsed(&self, entry: &ParsedEntry) -> bool {
+        self.matches_with(&entry.instance, |tag| entry.has_tag(tag))
+    }
+
+    fn matches_with(&self, instance: &Instance, has_tag: impl Fn(&str) -> bool) -> bool {
         (!self.usable_only || instance.status().is_usable())
             && (self.zone.is_empty() || self.zone == instance.locality.zone)
             && (self.version.is_empty() || self.version == instance.version)
-            && self.metadata.iter().all(|(key, value)| match key.as_str() {
-                TAGS => decode_tags(value).all(|tag| instance.has_tag(tag)),
-                _ => instance.metadata.get(key) == Some(value),
-            })
+            && attributes::tags(&self.metadata).all(has_tag)
+            && self
+                .metadata
+                .iter()
+                .all(|(key, value)| key == Attribute::Tags.key() || instance.metadata.get(key) == Some(value))
     }
 }

@@ -14,7 +14,7 @@ use super::names::{bad, check_count, check_range, check_text};
 use super::probe::{HttpProbe, Probe, ProbeTls, VALUE_BYTES_MAX, check_length};
 use super::withheld::UNCHECKED;
 use super::{Check, CheckKind, Health, Instance};
-use crate::codec::attributes::{CHECKS, to_json};
+use crate::codec::attributes::{self, Attribute};
 use crate::error::Error;
 
 /// The maximum number of health checks of an instance.
@@ -218,12 +218,12 @@ impl HealthCheck {
 impl Instance {
     /// Returns whether the instance has any health checks. If so, they determine its health.
     pub fn has_checks(&self) -> bool {
-        self.check.is_some() || self.metadata.contains_key(CHECKS)
+        self.check.is_some() || Attribute::Checks.is_in(&self.metadata)
     }
 
     /// Returns all health checks with their states, including the one in [`Instance::check`].
     pub fn checks(&self) -> Vec<HealthCheck> {
-        let Some(check) = &self.check else { return self.json_extension(CHECKS).unwrap_or_default() };
+        let Some(check) = &self.check else { return attributes::checks(&self.metadata) };
         let is_initial = self.has_never_passed();
         let state = CheckState { health: self.health, reason: self.reason.clone(), is_initial };
         vec![HealthCheck { state, ..check.into() }]
@@ -239,8 +239,7 @@ impl Instance {
             [only] => only.to_basic(),
             _ => None,
         };
-        let is_extension = self.check.is_none() && !checks.is_empty();
-        self.set_extension(CHECKS, is_extension.then(|| to_json(&checks)));
+        attributes::set_checks(&mut self.metadata, if self.check.is_none() { checks } else { &[] });
         // `max_by_key` returns the last of equal elements, so reverse the order to prefer the first check.
         let Some(worst) = checks.iter().rev().max_by_key(|check| check.state.health) else {
             (self.health, self.reason) = (Health::Passing, String::new());
@@ -261,11 +260,11 @@ impl Instance {
     /// Removes all health checks, and leaves the instance's `health` field unchanged.
     pub(super) fn drop_checks(&mut self) {
         self.check = None;
-        self.set_extension(CHECKS, None);
+        attributes::set_checks(&mut self.metadata, &[]);
     }
 
     pub(super) fn validate_checks(&self) -> Result<(), Error> {
-        if !self.metadata.contains_key(CHECKS) {
+        if !Attribute::Checks.is_in(&self.metadata) {
             return Ok(());
         }
         if self.check.is_some() {
@@ -273,7 +272,7 @@ impl Instance {
         }
         let checks = self.checks();
         if checks.is_empty() {
-            return Err(super::extensions::reserved_key_error(CHECKS));
+            return Err(super::extensions::reserved_key_error(Attribute::Checks.key()));
         }
         check_count("instance.checks", checks.len(), CHECKS_MAX)?;
         let mut ids = BTreeSet::new();

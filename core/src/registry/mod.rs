@@ -14,7 +14,7 @@
 //!
 //! - [`names`] validates names, and [`layout`] converts between names and paths.
 //! - [`instance`] and [`policy`] define the stored types, and [`record`] encodes them.
-//! - [`extensions`] adds tags and other newer attributes to an instance.
+//! - [`extensions`] adds tags and other newer attributes to an instance, and a [`ParsedEntry`] holds them typed.
 //! - [`health_check`] and [`probe`] define an instance's health checks.
 //! - [`withheld`] keeps traffic away from certain unhealthy instances even when too few others are healthy.
 //! - [`registration`] builds the write that registers an instance.
@@ -46,6 +46,7 @@ pub mod layout;
 pub mod locality;
 pub mod names;
 pub mod ownership;
+mod parsed;
 pub mod policy;
 pub mod probe;
 pub mod record;
@@ -64,6 +65,7 @@ pub use import::{Import, Imported};
 pub use instance::{Check, CheckKind, Health, Instance, Locality, Mode, Status};
 pub use keys::{KeyOptions, PointsPerWeight, sets_fixed_points};
 pub use layout::ServiceName;
+pub use parsed::ParsedEntry;
 pub use policy::{Balancing, Policy};
 pub use probe::{HttpProbe, Probe, ProbeTls};
 pub use selection::Selection;

@@ -9,7 +9,7 @@ use super::entries::Entries;
 use super::locality::rank_of_cluster;
 use super::ownership::Warning;
 use super::routes::Route;
-use super::{Filter, Instance, KeyOptions, Policy, ServiceName, Status};
+use super::{Filter, Instance, KeyOptions, ParsedEntry, Policy, ServiceName, Status};
 use crate::id::{SessionId, Zxid};
 use crate::ring::{Member, Placement, Ring};
 
@@ -163,9 +163,27 @@ impl Service {
         self.entries.get(id)
     }
 
+    /// Like [`Service::entries`], with typed attributes.
+    #[doc(hidden)]
+    pub fn parsed_entries(&self) -> impl Iterator<Item = &ParsedEntry> {
+        self.entries.iter_parsed()
+    }
+
+    /// Like [`Service::entry`], with typed attributes.
+    #[doc(hidden)]
+    pub fn parsed(&self, id: &str) -> Option<&ParsedEntry> {
+        self.entries.get_parsed(id)
+    }
+
+    /// Returns the instances that `delta`, a result of this version's [`Service::since`], adds or changes.
+    #[doc(hidden)]
+    pub fn parsed_changes<'a>(&'a self, delta: &'a Delta) -> impl Iterator<Item = &'a ParsedEntry> {
+        delta.put.iter().filter_map(|entry| self.parsed(&entry.instance.id))
+    }
+
     /// Returns the instances that match `filter`.
     pub fn filtered(&self, filter: &Filter) -> impl Iterator<Item = &Arc<Entry>> {
-        self.entries.iter().filter(|entry| filter.matches(&entry.instance))
+        self.parsed_entries().filter(|entry| filter.matches_parsed(entry)).map(ParsedEntry::entry)
     }
 
     /// Returns the stored policy, if one was set.

@@ -24,7 +24,7 @@ use std::borrow::Cow;
 
 use super::health_check::{CheckState, HealthCheck};
 use super::{Health, Instance, Mode, Status};
-use crate::codec::attributes::WITHHELD;
+use crate::codec::attributes::{self, Attribute};
 
 /// The `reason` text of an instance that has never passed its health checks, but is still eligible for
 /// traffic in panic mode (not yet withheld).
@@ -100,10 +100,10 @@ impl Instance {
             return Cow::Borrowed(self);
         }
         let mut stored = Instance { mode: Mode::Maintenance, ..self.clone() };
-        stored.metadata.insert(WITHHELD.into(), String::new());
+        attributes::set_withheld(&mut stored.metadata, true);
         // Validation reserves space for the marker only in instances with extensions.
         if stored.validate_metadata().is_err() && self.reason == STARTING {
-            stored.metadata.remove(WITHHELD);
+            attributes::set_withheld(&mut stored.metadata, false);
             stored.reason = STARTING_UNMARKED.into();
         }
         Cow::Owned(stored)
@@ -117,7 +117,8 @@ impl Instance {
         if is_unmarked {
             self.reason = STARTING.into();
         }
-        let is_marked = self.metadata.remove(WITHHELD).is_some() || is_unmarked;
+        let is_marked = Attribute::Withheld.is_in(&self.metadata) || is_unmarked;
+        attributes::set_withheld(&mut self.metadata, false);
         if is_marked && self.mode == Mode::Maintenance {
             (self.mode, self.health) = (Mode::Serving, Health::Critical);
             if self.allows_panic() {

@@ -2,13 +2,14 @@
 //! messages.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use quorate_core::registry::extensions::is_reserved_key;
 use quorate_core::registry::instance::{Check, CheckKind, Health, Instance, Locality, Mode, Status};
 use quorate_core::registry::policy::{
     Balancing, CircuitBreaker, Outlier, Policy, RateLimit, RetryBudget, Split,
 };
-use quorate_core::registry::{Alias, Entry, Filter, HealthCheck, Service};
+use quorate_core::registry::{Alias, Entry, Filter, HealthCheck, ParsedEntry, Service};
 use quorate_core::ring::size::RING_POINTS_DEFAULT;
 
 use super::{WireError, required};
@@ -85,52 +86,71 @@ pub fn mode(value: i32, window_ms: u32) -> Result<Mode, WireError> {
 
 impl From<Instance> for v1::Instance {
     fn from(instance: Instance) -> v1::Instance {
-        let status = v1::InstanceStatus::from(instance.status());
-        let (mode, drain_window_ms) = match instance.mode {
-            Mode::Serving => (v1::Mode::Serving, 0),
-            Mode::Draining { window_ms } => (v1::Mode::Draining, window_ms),
-            Mode::Maintenance => (v1::Mode::Maintenance, 0),
-        };
-        let checks = if instance.check.is_none() { instance.checks() } else { Vec::new() };
-        let Locality { region, zone, sub_zone } = instance.locality.clone();
-        v1::Instance {
-            checks: checks.into_iter().map(Into::into).collect(),
-            tags: instance.tags().map(Into::into).collect(),
-            no_panic: !instance.allows_panic(),
-            maintenance_reason: instance.maintenance_reason().into(),
-            alias: instance.alias().map(Into::into),
-            check_results: Vec::new(),
-            id: instance.id,
-            address: instance.address,
-            ports: instance.ports.into_iter().map(|(name, port)| (name, port.into())).collect(),
-            protocol: instance.protocol,
-            weight: Some(instance.weight),
-            locality: Some(v1::Locality { region, zone, sub_zone }),
-            metadata: instance.metadata.into_iter().filter(|(key, _)| !is_reserved_key(key)).collect(),
-            version: instance.version,
-            generation: instance.generation,
-            health: v1::Health::from(instance.health).into(),
-            reason: instance.reason,
-            mode: mode.into(),
-            drain_window_ms,
-            load: instance.load,
-            cluster: instance.cluster,
-            priority: instance.priority,
-            check: instance.check.map(Into::into),
-            status: status.into(),
-            registered_zxid: 0,
-            changed_zxid: 0,
-            session_id: 0,
-            stale: false,
-        }
+        let (tags, checks, alias) =
+            (instance.tags().map(Into::into).collect(), instance.checks(), instance.alias());
+        to_wire(instance, tags, checks, alias)
+    }
+}
+
+fn to_wire(
+    instance: Instance,
+    tags: Vec<String>,
+    checks: Vec<HealthCheck>,
+    alias: Option<Alias>,
+) -> v1::Instance {
+    let status = v1::InstanceStatus::from(instance.status());
+    let (mode, drain_window_ms) = match instance.mode {
+        Mode::Serving => (v1::Mode::Serving, 0),
+        Mode::Draining { window_ms } => (v1::Mode::Draining, window_ms),
+        Mode::Maintenance => (v1::Mode::Maintenance, 0),
+    };
+    let checks = if instance.check.is_none() { checks } else { Vec::new() };
+    let Locality { region, zone, sub_zone } = instance.locality.clone();
+    v1::Instance {
+        checks: checks.into_iter().map(Into::into).collect(),
+        tags,
+        no_panic: !instance.allows_panic(),
+        maintenance_reason: instance.maintenance_reason().into(),
+        alias: alias.map(Into::into),
+        check_results: Vec::new(),
+        id: instance.id,
+        address: instance.address,
+        ports: instance.ports.into_iter().map(|(name, port)| (name, port.into())).collect(),
+        protocol: instance.protocol,
+        weight: Some(instance.weight),
+        locality: Some(v1::Locality { region, zone, sub_zone }),
+        metadata: instance.metadata.into_iter().filter(|(key, _)| !is_reserved_key(key)).collect(),
+        version: instance.version,
+        generation: instance.generation,
+        health: v1::Health::from(instance.health).into(),
+        reason: instance.reason,
+        mode: mode.into(),
+        drain_window_ms,
+        load: instance.load,
+        cluster: instance.cluster,
+        priority: instance.priority,
+        check: instance.check.map(Into::into),
+        status: status.into(),
+        registered_zxid: 0,
+        changed_zxid: 0,
+        session_id: 0,
+        stale: false,
     }
 }
 
 impl From<&Entry> for v1::Instance {
+    /// Like the conversion of a [`ParsedEntry`].
+    fn from(entry: &Entry) -> v1::Instance {
+        v1::Instance::from(&ParsedEntry::from(Arc::new(entry.clone())))
+    }
+}
+
+impl From<&ParsedEntry> for v1::Instance {
     /// Converts a registered instance for a response. Omits the header values and bodies of HTTP checks, which may
     /// hold credentials.
-    fn from(entry: &Entry) -> v1::Instance {
-        let mut instance = v1::Instance::from(entry.instance.clone());
+    fn from(entry: &ParsedEntry) -> v1::Instance {
+        let (tags, checks) = (entry.tags().to_vec(), entry.checks().to_vec());
+        let mut instance = to_wire(entry.instance.clone(), tags, checks, entry.alias().cloned());
         for check in &mut instance.checks {
             if let Some(v1::instance_check::Probe::Http(http)) = &mut check.probe {
                 http.headers.iter_mut().for_each(|header| header.value.clear());

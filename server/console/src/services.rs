@@ -2,7 +2,6 @@
 //! changes instance modes, instance weights and service policies.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use axum::Json;
 use axum::body::Bytes;
@@ -11,7 +10,7 @@ use quorate_core::operations::request::Consistency;
 use quorate_core::registry::instance::{Health, Mode};
 use quorate_core::registry::names::to_label;
 use quorate_core::registry::policy::{Balancing, Policy, Split};
-use quorate_core::registry::{Entry, PolicyEntry, ServiceName};
+use quorate_core::registry::{ParsedEntry, PolicyEntry, ServiceName};
 use quorate_discovery::checks::CheckResult;
 use serde::{Deserialize, Serialize};
 
@@ -217,9 +216,9 @@ pub async fn services(principal: Principal, query: ServicesQuery) -> JsonResult<
     let services = discovery.readable_services(&principal.identities);
     let search = query.search.to_lowercase();
     let matches = |text: &str| text.to_lowercase().contains(&search);
-    let is_match = |entry: &&Arc<Entry>| {
+    let is_match = |entry: &&ParsedEntry| {
         matches(&entry.instance.id)
-            || entry.instance.alias().is_some_and(|alias| matches(&alias.service) || matches(&alias.id))
+            || entry.alias().is_some_and(|alias| matches(&alias.service) || matches(&alias.id))
     };
     let after = query.after.split_once('/').unwrap_or_default();
     let is_after = |name: &ServiceName| (name.namespace(), name.service()) > after;
@@ -231,8 +230,7 @@ pub async fn services(principal: Principal, query: ServicesQuery) -> JsonResult<
         if found.len() == SERVICES_PAGE {
             return Ok(Json(ServicesJson { services: found, more: true }));
         }
-        let registered_as =
-            visible.iter().find_map(|entry| entry.instance.alias()).map(|alias| alias.service);
+        let registered_as = visible.iter().find_map(|entry| entry.alias()).map(|alias| alias.service.clone());
         let (mut statuses, mut zones) = (BTreeMap::new(), Vec::new());
         for entry in visible {
             *statuses.entry(entry.instance.status().name()).or_default() += 1;
@@ -255,9 +253,9 @@ pub async fn service(principal: Principal, query: ServiceQuery) -> JsonResult<In
     discovery.wait_directory(Consistency::Session).await?;
     let service = discovery.service(&name);
     discovery.check_access(&service, &principal.identities)?;
-    let visible = discovery.visible(&name, service.entries(), &principal.identities);
+    let visible = discovery.visible(&name, service.parsed_entries(), &principal.identities);
     let shares = discovery.traffic(&service, &visible, String::new(), &principal.identities);
-    let mut visible: Vec<&Arc<Entry>> =
+    let mut visible: Vec<&ParsedEntry> =
         visible.into_iter().filter(|entry| Some(&entry.instance.id) > query.after.as_ref()).collect();
     visible.sort_by(|one, other| one.instance.id.cmp(&other.instance.id));
     let more = visible.len() > INSTANCES_PAGE;
@@ -275,7 +273,7 @@ pub async fn service(principal: Principal, query: ServiceQuery) -> JsonResult<In
     }))
 }
 
-fn instance(entry: &Entry, traffic: f64, checks: Vec<CheckResult>) -> InstanceJson {
+fn instance(entry: &ParsedEntry, traffic: f64, checks: Vec<CheckResult>) -> InstanceJson {
     let instance = &entry.instance;
     let check = |CheckResult { check, last }| CheckJson {
         id: check.id,
@@ -289,7 +287,7 @@ fn instance(entry: &Entry, traffic: f64, checks: Vec<CheckResult>) -> InstanceJs
     };
     InstanceJson {
         id: instance.id.clone(),
-        registered_as: instance.alias().map(|alias| (alias.id, alias.node)),
+        registered_as: entry.alias().map(|alias| (alias.id.clone(), alias.node.clone())),
         endpoint: instance.endpoint(""),
         region: instance.locality.region.clone(),
         zone: instance.locality.zone.clone(),
@@ -299,7 +297,7 @@ fn instance(entry: &Entry, traffic: f64, checks: Vec<CheckResult>) -> InstanceJs
         load: instance.load,
         version: instance.version.clone(),
         metadata: instance.user_metadata().map(|(key, value)| (key.clone(), value.clone())).collect(),
-        tags: instance.tags().map(Into::into).collect(),
+        tags: entry.tags().to_vec(),
         traffic,
         checks: checks.into_iter().map(check).collect(),
         owner: owner(entry.owner),

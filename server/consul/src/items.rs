@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_core::registry::{Entry, ServiceName};
+use quorate_core::registry::{ParsedEntry, ServiceName};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::query::Query;
@@ -17,7 +17,7 @@ pub struct Items(Vec<Item>);
 
 /// One service instance, and its encoded part of a query's JSON result.
 struct Item {
-    entry: Arc<Entry>,
+    entry: ParsedEntry,
     /// The sort key: the name of the instance's Consul node (its host), then the instance's id.
     order: (String, String),
     /// The instance's elements of the result's JSON array, separated by commas. This is a slice of the last
@@ -31,7 +31,7 @@ impl Items {
     pub fn encode<'a>(
         &mut self,
         query: &Query,
-        instances: impl Iterator<Item = (&'a ServiceName, &'a Arc<Entry>)>,
+        instances: impl Iterator<Item = (&'a ServiceName, &'a ParsedEntry)>,
         datacenter: &str,
     ) -> (Bytes, u128) {
         if query.service().is_none() {
@@ -41,8 +41,8 @@ impl Items {
         }
         // The unchanged items keep their order, so sorting takes linear time.
         let mut added: HashMap<_, _> =
-            instances.map(|(service, entry)| (Arc::as_ptr(entry), (service, entry))).collect();
-        self.0.retain(|item| added.remove(&Arc::as_ptr(&item.entry)).is_some());
+            instances.map(|(service, entry)| (Arc::as_ptr(entry.entry()), (service, entry))).collect();
+        self.0.retain(|item| added.remove(&Arc::as_ptr(item.entry.entry())).is_some());
         let selected = added.into_values().filter(|(_, entry)| query.selects(entry));
         self.0.extend(selected.map(|(service, entry)| Item::new(query, service, entry, datacenter)));
         // An instance without checks adds nothing to a list of checks.
@@ -77,13 +77,13 @@ impl Items {
 }
 
 impl Item {
-    fn new(query: &Query, service: &ServiceName, entry: &Arc<Entry>, datacenter: &str) -> Item {
+    fn new(query: &Query, service: &ServiceName, entry: &ParsedEntry, datacenter: &str) -> Item {
         let list = query.encode(std::iter::once((service, entry)), datacenter);
         let without_brackets = &list[1..list.len() - 1];
         let alias = Record::new(service, entry).alias;
         Item {
             entry: entry.clone(),
-            order: (alias.node, alias.id),
+            order: (alias.node.clone(), alias.id.clone()),
             json: Bytes::copy_from_slice(without_brackets.as_bytes()),
             digest: digest_of(without_brackets),
         }

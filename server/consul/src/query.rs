@@ -1,9 +1,8 @@
 //! The catalog and health queries: which instances each selects, and how it encodes them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
-use quorate_core::registry::{Entry, Health, ServiceName};
+use quorate_core::registry::{Health, ParsedEntry, ServiceName};
 use serde::Serialize;
 use serde_json::json;
 
@@ -87,13 +86,12 @@ impl Query {
     /// Removes from `entries` the instances that cannot affect this query's result, so that a small result
     /// over a large registry is cheap to encode. For example, a query that lists all services needs just one
     /// instance for each combination of service name and tags.
-    pub fn retain_relevant(&self, service: &ServiceName, entries: &mut Vec<Arc<Entry>>) {
+    pub fn retain_relevant(&self, service: &ServiceName, entries: &mut Vec<ParsedEntry>) {
         match &self.selection {
             Selection::Services => {
                 let mut seen = BTreeSet::new();
                 entries.retain(|entry| {
-                    let tags: Vec<String> = entry.instance.tags().map(str::to_owned).collect();
-                    seen.insert((Record::new(service, entry).alias.service, tags))
+                    seen.insert((Record::new(service, entry).alias.service.clone(), entry.tags().to_vec()))
                 });
             }
             Selection::Node(name, _) => {
@@ -113,7 +111,7 @@ impl Query {
     /// Encodes the result, given the instances that the caller may see.
     pub fn encode<'a>(
         &self,
-        instances: impl Iterator<Item = (&'a ServiceName, &'a Arc<Entry>)>,
+        instances: impl Iterator<Item = (&'a ServiceName, &'a ParsedEntry)>,
         datacenter: &str,
     ) -> String {
         let selected = instances.filter(|(_, entry)| self.selects(entry));
@@ -156,12 +154,11 @@ impl Query {
     }
 
     /// Returns whether an instance passes the query's filters.
-    pub fn selects(&self, entry: &Entry) -> bool {
+    pub fn selects(&self, entry: &ParsedEntry) -> bool {
         match &self.selection {
             _ if self.needs_node_meta => false,
             Selection::Service { tags, is_passing_only, .. } => {
-                tags.iter().all(|tag| entry.instance.has_tag(tag))
-                    && (!is_passing_only || Record::is_passing(entry))
+                tags.iter().all(|tag| entry.has_tag(tag)) && (!is_passing_only || Record::is_passing(entry))
             }
             _ => true,
         }

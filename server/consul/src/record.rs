@@ -4,10 +4,13 @@
 //! (`Alias`). For any other instance, its address serves as the node name, and one synthetic check reports
 //! its health.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use quorate_core::registry::{Alias, CheckState, Entry, Health, HealthCheck, Mode, ServiceName, Status};
+use quorate_core::registry::{
+    Alias, CheckState, Entry, Health, HealthCheck, Mode, ParsedEntry, ServiceName, Status,
+};
 use serde::Serialize;
 
 use crate::node;
@@ -36,8 +39,8 @@ pub fn health_name(health: Health) -> &'static str {
 
 /// A registry instance together with its Consul names: service name, service id and node.
 pub struct Record<'a> {
-    pub entry: &'a Entry,
-    pub alias: Alias,
+    pub entry: &'a ParsedEntry,
+    pub alias: Cow<'a, Alias>,
     is_native: bool,
 }
 
@@ -144,17 +147,17 @@ pub struct CheckJson<'a> {
 }
 
 impl<'a> Record<'a> {
-    pub fn new(service: &ServiceName, entry: &'a Entry) -> Record<'a> {
+    pub fn new(service: &ServiceName, entry: &'a ParsedEntry) -> Record<'a> {
         let instance = &entry.instance;
         // The names in an imported instance's alias are unique only in its own cluster.
-        let alias = instance.alias().filter(|_| !entry.is_imported());
+        let alias = entry.alias().filter(|_| !entry.is_imported()).map(Cow::Borrowed);
         let is_native = alias.is_none();
         let alias = alias.unwrap_or_else(|| {
-            let mut alias = instance.alias().unwrap_or_else(|| Alias::new(service.service(), "", ""));
+            let mut alias = entry.alias().cloned().unwrap_or_else(|| Alias::new(service.service(), "", ""));
             (alias.id, alias.node, alias.uses_node_address) =
                 (instance.id.clone(), instance.address.clone(), false);
             alias.node_address.clone_from(&instance.address);
-            alias
+            Cow::Owned(alias)
         });
         Record { entry, alias, is_native }
     }
@@ -171,10 +174,7 @@ impl<'a> Record<'a> {
     }
 
     pub fn tags(&self) -> Vec<&str> {
-        match &self.alias.tags {
-            Some(given) => given.iter().map(String::as_str).collect(),
-            None => self.entry.instance.tags().collect(),
-        }
+        self.alias.tags.as_deref().unwrap_or(self.entry.tags()).iter().map(String::as_str).collect()
     }
 
     pub fn service(&self) -> ServiceJson<'_> {
@@ -249,8 +249,8 @@ impl<'a> Record<'a> {
     /// check does, and a critical check is added while it is draining or in maintenance.
     pub fn checks(&self) -> Vec<CheckJson<'_>> {
         let (instance, id) = (&self.entry.instance, &self.alias.id);
-        let own = if self.is_native { Vec::new() } else { instance.checks() };
-        let mut checks: Vec<_> = own.into_iter().map(|check| self.stored_check(check)).collect();
+        let own = if self.is_native { &[] } else { self.entry.checks() };
+        let mut checks: Vec<_> = own.iter().map(|check| self.stored_check(check.clone())).collect();
         if checks.is_empty() && (self.is_native || instance.health != Health::Passing) {
             let name = format!("Service '{}' check", self.alias.service);
             let output = instance.reason.clone();

@@ -74,7 +74,7 @@ async fn create_shared_parents(call: &Call<'_>, service: &ServiceName) -> Result
 
 /// Returns whether the caller may register `instance`, and doing so would change nothing.
 fn is_registered(call: &Call<'_>, service: &ServiceName, instance: &Instance) -> bool {
-    let Some(entry) = call.discovery().service(service).entry(&instance.id).cloned() else { return false };
+    let Some(entry) = call.discovery().service(service).parsed(&instance.id).cloned() else { return false };
     let (mut instance, existing) = (instance.clone(), &entry.instance);
     instance.init_health(Some(existing));
     instance.set_mode(existing.mode, existing.maintenance_reason());
@@ -85,8 +85,8 @@ fn is_registered(call: &Call<'_>, service: &ServiceName, instance: &Instance) ->
             .with_state(|state| state.permits_path(&path, Permissions::WRITE, identities).unwrap_or(false))
     };
     let is_only =
-        |alias: Alias| in_namespace(call, call.discovery().find_by_alias(&alias.node, &alias.id)).len() == 1;
-    instance == *existing && may_write() && existing.alias().is_some_and(is_only)
+        |alias: &Alias| in_namespace(call, call.discovery().find_by_alias(&alias.node, &alias.id)).len() == 1;
+    instance == *existing && may_write() && entry.alias().is_some_and(is_only)
 }
 
 /// Fails if another instance on the Consul node `node` already uses the id of one of `checks`. Check ids must
@@ -131,7 +131,7 @@ fn reject_foreign(call: &Call<'_>, kind: &str, id: &str, elsewhere: Vec<Found>) 
     if let Some((service, entry)) =
         elsewhere.iter().find(|(service, entry)| call.check_visible(service, entry).is_ok())
     {
-        let (node, instance) = (entry.instance.alias().unwrap_or_default().node, &entry.instance.id);
+        let (node, instance) = (entry.alias().map_or("", |alias| &alias.node), &entry.instance.id);
         message += &format!(
             "; the node {node} has that ID. Send the request from there, or remove its instance with: \
              quorate service deregister {service} {instance}"

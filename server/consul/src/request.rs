@@ -18,7 +18,7 @@ use quorate_core::access::acl::Identity;
 use quorate_core::operations::request::Consistency;
 use quorate_core::registry::layout::NAMESPACE;
 use quorate_core::registry::names::{check_label, to_label};
-use quorate_core::registry::{Entry, ServiceName};
+use quorate_core::registry::{ParsedEntry, ServiceName};
 use quorate_discovery::Discovery;
 use quorate_frontends::credentials::authenticate;
 use quorate_transport::security::socket::Caller;
@@ -126,7 +126,7 @@ impl<'a> Call<'a> {
     }
 
     /// Fails unless the caller may read the instance.
-    pub fn check_visible(&self, service: &ServiceName, entry: &Arc<Entry>) -> Result<(), Failure> {
+    pub fn check_visible(&self, service: &ServiceName, entry: &ParsedEntry) -> Result<(), Failure> {
         match self.discovery().visible(service, [entry], &self.identities).is_empty() {
             true => Err(Failure::denied()),
             false => Ok(()),

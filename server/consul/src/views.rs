@@ -22,7 +22,7 @@ use quorate_core::access::Access;
 use quorate_core::access::acl::Identity;
 use quorate_core::cluster::Indexes;
 use quorate_core::id::Zxid;
-use quorate_core::registry::{Entry, Service, layout};
+use quorate_core::registry::{ParsedEntry, Service, layout};
 use quorate_discovery::Discovery;
 use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::Xxh3;
@@ -85,8 +85,8 @@ struct Inputs {
 struct Loaded {
     service: Arc<Service>,
     /// The instances that every caller may read, without those that are irrelevant to the query.
-    public: Vec<Arc<Entry>>,
-    restricted: Vec<Arc<Entry>>,
+    public: Vec<ParsedEntry>,
+    restricted: Vec<ParsedEntry>,
     /// Whether any instance is imported from another cluster. The znode of such an instance can be recreated
     /// with a different ACL while its `Entry` stays the same, so its readability must be checked again on
     /// every update.
@@ -154,7 +154,7 @@ impl View {
         for loaded in services.iter().filter(|loaded| !loaded.restricted.is_empty()) {
             let Loaded { service, restricted, .. } = loaded.as_ref();
             for entry in readable(call.discovery(), service, restricted, &call.identities) {
-                granted.insert(Arc::as_ptr(entry));
+                granted.insert(Arc::as_ptr(entry.entry()));
                 key.update(entry.path(service.name()).as_bytes());
             }
         }
@@ -166,7 +166,8 @@ impl View {
         let is_first = results.is_empty();
         let result = results.entry(key).or_insert_with(|| {
             let visible = services.iter().flat_map(|loaded| {
-                let own = loaded.restricted.iter().filter(|entry| granted.contains(&Arc::as_ptr(entry)));
+                let own =
+                    loaded.restricted.iter().filter(|entry| granted.contains(&Arc::as_ptr(entry.entry())));
                 loaded.public.iter().chain(own).map(move |entry| (loaded.service.name(), entry))
             });
             let (body, mut digest) = items.encode(query, visible, call.datacenter());
@@ -252,7 +253,7 @@ impl Loaded {
             has_imports: false,
             redefined: service.version(),
         };
-        loaded.add(discovery, query, service.entries());
+        loaded.add(discovery, query, &Vec::from_iter(service.parsed_entries().cloned()));
         loaded
     }
 
@@ -261,10 +262,11 @@ impl Loaded {
     /// changed since `self` was loaded.
     fn updated(&self, discovery: &Discovery, query: &Query, service: Arc<Service>) -> Loaded {
         let delta = service.since(&self.service);
-        let is_same = |new: &Arc<Entry>| {
-            self.service.entry(&new.instance.id).is_some_and(|old| has_same_definition(old, new))
+        let changed: Vec<ParsedEntry> = service.parsed_changes(&delta).cloned().collect();
+        let is_same = |new: &ParsedEntry| {
+            self.service.parsed(&new.instance.id).is_some_and(|old| has_same_definition(old, new))
         };
-        let redefined = if delta.removed.is_empty() && delta.put.iter().all(is_same) {
+        let redefined = if delta.removed.is_empty() && changed.iter().all(is_same) {
             self.redefined
         } else {
             service.version()
@@ -283,14 +285,14 @@ impl Loaded {
             return Loaded { redefined, ..Loaded::new(discovery, query, service) };
         }
         let mut loaded = Loaded { service, public, restricted, has_imports: false, redefined };
-        loaded.add(discovery, query, &delta.put);
+        loaded.add(discovery, query, &changed);
         loaded
     }
 
-    fn add(&mut self, discovery: &Discovery, query: &Query, entries: &[Arc<Entry>]) {
+    fn add(&mut self, discovery: &Discovery, query: &Query, entries: &[ParsedEntry]) {
         let mut public = discovery.public_entries(self.service.name(), entries).into_iter().peekable();
         for entry in entries {
-            let is_public = public.next_if(|next| Arc::ptr_eq(next, entry)).is_some();
+            let is_public = public.next_if(|next| Arc::ptr_eq(next.entry(), entry.entry())).is_some();
             let list = if is_public { &mut self.public } else { &mut self.restricted };
             let index = list.partition_point(|other| other.instance.id < entry.instance.id);
             list.insert(index, entry.clone());
@@ -300,12 +302,12 @@ impl Loaded {
     }
 }
 
-fn has_same_definition(old: &Entry, new: &Entry) -> bool {
+fn has_same_definition(old: &ParsedEntry, new: &ParsedEntry) -> bool {
+    let has_same_names = (old.tags(), old.alias()) == (new.tags(), new.alias());
     let (old, new) = (&old.instance, &new.instance);
     (&old.address, &old.ports, old.weight) == (&new.address, &new.ports, new.weight)
-        && old.tags().eq(new.tags())
         && old.user_metadata().eq(new.user_metadata())
-        && old.alias() == new.alias()
+        && has_same_names
 }
 
 /// Returns those of a service's `entries` that the caller may read. Skips them all at once if the caller's
@@ -313,9 +315,9 @@ fn has_same_definition(old: &Entry, new: &Entry) -> bool {
 fn readable<'a>(
     discovery: &Discovery,
     service: &Service,
-    entries: &'a [Arc<Entry>],
+    entries: &'a [ParsedEntry],
     identities: &[Identity],
-) -> Vec<&'a Arc<Entry>> {
+) -> Vec<&'a ParsedEntry> {
     match discovery.check_readable(service.name(), identities) {
         Ok(()) => discovery.visible(service.name(), entries, identities),
         Err(_) => Vec::new(),

@@ -12,7 +12,7 @@ use quorate_core::operations::command::Operation;
 use quorate_core::operations::reply::ReadResult;
 use quorate_core::operations::request::ReadRequest;
 use quorate_core::registry::names::check_label;
-use quorate_core::registry::{Entry, Mode, ServiceName, registration};
+use quorate_core::registry::{Mode, ParsedEntry, ServiceName, registration};
 
 use crate::Discovery;
 
@@ -48,7 +48,7 @@ impl Discovery {
         identities: &[Identity],
     ) -> Result<Zxid, Error> {
         let write = |with_marker: bool| {
-            self.change_entry(service, id, identities, move |entry: &Entry| {
+            self.change_entry(service, id, identities, move |entry: &ParsedEntry| {
                 let mut instance = entry.instance.clone();
                 instance.set_mode(mode, reason);
                 if !reason.is_empty() {

@@ -15,7 +15,7 @@ use quorate_core::id::{SessionId, WriteNumber, Zxid};
 use quorate_core::operations::command::{Create, Operation, RequestId};
 use quorate_core::operations::reply::WriteReply;
 use quorate_core::operations::request::{Consistency, ReadRequest};
-use quorate_core::registry::{Entry, Instance, Policy, ServiceName, registration};
+use quorate_core::registry::{Instance, ParsedEntry, Policy, ServiceName, registration};
 use quorate_core::tree::znode::CreateMode;
 use quorate_runtime::rate_limit::Rate;
 use quorate_state::sessions::inbox::Incoming;
@@ -381,7 +381,7 @@ impl Discovery {
         identities: &[Identity],
     ) -> Result<Zxid, Error> {
         let mut registered_at = None;
-        let removal = |entry: &Entry| {
+        let removal = |entry: &ParsedEntry| {
             let is_same = *registered_at.get_or_insert(entry.registered) == entry.registered;
             Ok(is_same.then(|| registration::deregister(service, entry)))
         };
@@ -403,7 +403,7 @@ impl Discovery {
         weight: u32,
         identities: &[Identity],
     ) -> Result<Zxid, Error> {
-        let change = |entry: &Entry| {
+        let change = |entry: &ParsedEntry| {
             let instance = Instance { weight, ..entry.instance.clone() };
             registration::change(service, entry, &instance).map(Some)
         };
@@ -417,7 +417,7 @@ impl Discovery {
         service: &ServiceName,
         id: &str,
         identities: &[Identity],
-        change: impl FnMut(&Entry) -> Result<Option<Operation>, Error>,
+        change: impl FnMut(&ParsedEntry) -> Result<Option<Operation>, Error>,
     ) -> Result<Zxid, Error> {
         self.wait_directory(Consistency::Linearizable).await?;
         self.change_current_entry(service, id, identities, change).await
@@ -431,11 +431,11 @@ impl Discovery {
         service: &ServiceName,
         id: &str,
         identities: &[Identity],
-        mut change: impl FnMut(&Entry) -> Result<Option<Operation>, Error>,
+        mut change: impl FnMut(&ParsedEntry) -> Result<Option<Operation>, Error>,
     ) -> Result<Zxid, Error> {
         let mut last = Error::from(ErrorKind::Overloaded);
         for _ in 0..ATTEMPTS_MAX {
-            let Some(entry) = self.service(service).entry(id).cloned() else {
+            let Some(entry) = self.service(service).parsed(id).cloned() else {
                 return Err(no_instance(service, id));
             };
             if entry.is_imported() {

@@ -19,7 +19,7 @@ use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::registry::instance::{LOAD_MAX, TEXT_BYTES_MAX};
 use quorate_core::registry::names::{check_label, check_range, check_text};
-use quorate_core::registry::{Entry, Health, Instance, ServiceName, registration};
+use quorate_core::registry::{Entry, Health, Instance, ParsedEntry, ServiceName, registration};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
@@ -273,7 +273,7 @@ impl Discovery {
         if current.entry(&due.id).and_then(|entry| updated(entry)).is_none() {
             return;
         }
-        let change = |entry: &Entry| {
+        let change = |entry: &ParsedEntry| {
             let instance =
                 updated(entry).filter(|instance| self.shared.reports.may_propose(due, entry, instance));
             instance.map(|instance| registration::change(&due.service, entry, &instance)).transpose()

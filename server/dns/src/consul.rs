@@ -11,7 +11,7 @@ use hickory_proto::rr::rdata::{CNAME, SRV};
 use hickory_proto::rr::{RData, RecordType};
 use quorate_core::registry::layout::NAMESPACE;
 use quorate_core::registry::names::to_label;
-use quorate_core::registry::{Health, Instance, ServiceName};
+use quorate_core::registry::{Health, ParsedEntry, ServiceName};
 
 use crate::message::Response;
 use crate::names::{NAME_SERVER, QueryName};
@@ -51,11 +51,10 @@ pub(super) fn read(labels: &[String], datacenter: &str) -> Option<QueryName> {
 impl Lookup<'_> {
     pub(super) fn consul_service(&self, service: &ServiceName, tag: &str) -> Option<Response> {
         let service = self.discovery.service(service);
-        let usable = service.entries().iter().filter(|entry| {
-            entry.instance.status().is_usable() && (tag.is_empty() || entry.instance.has_tag(tag))
-        });
-        let instances =
-            self.visible(&service, usable).into_iter().map(|entry| &entry.instance).collect::<Vec<_>>();
+        let usable = service
+            .parsed_entries()
+            .filter(|entry| entry.instance.status().is_usable() && (tag.is_empty() || entry.has_tag(tag)));
+        let instances = self.visible(&service, usable);
         if instances.is_empty() {
             return Some(self.explain_absence(&service, ResponseCode::NXDomain.into()));
         }
@@ -63,7 +62,7 @@ impl Lookup<'_> {
             return Some(self.consul_srv(self.sample(instances)));
         }
         let addresses: BTreeSet<IpAddr> =
-            instances.iter().filter_map(|instance| instance.address.parse().ok()).collect();
+            instances.iter().filter_map(|entry| entry.instance.address.parse().ok()).collect();
         if addresses.is_empty() {
             let alias = name(host_name(self.sample(instances).first()?).split_terminator('.'))?;
             return Some(Response { answers: vec![RData::CNAME(CNAME(alias))], ..Response::default() });
@@ -71,23 +70,24 @@ impl Lookup<'_> {
         Some(self.answer(self.sample(addresses.into_iter().map(RData::from).filter(|data| self.wants(data)))))
     }
 
-    fn consul_srv(&self, instances: Vec<&Instance>) -> Response {
+    fn consul_srv(&self, instances: Vec<&ParsedEntry>) -> Response {
         let datacenter = self.settings.consul_datacenter.as_deref().unwrap_or_default();
         let (mut response, mut endpoints, mut hosts) =
             (Response::default(), BTreeSet::new(), BTreeSet::new());
-        for instance in instances.into_iter().filter(|instance| endpoints.insert(instance.endpoint(""))) {
+        for entry in instances.into_iter().filter(|entry| endpoints.insert(entry.instance.endpoint(""))) {
+            let instance = &entry.instance;
             let address = instance.address.parse::<IpAddr>().ok();
             let target = match address {
                 Some(IpAddr::V4(ip)) => format!("{:08x}.addr.{datacenter}.{DOMAIN}", ip.to_bits()),
                 Some(IpAddr::V6(ip)) => format!("{:032x}.addr.{datacenter}.{DOMAIN}", ip.to_bits()),
-                None => host_name(instance),
+                None => host_name(entry),
             };
             let Some(target) = name(target.split_terminator('.')) else { continue };
             if let Some(address) = address.filter(|address| hosts.insert(*address)) {
                 response.additionals.push(self.record(target.clone(), address.into()));
             }
             let degraded =
-                (instance.health == Health::Warning).then(|| instance.alias()?.warning_weight).flatten();
+                (instance.health == Health::Warning).then(|| entry.alias()?.warning_weight).flatten();
             let weight = u16::try_from(degraded.unwrap_or(instance.weight)).unwrap_or(u16::MAX);
             response.answers.push(RData::SRV(SRV::new(1, weight, instance.port("").unwrap_or(0), target)));
         }
@@ -96,6 +96,6 @@ impl Lookup<'_> {
 }
 
 /// Returns an instance's host name as it was registered.
-fn host_name(instance: &Instance) -> String {
-    instance.alias().and_then(|alias| alias.address).unwrap_or_else(|| instance.address.clone())
+fn host_name(entry: &ParsedEntry) -> String {
+    entry.alias().and_then(|alias| alias.address.as_ref()).unwrap_or(&entry.instance.address).clone()
 }

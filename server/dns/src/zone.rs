@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::ops::Deref;
 use std::sync::Arc;
 
 use hickory_proto::op::{Query, ResponseCode};
@@ -18,7 +19,7 @@ use quorate_core::access::acl::Identity;
 use quorate_core::access::roles;
 use quorate_core::registry::locality::Locale;
 use quorate_core::registry::names::to_label;
-use quorate_core::registry::{Entry, Instance, Service, ServiceName};
+use quorate_core::registry::{Entry, Instance, ParsedEntry, Service, ServiceName};
 use quorate_discovery::Discovery;
 use quorate_runtime::environment::Environment;
 
@@ -116,25 +117,25 @@ impl Lookup<'_> {
         if let Some(entry) = self.visible(service, by_id).first() {
             return self.instances(query, &[(1, vec![&entry.instance])]);
         }
-        let mut entries = self.visible(service, service.entries());
+        let mut entries = self.visible(service, service.parsed_entries());
         let suffix = format!(".{selector}");
         let has_names_below = entries.iter().any(|entry| {
-            let mut names = entry.instance.tags().chain([entry.instance.id.as_str()]);
+            let mut names = entry.tags().iter().chain([&entry.instance.id]);
             names.any(|name| name.to_ascii_lowercase().ends_with(&suffix))
         });
-        entries.retain(|entry| entry.instance.has_tag(selector));
+        entries.retain(|entry| entry.has_tag(selector));
         if entries.is_empty() {
             let exists = has_names_below && query.port.is_none();
             return Some(if exists { Response::default() } else { ResponseCode::NXDomain.into() });
         }
-        self.instances(query, &self.select(service, entries))
+        self.instances(query, &self.select(service, entries.into_iter().map(ParsedEntry::entry).collect()))
     }
 
-    pub(super) fn visible<'e>(
+    pub(super) fn visible<'e, E: Deref<Target = Entry>>(
         &self,
         service: &Service,
-        entries: impl IntoIterator<Item = &'e Arc<Entry>>,
-    ) -> Vec<&'e Arc<Entry>> {
+        entries: impl IntoIterator<Item = &'e E>,
+    ) -> Vec<&'e E> {
         self.discovery.visible(service.name(), entries, &self.identities)
     }
 

@@ -178,10 +178,10 @@ impl v1::registry_server::Registry for RegistryService {
         let service = discovery.service(&name);
         discovery.check_access(&service, &identities).map_err(to_status)?;
         let filter: Filter = message.filter.unwrap_or_default().into();
-        let mut visible = discovery.visible(&name, service.entries(), &identities);
+        let mut visible = discovery.visible(&name, service.parsed_entries(), &identities);
         let traffic = discovery.traffic(&service, &visible, message.caller_zone, &identities);
-        visible.retain(|entry| filter.matches(&entry.instance));
-        let mut instances: Vec<v1::Instance> = visible.iter().map(|entry| entry.as_ref().into()).collect();
+        visible.retain(|entry| filter.matches_parsed(entry));
+        let mut instances: Vec<v1::Instance> = visible.iter().map(|entry| (*entry).into()).collect();
         if message.with_check_results {
             for (instance, results) in
                 instances.iter_mut().zip(discovery.check_results(&name, &visible).await)

@@ -7,7 +7,7 @@ use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::operations::request::Consistency;
 use quorate_core::registry::Status::Draining;
-use quorate_core::registry::{Service, ServiceName};
+use quorate_core::registry::{Entry, Service, ServiceName};
 use quorate_core::ring::{Ring as ConsistentRing, hash_key};
 use quorate_discovery::directory::build_rings;
 use quorate_proto::convert::consistency_or_default;
@@ -199,13 +199,14 @@ impl v1::ring_server::Ring for RingService {
         let shown =
             owners.iter().copied().chain(handing_over).chain(holder).chain(moving_to).cloned().collect();
         self.context.discovery.check_visible(&name, shown, &identities).map_err(to_status)?;
+        let instance = |entry: &Arc<Entry>| service.parsed(&entry.instance.id).map(v1::Instance::from);
         Ok(Response::new(v1::LocateResponse {
             version: service.version().0,
-            owners: owners.into_iter().map(|entry| entry.as_ref().into()).collect(),
+            owners: owners.into_iter().filter_map(instance).collect(),
             hash,
             shard: shard.as_ref().map(Into::into),
-            holder: holder.map(|entry| entry.as_ref().into()),
-            handing_over: handing_over.map(|entry| entry.as_ref().into()),
+            holder: holder.and_then(instance),
+            handing_over: handing_over.and_then(instance),
         }))
     }
 }

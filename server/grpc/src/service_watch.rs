@@ -106,15 +106,18 @@ impl ServiceWatch {
         };
         // A snapshot would evict the delta that the other watchers share, and hold the directory's lock for long.
         let delta = if snapshot { Arc::new(now.since(&last)) } else { self.discovery.delta(&last, now) };
-        let mut visible =
-            self.discovery.visible(&self.name, &delta.put, &self.identities).into_iter().peekable();
+        let mut visible = self
+            .discovery
+            .visible(&self.name, now.parsed_changes(&delta), &self.identities)
+            .into_iter()
+            .peekable();
         let (mut put, mut removed) = (Vec::new(), Vec::new());
-        for entry in &delta.put {
+        for entry in now.parsed_changes(&delta) {
             let id = &entry.instance.id;
-            let is_visible = visible.next_if(|next| Arc::ptr_eq(next, entry)).is_some();
+            let is_visible = visible.next_if(|next| Arc::ptr_eq(next.entry(), entry.entry())).is_some();
             let was_known = self.knew(&last, id);
-            if is_visible && self.filter.matches(&entry.instance) {
-                put.push(entry.as_ref().into());
+            if is_visible && self.filter.matches_parsed(entry) {
+                put.push(entry.into());
             } else if was_known {
                 removed.push(id.clone());
             }
@@ -137,7 +140,7 @@ impl ServiceWatch {
     /// service. Also removes `id` from `hidden`, the set of instances that were withheld from the client.
     fn knew(&mut self, last: &Service, id: &str) -> bool {
         let was_hidden = self.hidden.remove(id);
-        !was_hidden && last.entry(id).is_some_and(|entry| self.filter.matches(&entry.instance))
+        !was_hidden && last.parsed(id).is_some_and(|entry| self.filter.matches_parsed(entry))
     }
 }
 

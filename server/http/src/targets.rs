@@ -10,7 +10,7 @@ use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use quorate_core::error::Error;
 use quorate_core::operations::request::Consistency;
-use quorate_core::registry::{Instance, ServiceName};
+use quorate_core::registry::{ParsedEntry, ServiceName};
 use quorate_discovery::Discovery;
 use serde::{Deserialize, Serialize};
 
@@ -62,14 +62,14 @@ pub async fn targets(
         if !selects(&query.namespace, name.namespace()) || !selects(&query.service, name.service()) {
             continue;
         }
-        for entry in discovery.visible(name, service.entries(), &[]) {
+        for entry in discovery.visible(name, service.parsed_entries(), &[]) {
             let instance = &entry.instance;
-            let has_tag = query.tag.as_ref().is_none_or(|tag| instance.has_tag(tag));
+            let has_tag = query.tag.as_ref().is_none_or(|tag| entry.has_tag(tag));
             if instance.port(&query.port).is_none() || !has_tag || !selects(&query.cluster, &instance.cluster)
             {
                 continue;
             }
-            let mut labels = labels(instance);
+            let mut labels = labels(entry);
             labels.insert("__meta_quorate_stale".into(), entry.is_stale.to_string());
             if !instance.cluster.is_empty() {
                 // Prometheus drops `__meta_` labels, so without this one the series would look like local ones.
@@ -104,9 +104,10 @@ fn check_access(discovery: &Discovery, query: &TargetQuery) -> Result<(), Error>
     named.iter().map(|one| discovery.check_access(one, &[])).reduce(Result::or).unwrap_or(Ok(()))
 }
 
-fn labels(instance: &Instance) -> BTreeMap<String, String> {
+fn labels(entry: &ParsedEntry) -> BTreeMap<String, String> {
+    let instance = &entry.instance;
     // The commas around the list let a relabeling rule match any tag with `.*,TAG,.*`.
-    let tags = instance.tags().fold(String::from(","), |list, tag| list + tag + ",");
+    let tags = entry.tags().iter().fold(String::from(","), |list, tag| list + tag + ",");
     let own = [
         ("instance", instance.id.as_str()),
         ("status", instance.status().name()),

@@ -7,7 +7,7 @@ use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::operations::request::Consistency;
-use quorate_core::registry::{CheckState, Entry, Health, HealthCheck, ServiceName, registration};
+use quorate_core::registry::{CheckState, Health, HealthCheck, ParsedEntry, ServiceName, registration};
 use quorate_runtime::backoff::Backoff;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
@@ -52,10 +52,10 @@ impl Discovery {
     ) -> Result<Zxid, Error> {
         self.check_readable(service, identities)?;
         let find = || {
-            let entry = self.service(service).entry(id).cloned().ok_or_else(|| no_instance(service, id))?;
+            let entry = self.service(service).parsed(id).cloned().ok_or_else(|| no_instance(service, id))?;
             self.check_changeable(service, &entry, identities)?;
-            let checks = entry.instance.checks();
-            Ok::<_, Error>(checks[find_ttl_check(&checks, id, check)?].id.clone())
+            let checks = entry.checks();
+            Ok::<_, Error>(checks[find_ttl_check(checks, id, check)?].id.clone())
         };
         let check = match find() {
             Ok(check) => check,
@@ -76,8 +76,8 @@ impl Discovery {
                 "timed out waiting for a leader to record the TTL check's heartbeat; retry",
             )
         })?;
-        let change = |entry: &Entry| {
-            let (mut instance, mut checks) = (entry.instance.clone(), entry.instance.checks());
+        let change = |entry: &ParsedEntry| {
+            let (mut instance, mut checks) = (entry.instance.clone(), entry.checks().to_vec());
             let index = find_ttl_check(&checks, id, &check)?;
             if !is_change(&checks[index], &state) {
                 return Ok(None);

@@ -40,7 +40,7 @@ use quorate_coordination::outages::{Contact, OutageDetector};
 use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
-use quorate_core::registry::{CheckState, Entry, HealthCheck, ServiceName, registration};
+use quorate_core::registry::{CheckState, Entry, HealthCheck, ParsedEntry, ServiceName, registration};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -243,12 +243,12 @@ impl Discovery {
         states: &[HealthCheck],
     ) -> Result<(), Error> {
         let mut written = None;
-        let change = |entry: &Entry| {
+        let change = |entry: &ParsedEntry| {
             // Skip the write if the target has changed, or if an earlier result has already set these states.
             if !tracked::is_same_target(entry, target) {
                 return Ok(None);
             }
-            let (mut instance, mut checks) = (entry.instance.clone(), entry.instance.checks());
+            let (mut instance, mut checks) = (entry.instance.clone(), entry.checks().to_vec());
             for check in &mut checks {
                 let new = states.iter().find(|new| new.is_same_check(check) && is_change(check, &new.state));
                 if let Some(new) = new {

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::Arc;
 
 use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
-use quorate_core::registry::{CheckState, Entry, Health, HealthCheck, Instance, ServiceName, registration};
+use quorate_core::registry::{
+    CheckState, Health, HealthCheck, Instance, ParsedEntry, ServiceName, registration,
+};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -94,9 +95,9 @@ impl Discovery {
         edit: impl Fn(&mut Vec<HealthCheck>) -> Result<(), Error>,
     ) -> Result<Zxid, Error> {
         self.check_readable(service, identities)?;
-        let change = |entry: &Entry| {
+        let change = |entry: &ParsedEntry| {
             self.check_changeable(service, entry, identities)?;
-            let (mut instance, mut checks): (Instance, _) = (entry.instance.clone(), entry.instance.checks());
+            let (mut instance, mut checks): (Instance, _) = (entry.instance.clone(), entry.checks().to_vec());
             edit(&mut checks)?;
             instance.set_checks(&checks);
             self.check_acceptable(&instance)?;
@@ -107,11 +108,11 @@ impl Discovery {
 
     /// Returns the health checks of each instance in `entries`, with their latest results, which are fetched
     /// from the leader. The caller must have [checked](Discovery::visible) that the client may read these
-    /// instances. To get only the stored states, without a request to the leader, use [`Instance::checks`].
+    /// instances. To get only the stored states, without a request to the leader, use [`ParsedEntry::checks`].
     pub async fn check_results(
         &self,
         service: &ServiceName,
-        entries: &[&Arc<Entry>],
+        entries: &[&ParsedEntry],
     ) -> Vec<Vec<CheckResult>> {
         let checked: Vec<_> = entries.iter().filter(|entry| entry.instance.has_checks()).collect();
         let mut last = match checked[..] {
@@ -119,9 +120,9 @@ impl Discovery {
             [only] => self.fetch_last_results(service, Some(&only.instance.id)).await,
             _ => self.fetch_last_results(service, None).await,
         };
-        let results = |entry: &&Arc<Entry>| {
+        let results = |entry: &&ParsedEntry| {
             let mut last = last.remove(&entry.instance.id).unwrap_or_default();
-            let checks = entry.instance.checks().into_iter();
+            let checks = entry.checks().iter().cloned();
             checks.map(|check| CheckResult { last: last.remove(&check.id), check }).collect()
         };
         entries.iter().map(results).collect()

@@ -134,13 +134,13 @@ impl Scheduler {
         self.is_idle = false;
         let delta = service.since(&tracked.synced);
         tracked.synced = service.clone();
-        for id in delta.removed {
-            tracked.untrack(&(name.clone(), id), &mut self.due);
+        for id in &delta.removed {
+            tracked.untrack(&(name.clone(), id.clone()), &mut self.due);
         }
-        for entry in delta.put {
+        for entry in service.parsed_changes(&delta) {
             let key = (name.clone(), entry.instance.id.clone());
             let earlier = tracked.untrack(&key, &mut self.due);
-            let Some(mut instance) = TrackedInstance::new(&entry, earlier, now) else { continue };
+            let Some(mut instance) = TrackedInstance::new(entry, earlier, now) else { continue };
             for (index, check) in instance.checks.iter_mut().enumerate() {
                 // Run the first probe within a second, with jitter to spread the load.
                 let first = || match check.stored.ttl_ms() {

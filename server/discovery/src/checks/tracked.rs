@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_coordination::outages::OnOutage;
 use quorate_core::registry::health_check::CHECKS_MAX;
-use quorate_core::registry::{CheckState, Entry, Health, HealthCheck, Mode};
+use quorate_core::registry::{CheckState, Entry, Health, HealthCheck, Mode, ParsedEntry};
 use tokio::time::Instant;
 
 use super::ProbeResult;
@@ -60,7 +60,7 @@ impl TrackedInstance {
     /// are still valid are carried over from `earlier`, the state for the previous version. Returns `None` if
     /// the instance is imported from another cluster, or has neither health checks nor a deadline for
     /// draining.
-    pub(super) fn new(entry: &Arc<Entry>, earlier: Option<TrackedInstance>, now: Instant) -> Option<Self> {
+    pub(super) fn new(entry: &ParsedEntry, earlier: Option<TrackedInstance>, now: Instant) -> Option<Self> {
         let instance = &entry.instance;
         let is_draining = matches!(instance.mode, Mode::Draining { window_ms: 1.. });
         if entry.is_imported() || !instance.has_checks() && !is_draining {
@@ -72,11 +72,11 @@ impl TrackedInstance {
         let drained = drained.filter(|(mode, _)| *mode == instance.mode).unwrap_or((instance.mode, now));
         let earlier = earlier.filter(|earlier| is_same_target(&earlier.entry, entry));
         let mut known = earlier.map(|earlier| earlier.checks).unwrap_or_default();
-        let all = instance.checks();
+        let all = entry.checks();
         // Most instances have one check, and a growing `Vec` would allocate space for four.
         let mut checks: Vec<TrackedCheck> = Vec::with_capacity(all.len().min(CHECKS_MAX));
         // Any client that may write the node can store invalid checks in it. These are never run.
-        for stored in all.into_iter().take(CHECKS_MAX) {
+        for stored in all.iter().take(CHECKS_MAX).cloned() {
             if stored.validate(instance).is_err() || checks.iter().any(|check| check.stored.id == stored.id) {
                 continue;
             }
@@ -94,7 +94,13 @@ impl TrackedInstance {
             checks.push(check);
         }
         let (draining_since, counted) = (is_draining.then_some(drained), Failures::default());
-        Some(TrackedInstance { entry: entry.clone(), checks, has_pending_update, draining_since, counted })
+        Some(TrackedInstance {
+            entry: entry.entry().clone(),
+            checks,
+            has_pending_update,
+            draining_since,
+            counted,
+        })
     }
 
     /// Returns whether the instance has checks, and has passed them since it registered.

@@ -9,12 +9,12 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use quorate_core::id::Zxid;
-use quorate_core::registry::{Entry, Service, ServiceName};
+use quorate_core::registry::{ParsedEntry, Service, ServiceName};
 
 use crate::Discovery;
 
 /// An instance and its service.
-pub type Found = (ServiceName, Arc<Entry>);
+pub type Found = (ServiceName, ParsedEntry);
 
 /// Maps a Consul node name, and then a service or check id, to the matching instances. Both keys are in lowercase.
 /// The instances are sorted by service name and instance id.
@@ -73,16 +73,16 @@ impl Aliases {
         let old = old.unwrap_or_else(|| Arc::new(Service::empty(name.clone(), Zxid(0))));
         let delta = service.since(&old);
         let replaced = delta.removed.iter().chain(delta.put.iter().map(|entry| &entry.instance.id));
-        for entry in replaced.filter_map(|id| old.entry(id)) {
+        for entry in replaced.filter_map(|id| old.parsed(id)) {
             self.set_claims(name, entry, false);
         }
-        for entry in &delta.put {
+        for entry in service.parsed_changes(&delta) {
             self.set_claims(name, entry, true);
         }
     }
 
-    fn set_claims(&mut self, service: &ServiceName, entry: &Arc<Entry>, is_claimed: bool) {
-        let Some(alias) = entry.instance.alias().filter(|_| !entry.is_imported()) else { return };
+    fn set_claims(&mut self, service: &ServiceName, entry: &ParsedEntry, is_claimed: bool) {
+        let Some(alias) = entry.alias().filter(|_| !entry.is_imported()) else { return };
         let (node, key) = (alias.node.to_ascii_lowercase(), (service, &entry.instance.id));
         let set = |index: &mut Index, id: &str| {
             let (of_node, id) = (index.entry(node.clone()).or_default(), id.to_ascii_lowercase());
@@ -101,7 +101,7 @@ impl Aliases {
             }
         };
         set(&mut self.instances, &alias.id);
-        entry.instance.checks().iter().for_each(|check| set(&mut self.checks, &check.id));
+        entry.checks().iter().for_each(|check| set(&mut self.checks, &check.id));
     }
 }
 

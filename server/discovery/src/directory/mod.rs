@@ -19,6 +19,7 @@ mod tests;
 mod views;
 
 use std::collections::HashMap;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ use quorate_core::error::Error;
 use quorate_core::id::Zxid;
 use quorate_core::operations::reply::ReadResult;
 use quorate_core::operations::request::{Consistency, ReadRequest, WatchId, WatchKind};
-use quorate_core::registry::{Catalog, Delta, Entry, Service, ServiceName, layout};
+use quorate_core::registry::{Catalog, Delta, Entry, ParsedEntry, Service, ServiceName, layout};
 use quorate_core::state::{Caller, State};
 use quorate_core::tree::znode::Stat;
 use quorate_core::watches::WatcherId;
@@ -238,34 +239,34 @@ impl Discovery {
     }
 
     /// Filters `entries` down to the instances that the caller may READ.
-    pub fn visible<'a>(
+    pub fn visible<'a, E: Deref<Target = Entry>>(
         &self,
         name: &ServiceName,
-        entries: impl IntoIterator<Item = &'a Arc<Entry>>,
+        entries: impl IntoIterator<Item = &'a E>,
         identities: &[Identity],
-    ) -> Vec<&'a Arc<Entry>> {
+    ) -> Vec<&'a E> {
         self.coordinator.authorizer().audit_registry_read(|| name.path(), identities);
         self.readable_entries(name, entries, identities)
     }
 
     /// Filters `entries` down to the instances that every client may read. The read is not audited, because it is
     /// not made on behalf of a client.
-    pub fn public_entries<'a>(&self, name: &ServiceName, entries: &'a [Arc<Entry>]) -> Vec<&'a Arc<Entry>> {
+    pub fn public_entries<'a>(&self, name: &ServiceName, entries: &'a [ParsedEntry]) -> Vec<&'a ParsedEntry> {
         match self.check_roles(name, &[]) {
             Ok(()) => self.readable_entries(name, entries, &[]),
             Err(_) => Vec::new(),
         }
     }
 
-    fn readable_entries<'a>(
+    fn readable_entries<'a, E: Deref<Target = Entry>>(
         &self,
         name: &ServiceName,
-        entries: impl IntoIterator<Item = &'a Arc<Entry>>,
+        entries: impl IntoIterator<Item = &'a E>,
         identities: &[Identity],
-    ) -> Vec<&'a Arc<Entry>> {
+    ) -> Vec<&'a E> {
         let caller = Caller { identities, session: None };
         self.coordinator.view().with_state(|state| {
-            let may_read = |entry: &&Arc<Entry>| {
+            let may_read = |entry: &&E| {
                 let path = entry.path(name);
                 // The read also fails for an instance that was just removed. Omit it, because its ACL is no
                 // longer known; the service's next version reports the removal.

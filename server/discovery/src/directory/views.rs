@@ -8,7 +8,7 @@ use quorate_core::access::acl::{Identity, Permissions};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::registry::locality::Locale;
 use quorate_core::registry::ownership::Warning;
-use quorate_core::registry::{Entry, Policy, PolicyEntry, Service, ServiceName, layout};
+use quorate_core::registry::{Entry, ParsedEntry, Policy, PolicyEntry, Service, ServiceName, layout};
 use quorate_runtime::threads::long_work;
 
 use crate::Discovery;
@@ -67,11 +67,11 @@ impl Discovery {
 
     /// Returns the service's instances that the caller may read. Returns `None` if the service has instances
     /// but the caller may read none of them, in which case the service should be left out of listings.
-    pub fn listed<'a>(&self, service: &'a Service, identities: &[Identity]) -> Option<Vec<&'a Arc<Entry>>> {
+    pub fn listed<'a>(&self, service: &'a Service, identities: &[Identity]) -> Option<Vec<&'a ParsedEntry>> {
         if !service.has_instances() {
             return Some(Vec::new());
         }
-        let visible = self.visible(service.name(), service.entries(), identities);
+        let visible = self.visible(service.name(), service.parsed_entries(), identities);
         (!visible.is_empty()).then_some(visible)
     }
 
@@ -95,14 +95,15 @@ impl Discovery {
     pub fn traffic(
         &self,
         service: &Service,
-        visible: &[&Arc<Entry>],
+        visible: &[&ParsedEntry],
         zone: String,
         identities: &[Identity],
     ) -> BTreeMap<String, f64> {
         let policy = self.effective_policy(service, identities);
         let locale = Locale { zone, ..Locale::default() };
-        let shares =
-            service.select(&policy, &locale, visible.iter().copied(), |_| true).expected_shares(&policy);
+        let shares = service
+            .select(&policy, &locale, visible.iter().map(|entry| entry.entry()), |_| true)
+            .expected_shares(&policy);
         shares.into_iter().map(|(entry, share)| (entry.instance.id.clone(), share)).collect()
     }
 
