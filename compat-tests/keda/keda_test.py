@@ -54,6 +54,45 @@ def report(load: int) -> None:
     SERVICES.Report(registry.ReportRequest(service="orders", reports=reports))
 
 
+def trigger(**metadata: str) -> keda.ScaledObjectRef:
+    return keda.ScaledObjectRef(name="jobs", scalerMetadata={"service": "jobs", **metadata})
+
+
+def check_which_instances_count() -> None:
+    def load_after(name: str, load: int, **fields: object) -> float:
+        instance = registry.Instance(id=name, address="10.0.0.1", ports={"main": 80}, load=load, **fields)
+        SERVICES.Register(registry.RegisterRequest(service="jobs", instance=instance))
+        request = keda.GetMetricsRequest(scaledObjectRef=trigger(), metricName="quorate-load")
+        return SCALERS[0].GetMetrics(request, timeout=10).metricValues[0].metricValueFloat
+
+    assert load_after("a", 1000, version="v1", health=registry.HEALTH_CRITICAL) == 1, "panic mode sends it traffic"
+    assert load_after("a", 1000, version="v1") == 1
+    assert load_after("standby", 2000, version="v1", priority=1) == 1
+    policy = ["service", "policy", "jobs", "--split", "v1=1", "--route", "header=x-tester,to=v3"]
+    subprocess.run([os.environ["QUORATE"], "--endpoints", f"127.0.0.1:{PORT}", *policy], check=True, capture_output=True)
+    assert load_after("excluded", 4000, version="v2") == 1
+    assert load_after("routed", 8000, version="v3") == 9
+    print("passed: only instances that receive traffic count")
+
+
+def check_selection_and_activation() -> None:
+    def is_active(**metadata: str) -> bool:
+        return SCALERS[0].IsActive(trigger(**metadata), timeout=10).result
+
+    def names(metric: str) -> list[str]:
+        return [spec.metricName for spec in SCALERS[0].GetMetricSpec(trigger(metric=metric), timeout=10).metricSpecs]
+
+    assert (names("waiting"), names("load"), len(names("typo"))) == (["quorate-waiting"], ["quorate-load"], 2)
+    assert not is_active(metric="waiting"), "the load does not count for a trigger that selects the other metric"
+    SERVICES.ReportDemand(registry.ReportDemandRequest(service="jobs", caller="shop-1", waiting=5))
+    assert [is_active(metric="waiting", activationWaiting=threshold) for threshold in ("4", "5")] == [True, False]
+    assert [is_active(metric="load", activationLoad=threshold) for threshold in ("8.5", "9")] == [True, False]
+    for key, value in (("metric", "typo"), ("activationLoad", "-1")):
+        error = SCALERS[0].IsActive.future(trigger(**{key: value}), timeout=10).exception()
+        assert error and error.code() == grpc.StatusCode.INVALID_ARGUMENT and key in error.details(), error
+    print("passed: a trigger selects a metric and its activation threshold")
+
+
 def main() -> None:
     specs = SCALERS[0].GetMetricSpec(TRIGGER, wait_for_ready=True, timeout=TIMEOUT_S).metricSpecs
     assert [(spec.metricName, spec.targetSizeFloat) for spec in specs] == [
@@ -92,3 +131,5 @@ def main() -> None:
 
 
 main()
+check_which_instances_count()
+check_selection_and_activation()

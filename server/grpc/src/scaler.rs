@@ -2,35 +2,58 @@
 //! service.
 //!
 //! There are two metrics: the load that instances report, and the number of waiting requests that callers
-//! report. Waiting requests let KEDA scale a service up from zero instances. All members return the same
+//! report. Waiting requests let KEDA scale a service up from zero instances. A trigger can select one of them. All members return the same
 //! values, because KEDA may query any of them. The values are not smoothed; the autoscaler does that.
 //!
 //! Without a quorum, the methods that report values fail, because reporting 0 would scale the service to
 //! zero. KEDA then uses its fallback replica count, but only if `GetMetricSpec` still succeeds.
 //! `GetMetricSpec` therefore reads only the trigger's metadata, and needs no quorum.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use futures_util::stream::{BoxStream, unfold};
 use quorate_core::access::acl::Identity;
 use quorate_core::error::Error;
 use quorate_core::operations::request::Consistency;
-use quorate_core::registry::{Instance, Mode, ServiceName};
+use quorate_core::registry::locality::Locale;
+use quorate_core::registry::{Instance, ServiceName, Status as InstanceStatus};
 use quorate_proto::keda;
 use tokio::time::sleep;
 use tonic::{Request, Response, Status};
 
 use crate::caller::{ServiceContext, to_status};
 
-/// Name of the metric that sums the load of a service's healthy instances, excluding those imported from
-/// other clusters. A value of 1 equals one instance at full capacity.
-const LOAD: &str = "quorate-load";
-/// Name of the metric for the number of requests waiting for an instance.
-const WAITING: &str = "quorate-waiting";
-/// For each metric: its name, the trigger metadata key that sets its per-instance target, and the default
-/// target.
-const TARGETS: [(&str, &str, f64); 2] = [(LOAD, "targetLoad", 0.7), (WAITING, "targetWaiting", 10.0)];
+/// A metric, and the keys of a trigger's metadata that concern it.
+#[derive(Debug, PartialEq)]
+struct Metric {
+    name: &'static str,
+    /// The value of the key `metric` that selects this metric.
+    short_name: &'static str,
+    /// The key for the value per instance that the autoscaler aims at.
+    target_key: &'static str,
+    default_target: f64,
+    /// The key for the value above which the service is active. The default is 0.
+    activation_key: &'static str,
+}
+
+/// The total load of the local instances that receive traffic. A value of 1 equals one instance at full capacity.
+const LOAD: Metric = Metric {
+    name: "quorate-load",
+    short_name: "load",
+    target_key: "targetLoad",
+    default_target: 0.7,
+    activation_key: "activationLoad",
+};
+/// The number of requests waiting for an instance.
+const WAITING: Metric = Metric {
+    name: "quorate-waiting",
+    short_name: "waiting",
+    target_key: "targetWaiting",
+    default_target: 10.0,
+    activation_key: "activationWaiting",
+};
+const METRICS: &[Metric] = &[LOAD, WAITING];
 /// How often `StreamIsActive` checks for a change.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -59,7 +82,7 @@ impl ScalerService {
         identities: &[Identity],
     ) -> Result<Usage, Error> {
         let service = parse_service(metadata)?;
-        let target = parse_target(metadata, LOAD)?;
+        let (metrics, target) = (parse_metrics(metadata)?, parse_target(metadata, &LOAD)?);
         let discovery = &self.context.discovery;
         discovery.wait_directory(Consistency::Linearizable).await?;
         discovery.check_readable(&service, identities)?;
@@ -67,16 +90,29 @@ impl ScalerService {
         let known = discovery.service(&service);
         discovery.check_access(&known, identities)?;
         let entries = discovery.visible(&service, known.entries(), identities);
+        let stored = discovery.visible_policy(&known, identities);
+        let (policy, routes) = stored.map(|entry| (entry.policy.clone(), known.routes())).unwrap_or_default();
+        let selection = known.select(&policy, &Locale::default(), entries.iter().copied(), |_| true);
+        let routed = routes.iter().flat_map(|route| route.pools(&selection)).flat_map(|pool| pool.entries);
+        let receiving: BTreeSet<&String> =
+            selection.entries().chain(routed).map(|entry| &entry.instance.id).collect();
         // The autoscaler runs only this cluster's instances. If it counted those of a linked cluster, two clusters
         // that import from each other would scale each other up.
-        let own = entries.iter().map(|entry| &entry.instance);
         let own: Vec<&Instance> =
-            own.filter(|one| one.cluster.is_empty() && one.mode == Mode::Serving).collect();
+            entries.iter().filter(|entry| !entry.is_imported()).map(|entry| &entry.instance).collect();
         // An instance that reports no load is assumed to be at the target load.
-        let load_of = |one: &Instance| one.load.map_or(target, |load| f64::from(load) / 1000.0);
-        let load = own.iter().filter(|one| one.status().is_usable()).fold(0.0, |sum, one| sum + load_of(one));
-        // Critical instances add no load, but a failure of all checks must not scale a busy service to zero.
-        let is_active = waiting > 0.0 || own.iter().any(|one| !one.has_never_passed() && load_of(one) > 0.0);
+        let add_load =
+            |sum: f64, one: &&Instance| sum + one.load.map_or(target, |load| f64::from(load) / 1000.0);
+        let load = own.iter().filter(|one| receiving.contains(&one.id)).fold(0.0, add_load);
+        // A failure of all checks must not scale a busy service to zero, even without panic mode.
+        let has_failed = |one: &Instance| one.status() == InstanceStatus::Critical && !one.has_never_passed();
+        let failed_load =
+            own.iter().filter(|one| has_failed(one) && !receiving.contains(&one.id)).fold(0.0, add_load);
+        let mut is_active = false;
+        for metric in metrics {
+            let value = if *metric == LOAD { load + failed_load } else { waiting };
+            is_active |= value > parse_activation(metadata, metric)?;
+        }
         if own.iter().all(|one| one.has_never_passed()) && !is_active {
             discovery.check_absence()?;
         }
@@ -97,15 +133,29 @@ fn parse_service(metadata: &HashMap<String, String>) -> Result<ServiceName, Erro
     }
 }
 
+/// Returns the metric that a trigger's metadata selects, or else all metrics.
+fn parse_metrics(metadata: &HashMap<String, String>) -> Result<&'static [Metric], Error> {
+    let Some(text) = metadata.get("metric") else { return Ok(METRICS) };
+    let selected = METRICS.iter().find(|metric| [metric.short_name, metric.name].contains(&text.trim()));
+    let unknown = || Error::bad_arguments(format!("metric: {text:?} is neither load nor waiting"));
+    selected.map(std::slice::from_ref).ok_or_else(unknown)
+}
+
 /// Returns the per-instance target of `metric` from a trigger's metadata, or its default.
-fn parse_target(metadata: &HashMap<String, String>, metric: &str) -> Result<f64, Error> {
-    let Some((_, key, default_target)) = TARGETS.iter().find(|(name, ..)| *name == metric) else {
-        let detail = format!("metricName: {metric:?} is neither {LOAD} nor {WAITING}");
-        return Err(Error::bad_arguments(detail));
-    };
-    let Some(text) = metadata.get(*key) else { return Ok(*default_target) };
+fn parse_target(metadata: &HashMap<String, String>, metric: &Metric) -> Result<f64, Error> {
+    let key = metric.target_key;
+    let Some(text) = metadata.get(key) else { return Ok(metric.default_target) };
     let target = text.trim().parse().ok().filter(|target: &f64| target.is_finite() && *target > 0.0);
     target.ok_or_else(|| Error::bad_arguments(format!("{key}: {text:?} is not a positive number")))
+}
+
+/// Returns the activation threshold of `metric` from a trigger's metadata.
+fn parse_activation(metadata: &HashMap<String, String>, metric: &Metric) -> Result<f64, Error> {
+    let key = metric.activation_key;
+    let Some(text) = metadata.get(key) else { return Ok(0.0) };
+    let threshold =
+        text.trim().parse().ok().filter(|threshold: &f64| threshold.is_finite() && *threshold >= 0.0);
+    threshold.ok_or_else(|| Error::bad_arguments(format!("{key}: {text:?} is not a number of at least 0")))
 }
 
 #[tonic::async_trait]
@@ -157,12 +207,12 @@ impl keda::external_scaler_server::ExternalScaler for ScalerService {
         request: Request<keda::ScaledObjectRef>,
     ) -> Result<Response<keda::GetMetricSpecResponse>, Status> {
         let metadata = request.into_inner().scaler_metadata;
-        let specs = TARGETS.iter().map(|(name, _, default_target)| {
-            // This method must not fail, or KEDA would not apply its fallback. Use the default for an invalid
-            // target; `GetMetrics` reports the error.
-            let target = parse_target(&metadata, name).unwrap_or(*default_target);
+        // This method must not fail, or KEDA would not apply its fallback. Use the default for an invalid
+        // setting; `GetMetrics` reports the error.
+        let specs = parse_metrics(&metadata).unwrap_or(METRICS).iter().map(|metric| {
+            let target = parse_target(&metadata, metric).unwrap_or(metric.default_target);
             let target_size = (target.ceil() as i64).max(1);
-            keda::MetricSpec { metric_name: (*name).into(), target_size, target_size_float: target }
+            keda::MetricSpec { metric_name: metric.name.into(), target_size, target_size_float: target }
         });
         Ok(Response::new(keda::GetMetricSpecResponse { metric_specs: specs.collect() }))
     }
@@ -173,9 +223,16 @@ impl keda::external_scaler_server::ExternalScaler for ScalerService {
     ) -> Result<Response<keda::GetMetricsResponse>, Status> {
         let (message, identities) = self.context.open(request, |_| &[])?;
         let metadata = message.scaled_object_ref.unwrap_or_default().scaler_metadata;
-        parse_target(&metadata, &message.metric_name).map_err(to_status)?;
+        let Some(metric) = METRICS.iter().find(|metric| metric.name == message.metric_name) else {
+            let detail = format!(
+                "metricName: {:?} is neither {} nor {}",
+                message.metric_name, LOAD.name, WAITING.name
+            );
+            return Err(to_status(Error::bad_arguments(detail)));
+        };
+        parse_target(&metadata, metric).map_err(to_status)?;
         let usage = self.usage(&metadata, &identities).await.map_err(to_status)?;
-        let value = if message.metric_name == LOAD { usage.load } else { usage.waiting };
+        let value = if *metric == LOAD { usage.load } else { usage.waiting };
         let metric_value = keda::MetricValue {
             metric_name: message.metric_name,
             metric_value: value.ceil() as i64,

@@ -28,6 +28,15 @@ pub struct ScaleArguments {
     /// Target number of waiting requests per instance.
     #[arg(long)]
     target_waiting: Option<f64>,
+    /// Use only this metric, like a trigger's `metric`.
+    #[arg(long, value_parser = ["load", "waiting"])]
+    metric: Option<String>,
+    /// Total load above which the service is active. Default: 0.
+    #[arg(long, value_name = "LOAD")]
+    activation_load: Option<f64>,
+    /// Number of waiting requests above which the service is active. Default: 0.
+    #[arg(long, value_name = "REQUESTS")]
+    activation_waiting: Option<f64>,
     /// Minimum number of instances.
     #[arg(long, default_value_t = 0)]
     min: u64,
@@ -53,10 +62,26 @@ struct MetricJson {
 }
 
 pub async fn run(arguments: ScaleArguments, context: &mut Context) -> Outcome {
-    let ScaleArguments { service, target_load, target_waiting, min, max, .. } = arguments;
-    let given = [("targetLoad", target_load), ("targetWaiting", target_waiting)];
+    let ScaleArguments {
+        service,
+        target_load,
+        target_waiting,
+        metric,
+        activation_load,
+        activation_waiting,
+        min,
+        max,
+        ..
+    } = arguments;
+    let given = [
+        ("targetLoad", target_load),
+        ("targetWaiting", target_waiting),
+        ("activationLoad", activation_load),
+        ("activationWaiting", activation_waiting),
+    ];
     let given = given.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?.to_string())));
     let scaler_metadata: HashMap<String, String> = given
+        .chain(metric.map(|metric| ("metric".to_owned(), metric)))
         .chain([("service".to_owned(), format!("{}/{}", service.namespace(), service.service()))])
         .collect();
     let trigger = keda::ScaledObjectRef { scaler_metadata, ..Default::default() };
