@@ -209,7 +209,8 @@ fn spawn_host_tasks(
     ready: oneshot::Sender<()>,
 ) -> [TaskGuard; 3] {
     let Backend { coordinator, discovery, links, .. } = backend.clone();
-    let prober = Arc::new(NetworkProber::new(config.limits.check_targets.clone()));
+    let prober = NetworkProber::new(config.limits.check_targets.clone());
+    let prober = Arc::new(prober.with_certificate(config.tls.check_certificate.clone()));
     [
         TaskGuard::spawn("health checks", discovery.run_checks(prober, probes_max)),
         TaskGuard::spawn("links", links.run(LinkDialer::new(acceptors.certificates.clone()))),

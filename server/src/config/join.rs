@@ -43,6 +43,8 @@ impl Settings {
             ("tls_cipher_suites", self.tls_cipher_suites.clone()),
             ("tls_store_password_file", path(&self.tls_store_password_file)),
             ("check_targets", self.check_targets.clone()),
+            ("check_tls_certificate", path(&self.check_tls_certificate)),
+            ("check_tls_key", path(&self.check_tls_key)),
             ("audit_log", path(&self.audit_log)),
             ("zookeeper_jaas_file", path(&self.zookeeper_jaas_file)),
             ("zookeeper_required_auth", self.zookeeper_required_auth.clone()),

@@ -222,6 +222,11 @@ settings! {
     /// list disables checks. Default: all except loopback, link-local, multicast and broadcast addresses.
     /// Loopback is also allowed if this member serves clients only on loopback.
     check_targets: String,
+    /// PEM file with the certificate that health checks present to instances that ask for one. It must not
+    /// identify a member.
+    check_tls_certificate: PathBuf,
+    /// PEM file with the private key of check_tls_certificate.
+    check_tls_key: PathBuf,
     /// Write a checkpoint after this many MiB of log.
     checkpoint_log_mb: u64,
     /// Write a checkpoint after this many seconds, if the state has changed.

@@ -1,6 +1,7 @@
 //! Validates the TLS settings of all ports.
 
 use quorate_core::access::acl::Identity;
+use quorate_grpc::prober::CheckCertificateFiles;
 use quorate_transport::security::cipher_suites::CipherSuites;
 use quorate_transport::security::files::TlsFiles;
 use quorate_transport::security::key_store::StorePasswords;
@@ -35,6 +36,8 @@ pub struct Tls {
     pub cipher_suites: CipherSuites,
     /// Whether SIGHUP reloads the files. It does not in a development cluster, which ends with its terminal.
     pub reloads_on_hangup: bool,
+    /// The certificate that health checks present.
+    pub check_certificate: Option<CheckCertificateFiles>,
 }
 
 /// Parses `super_identities`. Errors give an entry's position, because its text may be a credential.
@@ -98,6 +101,7 @@ impl Settings {
             client_auth: self.tls_client_auth.unwrap_or_default(),
             cipher_suites: CipherSuites::default(),
             reloads_on_hangup: false,
+            check_certificate: None,
         };
         self.check_dependent_keys(&tls)?;
         let ports = [
@@ -145,7 +149,21 @@ impl Settings {
                 }
             }
         }
+        tls.check_certificate = self.check_certificate(&tls)?;
         Ok(tls)
+    }
+
+    fn check_certificate(&self, tls: &Tls) -> Result<Option<CheckCertificateFiles>, ConfigError> {
+        let (certificate, key) = match (self.check_tls_certificate.clone(), self.check_tls_key.clone()) {
+            (Some(certificate), Some(key)) => (certificate, key),
+            (Some(_), None) => return Err(invalid("check_tls_certificate", "requires check_tls_key")),
+            (None, Some(_)) => return Err(invalid("check_tls_key", "requires check_tls_certificate")),
+            (None, None) => return Ok(None),
+        };
+        let (member_files, member_names) = (tls.files.clone(), tls.member_names.clone());
+        let files = CheckCertificateFiles { certificate, key, member_files, member_names };
+        files.load().map_err(|error| invalid("check_tls_certificate", error.to_string()))?;
+        Ok(Some(files))
     }
 
     pub(super) fn store_passwords(&self) -> Result<StorePasswords, ConfigError> {

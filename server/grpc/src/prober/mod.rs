@@ -8,6 +8,7 @@
 //!
 //! [`quorate_discovery::checks`] decides what to check and when.
 
+mod certificate;
 mod http;
 mod tls;
 
@@ -32,6 +33,7 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
+pub use self::certificate::CheckCertificateFiles;
 use self::tls::TlsDialer;
 
 /// Maximum number of lookups in flight, including those whose checks have timed out. Further checks wait.
@@ -59,6 +61,11 @@ impl NetworkProber {
             resolver,
             tls: Arc::default(),
         }
+    }
+
+    /// Makes checks present the certificate in `files`, if given, to instances that ask for one.
+    pub fn with_certificate(self, files: Option<CheckCertificateFiles>) -> NetworkProber {
+        NetworkProber { tls: Arc::new(TlsDialer::new(files)), ..self }
     }
 
     /// Resolves `address` (`host:port`). Returns `None` if no lookup permit became available in time.

@@ -1,5 +1,6 @@
 //! TLS for health checks. A check never presents the member's own certificate, because any client that may
-//! register an instance could then make requests with the member's identity.
+//! register an instance could then make requests with the member's identity. Checks have a
+//! [certificate of their own](super::certificate).
 
 use std::sync::Arc;
 
@@ -8,6 +9,7 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::crypto::{WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use tokio::net::TcpStream;
 use tokio::sync::OnceCell;
@@ -15,14 +17,21 @@ use tokio::task::spawn_blocking;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use super::certificate::{CheckCertificate, CheckCertificateFiles};
+
 /// Performs the TLS handshakes of health checks.
 #[derive(Debug, Default)]
 pub(super) struct TlsDialer {
     /// The operating system's CA certificates, loaded on first use.
     system_roots: OnceCell<Arc<RootCertStore>>,
+    certificate: Option<CheckCertificate>,
 }
 
 impl TlsDialer {
+    pub(super) fn new(files: Option<CheckCertificateFiles>) -> TlsDialer {
+        TlsDialer { certificate: files.map(CheckCertificate::new), ..TlsDialer::default() }
+    }
+
     /// Performs the client's TLS handshake on `stream`. The server name is `settings.server_name`, or `host`
     /// if that is empty.
     pub(super) async fn connect(
@@ -45,7 +54,12 @@ impl TlsDialer {
             }
             false => builder.with_root_certificates(self.roots(&settings.ca_pem).await?),
         };
-        let mut configuration = builder.with_no_client_auth();
+        let mut configuration = match &self.certificate {
+            Some(own) => {
+                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own.current().await?)))
+            }
+            None => builder.with_no_client_auth(),
+        };
         configuration.alpn_protocols.extend((!alpn.is_empty()).then(|| alpn.to_vec()));
         let handshake = TlsConnector::from(Arc::new(configuration)).connect(name, stream).await;
         handshake.map_err(|error| format!("TLS handshake failed: {error}"))
