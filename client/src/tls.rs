@@ -7,6 +7,8 @@ use crate::error::{Error, Result};
 
 #[cfg(feature = "tls")]
 pub use files::TlsFiles;
+#[cfg(feature = "tls")]
+pub(crate) use files::read as read_pem;
 
 const UNTRUSTED: &str = "the member rejected the client certificate: check that it is signed by the CA in tls_client_ca, and followed by its intermediate CAs";
 /// The TLS alerts with which a member rejects a client's certificate (RFC 8446, section 6.2), and their meaning.
@@ -147,9 +149,9 @@ mod files {
     /// ```
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct TlsFiles {
-        ca_certificate: Option<PathBuf>,
-        certificate: Option<(PathBuf, PathBuf)>,
-        server_name: Option<String>,
+        pub(crate) ca_certificate: Option<PathBuf>,
+        pub(crate) certificate: Option<(PathBuf, PathBuf)>,
+        pub(crate) server_name: Option<String>,
     }
 
     impl TlsFiles {
@@ -206,7 +208,7 @@ mod files {
         }
     }
 
-    fn read(path: &Path, label: &str) -> Result<String> {
+    pub(crate) fn read(path: &Path, label: &str) -> Result<String> {
         let bad =
             |reason: &dyn std::fmt::Display| Error::BadArguments(format!("{}: {reason}", path.display()));
         let contents = std::fs::read(path).map_err(|error| bad(&error))?;

@@ -50,7 +50,7 @@ def test_tls_instances_are_reached_beside_plain_ones_and_verified_on_request(pro
     ports = {backend.server_port for backend in backends}
     wait_for(ports, lambda: {get(proxy, "mixed") for _ in range(6)})
     wait_for(stranger.server_port, lambda: get(proxy, "stranger"))
-    with envoy(ENDPOINTS, "envoy-verifying", "--instance-ca", certificate) as verifying:
+    with envoy(ENDPOINTS, "envoy-verifying", "--instance-ca", certificate, "--no-instance-name-check") as verifying:
         wait_for(ports, lambda: {get(verifying, "mixed") for _ in range(6)})
         assert get(verifying, "stranger") == "503"
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Tests xDS on a three-member cluster with grpcio, Node's gRPC and a real Envoy (delta and state of the world). Covers instance
-# changes, ring hashing, traffic splits, routes, HTTP protocols, limits and outages. Cleans up on exit. Requires python3 with venv, node, and package
+# changes, ring hashing, traffic splits, routes, HTTP protocols, mutual TLS, limits and outages. Cleans up on exit. Requires python3 with venv, node, and package
 # indexes for pip and npm.
 #
 # QUORATED=path     use this server instead of target/debug/quorated; `quorate` must be in the same directory
@@ -9,11 +9,12 @@
 # CALLS=number      calls per client while instances change
 # CHANGES=number    number of instances that are added under load
 # RANDOM_CHANGES=n  number of random changes of split, routes, policy and instances under load; SEED=number selects them
+# RING_CHANGES=n    number of joins and leaves in keys_test
 # OUTAGE=seconds    duration of the outage of all members
 # KEYS=number       number of keys in the ring hash test
 # SERVICES=number   number of random services in owners_test; SEED=number selects the first
 # TESTS=scripts     run only these scripts, such as outage_test
-# ONLY=prefixes     with TESTS=xds_test or envoy_test, run only the tests named test_PREFIX*; comma-separated
+# ONLY=prefixes     with one script in TESTS, run only the tests named test_PREFIX*; comma-separated
 # TIMEOUT=seconds   timeout of each test script (default 300)
 set -euo pipefail
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
@@ -37,6 +38,6 @@ export PYTHONPATH="$work/stubs:$here/.." PYTHONDONTWRITEBYTECODE=1 QUORATE_PORT=
 SDK_CALLER="$(dirname "$quorated")/examples/keys"
 if [ ! -x "$SDK_CALLER" ]; then (cd "$root" && cargo quick-build --locked -p quorate --example keys); fi
 export SDK_CALLER
-for test in ${TESTS:-xds_test killed_test ${ENVOY:+envoy_test outage_test owners_test access_test}}; do
+for test in ${TESTS:-xds_test killed_test ${ENVOY:+envoy_test outage_test owners_test access_test identity_test keys_test}}; do
   timeout "${TIMEOUT:-300}" "$python" "$here/$test.py"
 done

@@ -264,6 +264,9 @@ impl Shared {
         if let Some(candidate) = pick() {
             return Ok(candidate);
         }
+        if let Some(reason) = self.current.load().obstacle() {
+            return Err(Status::unauthenticated(reason));
+        }
         let _waiting = self.budget.wait(self.current.load().policy().circuit_breaker)?;
         let mut ready = self.ready.clone();
         let waiting = async {
@@ -287,6 +290,7 @@ impl Shared {
             Ok(Some(candidate)) => Ok(candidate),
             Ok(None) | Err(_) => {
                 self.changed.notify_one();
+                let cause = self.current.load().connect_failure().unwrap_or_default();
                 Err(match self.denial.load().as_deref() {
                     Some(denial) => {
                         Status::permission_denied(format!("cannot discover the service: {denial}"))
@@ -294,7 +298,7 @@ impl Shared {
                     None if hash.is_some() && self.current.load().enforces_ownership => {
                         Status::unavailable("the instance that owns the key is not available")
                     }
-                    None => Status::unavailable("no instance of the service is available"),
+                    None => Status::unavailable(format!("no instance of the service is available{cause}")),
                 })
             }
         }
@@ -385,7 +389,7 @@ fn is_timeout(error: &(dyn std::error::Error + 'static)) -> bool {
 }
 
 /// Formats an error with its chain of sources, which tonic's own message omits.
-fn chain(error: &dyn std::error::Error) -> String {
+pub(super) fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {

@@ -16,6 +16,8 @@
 //! restart.
 //!
 //! - The channel keeps one connection per instance, and reopens it when it fails.
+//! - It uses TLS if the service has an [identity](crate::registry::ServiceIdentity), or the instance a protocol such
+//!   as `grpcs`. That needs the files of `Builder::tls`; the channel never falls back to plaintext.
 //! - An instance is ejected after several consecutive failures, for longer each time. Afterwards it regains
 //!   its weight gradually (slow start).
 //! - [`selection`] determines which instances are eligible, by zone, cluster, priority and version.
@@ -31,12 +33,15 @@
 
 mod body;
 mod call;
+mod dialer;
 pub mod picker;
 mod resolver;
 pub mod selection;
 mod target;
 #[cfg(test)]
 mod tests;
+#[cfg(feature = "tls")]
+mod tls;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -51,6 +56,7 @@ use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::failover::Backoff;
 use crate::registry::{ServiceFollower, View};
+use dialer::DialOptions;
 pub use picker::{Choice, Picker};
 pub use resolver::{Pick, Resolver};
 pub use selection::{Candidate, Selection};
@@ -91,6 +97,8 @@ pub struct Builder {
     header: Option<http::HeaderName>,
     is_idempotent: bool,
     wait: Duration,
+    #[cfg(feature = "tls")]
+    tls: Option<crate::tls::TlsFiles>,
 }
 
 impl Builder {
@@ -104,6 +112,8 @@ impl Builder {
             header: None,
             is_idempotent: false,
             wait: WAIT_DEFAULT,
+            #[cfg(feature = "tls")]
+            tls: None,
         }
     }
 
@@ -151,18 +161,35 @@ impl Builder {
         self
     }
 
+    /// Sets the CAs that verify instances, and the certificate to present to them. The files are read for each new
+    /// connection, so renewing them needs no restart.
+    ///
+    /// An instance must prove the service's [identity](crate::registry::ServiceIdentity). If the service has none, an
+    /// instance that uses TLS must prove the [server name](crate::tls::TlsFiles::server_name), which defaults to
+    /// `SERVICE.NAMESPACE`. Without files, calls that need TLS fail with `UNAUTHENTICATED`.
+    #[cfg(feature = "tls")]
+    pub fn tls(mut self, files: crate::tls::TlsFiles) -> Builder {
+        self.tls = Some(files);
+        self
+    }
+
     /// Starts watching the service and connecting to its instances, and returns the channel.
     ///
     /// # Errors
-    /// Same as [`channel`].
+    /// Same as [`channel`]. Also fails with `BadArguments` if a TLS file is unusable.
     ///
     /// # Cancel safety
     /// This method is cancel safe: dropping the future releases everything that it acquired.
     pub async fn connect(self) -> Result<Balanced> {
-        self.start(Connections::Managed).await
+        let options = DialOptions {
+            #[cfg(feature = "tls")]
+            tls: self.tls.clone().map(tls::InstanceTls::new).transpose()?.map(Arc::new),
+        };
+        self.start(Connections::Managed(options)).await
     }
 
-    /// Starts watching the service, and leaves connecting, waiting and retrying to the application.
+    /// Starts watching the service, and leaves connecting, waiting and retrying to the application. It must also
+    /// verify the service's [identity](crate::registry::Service::identity).
     ///
     /// # Errors
     /// Same as [`channel`].

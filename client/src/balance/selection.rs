@@ -14,6 +14,7 @@ pub use quorate_core::registry::locality::Locale;
 use quorate_core::registry::{Balancing, Policy, selection};
 use quorate_core::ring::{Maglev, Placement};
 
+use super::dialer::ConnectFailure;
 use super::picker::{self, Choice, Picker};
 use super::target::Target;
 use crate::registry::{Entry, Route, Service, ShardMap};
@@ -76,6 +77,8 @@ pub struct Selection {
     /// instances that serve its requests. A rule is omitted if none of its instances is available.
     routes: Vec<(Route, Selection)>,
     holders: Option<Holders>,
+    /// All instances, including those without a connection. Empty in the selection of a route.
+    known: Vec<WeightedTarget>,
 }
 
 /// The holders of a sharded service's keys.
@@ -149,6 +152,7 @@ impl Selection {
                 enforces_ownership,
                 routes,
                 holders: None,
+                known: Vec::new(),
             }
         };
         let selected = service.select(&policy, locale, service.entries(), is_reachable);
@@ -157,7 +161,8 @@ impl Selection {
             (!pools.is_empty()).then(|| (route.clone(), among(pools, Vec::new())))
         });
         let routes = routes.collect();
-        among(selected.pools, routes)
+        let selection = among(selected.pools, routes);
+        Selection { known, ..selection }
     }
 
     /// Sends keys to `holders` if the service is sharded. Routes then do not apply.
@@ -166,6 +171,26 @@ impl Selection {
             Some(_) => Selection { holders, routes: Vec::new(), enforces_ownership: true, ..self },
             None => self,
         }
+    }
+
+    /// Returns why the channel can secure a connection to none of the instances, if that is so.
+    pub(super) fn obstacle(&self) -> Option<&'static str> {
+        let reason = |(_, target, _): &WeightedTarget| match target.connect_failure()? {
+            ConnectFailure::Unverifiable(reason) => Some(reason),
+            ConnectFailure::Attempt(_) => None,
+        };
+        self.known.iter().try_fold(None, |_, known| reason(known).map(Some))?
+    }
+
+    /// Describes the last failure to connect to some instance, as the end of a message.
+    pub(super) fn connect_failure(&self) -> Option<String> {
+        self.known.iter().find_map(|(entry, target, _)| {
+            let reason = match target.connect_failure()? {
+                ConnectFailure::Unverifiable(reason) => reason.to_owned(),
+                ConnectFailure::Attempt(reason) => reason,
+            };
+            Some(format!("; cannot connect to {}: {reason}", entry.instance.id))
+        })
     }
 
     pub(super) fn is_sharded(&self) -> bool {
@@ -199,7 +224,7 @@ impl Selection {
         if let Some((holders, hash)) = self.holders.as_ref().zip(hash) {
             return holders.of(hash).filter(|holder| holder.is_available() && holder.in_flight() < limit);
         }
-        let pool = self.pool()?;
+        let pool = self.pool(hash.filter(|_| self.policy.balancing.is_keyed()))?;
         let choice = Choice { pool, hash, limit };
         if let Some(owner) = hash.filter(|_| self.enforces_ownership).and_then(|hash| pool.walk(hash).next())
         {
@@ -215,12 +240,13 @@ impl Selection {
         picked.map(|index| &pool.candidates[index])
     }
 
-    fn pool(&self) -> Option<&Pool> {
+    /// Picks a release by weight. With a `hash`, picks the same one as Envoy, so that a key stays with its release.
+    fn pool(&self, hash: Option<u64>) -> Option<&Pool> {
         if let [(_, only)] = &self.pools[..] {
             return Some(only);
         }
         let total: u64 = self.pools.iter().map(|(weight, _)| u64::from(*weight)).sum();
-        let mut point = fastrand::u64(..total.max(1));
+        let mut point = hash.unwrap_or_else(|| fastrand::u64(..)) % total.max(1);
         self.pools.iter().find_map(|(weight, pool)| match point.checked_sub((*weight).into()) {
             None => Some(pool),
             Some(rest) => {

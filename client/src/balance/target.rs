@@ -17,22 +17,16 @@ use std::time::Duration;
 use quorate_core::registry::policy::Outlier;
 use tokio::sync::Notify;
 use tokio::time::Instant;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
+use super::dialer::{ConnectFailure, DialOptions, Dialer, Security};
 use super::selection::{Holders, Locale, Selection};
 use super::{OwnedTask, Picker};
 use crate::failover::Backoff;
-use crate::registry::{Entry, View};
+use crate::registry::{Entry, Service, View};
 
-/// The timeout for connecting to an instance.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The delays between attempts to connect to an instance.
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
-/// The idle time before TCP keepalive probes start, and the timeout of HTTP/2 pings.
-const KEEPALIVE: Duration = Duration::from_secs(10);
-/// The HTTP/2 ping interval. It is just over 5 minutes, because gRPC servers close a connection that pings
-/// more often than that.
-const PING: Duration = Duration::from_secs(310);
 /// How often an instance's weight is recomputed during slow start.
 const SLOW_START_TICK: Duration = Duration::from_millis(250);
 /// The maximum time for which outlier detection ejects an instance, as a multiple of the base ejection time.
@@ -54,6 +48,8 @@ pub(super) struct Target {
     /// The connection and its sequence number. The number keeps a late failure of an old connection from
     /// closing the current one.
     channel: Mutex<Option<(u64, Channel)>>,
+    /// Why the last attempt to connect failed, unless a later one succeeded.
+    connect_failure: Mutex<Option<ConnectFailure>>,
     broken: Notify,
     is_connected: AtomicBool,
     is_ejected: AtomicBool,
@@ -236,12 +232,22 @@ impl Target {
         (back.as_secs_f64() / slow_start.as_secs_f64()).max(0.1)
     }
 
+    pub(super) fn connect_failure(&self) -> Option<ConnectFailure> {
+        self.connect_failure.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn set_connect_failure(&self, failure: Option<ConnectFailure>) {
+        *self.connect_failure.lock().unwrap_or_else(PoisonError::into_inner) = failure;
+    }
+
     /// Connects to the instance, and reconnects whenever the connection is marked as broken.
-    async fn run(self: Arc<Target>, endpoint: Endpoint) {
+    async fn run(self: Arc<Target>, dialer: Dialer) {
         let mut backoff = RECONNECT;
         let mut number = 0;
         loop {
-            match endpoint.connect().await {
+            let connected = dialer.connect().await;
+            self.set_connect_failure(connected.as_ref().err().cloned());
+            match connected {
                 Ok(channel) => {
                     backoff.reset();
                     number += 1;
@@ -253,8 +259,8 @@ impl Target {
                     self.changed.notify_one();
                     self.broken.notified().await;
                 }
-                Err(error) => {
-                    tracing::debug!(%error, uri = %endpoint.uri(), "failed to connect to an instance");
+                Err(failure) => {
+                    tracing::debug!(?failure, address = %dialer.uri(), "failed to connect to an instance")
                 }
             }
             backoff.wait().await;
@@ -268,10 +274,10 @@ fn decay_factor(since: Duration) -> f64 {
 }
 
 /// Who connects to the instances.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(super) enum Connections {
     /// The channel does.
-    Managed,
+    Managed(DialOptions),
     /// The application does, so every instance counts as connected.
     External,
 }
@@ -290,6 +296,7 @@ pub(super) struct Targets {
 #[derive(Debug)]
 struct TargetEntry {
     endpoint: String,
+    security: Security,
     target: Arc<Target>,
     _task: Option<OwnedTask>,
 }
@@ -327,13 +334,16 @@ impl Targets {
         // The candidates are sorted by id, so binary search works.
         let find = |id: &String| candidates.binary_search_by(|entry| entry.instance.id.cmp(id)).ok();
         self.by_id.retain(|id, held| {
-            find(id).is_some_and(|found| candidates[found].instance.endpoint(&policy.port) == held.endpoint)
+            find(id).map(|found| &candidates[found].instance).is_some_and(|instance| {
+                instance.endpoint(&policy.port) == held.endpoint
+                    && Security::of(service, instance) == held.security
+            })
         });
         let now = Instant::now();
         let enforces_ownership = shards.is_some() || service.enforces_ownership() && picker.is_none();
         let mut known = Vec::with_capacity(candidates.len());
         for entry in candidates {
-            let Some(target) = self.target_for(&entry, &policy.port) else { continue };
+            let target = self.target_for(service, &entry, &policy.port);
             *target.outlier.lock().unwrap_or_else(PoisonError::into_inner) = policy.outlier;
             target.is_sole_owner.store(enforces_ownership, Ordering::Relaxed);
             let part = target.refresh(now, self.slow_start);
@@ -359,35 +369,27 @@ impl Targets {
         self.by_id.values().filter_map(of_target).min()
     }
 
-    fn target_for(&mut self, entry: &Entry, port: &str) -> Option<Arc<Target>> {
+    fn target_for(&mut self, service: &Service, entry: &Entry, port: &str) -> Arc<Target> {
         let instance = &entry.instance;
         if let Some(held) = self.by_id.get(&instance.id) {
-            return Some(held.target.clone());
+            return held.target.clone();
         }
-        let address = instance.endpoint(port);
-        let endpoint = match Endpoint::from_shared(format!("http://{address}")) {
-            Ok(endpoint) => endpoint,
-            Err(error) => {
-                tracing::warn!(instance = instance.id, %error, "skipping an instance with an invalid address");
-                return None;
-            }
+        let (address, security) = (instance.endpoint(port), Security::of(service, instance));
+        let dialer = match &self.connections {
+            Connections::Managed(options) => Some(Dialer::new(options, service, &address, &security)),
+            Connections::External => None,
         };
-        let endpoint = endpoint
-            .connect_timeout(CONNECT_TIMEOUT)
-            .tcp_nodelay(true)
-            .tcp_keepalive(Some(KEEPALIVE))
-            .tcp_keepalive_interval(Some(KEEPALIVE / 4))
-            .tcp_keepalive_retries(Some(4))
-            // While calls are in flight, pings detect a dead connection sooner than TCP retransmission does.
-            .http2_keep_alive_interval(PING)
-            .keep_alive_timeout(KEEPALIVE)
-            .keep_alive_while_idle(false);
+        let failure = dialer.as_ref().and_then(|dialer| dialer.as_ref().err().cloned());
+        if let Some(failure) = &failure {
+            tracing::warn!(instance = instance.id, ?failure, "cannot connect to an instance");
+        }
         let target = Arc::new(Target {
             changed: self.changed.clone(),
             freed: self.freed.clone(),
             channel: Mutex::default(),
             broken: Notify::new(),
-            is_connected: AtomicBool::new(self.connections == Connections::External),
+            connect_failure: Mutex::new(failure),
+            is_connected: AtomicBool::new(dialer.is_none()),
             is_sole_owner: AtomicBool::new(false),
             is_ejected: AtomicBool::new(false),
             in_flight: AtomicU64::new(0),
@@ -397,11 +399,11 @@ impl Targets {
             outlier: Mutex::new(quorate_core::registry::Policy::default().outlier),
             times: Mutex::default(),
         });
-        let task = (self.connections == Connections::Managed)
-            .then(|| OwnedTask(tokio::spawn(target.clone().run(endpoint))));
-        let held = TargetEntry { endpoint: address, target: target.clone(), _task: task };
+        let task =
+            dialer.and_then(Result::ok).map(|dialer| OwnedTask(tokio::spawn(target.clone().run(dialer))));
+        let held = TargetEntry { endpoint: address, security, target: target.clone(), _task: task };
         self.by_id.insert(instance.id.clone(), held);
-        Some(target)
+        target
     }
 }
 
@@ -419,6 +421,7 @@ impl Target {
             freed: Arc::default(),
             channel: Mutex::default(),
             broken: Notify::new(),
+            connect_failure: Mutex::default(),
             is_connected: AtomicBool::new(true),
             is_sole_owner: AtomicBool::new(false),
             is_ejected: AtomicBool::new(false),
@@ -434,6 +437,8 @@ impl Target {
 
 #[cfg(test)]
 mod tests {
+    use tonic::transport::Endpoint;
+
     use super::*;
 
     fn outlier() -> Outlier {

@@ -350,6 +350,7 @@ impl Updater {
         self.read_children(&service).await?;
         self.read(&self.name.routes_path()).await?;
         self.read(&self.name.keys_path()).await?;
+        self.read(&self.name.identity_path()).await?;
         let local = self.read_children(&self.name.instances_path()).await?;
         let imported = self.read_children(&format!("{service}/imports")).await?;
         match local.max(imported) {

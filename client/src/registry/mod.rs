@@ -42,8 +42,8 @@ pub use quorate_core::registry::routes::{HeaderMatch, Route};
 pub use quorate_core::registry::shards::{Holder, Shard, ShardMap, shard_key, shard_of};
 pub use quorate_core::registry::{
     Alias, Balancing, Check, CheckKind, CheckState, Delta, Entry, Filter, Health, HealthCheck, HttpProbe,
-    Instance, KeyOptions, Locality, Mode, PointsPerWeight, Policy, PolicyEntry, Probe, ProbeTls, Service,
-    ServiceName, ServiceRing, Status,
+    Instance, KeyOptions, Locality, Mode, PeerName, PointsPerWeight, Policy, PolicyEntry, Probe, ProbeTls,
+    Service, ServiceIdentity, ServiceName, ServiceRing, Status,
 };
 use quorate_core::tree::znode::CreateMode;
 
@@ -182,8 +182,8 @@ impl Registry {
         }
     }
 
-    /// Replaces the service's whole policy atomically, except for its [routes](Registry::set_routes) and
-    /// [key options](Registry::set_key_options).
+    /// Replaces the service's whole policy atomically, except for its [routes](Registry::set_routes),
+    /// [key options](Registry::set_key_options) and [identity](Registry::set_identity).
     ///
     /// # Errors
     /// Fails with `BadArguments` or `TooLarge` if a field is invalid, and with `NoAuth` if the client may not

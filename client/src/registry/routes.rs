@@ -1,10 +1,10 @@
-//! Sets the routes and the key options of a service's policy.
+//! Sets the routes, the key options and the identity of a service's policy.
 
 use quorate_core::error::ErrorKind;
 use quorate_core::operations::command::Operation;
-use quorate_core::registry::routes;
+use quorate_core::registry::{identity, routes};
 
-use super::{ATTEMPTS_MAX, KeyOptions, Policy, Registry, Route, ServiceName};
+use super::{ATTEMPTS_MAX, KeyOptions, Policy, Registry, Route, ServiceIdentity, ServiceName};
 use crate::error::{Error, Result};
 
 impl Registry {
@@ -48,6 +48,19 @@ impl Registry {
         let service = self.name(service)?;
         keys.validate().map_err(|error| self.rejected(error))?;
         self.set_policy_children(&service, &[(service.keys_path(), keys.encode())]).await
+    }
+
+    /// Sets or removes the names that the service's instances must prove, and keeps the policy's other settings.
+    /// SDKs up to 0.4.0 ignore the identity, and keep connecting in plaintext.
+    ///
+    /// # Errors
+    /// Same as [`Registry::set_routes`]. An identity fails with `BadArguments` below cluster version 5.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the write may or may not be applied.
+    pub async fn set_identity(&self, service: &str, identity: Option<&ServiceIdentity>) -> Result<()> {
+        let service = self.name(service)?;
+        self.set_policy_children(&service, &[identity::child(&service, identity)]).await
     }
 
     async fn set_policy_children(

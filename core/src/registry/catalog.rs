@@ -18,7 +18,7 @@ use super::import::{Parts, parse_node_name};
 use super::layout::{RegistryPath, classify};
 use super::routes::{self, Route};
 use super::service::{Entry, PolicyEntry, Service};
-use super::{Import, Instance, KeyOptions, Policy, ServiceName};
+use super::{Import, Instance, KeyOptions, Policy, ServiceIdentity, ServiceName};
 use crate::error::{Error, ErrorKind};
 use crate::id::{Timestamp, Zxid};
 use crate::tree::znode::Stat;
@@ -75,6 +75,7 @@ struct Pending {
     policy: Option<Option<Arc<PolicyEntry>>>,
     routes: Option<Arc<[Route]>>,
     keys: Option<KeyOptions>,
+    identity: Option<Option<Arc<ServiceIdentity>>>,
     exists: Option<bool>,
     /// Changes to the znodes that store instances imported from other clusters, by znode name. Each value
     /// holds the new contents, and a flag that is true if the source cluster is marked as unreachable. The
@@ -159,6 +160,10 @@ impl Catalog {
             RegistryPath::Keys(name) => {
                 self.pending(name, stat.mzxid).keys = Some(KeyOptions::decode(data.unwrap_or_default()));
             }
+            RegistryPath::Identity(name) => {
+                let identity = ServiceIdentity::decode(data.unwrap_or_default());
+                self.pending(name, stat.mzxid).identity = Some(Some(Arc::new(identity)));
+            }
             RegistryPath::Unrecognized(name) => {
                 self.pending(name, stat.czxid);
             }
@@ -178,6 +183,7 @@ impl Catalog {
         | RegistryPath::Policy(name)
         | RegistryPath::Routes(name)
         | RegistryPath::Keys(name)
+        | RegistryPath::Identity(name)
         | RegistryPath::Import(name, _) = classify(path)
         {
             self.pending(name, zxid);
@@ -197,6 +203,7 @@ impl Catalog {
             RegistryPath::Policy(name) => self.pending(name, zxid).policy = Some(None),
             RegistryPath::Routes(name) => self.pending(name, zxid).routes = Some(Arc::default()),
             RegistryPath::Keys(name) => self.pending(name, zxid).keys = Some(KeyOptions::default()),
+            RegistryPath::Identity(name) => self.pending(name, zxid).identity = Some(None),
             RegistryPath::Import(name, link) => {
                 let pending = self.pending(name, zxid);
                 pending.unreadable.insert(format!(".{link}"), None);
@@ -304,7 +311,8 @@ impl Catalog {
             && pending.stale.is_empty()
             && pending.exports.is_empty()
             && pending.routes.is_none()
-            && pending.keys.is_none();
+            && pending.keys.is_none()
+            && pending.identity.is_none();
         let version = old.version().max(pending.last);
         // A write to the data of the service's own node does not change the service, so it must not push an
         // earlier version out of the history.
@@ -336,6 +344,7 @@ impl Catalog {
         let mut service = Service::new(name.clone(), version, entries, policy, unreadable, base);
         service.routes = routes;
         service.keys = pending.keys.unwrap_or(old.keys);
+        service.identity = pending.identity.unwrap_or_else(|| old.identity.clone());
         let service = Arc::new(service);
         tracked.current = service.clone();
         if old.version() > Zxid(0) {

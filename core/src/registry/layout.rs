@@ -81,6 +81,11 @@ impl ServiceName {
         format!("{}/policy/keys", self.path())
     }
 
+    /// Returns the path of the node that stores the service's [identity](super::identity).
+    pub fn identity_path(&self) -> String {
+        format!("{}/policy/identity", self.path())
+    }
+
     /// Returns the path of the node that stores the number of [shards](super::shards).
     pub fn shards_path(&self) -> String {
         format!("{}/shards", self.path())
@@ -164,6 +169,8 @@ pub enum RegistryPath<'a> {
     Routes(ServiceName),
     /// The node that stores a policy's options for keys.
     Keys(ServiceName),
+    /// The node that stores a service's identity.
+    Identity(ServiceName),
     /// A service's `imports` or `exports` node. The children of `imports` store instances copied from other
     /// clusters. The children of `exports` name the clusters that may copy this service.
     Links(ServiceName),
@@ -198,6 +205,7 @@ pub fn classify(path: &str) -> RegistryPath<'_> {
         ["policy"] => RegistryPath::Policy(name),
         ["policy", "routes"] => RegistryPath::Routes(name),
         ["policy", "keys"] => RegistryPath::Keys(name),
+        ["policy", "identity"] => RegistryPath::Identity(name),
         ["imports" | "exports"] => RegistryPath::Links(name),
         ["instances", id] if is_label(id) => RegistryPath::Instance(name, id),
         ["imports", node] if parse_node_name(node).is_some() => RegistryPath::Import(name, node),

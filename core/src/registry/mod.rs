@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   /quorate/registry/<namespace>/<service>/instances/<id>    one encoded instance
-//!                                          /policy            the traffic policy; its children are `routes` and `keys`
+//!                                          /policy            the traffic policy; its children are `routes`, `keys` and `identity`
 //!                                          /imports           instances copied from linked clusters
 //!                                          /exports           the clusters that may copy this service
 //!                                          /shards            the number of shards, and their locks
@@ -20,6 +20,7 @@
 //! - [`registration`] builds the write that registers an instance.
 //! - [`service`] is an immutable view of one version of a service, with its hash ring.
 //! - [`keys`] holds the policy's options for keys, and [`ownership`] finds where clients disagree on them.
+//! - [`identity`] holds the names that a service's instances must prove.
 //! - [`shards`] maps keys to shards, and shards to the instances that hold them.
 //! - `address` checks that clients can dial an instance.
 //! - `entries` stores a service's instances so that its versions share memory.
@@ -39,6 +40,7 @@ mod entries;
 pub mod extensions;
 pub mod filter;
 pub mod health_check;
+pub mod identity;
 pub mod import;
 pub mod instance;
 pub mod keys;
@@ -61,6 +63,7 @@ pub use catalog::Catalog;
 pub use extensions::Alias;
 pub use filter::Filter;
 pub use health_check::{CheckState, HealthCheck};
+pub use identity::{PeerName, ServiceIdentity};
 pub use import::{Import, Imported};
 pub use instance::{Check, CheckKind, Health, Instance, Locality, Mode, Status};
 pub use keys::{KeyOptions, PointsPerWeight, sets_fixed_points};

@@ -12,6 +12,10 @@ use crate::ring::size::{automatic_points_per_weight, total_weight};
 pub const GRPC_FAILOVER: &str = "gRPC's xDS clients send a key to the next instance while they cannot connect to its owner, which no \
      policy turns off; give the instances a health check, and let them reject keys that they do not own";
 
+/// What gRPC does with a split under a keyed policy.
+pub const GRPC_SPLIT: &str = "gRPC's xDS clients draw the release for each call, so a key alternates between releases; \
+     to keep it on one, select the release with a header and --route";
+
 /// A reason why a request may not reach the owner of its key, or why keys move needlessly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]

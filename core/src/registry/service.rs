@@ -9,7 +9,7 @@ use super::entries::Entries;
 use super::locality::rank_of_cluster;
 use super::ownership::Warning;
 use super::routes::Route;
-use super::{Filter, Instance, KeyOptions, ParsedEntry, Policy, ServiceName, Status};
+use super::{Filter, Instance, KeyOptions, ParsedEntry, Policy, ServiceIdentity, ServiceName, Status};
 use crate::id::{SessionId, Zxid};
 use crate::ring::{Member, Placement, Ring};
 
@@ -68,6 +68,7 @@ pub struct Service {
     policy: Option<Arc<PolicyEntry>>,
     pub(super) routes: Arc<[Route]>,
     pub(super) keys: KeyOptions,
+    pub(super) identity: Option<Arc<ServiceIdentity>>,
     pub(super) warnings: OnceLock<Vec<Warning>>,
     /// The number of this service's znodes that should hold local or imported instances, but cannot be
     /// decoded.
@@ -130,6 +131,7 @@ impl Service {
             policy,
             routes,
             keys,
+            identity: None,
             warnings,
             unreadable,
             ring,
@@ -204,6 +206,13 @@ impl Service {
     /// Returns the policy's options for keys.
     pub fn key_options(&self) -> KeyOptions {
         if self.policy.is_some() { self.keys } else { KeyOptions::default() }
+    }
+
+    /// Returns the names that the instances must prove, those of linked clusters included. An application that makes
+    /// its own connections must verify them.
+    pub fn identity(&self) -> Option<&ServiceIdentity> {
+        // Unlike the routes, the identity also applies if the policy's own record is damaged.
+        self.identity.as_deref()
     }
 
     /// Returns whether clients must send each key to its owner, even if that instance fails.

@@ -9,7 +9,7 @@ use quorate_core::registry::instance::{Check, CheckKind, Health, Instance, Local
 use quorate_core::registry::policy::{
     Balancing, CircuitBreaker, Outlier, Policy, RateLimit, RetryBudget, Split,
 };
-use quorate_core::registry::{Alias, Entry, Filter, HealthCheck, ParsedEntry, Service};
+use quorate_core::registry::{Alias, Entry, Filter, HealthCheck, ParsedEntry, Service, ServiceIdentity};
 use quorate_core::ring::size::RING_POINTS_DEFAULT;
 
 use super::{WireError, required};
@@ -307,6 +307,12 @@ impl From<&Service> for v1::ServiceSummary {
     }
 }
 
+impl From<&ServiceIdentity> for v1::ServiceIdentity {
+    fn from(identity: &ServiceIdentity) -> v1::ServiceIdentity {
+        v1::ServiceIdentity { names: identity.names().iter().map(|name| name.as_str().into()).collect() }
+    }
+}
+
 impl From<Policy> for v1::Policy {
     fn from(policy: Policy) -> v1::Policy {
         let split = policy.split.into_iter();
@@ -341,6 +347,7 @@ impl From<Policy> for v1::Policy {
             panic_permille: Some(policy.panic_permille),
             routes: None,
             keys: None,
+            identity: None,
         }
     }
 }

@@ -47,6 +47,16 @@ impl Availability {
         Ok(())
     }
 
+    /// Fails unless all members know service identities. An older one would let its xDS clients connect unverified.
+    pub(super) async fn require_service_identity(&self) -> Result<(), Error> {
+        self.wait_first_upgrade().await?;
+        if !self.view.cluster_version().supports_service_identity() {
+            let detail = "a service's identity requires cluster version 5; run: quorate cluster upgrade";
+            return Err(Error::bad_arguments(detail));
+        }
+        Ok(())
+    }
+
     /// Waits until a new cluster has set its cluster version.
     ///
     /// # Errors

@@ -23,7 +23,7 @@ use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_core::operations::command::{Command, Operation, Origin, RequestId};
 use quorate_core::operations::description::Feature;
 use quorate_core::operations::step::{Rights, Step};
-use quorate_core::registry::{sets_fixed_points, shards};
+use quorate_core::registry::{identity, sets_fixed_points, shards};
 use quorate_runtime::traces::TARGET;
 use quorate_state::load::Usage;
 use quorate_state::local_state::{AttachParams, CallResult};
@@ -91,6 +91,9 @@ impl Writes {
         }
         if sets_fixed_points(operation) {
             Box::pin(self.availability.require_fixed_points()).await?;
+        }
+        if identity::is_set_by(operation) {
+            Box::pin(self.availability.require_service_identity()).await?;
         }
         if shards::needs_check(operation) {
             self.local.with_state(|state| shards::check_write(state, operation, identities))?;

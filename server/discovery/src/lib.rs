@@ -17,7 +17,7 @@ pub mod directory;
 mod lease_locks;
 pub mod links;
 mod maintenance;
-mod policies;
+pub mod policies;
 pub mod registrar;
 pub mod reports;
 pub mod restore_grace;

@@ -1,4 +1,4 @@
-//! Writes and removes a service's policy together with its routes and key options.
+//! Writes and removes a service's policy together with its routes, key options and identity.
 
 use std::time::Duration;
 
@@ -8,7 +8,9 @@ use quorate_core::id::Zxid;
 use quorate_core::operations::command::{MultiOperation, Operation};
 use quorate_core::operations::request::Consistency;
 use quorate_core::registry::routes::{self, Route};
-use quorate_core::registry::{KeyOptions, PointsPerWeight, Policy, Service, ServiceName};
+use quorate_core::registry::{
+    KeyOptions, PointsPerWeight, Policy, Service, ServiceIdentity, ServiceName, identity,
+};
 use quorate_core::ring::size::automatic_points_per_weight;
 
 use crate::Discovery;
@@ -16,28 +18,39 @@ use crate::registrar::{ATTEMPTS_MAX, policy_error};
 
 /// How often the leader looks for services whose points per weight it can fix.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The number of znodes of a policy: its own, its routes and its key options.
-const POLICY_NODES: u32 = 3;
+/// The number of znodes of a policy: its own, its routes, its key options and its identity.
+const POLICY_NODES: u32 = 4;
+
+/// The parts of a policy that have znodes of their own. A part that is `None` stays as it is.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PolicyParts {
+    /// The routes. An empty list removes them.
+    pub routes: Option<Vec<Route>>,
+    /// The options for keys.
+    pub keys: Option<KeyOptions>,
+    /// The identity. `Some(None)` removes it.
+    pub identity: Option<Option<ServiceIdentity>>,
+}
 
 impl Discovery {
-    /// Replaces a service's policy atomically, with its routes and key options if they are given. `version` is
+    /// Replaces a service's policy atomically, with those of its `parts` that are given. `version` is
     /// the expected version of the policy.
     ///
     /// # Errors
     /// - `BadArguments` or `TooLarge` if a field is invalid.
     /// - `BadArguments` if `routes` is not empty and the cluster version is below 3, or if `keys` fixes the points
-    ///   per weight and it is below 4.
+    ///   per weight and it is below 4, or if there is an identity and it is below 5.
     /// - `BadVersion` if `version` is given and does not match.
     /// - `NoAuth` if the caller lacks permission.
     pub async fn set_whole_policy(
         &self,
         service: &ServiceName,
         policy: &Policy,
-        routes: Option<&[Route]>,
-        keys: Option<KeyOptions>,
+        parts: PolicyParts,
         version: Option<i32>,
         identities: &[Identity],
     ) -> Result<Zxid, Error> {
+        let (routes, keys) = (parts.routes.as_deref(), parts.keys);
         policy.validate()?;
         routes::validate(routes.unwrap_or_default())?;
         if routes.is_some_and(|routes| !routes.is_empty()) {
@@ -48,6 +61,7 @@ impl Discovery {
             }
         }
         let mut children = Vec::from_iter(routes.map(|routes| routes::child(service, routes)));
+        children.extend(parts.identity.map(|new| identity::child(service, new.as_ref())));
         if let Some(mut keys) = keys {
             keys.validate()?;
             self.wait_directory(Consistency::Linearizable).await?;
@@ -88,8 +102,9 @@ impl Discovery {
                 let keys = with_fixed_points(service.key_options(), &service);
                 let Some(entry) = service.policy_entry().filter(|_| keys.is_some()) else { continue };
                 let (name, identities) = (service.name(), [Identity::superuser()]);
+                let parts = PolicyParts { keys, ..PolicyParts::default() };
                 let write =
-                    self.set_whole_policy(name, &entry.policy, None, keys, Some(entry.version), &identities);
+                    self.set_whole_policy(name, &entry.policy, parts, Some(entry.version), &identities);
                 if let Err(error) = write.await {
                     tracing::debug!(service = %name, %error, "failed to fix the points per weight; retrying");
                     checked = None;
@@ -102,7 +117,7 @@ impl Discovery {
         self.coordinator.view().cluster_version().supports_fixed_points()
     }
 
-    /// Removes a policy that has routes or key options.
+    /// Removes a policy that has routes, key options or an identity.
     pub(crate) async fn remove_whole_policy(
         &self,
         service: &ServiceName,

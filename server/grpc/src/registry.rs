@@ -8,9 +8,10 @@ use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, Zxid};
 use quorate_core::operations::request::Consistency;
 use quorate_core::registry::extensions::{is_reserved_key, reserved_key_error};
-use quorate_core::registry::{Filter, Instance, KeyOptions, Service, ServiceName};
+use quorate_core::registry::{Filter, Instance, KeyOptions, Service, ServiceIdentity, ServiceName};
 use quorate_discovery::Discovery;
 use quorate_discovery::checks::CheckResult;
+use quorate_discovery::policies::PolicyParts;
 use quorate_discovery::registrar::{Lifetime, Registered};
 use quorate_discovery::reports::Report;
 use quorate_proto::convert::consistency_or_default;
@@ -323,15 +324,20 @@ impl v1::registry_server::Registry for RegistryService {
     ) -> Result<Response<v1::SetPolicyResponse>, Status> {
         let (message, identities) = self.context.open(request, |message| &message.credentials)?;
         let name = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
-        let routes = message.policy.as_ref().and_then(|policy| policy.routes.clone()).map(Vec::from);
-        let keys = message.policy.as_ref().and_then(|policy| policy.keys).map(KeyOptions::from);
+        let identity = message.policy.as_ref().and_then(|policy| policy.identity.clone());
+        let parts = PolicyParts {
+            routes: message.policy.as_ref().and_then(|policy| policy.routes.clone()).map(Vec::from),
+            keys: message.policy.as_ref().and_then(|policy| policy.keys).map(KeyOptions::from),
+            identity: identity
+                .map(|wire| (!wire.names.is_empty()).then(|| ServiceIdentity::new(wire.names)).transpose())
+                .transpose()
+                .map_err(to_status)?,
+        };
         let policy = message.policy.map(TryInto::try_into).transpose().map_err(to_status)?;
         let discovery = &self.context.discovery;
-        let zxid = match policy.as_ref().filter(|_| routes.is_some() || keys.is_some()) {
+        let zxid = match policy.as_ref().filter(|_| parts != PolicyParts::default()) {
             Some(policy) => {
-                discovery
-                    .set_whole_policy(&name, policy, routes.as_deref(), keys, message.version, &identities)
-                    .await
+                discovery.set_whole_policy(&name, policy, parts, message.version, &identities).await
             }
             None => discovery.set_policy(&name, policy.as_ref(), message.version, &identities).await,
         };
@@ -359,7 +365,12 @@ pub(super) fn policy(
     let entry = discovery.visible_policy(service, identities)?;
     let routes = (!service.routes().is_empty()).then(|| service.routes().into());
     let keys = Some(service.key_options()).filter(|keys| *keys != KeyOptions::default()).map(Into::into);
-    Some(v1::Policy { routes, keys, ..entry.policy.clone().into() })
+    Some(v1::Policy {
+        routes,
+        keys,
+        identity: service.identity().map(Into::into),
+        ..entry.policy.clone().into()
+    })
 }
 
 pub(super) fn warnings(

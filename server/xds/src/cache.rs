@@ -2,7 +2,7 @@
 //! copy.
 //!
 //! Clients share a service's resources if they have the same [properties](ClientInfo) (client type, zone and
-//! CA file). A client that is not allowed to read all of the service's instances and its policy gets its own
+//! TLS files). A client that is not allowed to read all of the service's instances and its policy gets its own
 //! copy. Permissions are checked again whenever the service changes. The shared [`Cache`] holds only weak
 //! references, so resources are freed when no stream uses them.
 
@@ -20,16 +20,22 @@ use quorate_discovery::Discovery;
 use quorate_proto::xds;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::resources::{ClientInfo, ServiceView};
+use super::names::ClusterName;
+use super::resources::{ClientInfo, Refusal, ServiceView};
 use super::routes::Routing;
-use super::{clusters, endpoints, routes};
+use super::security::ClientTls;
+use super::{clusters, endpoints, routes, security};
 
 /// The node metadata key with which an Envoy selects the namespaces whose services it receives. The value is
 /// a comma-separated list.
 const NAMESPACES: &str = "namespaces";
-/// The node metadata key for [`ClientInfo::instance_ca`].
+/// The node metadata key for [`ClientTls::ca`].
 const INSTANCE_CA: &str = "instance_ca";
-/// Maximum length, in characters, of the zone name and of the CA file path that a client reports. Longer
+/// The node metadata keys for [`ClientTls::certificate`].
+const CLIENT_CERTIFICATE: (&str, &str) = ("client_cert", "client_key");
+/// The node metadata key that sets [`ClientTls::checks_host`] if its value is `true`.
+const CHECK_NAME: &str = "check_instance_name";
+/// Maximum length, in characters, of the zone name and of each file path that a client reports. Longer
 /// values are truncated. The limit bounds memory use, because the member copies these strings for each
 /// service that the client uses.
 const PROPERTY_CHARS_MAX: usize = 1024;
@@ -68,6 +74,7 @@ pub struct ServiceResources {
 #[derive(Debug, Default)]
 struct ClusterResources {
     cluster: OnceLock<Arc<Resource>>,
+    assignment_name: OnceLock<String>,
     assignment: OnceLock<Arc<Resource>>,
 }
 
@@ -85,6 +92,16 @@ impl ServiceResources {
     /// Returns whether the client may not read the service.
     pub fn is_denied(&self) -> bool {
         self.view.is_denied
+    }
+
+    /// Returns [`ServiceView::refusal`].
+    pub fn refusal(&self) -> Option<Refusal> {
+        self.view.refusal()
+    }
+
+    /// Returns [`security::secret_names`].
+    pub fn secret_names(&self) -> Vec<&'static str> {
+        security::secret_names(&self.view)
     }
 
     /// Returns [`ServiceView::warnings`].
@@ -105,15 +122,32 @@ impl ServiceResources {
         self.clusters.get(name).map_or_else(build, |cached| cached.cluster.get_or_init(build).clone())
     }
 
-    /// Returns the encoded EDS resource (endpoint assignment) for the xDS cluster `name`. `release` is the
-    /// application version that the cluster is restricted to, if any.
-    pub fn assignment(&self, name: &str, release: Option<&str>) -> Arc<Resource> {
-        let build = || {
-            let value = endpoints::assignment(&self.view, name, release).encode_to_vec();
-            Arc::new(Resource { left_out: endpoints::left_out(&self.view, release), ..value.into() })
-        };
-        self.clusters.get(name).map_or_else(build, |cached| cached.assignment.get_or_init(build).clone())
+    /// Returns the name under which the xDS cluster `cluster` currently requests its endpoints.
+    pub fn assignment_name(&self, cluster: &str) -> String {
+        let build = || clusters::assignment_name(&self.view, cluster, release_of(cluster).as_deref());
+        self.clusters
+            .get(cluster)
+            .map_or_else(build, |cached| cached.assignment_name.get_or_init(build).clone())
     }
+
+    /// Returns the encoded EDS resource (endpoint assignment) `name`, with the current endpoints of the xDS cluster
+    /// `cluster`. The result is cached only under the [current name](Self::assignment_name).
+    pub fn assignment(&self, name: &str, cluster: &str) -> Arc<Resource> {
+        let build = || {
+            let release = release_of(cluster);
+            let value = endpoints::assignment(&self.view, name, release.as_deref()).encode_to_vec();
+            Arc::new(Resource {
+                left_out: endpoints::left_out(&self.view, release.as_deref()),
+                ..value.into()
+            })
+        };
+        let cached = self.clusters.get(cluster).filter(|_| self.assignment_name(cluster) == name);
+        cached.map_or_else(build, |cached| cached.assignment.get_or_init(build).clone())
+    }
+}
+
+fn release_of(cluster: &str) -> Option<String> {
+    ClusterName::parse(cluster)?.release
 }
 
 /// The resources that streams share. Cheap to clone.
@@ -180,7 +214,7 @@ impl ClientCache {
         ClientCache { shared, discovery, identities, client, namespaces, snapshots, named }
     }
 
-    /// Records the client's type, zone, CA file and namespaces from the xDS `Node` message that it sent, and
+    /// Records the client's type, zone, TLS files and namespaces from the xDS `Node` message that it sent, and
     /// clears the cache.
     pub fn set_node(&mut self, node: &xds::Node) {
         let metadata = |key: &str| match node.metadata.as_ref()?.fields.get(key)?.kind.as_ref()? {
@@ -192,11 +226,22 @@ impl ClientCache {
         self.client = ClientInfo {
             is_envoy: node.user_agent_name == "envoy",
             locale: Locale { zone, cluster: String::new() },
-            instance_ca: metadata(INSTANCE_CA).map(bounded),
+            tls: ClientTls {
+                ca: metadata(INSTANCE_CA).map(bounded),
+                certificate: metadata(CLIENT_CERTIFICATE.0)
+                    .map(bounded)
+                    .zip(metadata(CLIENT_CERTIFICATE.1).map(bounded)),
+                checks_host: metadata(CHECK_NAME) == Some("true"),
+            },
         };
         let namespaces = metadata(NAMESPACES).unwrap_or("default").split(',');
         self.namespaces = namespaces.map(|name| name.trim().to_owned()).collect();
         self.snapshots.clear();
+    }
+
+    /// Returns the client's properties.
+    pub fn client(&self) -> &ClientInfo {
+        &self.client
     }
 
     /// Returns whether `service` is in one of the namespaces that this client has selected. Its wildcard
@@ -313,7 +358,7 @@ mod tests {
         let (old, new) = (version(1), version(2));
         let first = resources(&old, true);
         let is_shared = |other: Arc<ServiceResources>| {
-            Arc::ptr_eq(&first.assignment("orders", None), &other.assignment("orders", None))
+            Arc::ptr_eq(&first.assignment("orders", "orders"), &other.assignment("orders", "orders"))
         };
         assert!(is_shared(resources(&old, true)));
         assert!(!is_shared(resources(&old, false)));

@@ -10,8 +10,10 @@ use quorate_core::registry::Balancing;
 use quorate_proto::xds;
 
 use super::endpoints::{ring, tiers};
-use super::protocols::{HTTP_OPTIONS, HttpVersion, tls_socket};
+use super::names::AssignmentName;
+use super::protocols::{HTTP_OPTIONS, HttpVersion};
 use super::resources::{ServiceView, ads_source, duration};
+use super::security;
 
 /// The highest circuit breaker limit on a client's in-flight requests to a service. This value is also the
 /// default if the service's policy sets no limit, because the clients' own default is only 1,024.
@@ -28,7 +30,7 @@ pub fn cluster(view: &ServiceView, name: &str, release: Option<&str>) -> xds::Cl
         r#type: xds::DiscoveryType::Eds.into(),
         eds_cluster_config: Some(xds::EdsClusterConfig {
             eds_config: ads_source(),
-            service_name: name.into(),
+            service_name: assignment_name(view, name, release),
         }),
         connect_timeout: Some(duration(5_000)),
         outlier_detection: outlier_detection(view),
@@ -43,7 +45,17 @@ pub fn cluster(view: &ServiceView, name: &str, release: Option<&str>) -> xds::Cl
         true => configure_envoy(&mut cluster, view, release),
         false => configure_grpc(&mut cluster, view, release),
     }
+    security::configure(&mut cluster, view, release);
     cluster
+}
+
+/// Returns the name under which the cluster `name` requests its endpoints.
+///
+/// A client builds a ring from the cluster's ring size and from the endpoints, which arrive separately. With the
+/// size in the name, it keeps its old ring until it has both parts of the new one.
+pub fn assignment_name(view: &ServiceView, name: &str, release: Option<&str>) -> String {
+    AssignmentName { cluster: name.into(), ring_size: view.is_keyed().then(|| ring(view, release).size) }
+        .to_string()
 }
 
 fn configure_envoy(cluster: &mut xds::Cluster, view: &ServiceView, release: Option<&str>) {
@@ -75,7 +87,6 @@ fn configure_envoy(cluster: &mut xds::Cluster, view: &ServiceView, release: Opti
     cluster.circuit_breakers =
         Some(xds::CircuitBreakers { thresholds: vec![thresholds], per_host_thresholds });
     cluster.typed_extension_protocol_options.insert(HTTP_OPTIONS.into(), version.options(streams_max));
-    cluster.transport_socket_matches.extend(tls_socket(view));
 }
 
 fn configure_grpc(cluster: &mut xds::Cluster, view: &ServiceView, release: Option<&str>) {

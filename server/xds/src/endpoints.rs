@@ -8,8 +8,8 @@ use quorate_core::registry::{Balancing, Entry, Instance, Policy};
 use quorate_core::ring::reproduce::{Endpoint, Parameters};
 use quorate_proto::xds;
 
-use super::protocols::tls_metadata;
 use super::resources::ServiceView;
+use super::security::tls_metadata;
 
 /// A locality's region, zone and sub-zone.
 type LocalityKey = (String, String, String);
@@ -84,11 +84,13 @@ fn priorities<'a>(view: &'a ServiceView, release: Option<&str>) -> Vec<Vec<(&'a 
     priorities
 }
 
-/// Builds the endpoint assignment of the cluster `name`.
+/// Builds the endpoint assignment `name`.
 pub fn assignment(view: &ServiceView, name: &str, release: Option<&str>) -> xds::ClusterLoadAssignment {
     let mut addresses = BTreeSet::new();
     let mut endpoints = Vec::new();
-    for tier in priorities(view, release) {
+    // Routes refuse the requests too, but listeners that users write refer to the cluster directly.
+    let priorities = if view.refusal().is_none() { priorities(view, release) } else { Vec::new() };
+    for tier in priorities {
         let mut localities: BTreeMap<(LocalityKey, u32), Vec<xds::LbEndpoint>> = BTreeMap::new();
         for (instance, weight) in tier {
             // Clients reject an assignment that contains a duplicate address.

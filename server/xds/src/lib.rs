@@ -8,6 +8,7 @@
 //! - [`names`] maps resource names to services;
 //! - [`resources`] defines the resource types, and a client's view of a service;
 //! - [`routes`](mod@routes), [`clusters`], [`endpoints`] and [`protocols`] translate that view into resources;
+//! - [`security`] adds the TLS settings;
 //! - [`cache`] shares the encoded resources between clients;
 //! - [`subscriptions`] tracks what one client has requested and received;
 //! - [`ordering`] delays changes until they are safe for that client (make before break);
@@ -25,6 +26,7 @@ pub mod ordering;
 pub mod protocols;
 pub mod resources;
 pub mod routes;
+pub mod security;
 pub mod stream;
 pub mod subscriptions;
 pub mod variants;

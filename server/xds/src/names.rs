@@ -1,12 +1,14 @@
 //! Parses xDS resource names. A name is one of:
 //! - a service with its namespace (`shop/billing`);
 //! - one application version of a service (`shop/billing@2.0`);
+//! - the endpoints of either for one size of its ring (`shop/billing#512-4096@2.0`);
 //! - the target of a gRPC channel (`billing.shop`).
 
 use std::fmt;
 
 use quorate_core::registry::ServiceName;
 use quorate_core::registry::names::to_label;
+use quorate_core::ring::RingSize;
 use quorate_core::text::HostPort;
 
 /// Name of the route configuration that covers all services in an Envoy node's namespaces. The name is
@@ -14,7 +16,7 @@ use quorate_core::text::HostPort;
 /// cluster of a service.
 pub const ALL_ROUTES: &str = "quorate";
 
-/// The parsed name of a cluster or of its endpoint assignment.
+/// The parsed name of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterName {
     /// The service.
@@ -48,9 +50,41 @@ impl fmt::Display for ClusterName {
     }
 }
 
-/// Returns the service's name as a host name: `billing.shop`.
-pub fn authority(service: &ServiceName) -> String {
-    format!("{}.{}", service.service(), service.namespace())
+/// The parsed name of an endpoint assignment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AssignmentName {
+    /// The name of the cluster.
+    pub cluster: String,
+    /// The ring size that the endpoints belong to. With `None`, the name means the current endpoints.
+    pub ring_size: Option<RingSize>,
+}
+
+impl AssignmentName {
+    /// Splits a resource name into the cluster's name, which is not validated, and the ring size.
+    pub fn parse(name: &str) -> AssignmentName {
+        let (head, release) = split_release(name);
+        let sized = head.split_once('#').and_then(|(service, size)| {
+            let (min, max) = size.split_once('-')?;
+            let ring_size = Some(RingSize { min: min.parse().ok()?, max: max.parse().ok()? });
+            Some(AssignmentName { cluster: format!("{service}{release}"), ring_size })
+        });
+        sized.unwrap_or_else(|| AssignmentName { cluster: name.into(), ring_size: None })
+    }
+}
+
+impl fmt::Display for AssignmentName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (service, release) = split_release(&self.cluster);
+        match self.ring_size {
+            Some(RingSize { min, max }) => write!(f, "{service}#{min}-{max}{release}"),
+            None => f.write_str(&self.cluster),
+        }
+    }
+}
+
+/// Splits a name before its `@`. The release can be any text, so nothing may follow it.
+fn split_release(name: &str) -> (&str, &str) {
+    name.split_at(name.find('@').unwrap_or(name.len()))
 }
 
 /// Parses the service name in a gRPC target `xds:///NAME`: `billing`, `billing.shop`, `billing.shop.svc.DOMAIN`
@@ -83,6 +117,16 @@ mod tests {
         assert_eq!(ClusterName::parse("default/billing").expect("valid name").to_string(), "billing");
         for name in ["", "Billing", "a/b/c", "@2"] {
             assert_eq!(ClusterName::parse(name), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_ring_size_is_not_confused_with_a_release() {
+        for cluster in ["billing", "shop/billing@", "billing@2#1-2"] {
+            for ring_size in [None, Some(RingSize { min: 512, max: 4096 })] {
+                let name = AssignmentName { cluster: cluster.into(), ring_size };
+                assert_eq!(AssignmentName::parse(&name.to_string()), name);
+            }
         }
     }
 

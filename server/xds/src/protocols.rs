@@ -1,13 +1,8 @@
-//! Configures how Envoy connects to instances, according to the protocol that they registered.
-//!
-//! TLS is chosen for each endpoint, by its metadata. The HTTP version can only be chosen for a whole cluster.
+//! Chooses the HTTP version in which Envoy calls a cluster's instances, by the protocols that they registered.
 
-use prost_types::value::Kind;
-use prost_types::{Any, Struct, Value};
-use quorate_core::registry::Instance;
+use prost_types::Any;
 use quorate_proto::xds;
 
-use super::names::authority;
 use super::resources::{ServiceView, any};
 
 /// The name of the cluster extension that selects the HTTP version.
@@ -59,40 +54,4 @@ impl HttpVersion {
         };
         any(HTTP_OPTIONS, &options)
     }
-}
-
-/// Builds the transport socket for a cluster's TLS endpoints, if the service has any.
-pub fn tls_socket(view: &ServiceView) -> Option<xds::TransportSocketMatch> {
-    if !view.entries.iter().any(|entry| uses_tls(&entry.instance)) {
-        return None;
-    }
-    let trusted = |filename: &String| xds::CertificateValidationContext {
-        trusted_ca: Some(xds::DataSource { filename: filename.clone() }),
-    };
-    let context = xds::UpstreamTlsContext {
-        common_tls_context: Some(xds::CommonTlsContext {
-            validation_context: view.client.instance_ca.as_ref().map(trusted),
-        }),
-        sni: authority(view.service.name()),
-    };
-    let typed_config = Some(any("envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext", &context));
-    Some(xds::TransportSocketMatch {
-        name: "tls".into(),
-        r#match: Some(tls_marker()),
-        transport_socket: Some(xds::Plugin { name: "envoy.transport_sockets.tls".into(), typed_config }),
-    })
-}
-
-/// Builds the endpoint metadata that selects [`tls_socket`], if the instance uses TLS.
-pub fn tls_metadata(instance: &Instance) -> Option<xds::Metadata> {
-    let metadata = || [("envoy.transport_socket_match".to_owned(), tls_marker())].into();
-    uses_tls(instance).then(|| xds::Metadata { filter_metadata: metadata() })
-}
-
-fn uses_tls(instance: &Instance) -> bool {
-    matches!(instance.protocol.as_str(), "https" | "wss" | "grpcs" | "h2" | "tls")
-}
-
-fn tls_marker() -> Struct {
-    Struct { fields: [("tls".to_owned(), Value { kind: Some(Kind::BoolValue(true)) })].into() }
 }

@@ -10,13 +10,14 @@ use std::sync::Arc;
 use prost::Message;
 use prost_types::Any;
 use quorate_core::registry::locality::Locale;
-use quorate_core::registry::ownership::{Cause, GRPC_FAILOVER};
+use quorate_core::registry::ownership::{Cause, GRPC_FAILOVER, GRPC_SPLIT};
 use quorate_core::registry::routes::Route;
 use quorate_core::registry::selection::Selection;
 use quorate_core::registry::{Entry, Policy, Service};
 use quorate_proto::xds;
 
 use super::names::ClusterName;
+use super::security::{self, ClientTls};
 
 /// The xDS resource types, in the order in which updates must be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,6 +26,8 @@ pub enum Kind {
     Cluster,
     /// EDS: a service's instances.
     Assignment,
+    /// SDS: the paths of Envoy's TLS files.
+    Secret,
     /// LDS: the first resource that a gRPC client requests.
     Listener,
     /// RDS: maps requests to clusters.
@@ -33,13 +36,14 @@ pub enum Kind {
 
 impl Kind {
     /// All resource types, in update order.
-    pub const ALL: [Kind; 4] = [Kind::Cluster, Kind::Assignment, Kind::Listener, Kind::Route];
+    pub const ALL: [Kind; 5] = [Kind::Cluster, Kind::Assignment, Kind::Secret, Kind::Listener, Kind::Route];
 
     /// Returns the type URL used in requests and responses.
     pub fn url(self) -> &'static str {
         match self {
             Kind::Cluster => "type.googleapis.com/envoy.config.cluster.v3.Cluster",
             Kind::Assignment => "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment",
+            Kind::Secret => "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret",
             Kind::Listener => "type.googleapis.com/envoy.config.listener.v3.Listener",
             Kind::Route => "type.googleapis.com/envoy.config.route.v3.RouteConfiguration",
         }
@@ -55,6 +59,7 @@ impl Kind {
         match self {
             Kind::Cluster => "cluster",
             Kind::Assignment => "endpoints",
+            Kind::Secret => "secret",
             Kind::Listener => "listener",
             Kind::Route => "route",
         }
@@ -74,8 +79,17 @@ pub struct ClientInfo {
     pub is_envoy: bool,
     /// The client's location, for locality-aware routing.
     pub locale: Locale,
-    /// The file, on an Envoy's machine, with the CAs that issue the certificates of TLS instances.
-    pub instance_ca: Option<String>,
+    /// The client's files for TLS connections to instances.
+    pub tls: ClientTls,
+}
+
+/// Why all of a client's requests to a service fail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// The client may not read the service.
+    Denied,
+    /// The client cannot verify the service's identity, for this reason.
+    Unverifiable(&'static str),
 }
 
 /// One version of a service, restricted to what a client may read.
@@ -96,6 +110,13 @@ pub struct ServiceView {
 }
 
 impl ServiceView {
+    /// Returns why the client must not call the service, if it must not.
+    pub fn refusal(&self) -> Option<Refusal> {
+        self.is_denied
+            .then_some(Refusal::Denied)
+            .or_else(|| security::obstacle(self).map(Refusal::Unverifiable))
+    }
+
     /// Selects the instances that receive the client's traffic. xDS clients accept only IP addresses, so an
     /// instance with a host name counts as failed.
     pub fn select(&self) -> Selection<'_> {
@@ -142,10 +163,14 @@ impl ServiceView {
         self.is_keyed() && self.service.enforces_ownership()
     }
 
-    /// Explains why this client's requests fail as denied, or may miss the owners of their keys.
+    /// Explains why this client's requests fail, or may miss the owners of their keys.
     pub fn warnings(&self) -> Vec<String> {
-        if self.is_denied {
-            return vec!["permission denied; allow the client's identity to read the service".into()];
+        match self.refusal() {
+            Some(Refusal::Denied) => {
+                return vec!["permission denied; allow the client's identity to read the service".into()];
+            }
+            Some(Refusal::Unverifiable(reason)) => return vec![reason.into()],
+            None => {}
         }
         if !self.service.policy().balancing.is_keyed() {
             return Vec::new();
@@ -162,6 +187,9 @@ impl ServiceView {
                 .push("keys miss their owners; allow the client to read the policy and all instances".into());
         }
         warnings.extend((self.enforces_ownership() && !self.client.is_envoy).then(|| GRPC_FAILOVER.into()));
+        let mut splits = self.routes.iter().map(|route| &route.split).chain([&self.policy.split]);
+        let is_drawn = !self.client.is_envoy && splits.any(|split| split.len() > 1);
+        warnings.extend(is_drawn.then(|| GRPC_SPLIT.into()));
         warnings
     }
 }

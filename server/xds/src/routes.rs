@@ -16,8 +16,8 @@ use quorate_proto::xds::header_matcher::HeaderMatchSpecifier;
 use quorate_proto::xds::route_action::ClusterSpecifier;
 use quorate_proto::xds::route_match::PathSpecifier;
 
-use super::names::{ALL_ROUTES, ClusterName, authority};
-use super::resources::{ServiceView, ads_source, any, duration};
+use super::names::{ALL_ROUTES, ClusterName};
+use super::resources::{Refusal, ServiceView, ads_source, any, duration};
 
 /// The request header that carries the hash key, for policies that balance by key.
 pub const KEY_HEADER: &str = "quorate-key";
@@ -40,11 +40,15 @@ pub struct Routing {
 }
 
 /// Builds the API listener for a gRPC client's target. It only points to the route configuration.
-/// With `is_denied`, it makes the client fail every call with `PERMISSION_DENIED`.
-pub fn listener(name: &str, service: &ServiceName, is_denied: bool) -> xds::Listener {
-    let denial = is_denied.then(|| {
+/// With a `refusal`, it makes the client fail every call.
+pub fn listener(name: &str, service: &ServiceName, refusal: Option<Refusal>) -> xds::Listener {
+    let denial = refusal.map(|refusal| {
+        let code = match refusal {
+            Refusal::Denied => tonic::Code::PermissionDenied,
+            Refusal::Unverifiable(_) => tonic::Code::Unauthenticated,
+        };
         let percentage = Some(xds::FractionalPercent { numerator: 100 });
-        let abort = Some(xds::FaultAbort { percentage, grpc_status: tonic::Code::PermissionDenied as u32 });
+        let abort = Some(xds::FaultAbort { percentage, grpc_status: code as u32 });
         let fault = any("envoy.extensions.filters.http.fault.v3.HTTPFault", &xds::HttpFault { abort });
         xds::HttpFilter { name: "denied".into(), typed_config: Some(fault) }
     });
@@ -95,9 +99,14 @@ pub fn routing(view: &ServiceView) -> Routing {
             clusters.push(view.cluster_name(None));
             ClusterSpecifier::Cluster(view.cluster_name(None))
         } else {
-            ClusterSpecifier::WeightedClusters(xds::WeightedCluster { clusters: weighted })
+            // Envoy then takes the key's hash modulo the total weight, as the SDK does. gRPC cannot.
+            let use_hash_policy = (view.is_keyed() && view.client.is_envoy).then_some(true);
+            ClusterSpecifier::WeightedClusters(xds::WeightedCluster { clusters: weighted, use_hash_policy })
         };
-        let direct_response = (view.is_denied && view.client.is_envoy).then(|| denial(view.service.name()));
+        let direct_response = view
+            .refusal()
+            .filter(|_| view.client.is_envoy)
+            .map(|refusal| refuse(view.service.name(), refusal));
         let action = direct_response.is_none().then(|| action(view, target));
         routes.push(xds::Route { r#match: Some(matcher(route)), route: action, direct_response });
     }
@@ -114,16 +123,21 @@ pub fn routing(view: &ServiceView) -> Routing {
         };
         xds::RouteConfiguration { virtual_hosts: vec![host], ..Default::default() }.encode_to_vec()
     };
-    let mut domains = vec![authority(name), format!("{}.svc.*", authority(name))];
+    let mut domains = vec![name.host(), format!("{}.svc.*", name.host())];
     if name.to_string() == name.service() {
         domains.push(name.service().into());
     }
     Routing { alone: encode(vec!["*".into()]), among_all: encode(domains), clusters }
 }
 
-fn denial(service: &ServiceName) -> xds::DirectResponseAction {
-    let inline_string = format!("permission denied: this proxy may not read the service {service}\n");
-    xds::DirectResponseAction { status: 403, body: Some(xds::InlineDataSource { inline_string }) }
+fn refuse(service: &ServiceName, refusal: Refusal) -> xds::DirectResponseAction {
+    let (status, inline_string) = match refusal {
+        Refusal::Denied => {
+            (403, format!("permission denied: this proxy may not read the service {service}\n"))
+        }
+        Refusal::Unverifiable(reason) => (503, format!("cannot call {service}: {reason}\n")),
+    };
+    xds::DirectResponseAction { status, body: Some(xds::InlineDataSource { inline_string }) }
 }
 
 /// Builds the conditions of a route. `None` matches all requests.
@@ -183,7 +197,7 @@ fn rate_limit(service: &ServiceName, limit: RateLimit) -> prost_types::Any {
         default_value: Some(xds::FractionalPercent { numerator: 100 }),
     });
     let filter = xds::LocalRateLimit {
-        stat_prefix: authority(service),
+        stat_prefix: service.host(),
         token_bucket: Some(xds::TokenBucket {
             max_tokens: limit.burst,
             tokens_per_fill: Some(limit.per_second),

@@ -18,12 +18,12 @@ use tokio::time::{Instant, sleep_until};
 use tonic::{Code, Status, Streaming};
 
 use super::cache::{ClientCache, Resource};
-use super::names::{ALL_ROUTES, ClusterName, target};
+use super::names::{ALL_ROUTES, AssignmentName, ClusterName, target};
 use super::ordering::{Published, UpdateOrder};
 use super::resources::Kind;
-use super::routes;
 use super::subscriptions::{NAMES_MAX, Subscriptions, TooManyNames};
 use super::variants::{Named, Names, Variant, XdsRequest, XdsResponse, split_into_messages};
+use super::{routes, security};
 
 /// How long to delay the first response to a reconnected state-of-the-world client while waiting for its EDS
 /// request. Only that request reveals which clusters the client still uses. A CDS response sent earlier might
@@ -236,7 +236,9 @@ impl<V: Variant> XdsStream<V> {
         }
         let [clusters, assignments, ..] = &mut self.subscriptions;
         if assignments.has_begun && self.resume_deadline.take().is_some() {
-            clusters.sent.extend(assignments.names.iter().map(|name| (name.clone(), 0)));
+            clusters
+                .sent
+                .extend(assignments.names.iter().map(|name| (AssignmentName::parse(name).cluster, 0)));
         }
         if change.is_first || change.is_new {
             self.check_access(change.is_first)?;
@@ -247,12 +249,12 @@ impl<V: Variant> XdsStream<V> {
     /// Ends the stream if the client may read nothing that it asks for. The client then reports the denial, and
     /// keeps what it has. If it may read a part, the stream goes on, and only requests for the rest fail.
     fn check_access(&mut self, is_first: bool) -> Result<(), Status> {
-        let [clusters, assignments, listeners, routes] = &self.subscriptions;
+        let [clusters, assignments, _, listeners, routes] = &self.subscriptions;
         let names =
             clusters.sent.keys().chain(&clusters.names).chain(&assignments.names).chain(&routes.names);
         let named = names
             .filter(|name| *name != ALL_ROUTES)
-            .filter_map(|name| Some(ClusterName::parse(name)?.service));
+            .filter_map(|name| Some(ClusterName::parse(&AssignmentName::parse(name).cluster)?.service));
         let named = named.chain(listeners.names.iter().filter_map(|name| target(name))).collect();
         self.client.retain_warnings(&named);
         self.cache.set_named(named);
@@ -303,7 +305,7 @@ impl<V: Variant> XdsStream<V> {
     /// `dirty` lists the services that have changed. This function adds the services whose routes were held
     /// back earlier. New routes are held back until the client has the xDS clusters that they refer to.
     fn update_routes(&mut self, dirty: &mut Dirty, now: Instant) -> bool {
-        let [clusters, assignments, _, routes] = &self.subscriptions;
+        let [clusters, assignments, secrets, _, routes] = &self.subscriptions;
         let wants_all = routes.names.contains(ALL_ROUTES);
         dirty.services.extend(self.order.take_waiting());
         if dirty.is_all {
@@ -323,8 +325,12 @@ impl<V: Variant> XdsStream<V> {
             };
             let routing = snapshot.resources.routing();
             let must_wait = clusters.is_wildcard && assignments.has_begun && snapshot.is_listed;
-            let is_ready =
-                !must_wait || routing.clusters.iter().all(|name| assignments.sent.contains_key(name));
+            let has_endpoints = |cluster: &String| {
+                assignments.sent.contains_key(&snapshot.resources.assignment_name(cluster))
+            };
+            let has_secrets =
+                || snapshot.resources.secret_names().iter().all(|name| secrets.sent.contains_key(*name));
+            let is_ready = !must_wait || routing.clusters.iter().all(has_endpoints) && has_secrets();
             self.order.offer(service, Published { routing, is_among_all: snapshot.is_listed }, is_ready, now);
         }
         !self.order.holds_routes(now)
@@ -344,7 +350,7 @@ impl<V: Variant> XdsStream<V> {
             let is_dirty =
                 |name: &&String| target(name).is_some_and(|service| dirty.services.contains(&service));
             names.extend(subscribed.names.iter().filter(is_dirty).cloned());
-        } else {
+        } else if kind != Kind::Secret {
             names.extend(dirty.services.iter().flat_map(|service| subscribed.of_service(service)));
         }
         if kind == Kind::Route && self.order.take_change() && subscribed.names.contains(ALL_ROUTES) {
@@ -387,6 +393,9 @@ impl<V: Variant> XdsStream<V> {
         removed.retain(|name| !names.contains(name) && subscriptions.sent.remove(name).is_some());
         let mut resources: Vec<Named> = Vec::new();
         for name in names {
+            if kind == Kind::Assignment && self.is_superseded(&name) {
+                continue;
+            }
             let Some(resource) = self.resource(kind, &name) else {
                 removed.push(name);
                 continue;
@@ -431,11 +440,22 @@ impl<V: Variant> XdsStream<V> {
     /// Schedules a cluster's endpoints to be sent again. After a cluster changes, Envoy does not use the new
     /// configuration until it has received the cluster's endpoints again.
     fn resend_endpoints(&mut self, cluster: &str) {
-        if self.subscriptions[Kind::Assignment as usize].sent.remove(cluster).is_some()
-            && let Some(name) = ClusterName::parse(cluster)
-        {
-            self.dirty[Kind::Assignment as usize].services.insert(name.service);
+        let Some(ClusterName { service, .. }) = ClusterName::parse(cluster) else { return };
+        let name = self.cache.snapshot(&service).resources.assignment_name(cluster);
+        if self.subscriptions[Kind::Assignment as usize].sent.remove(&name).is_some() {
+            self.dirty[Kind::Assignment as usize].services.insert(service);
         }
+    }
+
+    /// Returns whether the assignment `name` belongs to a ring size that its cluster no longer has. It is then
+    /// neither updated nor removed, so that the client's ring stays intact until the new cluster replaces it.
+    fn is_superseded(&mut self, name: &str) -> bool {
+        let AssignmentName { cluster, ring_size: Some(_) } = AssignmentName::parse(name) else {
+            return false;
+        };
+        ClusterName::parse(&cluster).is_some_and(|parsed| {
+            self.cache.snapshot(&parsed.service).resources.assignment_name(&cluster) != name
+        })
     }
 
     /// Returns a resource, or `None` for a malformed name. A service that is not registered yet yields an
@@ -444,9 +464,10 @@ impl<V: Variant> XdsStream<V> {
         let value = match kind {
             Kind::Listener => {
                 let service = target(name)?;
-                routes::listener(name, &service, self.cache.snapshot(&service).resources.is_denied())
+                routes::listener(name, &service, self.cache.snapshot(&service).resources.refusal())
                     .encode_to_vec()
             }
+            Kind::Secret => security::secret(self.cache.client(), name)?.encode_to_vec(),
             Kind::Route if name == ALL_ROUTES => {
                 let listed = self.order.published().values().filter(|published| published.is_among_all);
                 routes::configuration(name, listed.map(|published| &published.routing.among_all[..]))
@@ -460,11 +481,12 @@ impl<V: Variant> XdsStream<V> {
                 return Some(self.cache.snapshot(&service).resources.cluster(name, release.as_deref()));
             }
             Kind::Assignment => {
-                let ClusterName { service, release } = ClusterName::parse(name)?;
+                let cluster = AssignmentName::parse(name).cluster;
+                let service = ClusterName::parse(&cluster)?.service;
                 let resources = self.cache.snapshot(&service).resources;
                 self.client.record_warnings(service, resources.warnings());
-                let assignment = resources.assignment(name, release.as_deref());
-                self.client.left_out(name, assignment.left_out);
+                let assignment = resources.assignment(name, &cluster);
+                self.client.left_out(&cluster, assignment.left_out);
                 return Some(assignment);
             }
         };

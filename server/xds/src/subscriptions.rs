@@ -96,12 +96,14 @@ impl Subscriptions {
         if self.names.len() > NAMES_MAX { Err(TooManyNames) } else { Ok(Change { is_first, is_new }) }
     }
 
-    /// Returns the subscribed resource names that refer to `service`, or to one application version of it
-    /// (`service@version`).
+    /// Returns the subscribed resource names that refer to `service`, to one application version of it
+    /// (`service@version`), or to either with a ring size (`service#size`).
     pub fn of_service(&self, service: &ServiceName) -> impl Iterator<Item = String> + use<'_> {
         spellings(service).into_iter().flat_map(|name| {
             let following = self.names.range(format!("{name}@")..);
-            with_releases(self.names.get(&name), following, name)
+            // `$` is the character after `#`.
+            let sized = self.names.range(format!("{name}#")..format!("{name}$")).cloned();
+            with_releases(self.names.get(&name), following, name).chain(sized)
         })
     }
 
@@ -166,7 +168,8 @@ mod tests {
     #[test]
     fn a_service_is_found_under_all_its_names() {
         let mut some = Subscriptions::default();
-        let requested = ["bills", "default/bills", "bills@1", "bills@2", "bills-2", "shop/bills"];
+        let requested =
+            ["bills", "default/bills", "bills@1", "bills@2", "bills-2", "bills#1-2", "shop/bills"];
         some.change(names(&requested), vec![]).expect("within the limit");
         let found = |name: &str| {
             some.of_service(&name.parse().expect("valid name"))
@@ -174,7 +177,7 @@ mod tests {
                 .into_iter()
                 .collect::<Vec<_>>()
         };
-        assert_eq!(found("bills"), ["bills", "bills@1", "bills@2", "default/bills"]);
+        assert_eq!(found("bills"), ["bills", "bills#1-2", "bills@1", "bills@2", "default/bills"]);
         assert_eq!(found("shop/bills"), ["shop/bills"]);
     }
 

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use quorate_ca::{CaError, CertificateAuthority, Owner, Pair};
+use quorate_core::registry::ServiceName;
 use serde::Serialize;
 
 use crate::arguments::TlsArguments;
@@ -101,6 +102,11 @@ enum OwnerArguments {
         /// Name of the operator, as used in roles.
         name: String,
     },
+    /// Create a certificate for a service's instances, with which they accept and make mutual TLS connections.
+    Service {
+        /// Service, as NAME or NAMESPACE/NAME.
+        name: ServiceName,
+    },
 }
 
 /// The JSON summary of the created files.
@@ -135,6 +141,7 @@ pub fn run(arguments: TlsCommandArguments, tls: &TlsArguments, output: &Output) 
                 }
                 OwnerArguments::Client { name } => (name.clone(), Owner::Client(name)),
                 OwnerArguments::Operator { name } => (name.clone(), Owner::Operator(name)),
+                OwnerArguments::Service { name } => (name.host(), Owner::Service(name)),
             };
             let pair = load_ca(&arguments.dir)?.issue(&owner, arguments.days);
             (

@@ -1,4 +1,4 @@
-//! `quorate xds bootstrap`: prints an xDS bootstrap file for gRPC or Envoy.
+//! `quorate xds bootstrap`: prints an xDS bootstrap file for gRPC or Envoy, or the environment of a Linkerd proxy.
 //!
 //! gRPC clients work best if the file has one DNS name that resolves to all cluster members. The members
 //! could also be listed individually in two ways, but each has a drawback:
@@ -15,11 +15,12 @@ use serde_json::{Value, json};
 use tonic::service::Interceptor;
 
 use super::envoy;
+use super::linkerd::{self, LinkerdArguments};
 use crate::arguments::TlsArguments;
 use crate::context::Context;
 use crate::failure::{DENIED, Failure, Outcome};
 
-/// Print an xDS bootstrap file for proxyless gRPC clients or Envoy.
+/// Print an xDS bootstrap file for proxyless gRPC clients or Envoy, or the environment of a Linkerd proxy.
 ///
 /// Point GRPC_XDS_BOOTSTRAP at the file; the gRPC target `xds:///billing` then resolves to the service
 /// billing. Files given with the --tls options are referenced in the output, and Envoy's file
@@ -36,10 +37,22 @@ pub struct BootstrapArguments {
     /// Namespaces whose services are sent to Envoy.
     #[arg(long, value_name = "NAME", value_delimiter = ',', default_value = "default", requires = "envoy")]
     namespaces: Vec<String>,
-    /// File with the CAs that Envoy trusts for instances whose protocol uses TLS, such as https. Without it,
-    /// Envoy encrypts these connections, but accepts any certificate.
-    #[arg(long, value_name = "FILE", requires = "envoy")]
+    /// File with the CAs that issue the certificates of instances. Without it, calls to a service with an identity
+    /// fail, and Envoy accepts any certificate from other services.
+    #[arg(long, value_name = "FILE")]
     instance_ca: Option<PathBuf>,
+    /// Accept any certificate of --instance-ca from a service without an identity, instead of requiring the name
+    /// SERVICE.NAMESPACE.
+    #[arg(long, requires = "instance_ca", conflicts_with = "linkerd")]
+    no_instance_name_check: bool,
+    /// File with the certificate that the client presents to instances.
+    #[arg(long, value_name = "FILE", requires = "instance_ca", conflicts_with = "linkerd")]
+    client_cert: Option<PathBuf>,
+    /// File with the private key of --client-cert. Defaults to that file.
+    #[arg(long, value_name = "FILE", requires = "client_cert")]
+    client_key: Option<PathBuf>,
+    #[command(flatten)]
+    linkerd: LinkerdArguments,
     /// Node id of the client, as shown by `quorate xds clients`. Defaults to the host name.
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
@@ -53,6 +66,10 @@ pub struct BootstrapArguments {
 }
 
 pub(super) async fn run(arguments: BootstrapArguments, context: &mut Context) -> Outcome {
+    if arguments.linkerd.is_selected() {
+        let server = arguments.server.as_deref().map(without_scheme);
+        return linkerd::run(&arguments.linkerd, server, arguments.instance_ca.as_deref(), context);
+    }
     let members = match &arguments.server {
         Some(server) => vec![without_scheme(server).to_owned()],
         None => {
@@ -80,6 +97,8 @@ pub(super) async fn run(arguments: BootstrapArguments, context: &mut Context) ->
         zone: arguments.zone.unwrap_or_default(),
         namespaces: arguments.namespaces,
         instance_ca: arguments.instance_ca,
+        checks_instance_name: !arguments.no_instance_name_check,
+        certificate: arguments.client_cert.map(|own| (own.clone(), arguments.client_key.unwrap_or(own))),
     };
     let has_https =
         context.api.names().iter().chain(&arguments.server).any(|name| name.starts_with("https://"));
@@ -93,7 +112,7 @@ pub(super) async fn run(arguments: BootstrapArguments, context: &mut Context) ->
     context.output.text(&text)
 }
 
-fn without_scheme(endpoint: &str) -> &str {
+pub(super) fn without_scheme(endpoint: &str) -> &str {
     endpoint.split_once("://").map_or(endpoint, |(_, rest)| rest.trim_matches('/'))
 }
 
@@ -125,7 +144,11 @@ fn option_warnings(
         ),
         (
             is_envoy && context.tls().files().is_some(),
-            "Envoy reads the TLS files only when it starts; restart it after renewing its certificate or the CA",
+            "Envoy reads the files of the --tls options only when it starts; restart it after renewing them",
+        ),
+        (
+            !is_envoy && arguments.instance_ca.is_some(),
+            "gRPC verifies instances only on a channel with xDS credentials; other channels ignore --instance-ca",
         ),
         (context.is_compressed(), "xDS clients do not compress, so the file omits --gzip and --zstd"),
         (
@@ -164,6 +187,25 @@ pub(super) struct Node {
     pub zone: String,
     pub namespaces: Vec<String>,
     pub instance_ca: Option<PathBuf>,
+    pub checks_instance_name: bool,
+    /// The certificate and key to present to instances.
+    pub certificate: Option<(PathBuf, PathBuf)>,
+}
+
+impl Node {
+    /// Returns the node metadata that tells the members which TLS settings the client can apply.
+    pub fn tls_metadata(&self) -> Value {
+        let mut metadata = json!({});
+        if let Some(path) = &self.instance_ca {
+            metadata["instance_ca"] = file(path).into();
+            metadata["check_instance_name"] = self.checks_instance_name.to_string().into();
+        }
+        if let Some((certificate, key)) = &self.certificate {
+            metadata["client_cert"] = file(certificate).into();
+            metadata["client_key"] = file(key).into();
+        }
+        metadata
+    }
 }
 
 pub(super) fn file(path: &Path) -> String {
@@ -192,8 +234,19 @@ fn grpc(members: &[String], node: &Node, tls: Option<&TlsArguments>) -> Value {
         })
     };
     let servers: Vec<Value> = members.iter().map(server).collect();
-    json!({
+    let mut document = json!({
         "xds_servers": servers,
         "node": {"id": node.id, "locality": {"zone": node.zone}},
-    })
+    });
+    if let Some(authority) = &node.instance_ca {
+        let mut files = json!({"refresh_interval": "10s", "ca_certificate_file": file(authority)});
+        if let Some((certificate, key)) = &node.certificate {
+            files["certificate_file"] = file(certificate).into();
+            files["private_key_file"] = file(key).into();
+        }
+        document["certificate_providers"] =
+            json!({"quorate": {"plugin_name": "file_watcher", "config": files}});
+        document["node"]["metadata"] = node.tls_metadata();
+    }
+    document
 }

@@ -52,10 +52,8 @@ pub(super) fn configuration(
     if let Some(tls) = tls {
         server["transport_socket"] = transport_socket(members.iter().map(|(host, _)| *host), tls)?;
     }
-    let mut metadata = json!({"namespaces": node.namespaces.join(",")});
-    if let Some(path) = &node.instance_ca {
-        metadata["instance_ca"] = file(path).into();
-    }
+    let mut metadata = node.tls_metadata();
+    metadata["namespaces"] = node.namespaces.join(",").into();
     // After a timeout, Envoy would open its port without routes, and respond with 404 for every service.
     let from_server = json!({"ads": {}, "resource_api_version": "V3", "initial_fetch_timeout": "0s"});
     // By default, Envoy waits up to 30 s between attempts to reconnect.

@@ -3,6 +3,7 @@
 mod bootstrap;
 mod clients;
 mod envoy;
+mod linkerd;
 
 use clap::{Args, Subcommand};
 
@@ -18,14 +19,14 @@ pub struct XdsArguments {
 
 #[derive(Debug, Subcommand)]
 enum XdsCommand {
-    Bootstrap(bootstrap::BootstrapArguments),
+    Bootstrap(Box<bootstrap::BootstrapArguments>),
     /// List the connected xDS clients and the resources that they rejected.
     Clients,
 }
 
 pub async fn run(arguments: XdsArguments, context: &mut Context) -> Outcome {
     match arguments.command {
-        XdsCommand::Bootstrap(arguments) => bootstrap::run(arguments, context).await,
+        XdsCommand::Bootstrap(arguments) => bootstrap::run(*arguments, context).await,
         XdsCommand::Clients => clients::run(context).await,
     }
 }

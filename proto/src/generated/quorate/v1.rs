@@ -4978,6 +4978,10 @@ pub struct Policy {
     /// How keys are assigned to instances. If this field is absent in SetPolicy, the service keeps its options.
     #[prost(message, optional, tag = "16")]
     pub keys: ::core::option::Option<KeyOptions>,
+    /// The names that the instances must prove. Needs cluster version 5. If this field is absent in SetPolicy, the
+    /// service keeps its identity; one without names removes it.
+    #[prost(message, optional, tag = "17")]
+    pub identity: ::core::option::Option<ServiceIdentity>,
 }
 /// The routes of a policy. A request takes the first route that matches it and has an available instance. Any
 /// other request follows the policy's split.
@@ -5149,6 +5153,15 @@ pub struct OwnershipWarning {
     /// A description with the remedy.
     #[prost(string, tag = "2")]
     pub message: ::prost::alloc::string::String,
+}
+/// The identity of a service. Callers use TLS for all its instances, and accept a certificate only if it has one of
+/// the names. Releases up to 0.4.0 ignore it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ServiceIdentity {
+    /// At most 16 SPIFFE ids or DNS names. In a response, no names mean that the stored identity is damaged, and that
+    /// no instance may be called.
+    #[prost(string, repeated, tag = "1")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The health of an instance, from checks or from its own reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

@@ -11,6 +11,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use quorate_core::registry::ServiceName;
 use rcgen::string::Ia5String;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
@@ -63,6 +64,8 @@ pub enum Owner {
     Client(String),
     /// A person who administers the cluster.
     Operator(String),
+    /// A service's instances, which accept connections and call other services.
+    Service(ServiceName),
 }
 
 impl Owner {
@@ -72,6 +75,7 @@ impl Owner {
             Owner::Member { cluster, id, .. } => format!("quorate/{cluster}/member/{id}"),
             Owner::Client(name) => format!("client/{name}"),
             Owner::Operator(name) => format!("operator/{name}"),
+            Owner::Service(name) => format!("service/{}/{}", name.namespace(), name.service()),
         };
         format!("spiffe://{TRUST_DOMAIN}/{path}")
     }
@@ -80,6 +84,7 @@ impl Owner {
         match self {
             Owner::Member { id, .. } => format!("member-{id}"),
             Owner::Client(name) | Owner::Operator(name) => name.clone(),
+            Owner::Service(name) => name.host(),
         }
     }
 }
@@ -160,7 +165,11 @@ impl CertificateAuthority {
     /// Fails if a name or host is not valid in a certificate.
     pub fn issue(&self, owner: &Owner, days: u32) -> Result<Pair, CaError> {
         self.check_time()?;
-        let (Owner::Member { cluster: name, .. } | Owner::Client(name) | Owner::Operator(name)) = owner;
+        let (name, hosts) = match owner {
+            Owner::Member { cluster, hosts, .. } => (cluster.as_str(), Some(hosts.clone())),
+            Owner::Client(name) | Owner::Operator(name) => (name.as_str(), None),
+            Owner::Service(name) => (name.service(), Some(vec![name.host()])),
+        };
         for name in name.split('/') {
             let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
             if matches!(name, "" | "." | "..") || !name.chars().all(is_plain) {
@@ -171,7 +180,7 @@ impl CertificateAuthority {
         parameters.use_authority_key_identifier_extension = true;
         parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        if let Owner::Member { hosts, .. } = owner {
+        if let Some(hosts) = hosts {
             parameters.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
             parameters.subject_alt_names =
                 hosts.iter().map(|host| host_name(host)).collect::<Result<_, _>>()?;

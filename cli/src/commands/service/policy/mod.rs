@@ -6,10 +6,10 @@ mod support;
 use std::time::Duration;
 
 use clap::Args;
-use quorate_core::registry::ownership::GRPC_FAILOVER;
+use quorate_core::registry::ownership::{GRPC_FAILOVER, GRPC_SPLIT};
 use quorate_core::registry::policy::{CircuitBreaker, RateLimit, RetryBudget, Split};
 use quorate_core::registry::routes::Route;
-use quorate_core::registry::{Balancing, KeyOptions, PointsPerWeight, Policy, ServiceName};
+use quorate_core::registry::{Balancing, KeyOptions, PointsPerWeight, Policy, ServiceIdentity, ServiceName};
 use quorate_proto::v1;
 use serde::Serialize;
 
@@ -22,6 +22,9 @@ use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::table::{Cell, Table};
 use crate::values::parse_duration;
+
+const IDENTITY_NOTE: &str = "SDKs up to 0.4.0 ignore the identity and connect in plaintext, as does a gRPC channel \
+     without xDS credentials; instances must require TLS themselves";
 
 /// Show or change a service's load balancing and resilience policy.
 ///
@@ -44,6 +47,10 @@ pub struct PolicyArguments {
     /// first match wins. The given routes replace all existing ones, and an empty value removes them.
     #[arg(long = "route", value_name = "prefix=PATH,header=NAME[:VALUE],to=RELEASE[=WEIGHT]")]
     routes: Vec<String>,
+    /// SPIFFE ids or DNS names, of which an instance's certificate must have one. Callers then use TLS for all
+    /// instances. An empty value removes the identity.
+    #[arg(long, value_name = "NAME,…")]
+    identity: Option<String>,
     /// Request timeout; 0s disables it.
     #[arg(long = "request-timeout", value_parser = parse_duration)]
     request_timeout: Option<Duration>,
@@ -162,6 +169,17 @@ fn parse_names(text: &str) -> Vec<String> {
     text.split(',').filter(|name| !name.is_empty()).map(Into::into).collect()
 }
 
+/// Returns the names in their stored form, or `None` for an empty list.
+fn parse_identity(text: &str) -> Outcome<Option<Vec<String>>> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    let identity = ServiceIdentity::new(text.split(',').map(str::trim));
+    let identity =
+        identity.map_err(|error| Failure::usage(format!("invalid --identity: {}", error.detail)))?;
+    Ok(Some(v1::ServiceIdentity::from(&identity).names))
+}
+
 fn milliseconds(duration: Duration) -> u32 {
     u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
 }
@@ -209,6 +227,8 @@ struct PolicyJson {
     key_failover: bool,
     /// `None` while the number follows the average weight.
     points_per_weight: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    identity: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<WarningJson>,
 }
@@ -218,6 +238,8 @@ struct PolicyJson {
 pub(super) struct Current {
     pub policy: Policy,
     keys: KeyOptions,
+    /// The names of the identity, which are empty if it is damaged.
+    identity: Option<Vec<String>>,
     warnings: Vec<v1::OwnershipWarning>,
     routes: Vec<Route>,
     /// The version of the stored policy, or `None` if the service has no stored policy and uses the default.
@@ -297,8 +319,15 @@ impl PolicyArguments {
 pub async fn run(arguments: PolicyArguments, context: &mut Context) -> Outcome {
     let service = arguments.service.clone();
     let subject = service.to_string();
-    let Current { mut policy, keys: old_keys, warnings, routes: old_routes, version, changed_zxid } =
-        read(context, &service).await?;
+    let Current {
+        mut policy,
+        keys: old_keys,
+        identity: old_identity,
+        warnings,
+        routes: old_routes,
+        version,
+        changed_zxid,
+    } = read(context, &service).await?;
     if arguments.remove {
         return write(context, &service, None, version).await;
     }
@@ -306,7 +335,8 @@ pub async fn run(arguments: PolicyArguments, context: &mut Context) -> Outcome {
     arguments.apply(&mut policy)?;
     let routes =
         if arguments.routes.is_empty() { old_routes.clone() } else { routes::parse(&arguments.routes)? };
-    let not_applied = support::not_applied(&policy, &routes);
+    let identity = arguments.identity.as_deref().map_or_else(|| Ok(old_identity.clone()), parse_identity)?;
+    let not_applied = support::not_applied(&policy, &routes, identity.is_some());
     let keys = arguments.apply_to_keys(old_keys, &before, &policy)?;
     let mut notes: Vec<String> = support::describe(&not_applied).collect();
     if policy.balancing.is_keyed() && !keys.failover {
@@ -315,7 +345,14 @@ pub async fn run(arguments: PolicyArguments, context: &mut Context) -> Outcome {
         );
         notes.push(GRPC_FAILOVER.into());
     }
-    if policy != before || routes != old_routes || keys != old_keys {
+    let is_split = policy.split.len() > 1 || routes.iter().any(|route| route.split.len() > 1);
+    if policy.balancing.is_keyed() && is_split {
+        notes.push(format!("{GRPC_SPLIT}; SDKs up to 0.4.0 draw it too"));
+    }
+    notes.extend(identity.as_ref().map(|_| IDENTITY_NOTE.into()));
+    if policy != before || routes != old_routes || keys != old_keys || identity != old_identity {
+        let changed_identity = (identity != old_identity)
+            .then(|| v1::ServiceIdentity { names: identity.clone().unwrap_or_default() });
         let checked = policy.validate().and_then(|()| quorate_core::registry::routes::validate(&routes));
         checked.and_then(|()| keys.validate()).map_err(|error| Failure::from_cluster(&error, ""))?;
         let changed_routes = (routes != old_routes).then(|| v1::RouteList::from(&routes[..]));
@@ -324,7 +361,12 @@ pub async fn run(arguments: PolicyArguments, context: &mut Context) -> Outcome {
         write(
             context,
             &service,
-            Some(v1::Policy { routes: changed_routes, keys: changed_keys, ..policy.into() }),
+            Some(v1::Policy {
+                routes: changed_routes,
+                keys: changed_keys,
+                identity: changed_identity,
+                ..policy.into()
+            }),
             version,
         )
         .await?;
@@ -343,6 +385,12 @@ pub async fn run(arguments: PolicyArguments, context: &mut Context) -> Outcome {
             return Err(Failure::other(
                 "--key-failover and --points-per-weight were not stored, because a member runs an older release; \
                  upgrade all members",
+            ));
+        }
+        if identity.is_some() && stored.identity.is_none() {
+            return Err(Failure::other(
+                "the identity was not stored, because a member runs an older release; upgrade all members, then run: \
+                 quorate cluster upgrade",
             ));
         }
         // A member of an earlier release ignores the routes in the request.
@@ -386,6 +434,7 @@ pub async fn run(arguments: PolicyArguments, context: &mut Context) -> Outcome {
         not_applied,
         key_failover: keys.failover,
         points_per_weight: keys.points_per_weight.fixed(),
+        identity,
         warnings: report(&context.output, warnings),
     };
     context.output.show(&document, |style| {
@@ -454,18 +503,31 @@ pub async fn run(arguments: PolicyArguments, context: &mut Context) -> Outcome {
             ),
             ("key failover", document.key_failover.to_string()),
         ];
+        let names = |names: &Vec<String>| or_default_text(&names.join(","), "damaged: no instance is called");
+        let identity = document.identity.as_ref().map(|identity| ("identity", names(identity)));
         let routes = routes.iter().map(|route| ("route", routes::format(route)));
         let notes = notes.into_iter().map(|line| ("note", line));
-        let facts =
-            facts.into_iter().chain(routes).chain(notes).map(|(name, value)| (name, Cell::text(value)));
+        let facts = facts
+            .into_iter()
+            .chain(identity)
+            .chain(routes)
+            .chain(notes)
+            .map(|(name, value)| (name, Cell::text(value)));
         Table::facts(style, &facts.collect::<Vec<_>>())
     })
 }
 
-/// Warns that a keyed policy is not exported with its service, and prints the command that copies it.
+/// Warns that an identity or a keyed policy is not exported with its service, and prints the command that copies it.
 pub(super) async fn warn_of_export(context: &mut Context, service: &ServiceName) {
     // The right to export does not include the right to read the policy.
-    let Current { policy, keys, .. } = read(context, service).await.unwrap_or_default();
+    let Current { policy, keys, identity, .. } = read(context, service).await.unwrap_or_default();
+    if let Some(names) = identity {
+        context.output.warn(&format!(
+            "policies are not exported; to verify the instances, run in the importing cluster: quorate service policy \
+             {service} --identity {}",
+            names.join(",")
+        ));
+    }
     if policy.balancing.is_keyed() {
         let (balancing, min, max) = (policy.balancing.name(), policy.ring_points_min, policy.ring_points_max);
         let points = keys
@@ -498,11 +560,13 @@ pub(super) async fn read(context: &mut Context, service: &ServiceName) -> Outcom
             let mut policy = response.policy.unwrap_or_default();
             let routes = policy.routes.take().map(Vec::from).unwrap_or_default();
             let keys = policy.keys.map(KeyOptions::from).unwrap_or_default();
+            let identity = policy.identity.take().map(|identity| identity.names);
             let policy = Policy::try_from(policy).map_err(Failure::invalid_response)?;
             Ok(Current {
                 policy,
                 routes,
                 keys,
+                identity,
                 warnings: response.warnings,
                 version: Some(response.version),
                 changed_zxid: response.changed_zxid,

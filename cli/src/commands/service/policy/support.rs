@@ -19,7 +19,7 @@ const LINKERD: &str = "linkerd";
 pub(super) type NotApplied = BTreeMap<&'static str, Vec<&'static str>>;
 
 /// Returns the options of this policy that some kind of client ignores.
-pub(super) fn not_applied(policy: &Policy, routes: &[Route]) -> NotApplied {
+pub(super) fn not_applied(policy: &Policy, routes: &[Route], has_identity: bool) -> NotApplied {
     let default = Policy::default();
     let (outlier, retries) = (policy.outlier, policy.retry_budget);
     let ignoring_balancing: &[&str] = match policy.balancing {
@@ -34,16 +34,17 @@ pub(super) fn not_applied(policy: &Policy, routes: &[Route]) -> NotApplied {
     let is_retry_free = retries.attempts_max == 1 || (retries.permille, retries.per_second_min) == (0, 0);
     let exceeds_grpc = !is_retry_free && (has_own_budget || retries.attempts_max > 5);
     let ignoring_retries: &[&str] = if exceeds_grpc { &[GRPC, DNS, LINKERD] } else { &[DNS, LINKERD] };
-    let settings: [(&str, bool, &[&str]); 11] = [
+    let settings: [(&str, bool, &[&str]); 14] = [
         ("--balancing", true, ignoring_balancing),
-        ("--route", !routes.is_empty(), &[DNS, LINKERD]),
+        ("--route", !routes.is_empty(), &[DNS]),
+        ("--identity", has_identity, &[DNS]),
         ("--request-timeout", policy.timeout_ms > 0, &[DNS]),
         ("--port", !policy.port.is_empty(), &[DNS]),
         ("--rate-limit", policy.rate_limit.is_some(), &[GRPC, DNS, LINKERD]),
         ("--circuit-breaker", policy.circuit_breaker.is_some(), &[DNS, LINKERD]),
         ("--retries", retries != default.retry_budget, ignoring_retries),
-        ("--eject-after", outlier.failures != default.outlier.failures, &[DNS, LINKERD]),
-        ("--eject-for", outlier.ejection_ms != default.outlier.ejection_ms, &[DNS, LINKERD]),
+        ("--eject-after", outlier.failures != default.outlier.failures, &[DNS]),
+        ("--eject-for", outlier.ejection_ms != default.outlier.ejection_ms, &[DNS]),
         (
             "--ejected-max",
             outlier.ejected_permille_max != default.outlier.ejected_permille_max,
@@ -54,6 +55,8 @@ pub(super) fn not_applied(policy: &Policy, routes: &[Route]) -> NotApplied {
             outlier.slow_start_ms != default.outlier.slow_start_ms,
             &[ENVOY, GRPC, DNS, LINKERD],
         ),
+        ("--zone-aware", policy.is_zone_aware, &[LINKERD]),
+        ("--failover-zones", !policy.failover_zones.is_empty(), &[LINKERD]),
     ];
     let mut found = NotApplied::new();
     for (option, _, clients) in settings.into_iter().filter(|(_, is_set, _)| *is_set) {
@@ -79,9 +82,9 @@ mod tests {
 
     #[test]
     fn only_changed_settings_are_reported_for_the_clients_that_ignore_them() {
-        assert_eq!(not_applied(&Policy::default(), &[]), NotApplied::new());
+        assert_eq!(not_applied(&Policy::default(), &[], false), NotApplied::new());
         let rate_limit = Some(RateLimit { per_second: 1, burst: 1 });
-        let found = not_applied(&Policy { rate_limit, timeout_ms: 5, ..Policy::default() }, &[]);
+        let found = not_applied(&Policy { rate_limit, timeout_ms: 5, ..Policy::default() }, &[], false);
         assert_eq!(found.get(ENVOY), None);
         assert_eq!(found[GRPC], ["--rate-limit"]);
         assert_eq!(found[DNS], ["--request-timeout", "--rate-limit"]);

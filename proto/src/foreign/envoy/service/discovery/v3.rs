@@ -361,6 +361,8 @@ pub struct Plugin {
 pub struct WeightedCluster {
     #[prost(message, repeated, tag = "1")]
     pub clusters: ::prost::alloc::vec::Vec<ClusterWeight>,
+    #[prost(message, optional, tag = "5")]
+    pub use_hash_policy: ::core::option::Option<bool>,
 }
 /// One cluster of a traffic split, with its weight.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -389,6 +391,8 @@ pub struct Cluster {
     pub outlier_detection: ::core::option::Option<OutlierDetection>,
     #[prost(message, optional, tag = "23")]
     pub ring_hash_lb_config: ::core::option::Option<RingHashLbConfig>,
+    #[prost(message, optional, tag = "24")]
+    pub transport_socket: ::core::option::Option<Plugin>,
     #[prost(message, optional, tag = "27")]
     pub common_lb_config: ::core::option::Option<CommonLbConfig>,
     #[prost(map = "string, message", tag = "36")]
@@ -412,7 +416,7 @@ pub struct TransportSocketMatch {
     pub transport_socket: ::core::option::Option<Plugin>,
 }
 /// envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext: connects to endpoints over TLS.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpstreamTlsContext {
     #[prost(message, optional, tag = "1")]
     pub common_tls_context: ::core::option::Option<CommonTlsContext>,
@@ -420,16 +424,102 @@ pub struct UpstreamTlsContext {
     pub sni: ::prost::alloc::string::String,
 }
 /// The TLS settings that clients and servers have in common.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CommonTlsContext {
+    #[prost(message, optional, tag = "1")]
+    pub tls_params: ::core::option::Option<TlsParameters>,
     #[prost(message, optional, tag = "3")]
     pub validation_context: ::core::option::Option<CertificateValidationContext>,
+    #[prost(message, repeated, tag = "6")]
+    pub tls_certificate_sds_secret_configs: ::prost::alloc::vec::Vec<SdsSecretConfig>,
+    #[prost(message, optional, tag = "8")]
+    pub combined_validation_context: ::core::option::Option<
+        CombinedCertificateValidationContext,
+    >,
+    #[prost(message, optional, tag = "14")]
+    pub tls_certificate_provider_instance: ::core::option::Option<
+        CertificateProviderPluginInstance,
+    >,
+}
+/// The allowed TLS versions.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TlsParameters {
+    #[prost(enumeration = "TlsProtocol", tag = "2")]
+    pub tls_maximum_protocol_version: i32,
 }
 /// How to verify the peer's certificate.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CertificateValidationContext {
     #[prost(message, optional, tag = "1")]
     pub trusted_ca: ::core::option::Option<DataSource>,
+    #[prost(message, repeated, tag = "9")]
+    pub match_subject_alt_names: ::prost::alloc::vec::Vec<StringMatcher>,
+    #[prost(message, optional, tag = "11")]
+    pub watched_directory: ::core::option::Option<WatchedDirectory>,
+    #[prost(message, optional, tag = "13")]
+    pub ca_certificate_provider_instance: ::core::option::Option<
+        CertificateProviderPluginInstance,
+    >,
+    #[prost(message, repeated, tag = "15")]
+    pub match_typed_subject_alt_names: ::prost::alloc::vec::Vec<SubjectAltNameMatcher>,
+}
+/// A validation context whose CAs come from a secret.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CombinedCertificateValidationContext {
+    #[prost(message, optional, tag = "1")]
+    pub default_validation_context: ::core::option::Option<CertificateValidationContext>,
+    #[prost(message, optional, tag = "2")]
+    pub validation_context_sds_secret_config: ::core::option::Option<SdsSecretConfig>,
+}
+/// A condition on a certificate's subject alternative names of one type.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SubjectAltNameMatcher {
+    #[prost(enumeration = "SanType", tag = "1")]
+    pub san_type: i32,
+    #[prost(message, optional, tag = "2")]
+    pub matcher: ::core::option::Option<StringMatcher>,
+}
+/// Names a certificate provider in a gRPC client's bootstrap file.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CertificateProviderPluginInstance {
+    #[prost(string, tag = "1")]
+    pub instance_name: ::prost::alloc::string::String,
+}
+/// Names the secret to fetch through SDS.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SdsSecretConfig {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub sds_config: ::core::option::Option<ConfigSource>,
+}
+/// envoy.extensions.transport_sockets.tls.v3.Secret. Exactly one of its two kinds is set.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Secret {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub tls_certificate: ::core::option::Option<TlsCertificate>,
+    #[prost(message, optional, tag = "4")]
+    pub validation_context: ::core::option::Option<CertificateValidationContext>,
+}
+/// A certificate with its private key.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TlsCertificate {
+    #[prost(message, optional, tag = "1")]
+    pub certificate_chain: ::core::option::Option<DataSource>,
+    #[prost(message, optional, tag = "2")]
+    pub private_key: ::core::option::Option<DataSource>,
+    #[prost(message, optional, tag = "7")]
+    pub watched_directory: ::core::option::Option<WatchedDirectory>,
+}
+/// A directory in which a change makes Envoy read a secret's files again.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WatchedDirectory {
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub watch_modify: bool,
 }
 /// A file on the xDS client's machine.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -681,6 +771,63 @@ impl ApiVersion {
             "AUTO" => Some(Self::Auto),
             "V2" => Some(Self::V2),
             "V3" => Some(Self::V3),
+            _ => None,
+        }
+    }
+}
+/// A TLS version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum TlsProtocol {
+    TlsAuto = 0,
+    TlsV13 = 4,
+}
+impl TlsProtocol {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::TlsAuto => "TLS_AUTO",
+            Self::TlsV13 => "TLS_V1_3",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "TLS_AUTO" => Some(Self::TlsAuto),
+            "TLS_V1_3" => Some(Self::TlsV13),
+            _ => None,
+        }
+    }
+}
+/// The type of a subject alternative name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum SanType {
+    Unspecified = 0,
+    Dns = 2,
+    Uri = 3,
+}
+impl SanType {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "SAN_TYPE_UNSPECIFIED",
+            Self::Dns => "DNS",
+            Self::Uri => "URI",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SAN_TYPE_UNSPECIFIED" => Some(Self::Unspecified),
+            "DNS" => Some(Self::Dns),
+            "URI" => Some(Self::Uri),
             _ => None,
         }
     }
