@@ -1,0 +1,183 @@
+"""Tests splits, ejection, mutual TLS and a member's death through linkerd2-proxy. run.sh provides the namespace."""
+
+import collections
+import contextlib
+import http.client
+import os
+import queue
+import socket
+import ssl
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent import futures
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+import grpc
+from cluster import Cluster
+from ports import free_port
+from programs import Program
+
+WORK = Path(os.environ["WORK"])
+HOST = "10.99.0.1"  # the proxy refuses instances at 127.0.0.1
+PROXY_PORT = 4140
+DOMAIN = "spiffe://quorate.internal/service/default"
+
+
+def run(*command: str | Path) -> bytes:
+    return subprocess.run(command, check=True, stdout=subprocess.PIPE, cwd=WORK, timeout=60).stdout
+
+
+def cli(*arguments: str) -> bytes:
+    return run(os.environ["QUORATE"], *arguments)
+
+
+def wait_until(what: str, holds: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + 30
+    while not holds():
+        assert time.monotonic() < deadline, f"timed out waiting until {what}"
+        time.sleep(0.05)
+
+
+class WorkloadApi:
+    """Stands in for a SPIRE agent: streams the certificate of the service `shop` to one proxy."""
+
+    def __init__(self) -> None:
+        self.responses: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
+        handlers = {"FetchX509SVID": grpc.unary_stream_rpc_method_handler(lambda *_: iter(self.responses.get, None))}
+        self.server = grpc.server(futures.ThreadPoolExecutor(2))
+        self.server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("SpiffeWorkloadAPI", handlers)])
+        self.server.add_insecure_port(f"unix:{WORK}/workload.sock")
+        self.server.start()
+
+    def publish(self) -> bytes:
+        """Sends the current files, and returns the certificate."""
+
+        def field(number: int, value: bytes) -> bytes:
+            return bytes([number << 3 | 2, len(value) & 127 | 128, len(value) >> 7]) + value
+
+        leaf, ca = (ssl.PEM_cert_to_DER_cert((WORK / name).read_text()) for name in ("shop.default.pem", "ca.pem"))
+        key = run("openssl", "pkcs8", "-topk8", "-nocrypt", "-outform", "DER", "-in", "shop.default-key.pem")
+        self.responses.put(field(1, field(1, f"{DOMAIN}/shop".encode()) + field(2, leaf) + field(3, key) + field(4, ca)))
+        return leaf
+
+    def close(self) -> None:
+        self.responses.put(None)
+        self.server.stop(None)
+
+
+class Backend(ThreadingHTTPServer):
+    """Responds with its name. With `owner`, it has that service's certificate, and demands one from its callers."""
+
+    def __init__(self, service: str, name: str, *options: str, owner: str = "") -> None:
+        super().__init__((HOST, 0), Handler)
+        self.name, self.last_caller = name, None
+        if owner:
+            context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=WORK / "ca.pem")
+            context.load_cert_chain(WORK / f"{owner}.default.pem", WORK / f"{owner}.default-key.pem")
+            context.verify_mode = ssl.CERT_REQUIRED
+            self.socket = context.wrap_socket(self.socket, server_side=True)
+        threading.Thread(target=self.serve_forever, daemon=True).start()
+        register(service, name, self.server_port, *options)
+
+    def server_bind(self) -> None:
+        """Omits the base class's reverse lookup, which has no resolver in the namespace."""
+        self.socket.bind(self.server_address)
+        self.server_port = self.socket.getsockname()[1]
+
+
+class Handler(BaseHTTPRequestHandler):
+    """Closes each connection, so that every request has a handshake."""
+
+    def do_GET(self) -> None:
+        if isinstance(self.connection, ssl.SSLSocket):
+            self.server.last_caller = self.connection.getpeercert(binary_form=True)
+        body = self.server.name.encode()
+        self.wfile.write(b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body))
+
+    def log_message(self, *_: object) -> None:
+        pass
+
+
+def register(service: str, name: str, port: int, *options: str) -> None:
+    cli("service", "register", service, name, f"--address={HOST}", f"--port={port}", "--protocol=http", "--persistent", *options)
+
+
+def get(service: str) -> str:
+    """Returns the name of the backend that responded, or `failed`."""
+    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", PROXY_PORT, timeout=30)) as connection:
+        connection.request("GET", "/", headers={"l5d-dst-override": f"{service}.default.svc.cluster.local:80"})
+        response = connection.getresponse()
+        return response.read().decode() if response.status == 200 else "failed"
+
+
+def count(service: str, requests: int) -> collections.Counter[str]:
+    return collections.Counter(get(service) for _ in range(requests))
+
+
+def check_split() -> None:
+    for release in ("v1", "v2"):
+        Backend("split", release, f"--release={release}")
+    cli("service", "policy", "split", "--split=v1=90,v2=10")
+    wait_until("the proxy serves", lambda: get("split") == "v1")
+    counts = count("split", 2000)
+    assert 140 <= counts["v2"] <= 260 and not counts["failed"], counts
+
+
+def check_ejection() -> None:
+    for name in ("a", "b"):
+        Backend("flaky", name)
+    register("flaky", "dead", free_port())
+    counts = count("flaky", 300)
+    assert counts["failed"] <= 10, counts
+
+
+def check_identity(workload_api: WorkloadApi) -> None:
+    for service in ("payments", "hijacked"):
+        cli("service", "policy", service, f"--identity={DOMAIN}/payments")
+    backend, impostor = Backend("payments", "payments", owner="payments"), Backend("hijacked", "blog", owner="blog")
+    assert get("hijacked") == "failed" and impostor.last_caller is None
+    assert count("payments", 20) == {"payments": 20}
+    cli("tls", "renew", "shop.default.pem")
+    renewed = workload_api.publish()
+
+    def is_presented() -> bool:
+        assert get("payments") == "payments"
+        return backend.last_caller == renewed
+
+    wait_until("the proxy presents the renewed certificate", is_presented)
+
+
+@contextlib.contextmanager
+def proxy() -> Iterator[None]:
+    options = ["--service=shop", f"--spiffe-id={DOMAIN}/shop", "--workload-api=workload.sock", "--instance-ca=ca.pem"]
+    (WORK / "linkerd.env").write_bytes(cli("xds", "bootstrap", "--linkerd", *options))
+    with Program("linkerd", ["sh", "-c", 'set -a; . ./linkerd.env; exec "$LINKERD_PROXY"'], PROXY_PORT, WORK):
+        yield
+
+
+def main() -> None:
+    assert [name for _, name in socket.if_nameindex() if name.startswith(("eth", "en"))] == [], "use run.sh"
+    run("ip", "link", "set", "lo", "up")
+    run("ip", "address", "add", f"{HOST}/32", "dev", "lo")
+    # Any NAT rule turns on connection tracking, without which the proxy resets every connection.
+    chain = "add chain ip nat output { type nat hook output priority -100; }"
+    run("nft", f"add table ip nat; {chain}; add rule ip nat output tcp dport 9 redirect to :9")
+    cli("tls", "create-ca")
+    for service in ("shop", "payments", "blog"):
+        cli("tls", "create-cert", "service", service)
+    with Cluster(3) as cluster, contextlib.closing(WorkloadApi()) as workload_api:
+        os.environ["QUORATE_ENDPOINTS"] = ",".join(cluster.endpoints)
+        workload_api.publish()
+        with proxy():
+            check_split()
+            check_ejection()
+            check_identity(workload_api)
+            cluster.kill(0)
+            assert not count("split", 500)["failed"], "the death of the proxy's member failed requests"
+    print("passed: split, ejection, mutual TLS and a member's death")
+
+
+main()
