@@ -2,6 +2,7 @@
 
 import re
 import time
+from collections.abc import Callable
 
 from fixtures import POOL, TIMEOUT, Api, Quorate, are_waiting, block, run_tests, wait_for
 
@@ -143,6 +144,65 @@ def test_roles_guard_keys_and_sessions(_: Quorate) -> None:
         ann.on_host("127.0.0.2").put(f"session/renew/{holder}")
         root.put(f"session/destroy/{holder}")
         assert "Session" not in bob.get("kv/teams/db/leader").json()[0]
+
+
+def test_a_transaction_has_at_most_128_operations(cluster: Quorate) -> None:
+    operations = [{"KV": {"Verb": "set", "Key": f"many/{number}", "Value": "eA=="}} for number in range(129)]
+    assert cluster.apis[0].call("PUT", "txn", operations).status == 413
+    assert len(cluster.apis[0].call("PUT", "txn", operations[1:]).json()["Results"]) == 128
+
+
+def admin_of(cluster: Quorate) -> Callable[..., str]:
+    return lambda *arguments: cluster.cli(*arguments, endpoints=f"unix:{cluster.directory}/1/admin.sock")
+
+
+def with_token(cluster: Quorate, name: str) -> Api:
+    token = re.search(r"qt_[\w-]+", admin_of(cluster)("token", "create", name))[0]
+    return cluster.apis[0].with_header("X-Consul-Token", token)
+
+
+def test_a_session_has_the_same_owner_through_every_proxy(_: Quorate) -> None:
+    with Quorate(1, "--consul-proxies=127.0.0.8,127.0.0.9") as cluster:
+        admin, (anonymous,), ann = admin_of(cluster), cluster.apis, with_token(cluster, "ann")
+        admin("role", "grant", "admin", "ip:127.0.0.7")
+
+        def via(api: Api, proxy: int, client: int) -> Api:
+            return api.on_host(f"127.0.0.{proxy}").with_header("X-Forwarded-For", f"127.0.0.{client}")
+
+        def may_use(api: Api, holder: str) -> bool:
+            (status,) = {api.call("PUT", path).status for path in (f"session/renew/{holder}", f"kv/{holder}?acquire={holder}")}
+            assert (holder in api.get("session/list").text) == (status == 200) and status in (200, 403)
+            return status == 200
+
+        holder = session(via(anonymous, 8, 2))
+        assert may_use(via(anonymous, 9, 2), holder) and may_use(anonymous.on_host("127.0.0.2"), holder)
+        strangers = [via(anonymous, 8, 3), anonymous.on_host("127.0.0.8"), via(anonymous, 3, 2), via(anonymous, 8, 7)]
+        assert not any(may_use(api, holder) for api in strangers)
+        local = session(via(anonymous, 8, 1))
+        assert may_use(anonymous.on_host("127.0.0.8"), local) and not may_use(via(anonymous, 9, 1), local)
+        holder = session(via(ann, 8, 2).with_header("Authorization", "Basic cHJveHk6b25l"))
+        assert may_use(via(ann, 9, 3), holder) and may_use(ann, holder) and not may_use(via(anonymous, 8, 2), holder)
+
+
+def test_teams_get_a_prefix_and_an_admins_export_is_complete_or_fails(_: Quorate) -> None:
+    with Quorate(1, "--admin-access=roles") as cluster:
+        admin, (root, pay, db) = admin_of(cluster), (with_token(cluster, name) for name in ("root", "pay", "db"))
+        admin("role", "grant", "admin", "token:root")
+        admin("policy", "set", "--default-access", "deny")
+        admin("team", "create", "pay", "token:pay", "--nodes", "4")
+        admin("team", "create", "db", "token:db", "--kv-prefix", "service/db/")
+        for api, key in ((root, "notes"), (pay, "pay/a"), (db, "service/db/leader")):
+            api.put(f"kv/{key}", 1)
+        assert acquire(db, "service/db/leader", session(db))
+        assert [pay.call("PUT", f"kv/{key}").status for key in ("service/db/x", "payroll", "pay/a/b/c/d")] == [403, 403, 429]
+        for prefix in ("", "pa", "service/"):
+            denied = root.get(f"kv/{prefix}?recurse")
+            assert denied.status == 403, (prefix, denied)
+        assert "would omit keys" in root.get("kv/?recurse").text and len(root.get("kv/notes?recurse").json()) == 1
+        admin("role", "grant", "export", "token:root")
+        for path in ("", "/pay", "/service/db"):
+            admin("role", "allow", "export", "r", f"/quorate/kv{path}")
+        assert [entry["Key"] for entry in root.get("kv/?recurse").json()] == ["notes", "pay/a", "service/db/leader"]
 
 
 def test_a_lock_lasts_twice_its_ttl_and_a_lone_member_renews_nothing(cluster: Quorate) -> None:

@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 use quorate_core::access::acl::{AclEntry, Identity, Permissions};
 use quorate_core::access::roles::{Line, Role};
+use quorate_core::kv;
 use quorate_core::registry::names::check_label;
 use quorate_core::registry::{configuration, layout};
 use quorate_core::tree::znode::CreateMode;
@@ -30,7 +31,7 @@ pub struct TeamArguments {
 
 #[derive(Debug, Subcommand)]
 enum TeamCommand {
-    /// Give a team its own role, subtree, service namespace and quotas.
+    /// Give a team its own role, subtree, service namespace, prefix for Consul's keys, and quotas.
     ///
     /// The team also gets a name prefix for its `quorate config` values. If the team already exists, the
     /// command adds the given identities to the team's role and overwrites all of the team's quotas. Use
@@ -50,8 +51,11 @@ struct CreateArguments {
     /// Root of the team's subtree. Default: /apps/NAME.
     #[arg(long, value_parser = subtree)]
     path: Option<String>,
-    /// Maximum number of nodes. Like the other quotas, it applies separately to the team's subtree and to its
-    /// service namespace.
+    /// Prefix of the team's keys in Consul's KV store, such as service/db for Patroni. Default: NAME.
+    #[arg(long, value_name = "PREFIX", value_parser = kv_prefix)]
+    kv_prefix: Option<String>,
+    /// Maximum number of nodes. Like the other quotas, it applies separately to the team's subtree, its service
+    /// namespace and its keys.
     #[arg(long, value_name = "NUMBER", default_value = "100000", value_parser = amount)]
     nodes: Amount,
     /// Maximum total size of node data.
@@ -86,19 +90,40 @@ fn subtree(text: &str) -> Result<String, String> {
     }
 }
 
+fn kv_prefix(text: &str) -> Result<String, String> {
+    let prefix = text.trim_matches('/');
+    match prefix.split('/').any(|segment| matches!(segment, "" | "." | "..")) || prefix.contains('*') {
+        true => Err("must be one or more segments of a key, without wildcards, such as service/db".into()),
+        false => Ok(prefix.into()),
+    }
+}
+
 #[derive(Debug, Serialize)]
 struct TeamJson {
     role: String,
     path: String,
     namespace: String,
     configuration_prefix: String,
+    kv_prefix: String,
 }
 
 pub async fn run(arguments: TeamArguments, context: &mut Context) -> Outcome {
-    let TeamCommand::Create(CreateArguments { name, members, path, nodes, bytes, sessions, watches, writes }) =
-        arguments.command;
+    let TeamCommand::Create(CreateArguments {
+        name,
+        members,
+        path,
+        kv_prefix,
+        nodes,
+        bytes,
+        sessions,
+        watches,
+        writes,
+    }) = arguments.command;
     let path = path.unwrap_or_else(|| format!("/apps/{name}"));
     let subtrees = [path.clone(), format!("{}/{name}", layout::ROOT), format!("{DEMAND}/{name}")];
+    let kv_prefix = kv_prefix.unwrap_or_else(|| name.clone());
+    // The KV store creates and removes this node together with the keys.
+    let keys = kv::layout::path_of(kv_prefix.as_bytes());
     let values = format!("{}/{name}.*", configuration::ROOT);
     // The team cannot create the parents that it shares with other teams. Create the nodes before the rules,
     // which exclude the admin too.
@@ -115,11 +140,11 @@ pub async fn run(arguments: TeamArguments, context: &mut Context) -> Outcome {
     }
     let rules = subtrees
         .iter()
-        .chain([&values])
+        .chain([&values, &keys])
         .map(|path| Line::Allows { permissions: Permissions::ALL, path: path.clone() });
     let lines: Vec<Line> = members.into_iter().map(Line::Holder).chain(rules).collect();
     add_lines(context, &name, &lines).await?;
-    for path in subtrees {
+    for path in subtrees.into_iter().chain([keys]) {
         let [nodes, bytes, sessions, watches, writes] = [nodes, bytes, sessions, watches, writes].map(Some);
         limit(context, &SetArguments { path, nodes, bytes, sessions, watches, writes }).await?;
     }
@@ -129,14 +154,20 @@ pub async fn run(arguments: TeamArguments, context: &mut Context) -> Outcome {
              default; to prevent that, run: quorate policy set --default-access deny",
         );
     }
-    let document =
-        TeamJson { role: name.clone(), path, configuration_prefix: format!("{name}."), namespace: name };
+    let document = TeamJson {
+        role: name.clone(),
+        path,
+        configuration_prefix: format!("{name}."),
+        kv_prefix: format!("{kv_prefix}/"),
+        namespace: name,
+    };
     context.output.show(&document, |style| {
         let facts = [
             ("role", Cell::text(&document.role)),
             ("subtree", Cell::text(&document.path)),
             ("services", Cell::text(format!("{}/*", document.namespace))),
             ("configuration", Cell::text(format!("{}*", document.configuration_prefix))),
+            ("Consul keys", Cell::text(format!("{}*", document.kv_prefix))),
         ];
         Table::facts(style, &facts)
     })

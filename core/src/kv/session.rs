@@ -8,12 +8,24 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::access::accounts::CREDENTIAL;
+use crate::access::accounts::{CREDENTIAL, TOKEN, USER};
 use crate::access::acl::Identity;
+use crate::cluster::version::ClusterVersion;
 use crate::id::{SessionId, Zxid};
 
 /// The longest lock-delay that takes effect, as in Consul.
 pub(crate) const LOCK_DELAY_MS_MAX: u64 = 60_000;
+
+/// The scheme of a client's address, as opposed to its connection's. A member adds such an identity to a request
+/// that a trusted proxy has forwarded. It only owns sessions: no role or ACL can name it.
+pub const CLIENT_ADDRESS: &str = "client";
+
+impl ClusterVersion {
+    /// Returns whether a session has the same owner through every proxy and from every host. Since version 5.
+    pub fn owns_sessions_by_credential(self) -> bool {
+        self.0 >= 5
+    }
+}
 
 /// A session's public id, which is displayed as a UUID.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -89,12 +101,25 @@ pub struct KvSession {
     pub options: KvSessionOptions,
 }
 
-/// Returns the authenticated identities of a caller, or else its address. A new token or password for the same
-/// name gives the same result.
-pub(crate) fn creator_of(identities: &[Identity]) -> Vec<Identity> {
+/// Returns the owner of a session that this caller creates: the credential in its request, or else a forwarded
+/// address, its certificate, or its connection's address. A certificate on a forwarded request is the proxy's. A new
+/// token or password for the same name gives the same result.
+pub(crate) fn creator_of(identities: &[Identity], version: ClusterVersion) -> Vec<Identity> {
     let named =
         identities.iter().filter(|identity| ![CREDENTIAL, "world"].contains(&identity.scheme.as_str()));
     let (address, authenticated): (Vec<_>, Vec<_>) =
         named.cloned().partition(|identity| identity.scheme == "ip");
-    if authenticated.is_empty() { address } else { authenticated }
+    if !version.owns_sessions_by_credential() {
+        return if authenticated.is_empty() { address } else { authenticated };
+    }
+    let first_of = |scheme: &str| authenticated.iter().find(|identity| identity.scheme == scheme).cloned();
+    let owner = [TOKEN, USER, "digest", CLIENT_ADDRESS, "spiffe", "x509"].into_iter().find_map(first_of);
+    Vec::from_iter(owner.or_else(|| client_address(identities)))
+}
+
+/// Returns the address that a trusted proxy has forwarded, or else that of the connection.
+pub(crate) fn client_address(identities: &[Identity]) -> Option<Identity> {
+    let find = |scheme: &str| identities.iter().find(|identity| identity.scheme == scheme);
+    let id = find(CLIENT_ADDRESS).or_else(|| find("ip"))?.id.clone();
+    Some(Identity { scheme: CLIENT_ADDRESS.into(), id })
 }

@@ -10,6 +10,7 @@ use quorate_coordination::access::revocation::{Dependency, Grant};
 use quorate_coordination::client_memory::{Charge, client_share};
 use quorate_coordination::serving::Serving;
 use quorate_core::error::{Error, ErrorKind};
+use quorate_core::kv::session::CLIENT_ADDRESS;
 use quorate_core::operations::request::Consistency;
 use quorate_core::registry::{Service, layout};
 use quorate_discovery::Discovery;
@@ -116,8 +117,10 @@ pub type FilterMark = Option<[(&'static str, &'static str); 1]>;
 
 /// Returns the mark of a list. As in Consul, an anonymous caller does not learn that hidden items exist.
 pub fn filter_mark(call: &Call<'_>, is_filtered: bool) -> FilterMark {
-    let is_authenticated =
-        call.identities.iter().any(|identity| !matches!(identity.scheme.as_str(), "ip" | "world"));
+    let is_authenticated = call
+        .identities
+        .iter()
+        .any(|identity| !matches!(identity.scheme.as_str(), "ip" | "world" | CLIENT_ADDRESS));
     (is_filtered && is_authenticated).then_some([("x-consul-results-filtered-by-acls", "true")])
 }
 

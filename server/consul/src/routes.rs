@@ -24,7 +24,7 @@ use crate::kv::session::{self, Scope};
 use crate::query::{NodeShape, Query, Selection, Shape};
 use crate::record::parse_health;
 use crate::request::Call;
-use crate::{Components, Shared, agent, blocking, kv, registration};
+use crate::{Components, Shared, agent, blocking, kv, node, registration};
 
 /// The value of the `Keep-Alive` header. It asks clients to close an idle connection before the server does,
 /// which is after 20 s. Otherwise a client that sends a heartbeat every 20 s would often send it on a
@@ -256,6 +256,9 @@ async fn serve(
 ) -> Result<Response, Failure> {
     let (head, body) = request.into_parts();
     let (method, name) = (head.method.clone(), &*String::from_utf8_lossy(key));
+    let remote = caller.address.filter(|_| matches!(endpoint, Endpoint::Store(_)));
+    let forwarded =
+        remote.and_then(|remote| node::forwarded_identity(&shared.settings, remote.ip(), &head.headers));
     let mut call = Call::new(shared, components, caller, head).await?;
     // Writes are boxed, so that their large futures do not add to the memory of every blocking query.
     match endpoint {
@@ -274,6 +277,9 @@ async fn serve(
         }
         Endpoint::Store(endpoint) => {
             let body = call.body(body, kv::BYTES_MAX).await?;
+            if let Some(client) = forwarded {
+                session::identify_client(&mut call, client).await;
+            }
             retry_transient(|| store(&call, endpoint, &method, key, &body)).await
         }
     }

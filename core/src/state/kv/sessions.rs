@@ -6,7 +6,9 @@ use crate::access::roles::Role;
 use crate::error::{Error, ErrorKind};
 use crate::id::{MemberId, Zxid};
 use crate::kv::layout::{DELAY, LOCK};
-use crate::kv::session::{KvSession, KvSessionId, KvSessionOptions, LOCK_DELAY_MS_MAX, creator_of};
+use crate::kv::session::{
+    CLIENT_ADDRESS, KvSession, KvSessionId, KvSessionOptions, LOCK_DELAY_MS_MAX, client_address, creator_of,
+};
 use crate::kv::{Conflict, LockChange};
 use crate::operations::command::Create;
 use crate::operations::reply::WriteResult;
@@ -41,12 +43,16 @@ impl State {
     ) -> Result<Option<[u8; 16]>, Error> {
         let Some(KvSession { creator, .. }) = self.kv_session(id) else { return Ok(None) };
         let is_public = || {
-            creator.iter().all(|identity| identity.scheme == "ip")
+            creator.iter().all(|identity| ["ip", CLIENT_ADDRESS].contains(&identity.scheme.as_str()))
                 && self.access.is_open()
                 && !self.access.policy().requires_roles()
                 && self.access.lines_of(Role::Admin.name()).is_empty()
         };
-        let is_creator = !creator.is_empty() && creator.iter().all(|identity| identities.contains(identity));
+        let has = |identity: &Identity| match identity.scheme.as_str() {
+            CLIENT_ADDRESS => client_address(identities).as_ref() == Some(identity),
+            _ => identities.contains(identity),
+        };
+        let is_creator = !creator.is_empty() && creator.iter().all(has);
         if is_creator || is_public() || self.has_role(identities, Role::Admin) {
             return Ok(self.sessions.get(&id.session).map(|session| session.password));
         }
@@ -83,7 +89,8 @@ impl State {
         }
         let opened = self.open_session(entropy, options.timeout_ms(), member);
         let id = KvSessionId::new(opened.session, &opened.password);
-        let kv = KvSession { id, created, creator: creator_of(identities), options: options.clone() };
+        let creator = creator_of(identities, self.cluster_version());
+        let kv = KvSession { id, created, creator, options: options.clone() };
         self.edit_session(id.session, |session, _| session.kv = Some(Box::new(kv)));
         self.raise_index(|indexes| indexes.sessions = created);
         Ok(WriteResult::SessionOpened(opened))

@@ -120,3 +120,28 @@ fn a_restore_frees_locks_and_raises_every_index() {
     assert_eq!((entry.holder, entry.flags), (None, u64::MAX));
     assert_eq!([restored.kv_key_changed(b"k"), restored.kv_prefix_changed(b"k")], [restored.zxid(); 2]);
 }
+
+#[test]
+fn a_session_belongs_to_its_credential_or_else_to_its_clients_address() {
+    use crate::kv::session::{client_address, creator_of};
+    let parse = |text: &str| {
+        let pairs = text.split(' ').filter_map(|identity| identity.split_once(':'));
+        Vec::from_iter(pairs.map(|(scheme, id)| Identity { scheme: scheme.into(), id: id.into() }))
+    };
+    for (version, caller, owner) in [
+        (5, "ip:proxy x509:proxy client:a digest:proxy token:ann credential:1", "token:ann"),
+        (5, "ip:a x509:a user:ann", "user:ann"),
+        (5, "ip:proxy x509:proxy client:a", "client:a"),
+        (5, "ip:a x509:a super:", "x509:a"),
+        (5, "ip:a", "client:a"),
+        (4, "ip:a x509:a token:ann credential:1", "x509:a token:ann"),
+        (4, "ip:a", "ip:a"),
+    ] {
+        assert_eq!(
+            creator_of(&parse(caller), at_version(version).cluster_version()),
+            parse(owner),
+            "{caller}"
+        );
+    }
+    assert_eq!(client_address(&parse("ip:proxy client:a")), client_address(&parse("ip:a")));
+}

@@ -12,7 +12,8 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use quorate_core::error::Error;
+use quorate_core::access::roles::Role;
+use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::kv::{
     Action, Condition, Conflict, KvEntry, KvOperation, KvOutcome, KvTransaction, LockChange, Put, layout,
@@ -35,6 +36,8 @@ pub const BYTES_MAX: usize = 512 << 10;
 const QUICK_NODES_MAX: usize = 1000;
 /// The approximate size of an entry's JSON, without its key and value.
 const ENTRY_BYTES: usize = 128;
+const INCOMPLETE_EXPORT: &str = "the result would omit keys that roles or ACLs hide from this caller; allow it to read \
+     them (`quorate role allow ROLE r /quorate/kv/PREFIX`), read a narrower prefix, or use `quorate snapshot save`";
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -85,8 +88,18 @@ impl Selection<'_> {
         if self.is_prefix { state.kv_prefix_changed(self.key) } else { state.kv_key_changed(self.key) }
     }
 
+    /// Returns whether this may be a backup with `consul kv export`, which would not report omitted keys: a recursive
+    /// read by a caller that may take a snapshot. If every client may, only a read of the whole store counts.
+    fn is_export(&self, call: &Call<'_>, state: &State, is_administration_open: bool) -> bool {
+        self.is_prefix
+            && self.separator.is_none()
+            && (state.has_role(&call.identities, Role::Operator)
+                || is_administration_open && self.key.is_empty())
+    }
+
     /// Returns the result and its index.
     async fn read(&self, call: &Call<'_>) -> Result<(KvListing, Zxid), Error> {
+        let is_administration_open = !call.coordinator().authorizer().requires_roles();
         let read = |state: &State| {
             let listing = match self.is_prefix {
                 true => state.kv_list(self.key, self.separator, &call.identities, |_| Ok(()))?,
@@ -95,6 +108,9 @@ impl Selection<'_> {
                     is_filtered: false,
                 },
             };
+            if listing.is_filtered && self.is_export(call, state, is_administration_open) {
+                return Err(Error::new(ErrorKind::NoAuth, INCOMPLETE_EXPORT));
+            }
             // Consul gives an empty result the index of the whole store. A listing with a separator gets it too,
             // because it does not visit all of its keys.
             let is_global = listing.entries.is_empty() || self.separator.is_some_and(|own| !own.is_empty());

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::response::{IntoResponse, Response};
+use quorate_core::access::acl::Identity;
 use quorate_core::access::roles::Role;
 use quorate_core::error::ErrorKind;
 use quorate_core::kv::session::{KvSession, KvSessionId, KvSessionOptions};
@@ -44,6 +45,16 @@ pub enum Scope {
 pub fn parse_id(text: &str) -> Result<KvSessionId, Failure> {
     KvSessionId::parse(text)
         .ok_or_else(|| Failure::internal(format!("invalid session {}: not a UUID", quoted(text))))
+}
+
+/// Adds the address that a trusted proxy has forwarded to the caller's identities, if the cluster version uses it.
+pub async fn identify_client(call: &mut Call<'_>, client: Identity) {
+    // This waits until a new member knows the version. The endpoint reports a failure.
+    let is_available = check_available(call).await.is_ok();
+    let version = call.coordinator().view().with_state(|state| state.cluster_version());
+    if is_available && version.owns_sessions_by_credential() {
+        call.identities.push(client);
+    }
 }
 
 /// Handles `session/create`.

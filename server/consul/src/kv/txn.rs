@@ -16,8 +16,8 @@ use crate::failure::{Failure, quoted, retry_transient};
 use crate::fields::Fields;
 use crate::request::Call;
 
-/// Consul's maximum number of operations.
-const OPERATIONS_MAX: usize = 64;
+/// Consul's maximum number of operations, since its release 1.14.
+const OPERATIONS_MAX: usize = 128;
 
 /// Handles `txn`. A transaction without writes bypasses the log.
 pub async fn run(call: &Call<'_>, body: &[u8]) -> Result<Response, Failure> {
