@@ -3,7 +3,7 @@
 # Envoy, HAProxy and Terraform. Then sends the same random calls to Quorate and to Consul 1.7.3. Installs missing programs from
 # conda-forge, and removes them on exit. Requires python3 with venv, node, haproxy, and package indexes for pip and npm.
 #
-# --slow            also test Nomad, Vault and Patroni; requires PostgreSQL, and patroni[consul] on PATH
+# --slow            also test Nomad, Vault, Patroni, and fail-overs from a frozen member; requires PostgreSQL, and patroni[consul] on PATH
 # QUORATED=path     use this server instead of target/debug/quorated; `quorate` must be in the same directory
 # CONSUL=path       use this Consul, which must be 1.7.3. Default: one installed with micromamba
 # PROMETHEUS=path   use this Prometheus; Debian's lacks consul_sd. Default: one installed with micromamba
@@ -37,7 +37,8 @@ export PYTHONPATH="$here/.." PYTHONDONTWRITEBYTECODE=1 QUORATED="$quorated" WORK
 export CONSUL="${CONSUL:-$work/conda/bin/consul}" TRAEFIK="${TRAEFIK:-$work/conda/bin/traefik}"
 export PROMETHEUS="${PROMETHEUS:-$work/conda/bin/prometheus}"
 export PATH="$PATH:$work/conda/bin"
-for test in api_test kv_test clients_test programs_test differential_test kv_differential_test; do
+for test in api_test kv_test clients_test programs_test proxy_test differential_test kv_differential_test; do
   timeout "$((300 + ${CALLS:-0} + ${KV_CALLS:-0} / 20))" "$python" "$here/$test.py"
 done
-[ "${1:-}" != --slow ] || timeout 900 "$python" "$here/programs_test.py" slow_
+[ "${1:-}" == --slow ] || exit 0
+for test in programs_test proxy_test; do timeout 900 "$python" "$here/$test.py" slow_; done
