@@ -4,6 +4,7 @@ ZOOKEEPER_CLASSPATH selects the ZooKeeper release. The default is Debian's libzo
 """
 
 import os
+import pwd
 import socket
 import subprocess
 import sys
@@ -55,9 +56,19 @@ class Server:
 
     def start_quorate(self, *options: str) -> None:
         """Starts a member in this server's place."""
-        command = [os.environ["QUORATED"], "serve", f"--zoo-cfg={self.directory}/zoo.cfg", "--disk-reserve-mb=16"]
+        command = [os.environ["QUORATED"], "serve", f"--zoo-cfg={self.directory}/zoo.cfg", *options]
         with (self.directory / "member.log").open("w") as log:
-            self.process = subprocess.Popen([*command, *options], stdout=log, stderr=log)
+            environment = {**os.environ, "QUORATE_DISK_RESERVE_MB": "16"}
+            self.process = subprocess.Popen(command, stdout=log, stderr=log, env=environment)
+
+    def start_own(self, config: Path, user: str | None = None) -> None:
+        """Starts a member from its own configuration. Only root can select its user."""
+        command = ["quorated", "serve", f"--config={config}"]
+        with (self.directory / "member.log").open("w") as log, open(os.environ["QUORATED"], "rb") as program:
+            # That user may be unable to reach the program's directory.
+            options = {"executable": f"/proc/self/fd/{program.fileno()}", "pass_fds": [program.fileno()]}
+            options |= {"user": user, "group": pwd.getpwnam(user).pw_gid, "extra_groups": []} if user and os.getuid() == 0 else {}
+            self.process = subprocess.Popen(command, stdout=log, stderr=log, **options)
 
     def member_log(self) -> str:
         return (self.directory / "member.log").read_text()

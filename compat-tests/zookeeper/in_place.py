@@ -68,7 +68,7 @@ def all_voters_are_awaited_and_the_newest_files_win(stack: ExitStack, work: Path
         late.start_quorate()
         client = session(stack, early[1])
         assert dump(client) == (FIXTURE / "nodes").read_text().splitlines()
-        assert contents(work, "*/*/version-2/*") == before and not contents(work, "*/*/myid")
+        assert before.items() <= contents(work, "*/*/version-2/*").items() and not contents(work, "*/*/myid")
         published = wait_until(lambda c=client: c.get("/zookeeper/config")[0], "the membership is published")
         assert re.match(rb"(server\.\d=127\.0\.0\.1:\d+:\d+:participant\n){3}", published), published
         client.stop()
@@ -156,10 +156,10 @@ def a_standalone_server_keeps_its_behaviour_there_and_back(stack: ExitStack, wor
     restore = ["migrate", "back", f"--data-dir={other.directory}", f"--snapshot={work}/old.qsnap"]
     assert "at least 10000" in server.quorate(*restore, "--epoch=10000", status=2)
     assert "still running" in server.quorate(*back, restore[-1], "--epoch=10005", status=4)
-    assert "are lost" in server.quorate(*restore, "--epoch=10005")
+    assert "stay exclusive only if" in server.quorate(*restore, "--epoch=10005")
     stack.callback(other.stop)
     other.start()
-    assert session(stack, other).exists("/app/lock").ephemeralOwner not in (0, identity[0])
+    assert session(stack, other).get_children("/app") == ["over-quota"]
     assert "may be in use" in server.quorate("migrate", "back", "--retire", f"--data-dir={other.directory}", status=4)
 
     for path, body in [("kv/key?flags=7", "value"), ("session/create", '{"TTL": "60s"}')]:

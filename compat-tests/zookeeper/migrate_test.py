@@ -16,6 +16,7 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
+import host_steps
 import in_place
 import round_trips
 from applications import APPLICATIONS
@@ -127,6 +128,7 @@ def take_over(stack: ExitStack, work: Path, number: int, names: Sequence[str] = 
     for application in applications:
         application.finish(stopped, finished)
     if number == 0:
+        (leader.directory / "myid.retired").rename(leader.directory / "myid")
         leader.start()
         assert leader.process.wait(60) != 0, "ZooKeeper has started again"
     resumed = next(moment for moment, _, _ in acknowledged if moment > finished)
@@ -205,8 +207,9 @@ def main(root: str, runs: Sequence[str]) -> None:
                 run(root, round_trips.run, int(value))
             case "move":
                 run(root, round_trips.measure, int(value))
-            case "guards":
-                for test in [test for test in in_place.TESTS if value in test.__name__]:
+            case "guards" | "slow":
+                tests = [*in_place.TESTS, *host_steps.TESTS] if kind == "guards" else host_steps.SLOW_TESTS
+                for test in [test for test in tests if value in test.__name__]:
                     run(root, test)
                     print(f"{test.__name__}: ok")
             case _:

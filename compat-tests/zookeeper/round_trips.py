@@ -15,6 +15,8 @@ from ports import free_port
 
 # Long enough for three JVMs to start on a busy machine.
 SESSION_SECONDS = 300
+# The way back waits this long for a session that was opened on Quorate.
+NEWCOMER_SECONDS = 6
 
 
 def status(port: int) -> str:
@@ -92,7 +94,7 @@ def run(stack: ExitStack, work: Path, count: int) -> None:
             ensemble.start_quorate()
         ensemble.wait_until_serving()
         await_progress()
-        newcomer = connect(hosts, SESSION_SECONDS)
+        newcomer = connect(hosts, NEWCOMER_SECONDS)
         stack.callback(newcomer.stop)
         lock, holder = newcomer.create(f"/load/held-{number}", ephemeral=True), newcomer.client_id[0]
 
@@ -103,7 +105,7 @@ def run(stack: ExitStack, work: Path, count: int) -> None:
         ensemble.wait_until_serving()
         await_progress()
         wait_until(lambda client=newcomer: client.connected, "the newcomer has opened another session")
-        assert owner.exists(lock).ephemeralOwner == holder != newcomer.client_id[0]
+        assert not newcomer.retry(newcomer.exists, lock) and holder != newcomer.client_id[0]
         newcomer.stop()
         for server in servers:
             shutil.rmtree(server.directory / "quorate")

@@ -103,7 +103,13 @@ pub async fn cut_over<C: Cluster>(
     }
     target.save().await?;
     check_stopped(&ensemble, options)?;
-    complete(target, &replica, epoch, options.enforce_quota, report).await
+    let summary = complete(target, &replica, epoch, options.enforce_quota, report).await?;
+    // A directory may be a read-only copy.
+    for error in servers.values().filter_map(|files| files.directory().take_over(None).err()) {
+        report.warn(&format!("cannot fence {error}"));
+    }
+    report.note("run `quorate migrate fence` on each ZooKeeper server, so that none can serve the old data");
+    Ok(summary)
 }
 
 fn check_stopped(ensemble: &Ensemble, options: CutoverOptions) -> Result<(), Error> {

@@ -91,6 +91,16 @@ enum Command {
         #[command(flatten)]
         settings: Box<Settings>,
     },
+    /// Do the work of `quorate migrate finish`, and print the result as JSON.
+    #[command(hide = true)]
+    FinishMigration {
+        #[arg(long)]
+        zoo_cfg: PathBuf,
+        #[command(flatten)]
+        destination: in_place::finish::Destination,
+        #[command(flatten)]
+        settings: check::Unparsed,
+    },
     /// Create the data directory of a new cluster's first member from a snapshot file.
     Restore {
         /// Snapshot file written by `quorate snapshot save`.
@@ -153,6 +163,9 @@ fn main() -> ExitCode {
             check::run(config.as_deref(), zoo_cfg.as_deref(), &settings)
         }
         Command::CheckMigration { zoo_cfg, settings } => in_place::check::run(&zoo_cfg, *settings),
+        Command::FinishMigration { zoo_cfg, destination, settings } => {
+            in_place::finish::run(&zoo_cfg, &destination, &settings)
+        }
         Command::Restore { snapshot, json, config, settings } => {
             restore::run(&snapshot, json, config, *settings)
         }

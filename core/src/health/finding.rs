@@ -74,6 +74,8 @@ pub enum Cause {
     Repair,
     /// A member's writes to its log complete, but slowly.
     SlowDisk,
+    /// A member has replaced a ZooKeeper server, and still depends on that server's files.
+    UnfinishedMove,
 }
 
 /// A problem that a health check found, or a check that could not be completed.
@@ -148,6 +150,7 @@ impl Cause {
             Cause::SequenceNumbers => "sequence_numbers",
             Cause::Repair => "repair",
             Cause::SlowDisk => "slow_disk",
+            Cause::UnfinishedMove => "unfinished_move",
         }
     }
 }

@@ -57,6 +57,14 @@ pub(super) fn of_member(
             remedy,
         ));
     }
+    if member.diagnostics().is_some_and(|own| own.has_unfinished_move) {
+        findings.push(Finding::new(
+            Severity::Note,
+            Cause::UnfinishedMove,
+            format!("member {id} still runs from ZooKeeper's files; purging ZooKeeper's package would delete its data"),
+            "run `quorate migrate finish` on its host, one member at a time",
+        ));
+    }
     if fault.is_none() {
         findings.extend(unknown(view, member));
         findings.extend(slow_disk(member));

@@ -175,3 +175,13 @@ fn each_maintenance_problem_is_found() {
         assert_eq!(found, [(severity, cause)]);
     }
 }
+
+#[test]
+fn an_unfinished_move_is_a_note_about_its_member() {
+    let mut view = cluster(3);
+    diagnostics(&mut view, 2).has_unfinished_move = true;
+    let evaluation = evaluate(&view);
+    let reminders = evaluation.findings.iter().filter(|finding| finding.cause == Cause::UnfinishedMove);
+    assert_eq!(Vec::from_iter(reminders.map(|finding| finding.member)), [Some(2)]);
+    assert!(evaluation.is_healthy());
+}

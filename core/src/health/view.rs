@@ -115,6 +115,8 @@ pub struct Diagnostics {
     pub removed_running: Vec<u64>,
     /// The member's repairs of damaged files.
     pub repairs: Repairs,
+    /// Whether the member still runs from a ZooKeeper server's configuration and directory.
+    pub has_unfinished_move: bool,
 }
 
 /// A member's repairs within the last week.

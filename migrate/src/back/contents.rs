@@ -1,14 +1,20 @@
 //! Selects the nodes and sessions that ZooKeeper gets, and lists what it cannot represent.
+//!
+//! ZooKeeper tells the client of a session that it cannot resume that the session has expired. Clients then expect
+//! their ephemeral nodes to be gone, so such sessions are left out with their nodes. The files must therefore not
+//! be served before the [`Contents::grace_period`] has passed, in which those clients may still trust their locks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_core::access::roles::is_admin_only;
 use quorate_core::access::tenants::{LIMITS, QUOTA_ROOT};
-use quorate_core::id::SessionId;
+use quorate_core::id::{SessionId, Zxid};
 use quorate_core::kv::layout;
 use quorate_core::operations::bulk::{NodeImage, NodeKind};
 use quorate_core::state::{State, published_version};
+use quorate_core::text::human::duration;
 use quorate_core::tree::path::{self, CONFIG_PATH};
 use quorate_core::tree::znode::LOCK_TTL_MS;
 
@@ -54,7 +60,7 @@ const OWN_QUOTA: Problem =
 const WRAPPED: Problem =
     ("sequence counters have wrapped, which ZooKeeper does not support", "recreate these nodes");
 const SESSION: Problem = (
-    "these sessions cannot resume, and keep their ephemeral nodes for one timeout",
+    "these sessions cannot resume, so they expire and their ephemeral nodes are deleted",
     "restart clients that do not open a new session themselves",
 );
 
@@ -62,32 +68,51 @@ const SESSION: Problem = (
 pub(super) struct Contents<'a> {
     pub state: &'a State,
     is_final: bool,
-    /// New ids for sessions that must not resume.
-    renamed: BTreeMap<SessionId, SessionId>,
+    /// The sessions that are left out.
+    expired: BTreeSet<SessionId>,
 }
 
 impl<'a> Contents<'a> {
     /// Unless the state `is_final`, no session may resume: its client could hold a lock that the state lacks.
     pub fn new(state: &'a State, is_final: bool) -> Contents<'a> {
-        let sessions = state.sessions().map(|view| view.session);
-        let unused = (1..).map(SessionId).filter(|id| state.session(*id).is_none());
-        let renamed = sessions.filter(|id| !is_final && is_imported(state, *id)).zip(unused).collect();
-        Contents { state, is_final, renamed }
+        // Consul's clients never reach ZooKeeper, and their sessions can last for days.
+        let of_consul = BTreeSet::from_iter(state.kv_sessions().map(|session| session.id.session));
+        let is_kept = |id: &SessionId| of_consul.contains(id) || is_final && is_imported(state, *id);
+        let expired = state.sessions().map(|view| view.session).filter(|id| !is_kept(id)).collect();
+        Contents { state, is_final, expired }
+    }
+
+    /// Returns for how long after the cluster's end a client can trust a lock that the files lack. Any session of a
+    /// backup may have taken one since.
+    pub fn grace_period(&self) -> Duration {
+        let expired = self.state.sessions().filter(|view| self.expired.contains(&view.session));
+        let holders = expired.filter(|view| view.ephemerals > 0 || !self.is_final);
+        Duration::from_millis(holders.map(|view| view.timeout_ms).max().unwrap_or(0).into())
     }
 
     pub fn sessions(&self) -> BTreeMap<u64, u32> {
-        self.state.sessions().map(|view| (self.id_of(view.session).0, view.timeout_ms)).collect()
+        let kept = self.state.sessions().filter(|view| !self.expired.contains(&view.session));
+        kept.map(|view| (view.session.0, view.timeout_ms)).collect()
     }
 
-    /// Returns the nodes, parents first. Roles and links hold secrets that no ACL protects.
-    pub fn nodes(&self) -> impl Iterator<Item = NodeImage> {
-        self.state.scan("/", None).filter(|node| !is_admin_only(&node.path)).map(|node| match node.kind {
-            NodeKind::Ephemeral(owner) => NodeImage { kind: NodeKind::Ephemeral(self.id_of(owner)), ..node },
-            // ZooKeeper has no lock nodes, and would delete a container together with its data.
-            NodeKind::Ttl(LOCK_TTL_MS) => NodeImage { kind: NodeKind::Persistent, ..node },
-            // ZooKeeper fills in its own servers.
-            _ if node.path == CONFIG_PATH => NodeImage { data: Some(Bytes::new()), ..node },
-            _ => node,
+    /// Returns the nodes as of `zxid`, parents first. Roles and links hold secrets that no ACL protects.
+    pub fn nodes(&self, zxid: Zxid) -> impl Iterator<Item = NodeImage> {
+        let deleted = self.state.scan("/", None).filter(|node| self.is_expired(node));
+        let parents = BTreeSet::from_iter(deleted.map(|node| path::parent(&node.path).to_owned()));
+        let kept =
+            self.state.scan("/", None).filter(|node| !is_admin_only(&node.path) && !self.is_expired(node));
+        kept.map(move |mut node| {
+            // This fires the watches that resumed sessions have on the children.
+            if parents.contains(&node.path) {
+                node.pzxid = zxid;
+            }
+            match node.kind {
+                // ZooKeeper has no lock nodes, and would delete a container together with its data.
+                NodeKind::Ttl(LOCK_TTL_MS) => NodeImage { kind: NodeKind::Persistent, ..node },
+                // ZooKeeper fills in its own servers.
+                _ if node.path == CONFIG_PATH => NodeImage { data: Some(Bytes::new()), ..node },
+                _ => node,
+            }
         })
     }
 
@@ -101,7 +126,7 @@ impl<'a> Contents<'a> {
             if path::parent(path) == "/quorate" {
                 tally.add(if is_left_out { LEFT_OUT } else { OWN }, path);
             }
-            if is_left_out {
+            if is_left_out || self.is_expired(&node) {
                 continue;
             }
             count += 1;
@@ -128,11 +153,7 @@ impl<'a> Contents<'a> {
         for (session, _) in closing_bytes.iter().filter(|(_, bytes)| **bytes > DATA_BYTES_MAX) {
             tally.add(MANY_EPHEMERALS, session);
         }
-        for view in
-            self.state.sessions().filter(|view| !self.is_final || !is_imported(self.state, view.session))
-        {
-            tally.add(SESSION, view.session);
-        }
+        self.expired.iter().for_each(|session| tally.add(SESSION, session));
         self.state.kv_sessions().for_each(|session| tally.add(KV_SESSION, session.id));
         let (mut findings, members) = (tally.into_findings(), self.state.published_members());
         if published_version(members.as_bytes()) > Some(0) {
@@ -140,6 +161,15 @@ impl<'a> Contents<'a> {
             findings.push(Finding::notice(
                 format!("ZooKeeper does not learn of changes to the membership, now {}", servers.join(", ")),
                 "compare the server.N lines and myid on every host",
+            ));
+        }
+        if !self.grace_period().is_zero() {
+            findings.push(Finding::notice(
+                format!(
+                    "each host waits {} before it gets the files, until the locks of expired sessions have run out",
+                    duration(self.grace_period().as_millis() as u64)
+                ),
+                "run the command on all hosts at once; to avoid the pause, first stop the clients of these sessions",
             ));
         }
         if !self.is_final {
@@ -152,8 +182,8 @@ impl<'a> Contents<'a> {
         (count, findings)
     }
 
-    fn id_of(&self, session: SessionId) -> SessionId {
-        self.renamed.get(&session).copied().unwrap_or(session)
+    fn is_expired(&self, node: &NodeImage) -> bool {
+        matches!(node.kind, NodeKind::Ephemeral(owner) if self.expired.contains(&owner))
     }
 }
 

@@ -1,12 +1,13 @@
 //! The way back: writes a cluster's state as a ZooKeeper server's data directory.
 //!
 //! A live cluster is retired first. Its state then never changes, so the command gives the same files on
-//! every host, and can be repeated.
+//! every host, and can be repeated. Each run waits out the sessions that cannot resume, on its own monotonic clock.
 
 mod contents;
 mod output;
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use quorate::admin::Admin;
 use quorate_backup::destination::Destination;
@@ -15,12 +16,16 @@ use quorate_core::id::Zxid;
 use quorate_core::operations::bulk::{BulkOperation, RETIREMENT_MARK, ZXID_MAX};
 use quorate_core::state::State;
 use serde::Serialize;
+use tokio::time::{Instant, sleep};
 
 use self::contents::Contents;
 use self::output::Output;
 use crate::in_place::Directory;
 use crate::replica::epoch_of;
 use crate::{Cluster, Finding, Loader};
+
+/// How often the remaining wait is shown.
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The options of the way back.
 #[derive(Clone, Debug, Default)]
@@ -56,7 +61,7 @@ pub async fn from_cluster(admin: Admin, options: &Options, report: &dyn Report) 
     let output = Output::open(options)?;
     let mut reader = admin.duplicate();
     let mut download = async || -> Result<State> {
-        let path = output.scratch_file();
+        let path = output.scratch_file()?;
         let mut destination = Destination::file(path.clone())?;
         download::newest(&mut reader, &mut destination, report).await?;
         destination.finish()?;
@@ -70,13 +75,14 @@ pub async fn from_cluster(admin: Admin, options: &Options, report: &dyn Report) 
             let error = Error::conflict("retiring a cluster needs cluster version 4");
             return Err(error.with_hint("run `quorate cluster upgrade`"));
         }
-        let planned = check(&Contents::new(&state, true), &output, options)?;
+        let mut cluster = Loader::connect(admin).await?;
+        let planned = stage(&Contents::new(&state, true), &output, options)?;
         if options.is_dry_run {
             return Ok(planned);
         }
         drop(state);
         // The snapshot decides, because the response may be lost, or another host may have been first.
-        let retired = retire(&mut Loader::connect(admin).await?).await;
+        let retired = retire(&mut cluster).await;
         state = download().await?;
         if !state.cluster().is_retired() {
             retired?;
@@ -86,14 +92,19 @@ pub async fn from_cluster(admin: Admin, options: &Options, report: &dyn Report) 
         }
         report.note("the cluster is retired, and serves no more clients");
     }
-    write(&Contents::new(&state, true), &output, options)
+    write(&Contents::new(&state, true), &output, options, report).await
 }
 
 /// Writes a state from a backup. `live` is the zxid of the running cluster, if that responds.
 ///
 /// # Errors
 /// Fails without an epoch above both the state's and the running cluster's.
-pub fn from_backup(state: &State, live: Option<Zxid>, options: &Options) -> Result<Written> {
+pub async fn from_backup(
+    state: &State,
+    live: Option<Zxid>,
+    options: &Options,
+    report: &dyn Report,
+) -> Result<Written> {
     let is_final = state.cluster().is_retired();
     let reached = epoch_of(state.zxid().max(live.unwrap_or_default()).0);
     if !is_final && options.epoch.is_none_or(|epoch| epoch <= reached) {
@@ -104,14 +115,20 @@ pub fn from_backup(state: &State, live: Option<Zxid>, options: &Options) -> Resu
         .with_hint("a cluster's epoch is its zxid divided by 2^32; a restore raises it"));
     }
     let directory = &options.directory;
-    if !is_final && (directory.has_running_member() || (live.is_some() && directory.is_taken_over())) {
+    if !is_final && (directory.has_running_member() || (live.is_some() && directory.is_locked_out())) {
         return Err(Error::conflict(format!(
             "the cluster on {} is still running",
             directory.data_dir.display()
         ))
         .with_hint("use --retire, which loses nothing, or stop all members first"));
     }
-    write(&Contents::new(state, is_final), &Output::open(options)?, options)
+    if !is_final {
+        report.warn(
+            "locks that were taken after the backup are missing from it. They stay exclusive only if all members \
+             stop for good, one session timeout before ZooKeeper starts",
+        );
+    }
+    write(&Contents::new(state, is_final), &Output::open(options)?, options, report).await
 }
 
 pub(crate) async fn retire(cluster: &mut impl Cluster) -> Result {
@@ -122,15 +139,34 @@ pub(crate) async fn retire(cluster: &mut impl Cluster) -> Result {
     cluster.flush(Zxid(0)).await.map(drop)
 }
 
-fn write(contents: &Contents<'_>, output: &Output, options: &Options) -> Result<Written> {
-    let written = check(contents, output, options)?;
-    if !options.is_dry_run {
-        output.install(contents, written.epoch)?;
+async fn write(
+    contents: &Contents<'_>,
+    output: &Output,
+    options: &Options,
+    report: &dyn Report,
+) -> Result<Written> {
+    let deadline = Instant::now() + contents.grace_period();
+    let written = stage(contents, output, options)?;
+    if options.is_dry_run {
+        return Ok(written);
     }
+    if Instant::now() < deadline && !output.is_repeat(written.epoch) {
+        report
+            .note("waiting until the sessions that cannot resume have timed out; do not start ZooKeeper yet");
+        while let Some(left) = deadline.checked_duration_since(Instant::now()).filter(|left| !left.is_zero())
+        {
+            report.set_status(&format!("{} s left", left.as_secs() + 1));
+            sleep(left.min(STATUS_INTERVAL)).await;
+        }
+        // Another run may have finished meanwhile, and ZooKeeper may have started from its files.
+        output.check(contents.state.cluster(), written.epoch)?;
+    }
+    output.install()?;
     Ok(written)
 }
 
-fn check(contents: &Contents<'_>, output: &Output, options: &Options) -> Result<Written> {
+/// Takes all steps that can be undone: checks the state and the directory, and stages the files.
+fn stage(contents: &Contents<'_>, output: &Output, options: &Options) -> Result<Written> {
     let (cluster, zxid) = (contents.state.cluster(), contents.state.zxid().0);
     if let Some(root) = cluster.imports.first().filter(|_| !cluster.is_retired()) {
         return Err(Error::conflict(format!("the import of {root} is not complete"))
@@ -155,6 +191,7 @@ fn check(contents: &Contents<'_>, output: &Output, options: &Options) -> Result<
         let problem = format!("{} has no myid", options.directory.data_dir.display());
         findings.push(Finding::notice(problem, "check --data-dir, or add that file for a new server"));
     }
+    output.stage(contents, epoch)?;
     let (data_dir, sessions) = (options.directory.data_dir.clone(), contents.sessions().len() as u64);
     Ok(Written { data_dir, nodes, sessions, zxid, epoch, findings })
 }

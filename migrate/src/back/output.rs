@@ -1,6 +1,7 @@
 //! Replaces the files in a ZooKeeper server's directory. The old ones are renamed, never deleted.
 //!
-//! `myid` returns last, so that ZooKeeper cannot start on a directory that is partly replaced.
+//! The new files are first staged beside them, which a dry run does too. The fence leaves with the old files in
+//! `dataDir`, which go last, so that ZooKeeper cannot start on a directory that is partly replaced.
 
 use std::fs;
 use std::io::{self, Write};
@@ -8,11 +9,12 @@ use std::path::{Path, PathBuf};
 
 use quorate_backup::{Error, Result};
 use quorate_core::cluster::ClusterRecord;
+use quorate_core::id::Zxid;
 
 use super::Options;
 use super::contents::Contents;
 use crate::files::{History, VERSION_DIR, snapshot_writer};
-use crate::in_place::directory::{rename, sync_directory};
+use crate::in_place::directory::{rename, set_aside, sync_directory};
 use crate::in_place::{Directory, Stage};
 
 pub(super) struct Output {
@@ -25,37 +27,27 @@ pub(super) struct Output {
 impl Output {
     /// Checks that the directories are writable, and creates the staging directory.
     pub fn open(options: &Options) -> Result<Output> {
-        let mut directory = options.directory.clone();
-        let marker = directory.marker()?;
-        let stage = marker.as_ref().map(|marker| marker.stage);
-        directory.log_dir = directory.log_dir.or(marker.and_then(|marker| marker.log_dir));
-        if directory.data_dir.ends_with(VERSION_DIR) {
-            return Err(Error::usage(format!(
-                "--data-dir must be the dataDir of zoo.cfg, without {VERSION_DIR}"
-            )));
-        }
-        if !directory.data_dir.is_dir() {
-            let error =
-                Error::usage(format!("--data-dir {} is not a directory", directory.data_dir.display()));
-            return Err(error.with_hint("pass the dataDir of zoo.cfg, or create it for a new server"));
-        }
+        let directory = options.directory.clone().resolve()?;
+        let stage = directory.marker()?.map(|marker| marker.stage);
         let name = format!("{VERSION_DIR}.new-{}-{}", quorate_backup::now_ms(), std::process::id());
         for parent in directory.log_dir.iter().chain([&directory.data_dir]) {
             let probe = parent.ancestors().find(|path| path.exists()).unwrap_or(Path::new(".")).join(&name);
             let probed = fs::create_dir(&probe).and_then(|()| fs::remove_dir(&probe));
             probed.map_err(|error| Error::in_file(parent, error))?;
+            check_movable(&parent.join(VERSION_DIR))?;
         }
-        let parent = if options.is_dry_run { std::env::temp_dir() } else { directory.data_dir.clone() };
-        let staging = parent.join(name);
+        let staging = directory.data_dir.join(name);
         let mut builder = fs::DirBuilder::new();
         #[cfg(unix)]
         std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-        builder.create(&staging).map_err(|error| Error::in_file(&parent, error))?;
+        builder.create(&staging).map_err(|error| Error::in_file(&staging, error))?;
         Ok(Output { directory, stage, staging })
     }
 
-    pub fn scratch_file(&self) -> PathBuf {
-        self.staging.join("cluster.qsnap")
+    /// Empties the staging directory, and returns a path in it.
+    pub fn scratch_file(&self) -> Result<PathBuf> {
+        self.clear().map_err(|error| self.failure(error))?;
+        Ok(self.staging.join("cluster.qsnap"))
     }
 
     /// Checks that the state of `cluster` supersedes what the directory holds.
@@ -66,43 +58,62 @@ impl Output {
             let error = Error::conflict(format!("the data of {path} has moved to another cluster"));
             return Err(error.with_hint("check --endpoints, or the backup's location"));
         }
-        let is_superseded = self.directory.is_taken_over() && found.epoch < epoch;
-        let is_repeat = found == History { epoch, zxid: epoch << 32 };
-        if found == History::default() || is_superseded || is_repeat {
+        let is_superseded = self.directory.is_locked_out() && found.epoch < epoch;
+        if found == History::default() || is_superseded || self.is_repeat(epoch) {
             return Ok(());
         }
         Err(Error::conflict(format!("{path} has ZooKeeper's files ({found}), which may be in use"))
             .with_hint(format!("if they are not, move {VERSION_DIR} out of dataDir and dataLogDir")))
     }
 
-    pub fn install(&self, contents: &Contents<'_>, epoch: u64) -> Result {
-        self.replace_files(contents, epoch).map_err(|error| {
-            Error::in_file(&self.directory.data_dir, error)
-                .with_hint("remove the cause, and run the command again")
-        })?;
-        self.directory.hand_back()
+    /// Returns whether an earlier run has installed the files of this epoch.
+    pub fn is_repeat(&self, epoch: u64) -> bool {
+        self.directory.history().is_ok_and(|found| found == History { epoch, zxid: epoch << 32 })
     }
 
-    fn replace_files(&self, contents: &Contents<'_>, epoch: u64) -> io::Result<()> {
+    /// Writes the new files into the staging directory, in place of earlier ones.
+    pub fn stage(&self, contents: &Contents<'_>, epoch: u64) -> Result {
         let (directory, zxid) = (&self.directory, epoch << 32);
-        directory.create(&self.staging.join(format!("snapshot.{zxid:x}")), |file| {
-            snapshot_writer::write(file, zxid, &contents.sessions(), || contents.nodes())
-        })?;
-        for name in ["currentEpoch", "acceptedEpoch"] {
-            directory.create(&self.staging.join(name), |mut file| write!(file, "{epoch}"))?;
-        }
-        directory.give_to_owner(&self.staging)?;
-        sync_directory(&self.staging)?;
-        // With its old logs, a leader would send an outdated server only those, and not the snapshot.
-        for parent in directory.log_dir.iter().chain([&directory.data_dir]) {
-            set_aside(parent)?;
-        }
-        rename(&self.staging, &directory.data_dir.join(VERSION_DIR))?;
-        if let Some(logs) = directory.log_dir.as_ref().map(|parent| parent.join(VERSION_DIR)) {
-            fs::create_dir_all(&logs)?;
-            directory.give_to_owner(&logs)?;
-        }
-        Ok(())
+        let write = || {
+            self.clear()?;
+            directory.create(&self.staging.join(format!("snapshot.{zxid:x}")), |file| {
+                snapshot_writer::write(file, zxid, &contents.sessions(), || contents.nodes(Zxid(zxid)))
+            })?;
+            for name in ["currentEpoch", "acceptedEpoch"] {
+                directory.create(&self.staging.join(name), |mut file| write!(file, "{epoch}"))?;
+            }
+            directory.give_to_owner(&self.staging)?;
+            sync_directory(&self.staging)
+        };
+        write().map_err(|error| self.failure(error))
+    }
+
+    /// Replaces ZooKeeper's files with the staged ones.
+    pub fn install(&self) -> Result {
+        let directory = &self.directory;
+        let replace = || {
+            // With its old logs, a leader would send an outdated server only those, and not the snapshot.
+            for parent in directory.log_dir.iter().chain([&directory.data_dir]) {
+                set_aside(&parent.join(VERSION_DIR))?;
+            }
+            rename(&self.staging, &directory.data_dir.join(VERSION_DIR))?;
+            if let Some(logs) = directory.log_dir.as_ref().map(|parent| parent.join(VERSION_DIR)) {
+                fs::create_dir_all(&logs)?;
+                directory.give_to_owner(&logs)?;
+            }
+            Ok(())
+        };
+        replace().map_err(|error| self.failure(error))?;
+        directory.hand_back()
+    }
+
+    fn clear(&self) -> io::Result<()> {
+        fs::read_dir(&self.staging)?.try_for_each(|entry| fs::remove_file(entry?.path()))
+    }
+
+    fn failure(&self, error: io::Error) -> Error {
+        Error::in_file(&self.directory.data_dir, error)
+            .with_hint("remove the cause, and run the command again")
     }
 }
 
@@ -113,11 +124,16 @@ impl Drop for Output {
     }
 }
 
-fn set_aside(parent: &Path) -> io::Result<()> {
-    let (current, mut names) =
-        (parent.join(VERSION_DIR), (1..u32::MAX).map(|n| format!("{VERSION_DIR}.old-{n}")));
-    match names.find(|name| !parent.join(name).exists()) {
-        Some(unused) if current.exists() => rename(&current, &parent.join(unused)),
-        _ => Ok(()),
+/// Checks that `path` is no mount point, which cannot be renamed.
+fn check_movable(path: &Path) -> Result {
+    #[cfg(unix)]
+    {
+        let device =
+            |path: &Path| path.symlink_metadata().ok().map(|file| std::os::unix::fs::MetadataExt::dev(&file));
+        if device(path).is_some_and(|own| Some(own) != device(&path.with_file_name("."))) {
+            let error = Error::in_file(path, "is a mount point, so it cannot be set aside");
+            return Err(error.with_hint("mount that disk at dataDir or dataLogDir instead"));
+        }
     }
+    Ok(())
 }

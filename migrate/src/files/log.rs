@@ -2,7 +2,7 @@
 //!
 //! After a header, each record is the Adler-32 of its body (8 bytes), the body's length, the body and the
 //! byte `B`. ZooKeeper extends a log with zeros before it appends. So a write that a crash interrupted is
-//! followed by zeros, whereas an incomplete copy of the file just ends.
+//! usually followed by zeros, whereas an incomplete copy of the file just ends.
 
 use std::io::Read;
 
@@ -24,6 +24,9 @@ pub enum LogEntry {
     /// The log ends with a partly written record, followed by zero padding. ZooKeeper crashed during that
     /// write, so it never acknowledged the transaction.
     TornEnd,
+    /// A record is incomplete, and no zero padding follows. ZooKeeper takes that for the end of the log. A crash
+    /// or a full disk can cause it, but so can damage or an incomplete copy.
+    CutEnd,
 }
 
 pub struct LogReader<R> {
@@ -41,6 +44,13 @@ impl<R: Read> LogReader<R> {
     }
 
     pub fn read(&mut self) -> Result<LogEntry, ReadError> {
+        match self.read_record() {
+            Err(ReadError::Truncated(_)) => Ok(LogEntry::CutEnd),
+            entry => entry,
+        }
+    }
+
+    fn read_record(&mut self) -> Result<LogEntry, ReadError> {
         let input = &mut self.input;
         let header = input.peek(RECORD_HEADER_BYTES + 1)?;
         if header.len() <= RECORD_HEADER_BYTES && header.iter().all(|byte| *byte == 0) {
@@ -50,7 +60,7 @@ impl<R: Read> LogReader<R> {
         let (body, last) = input.bytes(length + 1)?.split_at(length);
         if length == 0 || last != [END_OF_RECORD] {
             if last != [0] || !input.skip_zeros()? {
-                return Err(input.corrupt("a record is incomplete, and more data follows it"));
+                return Ok(LogEntry::CutEnd);
             }
             return Ok(if (checksum, length) == (0, 0) { LogEntry::End } else { LogEntry::TornEnd });
         }

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use self::log::{LogEntry, LogReader};
 use self::snapshot::Compression;
+use crate::in_place::Directory;
 use crate::input::Input;
 use crate::replica::{Position, Replica, epoch_of, is_transaction};
 use crate::transaction::Transaction;
@@ -25,6 +26,8 @@ use crate::tree::Tree;
 /// The number of replayed transactions between two progress reports.
 const PROGRESS_TRANSACTIONS: u64 = 4096;
 const INCOMPLETE_HINT: &str = "stop the server, and copy all of its snapshots and logs again";
+const DAMAGED_HINT: &str = "copy the file again, or use another server's files";
+const COPY_CHECK: &str = "check that the file was copied completely";
 
 /// The subdirectory of `dataDir` and `dataLogDir` that holds the files.
 pub(crate) const VERSION_DIR: &str = "version-2";
@@ -119,6 +122,12 @@ impl ServerFiles {
         History { epoch: self.current_epoch().unwrap_or(0).max(epoch_of(zxid)), zxid }
     }
 
+    /// Returns the server's directories.
+    pub(crate) fn directory(&self) -> Directory {
+        let log_dir = self.log_dir.parent().filter(|_| self.log_dir.ends_with(VERSION_DIR));
+        Directory { data_dir: self.data_dir.clone(), log_dir: log_dir.map(Into::into) }
+    }
+
     pub(crate) fn data_dir(&self) -> &Path {
         &self.data_dir
     }
@@ -146,13 +155,13 @@ impl ServerFiles {
     /// file at the first write after a snapshot. If no such file exists, either nothing was written since the
     /// snapshot or the file is missing.
     pub(crate) fn has_newer_log(&self) -> bool {
-        self.logs.last().is_some_and(|log| log.zxid > self.snapshot_zxid())
+        self.written_logs().last().is_some_and(|log| log.zxid > self.snapshot_zxid())
     }
 
     /// Returns the zxid of the last logged transaction, or 0.
     pub(crate) fn last_logged_zxid(&self) -> Result<u64, Error> {
         let mut last = 0;
-        for log in self.logs.iter().rev() {
+        for log in self.written_logs().iter().rev() {
             read_log(&log.path, |transaction| {
                 last = transaction.zxid;
                 Ok(())
@@ -162,6 +171,15 @@ impl ServerFiles {
             }
         }
         Ok(last)
+    }
+
+    /// Returns the logs without an empty last one. ZooKeeper leaves that if it stops while it creates the file, and
+    /// deletes it at its next start.
+    fn written_logs(&self) -> &[NumberedFile] {
+        match self.logs.split_last() {
+            Some((last, others)) if last.path.metadata().is_ok_and(|file| file.len() == 0) => others,
+            _ => &self.logs,
+        }
     }
 
     /// Returns the state in the newest snapshot, and ignores the logs.
@@ -224,9 +242,13 @@ impl ServerFiles {
                 replica.tree.take_dirty();
             }
         };
-        let first = self.logs.iter().rposition(|log| log.zxid <= replica.zxid).unwrap_or(0);
+        let logs = self.written_logs();
+        if let Some(empty) = self.logs.get(logs.len()) {
+            report.warn(&format!("{}: ignored an empty last log; {COPY_CHECK}", empty.path.display()));
+        }
+        let first = logs.iter().rposition(|log| log.zxid <= replica.zxid).unwrap_or(0);
         let (mut last, mut count) = (0, 0_u64);
-        for (index, log) in self.logs.iter().enumerate().skip(first) {
+        for (index, log) in logs.iter().enumerate().skip(first) {
             let end = read_log(&log.path, |transaction| {
                 (last, count) = (transaction.zxid, count + 1);
                 if count.is_multiple_of(PROGRESS_TRANSACTIONS) {
@@ -242,10 +264,13 @@ impl ServerFiles {
                 LogEntry::TornEnd => {
                     report.warn(&format!("{path}: ignored a partly written last transaction"))
                 }
-                LogEntry::UnpaddedEnd if index + 1 == self.logs.len() => {
+                LogEntry::CutEnd => report.warn(&format!(
+                    "{path}: ignored an incomplete record after zxid {last:#x}, as ZooKeeper does; {COPY_CHECK}"
+                )),
+                LogEntry::UnpaddedEnd if index + 1 == logs.len() => {
                     report.warn(&format!(
                         "{path}: the log ends at zxid {last:#x} without ZooKeeper's usual zero \
-                         padding; check that the file was copied completely"
+                         padding; {COPY_CHECK}"
                     ));
                 }
                 _ => {}
@@ -342,19 +367,31 @@ fn read_log(
     mut accept: impl FnMut(Transaction) -> Result<(), Error>,
 ) -> Result<LogEntry, Error> {
     let mut file = File::open(path).map_err(|error| Error::in_file(path, error))?;
-    // Only the operator can distinguish a crash from a failed copy, which would lose transactions.
+    // ZooKeeper rejects such a file too. It may be a failed copy, which would lose transactions.
     if matches!(Input::new(&file).skip_zeros(), Ok(true)) {
-        let hint = "ZooKeeper leaves an empty last log if it stops while creating it: delete the file if it is the same \
-                    on the server, and otherwise copy it again";
+        let hint = "a crash can leave a last log of zeros: delete the file if it is the same on the server, and \
+                    otherwise copy it again";
         return Err(Error::in_file(path, "the file is empty or contains only zeros").with_hint(hint));
     }
     file.rewind().map_err(|error| Error::in_file(path, error))?;
-    let unreadable =
-        |error| Error::in_file(path, error).with_hint("copy the file again, or use another server's files");
+    let unreadable = |error| Error::in_file(path, error).with_hint(DAMAGED_HINT);
     let mut reader = LogReader::new(file).map_err(unreadable)?;
+    let mut last = None;
     loop {
         match reader.read().map_err(unreadable)? {
-            LogEntry::Transaction(transaction) => accept(transaction)?,
+            LogEntry::Transaction(transaction) => {
+                last = Some(transaction.zxid);
+                accept(transaction)?;
+            }
+            LogEntry::CutEnd => {
+                // ZooKeeper would silently drop the intact transactions after a damaged record.
+                let bytes = fs::read(path).map_err(|error| Error::in_file(path, error))?;
+                if log::salvage_last_zxid(&bytes) > last.map(|zxid| zxid.saturating_add(1)) {
+                    let error = Error::in_file(path, "a record is incomplete, and more data follows it");
+                    return Err(error.with_hint(DAMAGED_HINT));
+                }
+                return Ok(LogEntry::CutEnd);
+            }
             end => return Ok(end),
         }
     }

@@ -18,7 +18,9 @@ use quorate_core::state::State;
 use quorate_core::tree::path::is_within;
 use quorate_proto::v1::DescribeBulkResponse;
 
-pub use self::directory::{Directory, Marker, RETIRED_ID_FILE, Stage};
+pub use self::directory::{
+    Directory, MEMBER_DIR, Marker, RETIRED_ID_FILE, Stage, rename, set_aside, sync_directory,
+};
 pub use self::plan::{Condition, Plan, choose};
 pub use crate::files::History;
 use crate::finding::Tally;
@@ -28,6 +30,9 @@ use crate::replica::{Replica, epoch_of};
 use crate::target::{Target, list_rejections};
 use crate::tree::Entry;
 use crate::{Cluster, Finding, RECORD_PATH, Summary, differences};
+
+/// The approximate size of a stored node without its path and data.
+const NODE_BYTES: usize = 64;
 
 /// A ZooKeeper server's files, with the keys of its zoo.cfg that give them their meaning.
 #[derive(Clone, Debug, Default)]
@@ -63,9 +68,7 @@ impl Source {
         let files = self.directory.files()?;
         let load = || -> Result<_> {
             let (mut replica, logged) = files.load_as_follower(report).map_err(|error| {
-                error.with_hint(
-                    "make the files readable, restore them, or delete a last log that a crash left empty",
-                )
+                error.with_hint("make the files readable, restore them, or delete a last log of only zeros")
             })?;
             replica.tree.has_legacy_ttls = self.has_legacy_ttls;
             if !self.ignores_digest {
@@ -102,6 +105,14 @@ fn rejection(entry: Entry<'_>, limits: &DescribeBulkResponse) -> Option<String> 
 }
 
 impl Loaded {
+    /// Estimates the size of the nodes in a member's files.
+    pub fn bytes(&self) -> u64 {
+        let bytes = |entry: Entry<'_>| {
+            NODE_BYTES + entry.path.len() + entry.image().data.map_or(0, |data| data.len())
+        };
+        self.replica.tree.entries().map(bytes).sum::<usize>() as u64
+    }
+
     /// Lists what clients would notice, on a member that does not authenticate with `missing_schemes`.
     pub fn findings(&self, missing_schemes: &[&str]) -> Vec<Finding> {
         let unmatched = (

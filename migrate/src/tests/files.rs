@@ -129,8 +129,8 @@ async fn damaged_files_are_rejected_before_the_first_write() {
     type Damage = fn(&Fixture);
     let cases: [(Damage, &str); 11] = [
         (|files| files.edit("log.34", |log| log.fill(0)), "log.34: the file is empty or contains only zeros"),
-        (|files| files.write("log.ffff", ""), "log.ffff: the file is empty"),
-        (|files| files.edit("log.34", |log| log.truncate(200)), "log.34: truncated at byte 200"),
+        (|files| files.write("log.ffff", "ZKLG"), "log.ffff: truncated at byte 4"),
+        (|files| files.edit("log.34", |log| log[25] = 0x7f), "more data follows"),
         (|files| files.edit("log.34", |log| log[40] ^= 1), "the checksum of a record does not match"),
         (|files| files.edit("log.34", |log| log[16..28].fill(0)), "more data follows"),
         (|files| files.write("log.34", "some other file"), "not a ZooKeeper transaction log"),
@@ -193,6 +193,22 @@ async fn what_a_crash_leaves_behind_is_imported_with_a_warning() {
     fixture.remove(&["log.34"]);
     let (_, warnings) = import(&mut Memory::new(), &fixture).await.expect("the import succeeds");
     assert!(warnings.contains("the newest log may be missing; check that 0x33 "), "{warnings}");
+}
+
+#[tokio::test]
+async fn an_empty_or_half_written_last_log_is_accepted_as_in_zookeeper() {
+    let fixture = Fixture::copy("3.9");
+    fixture.write("log.3c", "");
+    let (_, warnings) = check_exact(&fixture).await;
+    assert!(warnings.contains("log.3c: ignored an empty last log"), "{warnings}");
+    fixture.remove(&["log.3c"]);
+    let whole = fixture.read("log.34");
+    let body = bodies(&whole).pop().expect("a transaction");
+    for length in [body.start - 5, body.start, body.start + 9, body.end] {
+        fixture.write("log.34", &whole[..length]);
+        let (summary, warnings) = import(&mut Memory::new(), &fixture).await.expect("the import succeeds");
+        assert!(summary.zxid == 0x3a && warnings.contains("incomplete record"), "{summary:?} {warnings}");
+    }
 }
 
 #[tokio::test]

@@ -1,5 +1,7 @@
 //! The choice of files for a move in place, and the way back.
 
+use std::time::Duration;
+
 use quorate_backup::Silent;
 use quorate_core::access::acl::AclEntry;
 use quorate_core::id::Timestamp;
@@ -58,7 +60,8 @@ async fn a_retired_state_never_changes_and_its_files_hold_every_node() {
     let (target, mut copy) = (TempDir::new().expect("a directory"), Memory::new());
     let directory = Directory { data_dir: target.path().into(), log_dir: None };
     let options = back::Options { directory, ..back::Options::default() };
-    let written = back::from_backup(&cluster.state.borrow(), None, &options).expect("the files are written");
+    let state = cluster.state.take();
+    let written = back::from_backup(&state, None, &options, &Silent).await.expect("the files are written");
     assert!(
         matches!(&written.findings[..], [ttl, id] if ttl.problem.ends_with("/app/ttl") && id.problem.ends_with("myid")),
         "{written:?}"
@@ -67,8 +70,36 @@ async fn a_retired_state_never_changes_and_its_files_hold_every_node() {
     let options = ImportOptions { snapshot_only: true, ..ImportOptions::default() };
     let summary = import_files(&mut copy, &files, options, &Silent).await.expect("an import");
     assert_eq!((summary.digest, summary.zxid), (DigestCheck::Verified, 10_001 << 32));
-    assert!(copy.state.borrow().scan("/", None).eq(cluster.state.borrow().scan("/", None)));
+    assert!(copy.state.borrow().scan("/", None).eq(state.scan("/", None)));
 
-    let restored = cluster.state.take().into_restored(8, 7, Timestamp(0));
+    let restored = state.into_restored(8, 7, Timestamp(0));
     assert!(restored.cluster().imports.is_empty() && restored.counts().sessions == 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn sessions_that_cannot_resume_are_waited_out_and_lose_their_nodes() {
+    let (fixture, mut cluster) = (Fixture::copy("3.9"), Memory::new());
+    let files = ServerFiles::open(fixture.data_dir(), None).expect("the files exist");
+    import_files(&mut cluster, &files, ImportOptions::default(), &Silent).await.expect("an import");
+    let (state, target) = (cluster.state.take(), TempDir::new().expect("a directory"));
+    let timeout_ms = state.sessions().map(|view| view.timeout_ms).max().expect("the fixture has a session");
+    let directory = Directory { data_dir: target.path().into(), log_dir: None };
+    for (is_dry_run, waited_ms) in [(true, 0), (false, timeout_ms), (false, 0)] {
+        let options = back::Options {
+            directory: directory.clone(),
+            epoch: Some(20_000),
+            is_dry_run,
+            drops_roles: false,
+        };
+        let started = tokio::time::Instant::now();
+        back::from_backup(&state, None, &options, &Silent).await.expect("the files are written");
+        assert_eq!(started.elapsed().as_secs(), Duration::from_millis(waited_ms.into()).as_secs());
+        assert_eq!(target.path().read_dir().expect("a directory").next().is_none(), is_dry_run);
+    }
+    let (files, mut copy) = (ServerFiles::open(target.path(), None).expect("the files exist"), Memory::new());
+    let options = ImportOptions { snapshot_only: true, ..ImportOptions::default() };
+    let summary = import_files(&mut copy, &files, options, &Silent).await.expect("an import");
+    let node = |path| copy.state.borrow().node_image(path);
+    assert_eq!((summary.digest, summary.sessions, node("/app/owned")), (DigestCheck::Verified, 0, None));
+    assert_eq!(node("/app").map(|parent| parent.pzxid.0), Some(20_000 << 32), "watches on the children fire");
 }

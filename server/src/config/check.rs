@@ -19,7 +19,7 @@ use rustix::fs::{Access, access};
 use super::addresses::{is_host_and_port, is_wildcard};
 use super::environment::edit_distance;
 use super::error::invalid;
-use super::{Config, ConfigError, Settings, unknown_variables};
+use super::{Config, ConfigError, Settings, unknown_variables, zoo_cfg_table};
 use crate::error::ServerError;
 use crate::listeners::Acceptors;
 use crate::stdout::print_output;
@@ -103,6 +103,17 @@ fn keys() -> Command {
 }
 
 impl Unparsed {
+    /// Returns the settings, and the key and text of each.
+    pub(crate) fn parse(&self) -> Result<(Settings, Vec<(String, String)>), ConfigError> {
+        let (mut settings, mut texts) = (Settings::default(), Vec::new());
+        for Value { key, text, source, parsed, .. } in self.values() {
+            settings = settings
+                .or(parsed.map_err(|reason| ConfigError::Check(vec![format!("{source}: {reason}")]))?);
+            texts.push((key, text));
+        }
+        Ok((settings, texts))
+    }
+
     fn values(&self) -> Vec<Value> {
         let parser = keys().mut_args(|key| key.env(None));
         let value = |argument: &clap::Arg| {
@@ -133,7 +144,12 @@ fn read(path: &Path) -> Result<Vec<Value>, ConfigError> {
         let (key, text) = (key.into_inner(), value.as_str().unwrap_or_default().to_owned());
         let names = known.get_arguments().map(|known| known.get_id().as_str());
         let parsed = match names.min_by_key(|name| edit_distance(name, &key)) {
-            Some(nearest) if nearest != key => Err(format!("unknown key; the most similar one is {nearest}")),
+            Some(nearest) if nearest != key && key != zoo_cfg_table::NAME => {
+                Err(format!("unknown key; the most similar one is {nearest}"))
+            }
+            _ if key == zoo_cfg_table::NAME => {
+                Settings::from_keys(toml::Table::from_iter([(key.clone(), value)]))
+            }
             _ => toml::Table::from_iter([(key.clone(), value)])
                 .try_into::<Settings>()
                 .map_err(|error| error.message().into()),
@@ -232,7 +248,8 @@ fn check_bootstrap(config: &Config, warnings: &mut Vec<String>) -> Result<(), Co
     Ok(())
 }
 
-fn check_addresses(config: &Config, warnings: &mut Vec<String>) -> Result<(), ConfigError> {
+/// Checks that the listen addresses resolve and differ, and that the advertised ones can be reached.
+pub(crate) fn check_addresses(config: &Config, warnings: &mut Vec<String>) -> Result<(), ConfigError> {
     let listeners = [
         ("client_listen", Some(&config.client_listen)),
         ("peer_listen", Some(&config.peer_listen)),

@@ -21,6 +21,7 @@ mod sources;
 mod tests;
 mod tls;
 mod validation;
+mod zoo_cfg_table;
 mod zookeeper;
 
 use std::path::PathBuf;

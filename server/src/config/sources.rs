@@ -21,7 +21,7 @@ impl Settings {
         toml: Option<&Path>,
         zoo_cfg: Option<&Path>,
     ) -> Result<(Settings, Vec<String>), ConfigError> {
-        self.with_base(toml.map(Settings::read).transpose()?.unwrap_or_default(), zoo_cfg)
+        self.with_base(toml.map(Settings::read_with_table).transpose()?.unwrap_or_default(), zoo_cfg)
     }
 
     /// Like [`Settings::with_file`], for a TOML file that is already parsed.

@@ -1,27 +1,31 @@
 //! The work of `quorate migrate check`: takes the steps of a start that only read, and collects all findings.
 
-use std::net::TcpListener;
+use std::io::ErrorKind;
+use std::net::{TcpListener, UdpSocket};
 use std::path::Path;
 
 use parking_lot::Mutex;
-use quorate_coordination::limits::Limits;
+use quorate_admin::audit::Audit;
+use quorate_core::text::HostPort;
 use quorate_migrate::in_place::{Condition, Source};
 use quorate_migrate::{Finding, Report};
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_transport::security::AdminAccess;
-use rustix::fs::{Access, access};
 
+use super::preflight;
+use crate::config::check::check_addresses;
 use crate::config::{Config, Settings};
 use crate::error::ServerError;
 use crate::listeners::Acceptors;
 use crate::stdout::print_output;
+use crate::zoo_cfg::Checked;
 use crate::{keytab, zoo_cfg};
 
 /// Prints the findings as JSON, blockers first.
 pub fn run(path: &Path, given: Settings) -> Result<(), ServerError> {
-    let (settings, mut findings) = zoo_cfg::check(path, given.clone())?;
-    if let Some(mut settings) = settings {
+    let (checked, mut findings) = zoo_cfg::check(path, given)?;
+    if let Some(Checked { mut settings, ports }) = checked {
         let has_tls =
             settings.zookeeper_tls_listen.is_some() || settings.zoo_cfg_port_unification == Some(true);
         let schemes = [("sasl", settings.zookeeper_jaas_file.is_some()), ("x509", has_tls)];
@@ -37,18 +41,16 @@ pub fn run(path: &Path, given: Settings) -> Result<(), ServerError> {
                 "list the wanted ones in 4lw.commands.whitelist",
             ));
         }
-        let (source, config) = (settings.zoo_cfg_source.clone(), settings.clone().into_config());
+        let (source, config) = (settings.zoo_cfg_source.clone(), settings.into_config());
         match &config {
             Ok(config) => {
                 check_config(config, &mut findings);
-                check_ports(config, &given, &settings, &mut findings);
+                check_ports(config, &ports, &mut findings);
             }
             Err(error) => findings.push(Finding::blocker(error.to_string(), "correct the setting")),
         }
         if let Some(source) = source {
-            let is_standalone = config.as_ref().is_ok_and(|config| config.replica.initial_members.len() == 1);
-            let limits = config.map(|config| config.limits).unwrap_or_default();
-            check_data(&source, &limits, &missing, is_standalone, &mut findings);
+            check_data(&source, config.as_ref().ok(), &missing, &mut findings);
         }
     }
     findings.sort_by_key(|finding| !finding.blocking);
@@ -56,20 +58,48 @@ pub fn run(path: &Path, given: Settings) -> Result<(), ServerError> {
     Ok(())
 }
 
-/// Tries the ports that do not come from the zoo.cfg. ZooKeeper may still hold the others.
-fn check_ports(config: &Config, given: &Settings, merged: &Settings, findings: &mut Vec<Finding>) {
-    for (name, address, given, merged) in [
-        ("client", &config.client_listen, &given.client_listen, &merged.client_listen),
-        ("peer", &config.peer_listen, &given.peer_listen, &merged.peer_listen),
-        ("http", &config.http_listen, &given.http_listen, &merged.http_listen),
+/// Tries all ports. Those that `zookeeper` may still hold are allowed to be in use.
+fn check_ports(config: &Config, zookeeper: &[u16], findings: &mut Vec<Finding>) {
+    if let Err(error) = check_addresses(config, &mut Vec::new()) {
+        return findings.push(Finding::blocker(error.to_string(), "correct the setting"));
+    }
+    for (name, address) in [
+        ("client", Some(&config.client_listen)),
+        ("peer", Some(&config.peer_listen)),
+        ("http", Some(&config.http_listen)),
+        ("zookeeper", config.zookeeper_listen.as_ref()),
+        ("zookeeper-tls", config.zookeeper_tls_listen.as_ref()),
+        ("console", config.console.as_ref().map(|console| &console.listen)),
+        ("consul", config.consul.as_ref().map(|consul| &consul.listen)),
+        ("dns", config.dns.as_ref().map(|dns| &dns.listen)),
     ] {
-        if given == merged
-            && let Err(error) = TcpListener::bind(address)
-        {
-            let remedy = format!("unless ZooKeeper holds it, pass another --{name}-listen");
-            let finding = Finding::notice(format!("cannot listen on {address}: {error}"), remedy);
-            findings.push(Finding { blocking: given.is_none(), ..finding });
+        let Some(address) = address else { continue };
+        // A member falls back to IPv4 too.
+        let bound =
+            TcpListener::bind(address).or_else(|_| TcpListener::bind(address.replace("[::]:", "0.0.0.0:")));
+        let bound =
+            bound.and_then(|_| if name == "dns" { UdpSocket::bind(address).map(drop) } else { Ok(()) });
+        let port = HostPort::split(address).and_then(|address| address.port_number());
+        match bound {
+            Err(error)
+                if error.kind() != ErrorKind::AddrInUse
+                    || !port.is_some_and(|port| zookeeper.contains(&port)) =>
+            {
+                let problem = format!("cannot listen on {address}: {error}");
+                findings.push(Finding::blocker(problem, format!("pass another --{name}-listen")));
+            }
+            _ => {}
         }
+    }
+}
+
+/// Checks the audit log as a start does, but without creating it.
+fn check_audit_log(path: &Path) -> Result<(), String> {
+    match Path::new(".").join(path).parent() {
+        Some(directory) if !path.exists() && directory.is_dir() => {
+            preflight::check_writable(directory).map_err(|error| error.to_string())
+        }
+        _ => Audit::check(path).map_err(|error| error.to_string()),
     }
 }
 
@@ -80,24 +110,30 @@ fn check_config(config: &Config, findings: &mut Vec<Finding>) {
             "correct the key store, the trust store or the password",
         ));
     }
+    if let Some((path, _)) = &config.audit_log
+        && let Err(reason) = check_audit_log(path)
+    {
+        let problem = format!("cannot open audit_log {}: {reason}", path.display());
+        findings.push(Finding::blocker(problem, "name a file in a directory of ZooKeeper's user"));
+    }
+    if let Err(error) = config.check_admin_password() {
+        findings.push(Finding::blocker(error.to_string(), "create the file"));
+    }
     if let Some(source) = &config.zookeeper_source {
-        for directory in [&source.directory.data_dir, &config.replica.data_dir] {
-            let nearest = directory.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
-            if let Err(error) = access(nearest, Access::WRITE_OK) {
-                let problem = format!("cannot write to {}: {error}", directory.display());
-                findings
-                    .push(Finding::blocker(problem, "run as ZooKeeper's user, and give it the directory"));
-            }
-        }
         match super::check_directory(config, &source.directory) {
             Ok((false, _)) if !config.replica.join => findings.push(Finding::blocker(
                 format!(
                     "{} has a cluster's data, so nothing would be imported",
                     config.replica.data_dir.display()
                 ),
-                "if that data is no longer needed, reset this host as docs/migration.md describes",
+                "if that data is no longer needed, run `quorate migrate reset`",
             )),
-            checked => findings.extend(checked.err().map(Finding::from)),
+            Ok(_) => {
+                findings.extend(
+                    preflight::directory_problems(config, &source.directory).into_iter().map(Finding::from),
+                );
+            }
+            Err(error) => findings.push(error.into()),
         }
     }
     let notices = [
@@ -133,13 +169,24 @@ fn check_config(config: &Config, findings: &mut Vec<Finding>) {
 
 fn check_data(
     source: &Source,
-    limits: &Limits,
+    config: Option<&Config>,
     missing_schemes: &[&str],
-    is_standalone: bool,
     findings: &mut Vec<Finding>,
 ) {
     let warnings = Warnings::default();
-    match source.inspect(&super::bulk::describe(limits), &warnings) {
+    let is_standalone = config.is_some_and(|config| config.replica.initial_members.len() == 1);
+    let limits = config.map(|config| config.limits.clone()).unwrap_or_default();
+    let inspected = source.inspect(&super::bulk::describe(&limits), &warnings);
+    if let (Some(config), Ok((_, loaded))) = (config, &inspected) {
+        findings.extend(preflight::check_disk(config, loaded.as_ref()).err().map(Finding::from));
+        findings.extend(preflight::check_memory().err().map(|error| {
+            Finding::notice(
+                error.to_string(),
+                "give the member more memory, unless stopping ZooKeeper frees enough",
+            )
+        }));
+    }
+    match inspected {
         Ok((Condition::Empty, _)) => findings.push(Finding::notice(
             format!("{} has no ZooKeeper data", source.directory.data_dir.display()),
             "check dataDir: a majority of the voters need their files",

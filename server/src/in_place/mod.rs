@@ -4,11 +4,15 @@
 
 mod bulk;
 pub mod check;
+pub mod finish;
+mod preflight;
 mod progress;
 mod survey;
 
 use quorate_frontends::Backend;
-use quorate_migrate::in_place::{Directory, History, Loaded, Marker, Plan, Source, Stage, is_complete};
+use quorate_migrate::in_place::{
+    Condition, Directory, History, Loaded, Marker, Plan, Source, Stage, is_complete,
+};
 use quorate_migrate::{Error, Loader, Report, Result};
 use quorate_runtime::backoff::Backoff;
 use quorate_runtime::threads::blocking_io;
@@ -40,11 +44,18 @@ impl Move {
         let (is_new, marker) = check_directory(config, directory)?;
         let (mut plan, mut loaded) = (marker.as_ref().map(|marker| marker.plan), None);
         if is_new {
+            if let Some(problem) = preflight::directory_problems(config, directory).into_iter().next() {
+                return Err(problem);
+            }
             let progress = Progress::new(&platform.switch);
             let (own, limits, report) = (source.clone(), bulk::describe(&config.limits), progress.clone());
             let (condition, data) = blocking_io(move || own.inspect(&limits, &report)).await?;
             if let Some(problem) = condition.problem() {
                 progress.warn(&problem.to_string());
+            }
+            if condition != Condition::Empty {
+                preflight::check_disk(config, data.as_ref())?;
+                preflight::check_memory()?;
             }
             plan = survey::agree(replica, platform, &source, condition, plan).await?;
             if let Some(plan) = plan {
@@ -59,15 +70,24 @@ impl Move {
         } else {
             Offer::Member(plan).publish(&platform.switch);
         }
+        let is_pending = is_new || marker.is_some_and(|marker| marker.stage == Stage::Importing);
         if plan.is_some() {
-            directory.take_over((replica.initial_members.len() == 1).then_some(replica.member.0))?;
+            match directory.take_over((replica.initial_members.len() == 1).then_some(replica.member.0)) {
+                // Stopping a member that has served clients would not keep ZooKeeper out.
+                Err(error) if !is_pending => tracing::error!("cannot keep ZooKeeper from starting: {error}"),
+                fenced => fenced?,
+            }
         } else if directory.history().is_ok_and(|history| history != History::default()) {
             tracing::warn!(
                 "ZooKeeper's files in {} are not imported into an existing cluster",
                 directory.data_dir.display()
             );
         }
-        let is_pending = is_new || marker.is_some_and(|marker| marker.stage == Stage::Importing);
+        if is_unfinished(config) {
+            tracing::warn!(
+                "purging ZooKeeper's package would delete this member's data or settings; run `quorate migrate finish` first"
+            );
+        }
         Ok(is_pending.then_some(Move { source, plan, loaded }))
     }
 
@@ -139,6 +159,14 @@ impl Move {
     }
 }
 
+/// Returns whether the member has its data in a ZooKeeper server's `dataDir`, or has imported from there and still
+/// starts from its zoo.cfg.
+pub(crate) fn is_unfinished(config: &Config) -> bool {
+    config.zookeeper_source.as_ref().is_some_and(|Source { directory, .. }| {
+        config.replica.data_dir.starts_with(&directory.data_dir) || directory.marker_path().exists()
+    })
+}
+
 /// Fails if a start would serve outdated data. Returns whether the member would bootstrap a new cluster, and
 /// the marker of the current move.
 fn check_directory(config: &Config, directory: &Directory) -> Result<(bool, Option<Marker>)> {
@@ -147,8 +175,13 @@ fn check_directory(config: &Config, directory: &Directory) -> Result<(bool, Opti
         record.map_err(|error| Error::other(error.to_string()))?.is_some_and(|record| record.is_member);
     let is_new = !has_data && !config.replica.join;
     let (own, theirs) = (config.replica.data_dir.display(), directory.data_dir.display());
-    let start_over =
-        format!("remove {own} and {} on every host, and restore myid", directory.marker_path().display());
+    let start_over = "run `quorate migrate reset` on every host";
+    if finish::has_left(&config.replica.data_dir) {
+        return Err(Error::conflict(format!("`quorate migrate finish` has moved this member out of {own}")).with_hint(
+            "start it with its own configuration, or repeat that command if it was interrupted. To move again \
+             after `quorate migrate back`, remove that directory",
+        ));
+    }
     let outdated = || {
         Error::conflict(format!(
             "ZooKeeper's files in {theirs} were imported before and are outdated, but {own} is empty"

@@ -2,36 +2,45 @@
 
 use std::path::Path;
 
+use quorate_core::text::HostPort;
 use quorate_migrate::Finding;
 
-use super::{File, convert, ignored_keys, jvm_flags, open};
+use super::{ADMIN_PORT, convert, ignored_keys, load, open};
 use crate::config::{ConfigError, Settings};
 
-/// The files beside zoo.cfg from which ZooKeeper's start scripts take variables.
-const SCRIPTS: [&str; 3] = ["java.env", "zookeeper-env.sh", "environment"];
+/// The default port of ZooKeeper's metrics for Prometheus.
+const METRICS_PORT: u16 = 7000;
 
-/// Returns the findings, and the settings without the rejected keys unless an essential one is among them.
-pub fn check(path: &Path, given: Settings) -> Result<(Option<Settings>, Vec<Finding>), ConfigError> {
-    let text = open(path).map_err(|source| ConfigError::Unreadable { path: path.into(), source })?;
-    let (mut file, mut findings) = (File::new(&text, &jvm_flags()), Vec::new());
-    for script in SCRIPTS.map(|name| path.with_file_name(name)) {
-        let set =
-            File::new("", &open(&script).unwrap_or_default().replace(['"', '\''], " ").replace("=-D", " -D"));
-        let unseen = Vec::from_iter(set.keys.into_keys().filter(|key| !file.keys.contains_key(key)));
-        if !unseen.is_empty() {
-            findings.push(Finding::notice(
-                format!("quorated does not read {}, which mentions {}", script.display(), unseen.join(", ")),
-                "export these properties in SERVER_JVMFLAGS, for this check and for quorated",
-            ));
-        }
-    }
+/// A zoo.cfg without its rejected keys.
+pub struct Checked {
+    /// The given settings, completed from the file.
+    pub settings: Settings,
+    /// The ports that the running ZooKeeper server may hold.
+    pub ports: Vec<u16>,
+}
+
+/// Returns the findings, and the settings unless an essential key is rejected.
+pub fn check(path: &Path, given: Settings) -> Result<(Option<Checked>, Vec<Finding>), ConfigError> {
+    let (mut file, scripts) = load(path)?;
+    let mut findings = scripts.findings.clone();
     loop {
         let reason = match convert(file.clone(), &given, open) {
-            Ok((settings, ignored)) => {
+            Ok((own, ignored)) => {
                 findings.extend(ignored.iter().filter_map(|key| ignored_keys::finding_for(key)));
-                return Ok((Some(given.or(settings)), findings));
+                let addresses = [
+                    &own.peer_listen,
+                    &own.client_listen,
+                    &own.http_listen,
+                    &own.zookeeper_listen,
+                    &own.zookeeper_tls_listen,
+                ];
+                let ports =
+                    addresses.into_iter().flatten().filter_map(|own| HostPort::split(own)?.port_number());
+                let metrics = file.number("metricsProvider.httpPort").ok().flatten().unwrap_or(METRICS_PORT);
+                let ports = ports.chain([ADMIN_PORT, metrics]).collect();
+                return Ok((Some(Checked { settings: given.or(own), ports }), findings));
             }
-            Err(reason) => reason,
+            Err(reason) => scripts.locate(&reason),
         };
         let (problem, remedy) = reason.split_once("; ").unwrap_or((&reason, "correct the file"));
         findings.push(Finding::blocker(problem, remedy));

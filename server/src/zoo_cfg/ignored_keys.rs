@@ -15,7 +15,7 @@ const NOTICED: [(&str, &str, &str); 15] = [
     (
         "dataLogDir",
         "it is only imported from, and the new log is in dataDir",
-        "pass --data-dir for the faster disk",
+        "pass a new directory on the faster disk as --data-dir",
     ),
     ("forceSync", "every write is synced before it is acknowledged", "use a disk with fast syncs"),
     ("group. weight. oraclePath", "a quorum is a majority of the voters", "place the voters accordingly"),

@@ -4,7 +4,8 @@
 //! `server.N=HOST:A:B` names ZooKeeper's quorum port A and election port B. Quorate uses A for peers and B
 //! for gRPC clients, so no new port has to be opened. A security-related key that Quorate cannot enforce is
 //! an error (see the `security` module). Any other unsupported key causes only a warning (see
-//! `ignored_keys`). The `properties` module parses the file format.
+//! `ignored_keys`). The `properties` module parses the file format, and `start_scripts` adds the keys of `java.env`
+//! and its relatives.
 
 mod check;
 mod ignored_keys;
@@ -12,6 +13,8 @@ mod ignored_keys;
 mod key_tests;
 mod properties;
 mod security;
+mod shell;
+mod start_scripts;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,9 +22,12 @@ use std::path::{Path, PathBuf};
 
 use quorate_coordination::limits::Limits;
 use quorate_core::text::{HostPort, decode_latin1};
-use quorate_migrate::in_place::{Directory, RETIRED_ID_FILE, Source};
+use quorate_migrate::in_place::{Directory, MEMBER_DIR, RETIRED_ID_FILE, Source};
+use quorate_storage::bootstrap_file;
+use quorate_storage::files::DiskFiles;
 
-pub(crate) use self::check::check;
+pub(crate) use self::check::{Checked, check};
+use self::start_scripts::Scripts;
 use crate::config::{ConfigError, Settings};
 
 /// ZooKeeper's default `tickTime`, in milliseconds.
@@ -33,17 +39,23 @@ const ADMIN_PORT: u16 = 8080;
 const ID_OF_ZERO: u64 = 256;
 /// The cluster name of members configured from `zoo.cfg`, which has no key for a cluster name.
 const CLUSTER: &str = "zookeeper";
-/// The subdirectory of `dataDir` that holds Quorate's data, next to ZooKeeper's own files.
-const DATA: &str = "quorate";
 /// The wildcard address that covers both IPv4 and IPv6.
 const WILDCARD_ADDRESS: &str = "[::]";
 /// The `zoo.cfg` key that names the dynamic configuration file. With dynamic reconfiguration, ZooKeeper keeps
 /// the `server.N` lines in that file.
 const DYNAMIC: &str = "dynamicConfigFile";
 
-/// The environment variables in which Kafka's and ZooKeeper's start scripts take Java system properties.
-/// Later ones win.
-const JVM_FLAGS: [&str; 3] = ["KAFKA_OPTS", "SERVER_JVMFLAGS", "JVMFLAGS"];
+/// The environment variables in which Java and the start scripts of Debian, Kafka and ZooKeeper take system
+/// properties. Later ones win.
+const JVM_FLAGS: [&str; 7] = [
+    "JAVA_TOOL_OPTIONS",
+    "JDK_JAVA_OPTIONS",
+    "JAVA_OPTS",
+    "KAFKA_OPTS",
+    "SERVER_JVMFLAGS",
+    "JVMFLAGS",
+    "_JAVA_OPTIONS",
+];
 /// The system properties of ZooKeeper that do not start with `zookeeper.`.
 const UNPREFIXED: [&str; 4] =
     ["jute.maxbuffer", "znode.container.", "readonlymode.enabled", security::JAAS_FILE];
@@ -56,15 +68,23 @@ const BUFFER_BYTES_MAX: usize = 30 << 20;
 /// # Errors
 /// Fails if the file is unreadable or invalid. The error names the file and the key.
 pub fn read(path: &Path, settings: Settings) -> Result<(Settings, Vec<String>), ConfigError> {
-    let text = open(path).map_err(|source| ConfigError::Unreadable { path: path.into(), source })?;
-    let parsed = parse_with(&text, &jvm_flags(), &settings, open);
-    let (base, ignored) = parsed.map_err(|reason| ConfigError::Malformed { path: path.into(), reason })?;
-    let settings = settings.or(base);
-    Ok((settings, ignored.iter().map(|key| ignored_keys::warning_for(key)).collect()))
+    let (file, scripts) = load(path)?;
+    let malformed = |reason| ConfigError::Malformed { path: path.into(), reason };
+    if let Some(blocker) = scripts.findings.iter().find(|finding| finding.blocking) {
+        return Err(malformed(blocker.to_string()));
+    }
+    let (base, ignored) =
+        convert(file, &settings, open).map_err(|reason| malformed(scripts.locate(&reason)))?;
+    let warnings = ignored.iter().map(|key| scripts.locate(&ignored_keys::warning_for(key)));
+    Ok((settings.or(base), warnings.chain(scripts.findings.iter().map(ToString::to_string)).collect()))
 }
 
-fn jvm_flags() -> String {
-    JVM_FLAGS.map(|name| std::env::var(name).unwrap_or_default()).join(" ")
+/// Collects the keys of the file, this process's environment and the start scripts. The earlier of these wins.
+fn load(path: &Path) -> Result<(File, Scripts), ConfigError> {
+    let text = open(path).map_err(|source| ConfigError::Unreadable { path: path.into(), source })?;
+    let mut file = File::new(&text, &JVM_FLAGS.map(|name| std::env::var(name).unwrap_or_default()).join(" "));
+    let scripts = Scripts::merge(path, &mut file);
+    Ok((file, scripts))
 }
 
 fn open(path: &Path) -> io::Result<String> {
@@ -111,6 +131,16 @@ fn convert(
     let id_text = match open(&my_id) {
         Ok(text) if id_of(text.trim()).is_some() => Ok(text),
         unusable => open(&data_dir.join(RETIRED_ID_FILE)).or(unusable),
+    };
+    // `myid` can be a link into ZooKeeper's package. A member that has data knows its id.
+    let stored = || {
+        let directory = given.data_dir.clone().unwrap_or_else(|| data_dir.join(MEMBER_DIR));
+        let record = bootstrap_file::read(&DiskFiles, &directory).ok()??;
+        (record.is_member && servers.contains_key(&record.id)).then(|| record.id.to_string())
+    };
+    let id_text = match id_text {
+        Ok(text) if id_of(text.trim()).is_some() => Ok(text),
+        unusable => stored().map_or(unusable, Ok),
     };
     let member = match (id_text, servers.is_empty()) {
         // ZooKeeper's container images give a standalone server the id 1.
@@ -177,7 +207,7 @@ fn convert(
     let mut settings = Settings {
         join: own.as_ref().is_some_and(|own| own.is_observer).then_some(true),
         member_id: member,
-        data_dir: Some(data_dir.join(DATA)),
+        data_dir: Some(data_dir.join(MEMBER_DIR)),
         initial_cluster: (!servers.is_empty()).then(|| initial_members.collect::<Vec<_>>().join(",")),
         cluster_name: Some(CLUSTER.into()),
         peer_listen: own.as_ref().map(|own| listen(&own.peer)),

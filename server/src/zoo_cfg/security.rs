@@ -85,6 +85,37 @@ const PROVIDERS: [&str; 4] = ["SASL", "X509", "Digest", "IP"];
 /// The Java system property that names the JAAS file.
 pub(super) const JAAS_FILE: &str = "java.security.auth.login.config";
 
+/// The prefixes of the keys that restrict or authenticate clients and servers, apart from `FIXED` and `UNSUPPORTED`.
+const SECURITY_PREFIXES: [&str; 21] = [
+    "ssl",
+    "secureClientPort",
+    "clientPortAddress",
+    "portUnification",
+    "client.portUnification",
+    "quorum.auth.",
+    "enforce.auth.",
+    "sessionRequireClientSASLAuth",
+    "authProvider.",
+    "DigestAuthenticationProvider.",
+    "X509AuthenticationProvider.",
+    "superUser",
+    "superDigest",
+    "skipACL",
+    "kerberos.remove",
+    "audit.enable",
+    "4lw.",
+    "admin.forceHttps",
+    "admin.portUnification",
+    "admin.needClientAuth",
+    JAAS_FILE,
+];
+
+/// Returns whether a member must not start without knowing the value of `key`.
+pub(super) fn is_security_key(key: &str) -> bool {
+    let prefixes = SECURITY_PREFIXES.into_iter().chain(UNSUPPORTED.map(|(prefix, _)| prefix));
+    prefixes.chain(FIXED.map(|(key, ..)| key)).any(|prefix| key.starts_with(prefix))
+}
+
 /// The additional inputs that are needed to convert the security keys of a `zoo.cfg` to Quorate's settings.
 pub(super) struct Context<'a> {
     /// The settings from flags and environment variables, which override the file.

@@ -15,8 +15,8 @@ use crate::reporter::Reporter;
 
 /// Write a ZooKeeper server's data directory from the cluster or a backup.
 ///
-/// Run it on each voter's host, then stop the members and start ZooKeeper. It sets ZooKeeper's outdated files aside,
-/// restores myid, and lists what ZooKeeper cannot represent.
+/// Run it on all voters' hosts at once, then stop the members and start ZooKeeper. It waits out the sessions that
+/// cannot resume, sets ZooKeeper's outdated files aside, restores myid, and lists what ZooKeeper cannot represent.
 #[derive(Args, Debug)]
 #[command(group(ArgGroup::new("source").required(true).args(["retire", "backup", "snapshot"])))]
 pub struct BackArguments {
@@ -44,7 +44,7 @@ pub struct BackArguments {
     /// Continue although nodes lose the protection of roles and the access policy.
     #[arg(long)]
     drop_roles: bool,
-    /// Only list what ZooKeeper cannot represent.
+    /// Check and try everything, but retire nothing and replace no files.
     #[arg(long)]
     dry_run: bool,
 }
@@ -69,7 +69,7 @@ pub async fn run(arguments: BackArguments, context: &Context, progress: &Reporte
                     "cannot read the live cluster's epoch, so --epoch is checked only against the backup",
                 );
             }
-            back::from_backup(&state, live, &options)?
+            back::from_backup(&state, live, &options, progress).await?
         }
         None => back::from_cluster(admin, &options, progress).await?,
     };

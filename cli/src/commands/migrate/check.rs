@@ -6,6 +6,7 @@ use std::process::Command;
 use clap::Args;
 use quorate_core::text::escape;
 use quorate_migrate::Finding;
+use serde::de::DeserializeOwned;
 
 use crate::commands::snapshot::restore::server_program;
 use crate::failure::{CONFLICT, Failure, Outcome};
@@ -13,8 +14,8 @@ use crate::reporter::Reporter;
 
 /// List what clients would notice if Quorate replaced this ZooKeeper server (runs quorated).
 ///
-/// Reads the zoo.cfg, its key stores, its JAAS file and the data, and changes nothing. Run it with the server's
-/// SERVER_JVMFLAGS; ZooKeeper may be running. Exits with 4 if something would stop the move.
+/// Reads the zoo.cfg, its start scripts, key stores and JAAS file, and the data, and changes nothing. Run it with the
+/// server's user and SERVER_JVMFLAGS; ZooKeeper may be running. Exits with 4 if something would stop the move.
 #[derive(Args, Debug)]
 pub struct CheckArguments {
     /// The server's zoo.cfg.
@@ -26,19 +27,26 @@ pub struct CheckArguments {
 }
 
 pub fn run(arguments: &CheckArguments, progress: &Reporter) -> Outcome {
-    let mut command = Command::new(server_program());
-    command.args(["check-migration", "--zoo-cfg"]).arg(&arguments.zoo_cfg).args(&arguments.options);
-    let ended = command.output().map_err(|error| {
-        Failure::other(format!("cannot run quorated: {error}")).with_hint("install the server on this host")
-    })?;
-    let findings: Vec<Finding> = serde_json::from_slice(&ended.stdout).map_err(|_| {
-        Failure::other(String::from_utf8_lossy(&ended.stderr).trim().trim_start_matches("quorated: "))
+    let findings: Vec<Finding> = run_server(|command| {
+        command.args(["check-migration", "--zoo-cfg"]).arg(&arguments.zoo_cfg).args(&arguments.options);
     })?;
     let is_ready = !findings.iter().any(|finding| finding.blocking);
     progress.show(&serde_json::json!({ "ready": is_ready, "findings": findings }), |_| {
         list(&findings) + if is_ready { "this server can move" } else { "this server cannot move yet" }
     })?;
     if is_ready { Ok(()) } else { Err(Failure::Silent(CONFLICT)) }
+}
+
+/// Runs `quorated` with the arguments that `prepare` adds, and returns the JSON that it prints.
+pub fn run_server<T: DeserializeOwned>(prepare: impl FnOnce(&mut Command)) -> Outcome<T> {
+    let mut command = Command::new(server_program());
+    prepare(&mut command);
+    let ended = command.output().map_err(|error| {
+        Failure::other(format!("cannot run quorated: {error}")).with_hint("install the server on this host")
+    })?;
+    serde_json::from_slice(&ended.stdout).map_err(|_| {
+        Failure::other(String::from_utf8_lossy(&ended.stderr).trim().trim_start_matches("quorated: "))
+    })
 }
 
 pub fn list(findings: &[Finding]) -> String {

@@ -2,6 +2,8 @@
 
 mod back;
 mod check;
+mod finish;
+mod host;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -34,7 +36,10 @@ pub struct MigrateArguments {
 #[derive(Debug, Subcommand)]
 enum MigrateCommand {
     Check(check::CheckArguments),
+    Finish(finish::FinishArguments),
     Back(back::BackArguments),
+    Fence(host::FenceArguments),
+    Reset(host::ResetArguments),
     /// Import the snapshots and transaction logs of a stopped server: the last leader, if it had followers.
     Files {
         /// The dataDir of the stopped ZooKeeper server. For an ensemble, use the dataDir of the last leader.
@@ -68,7 +73,7 @@ enum MigrateCommand {
     /// clients.
     ///
     /// Before you run this, rename the file myid to myid.retired on every ZooKeeper server, so that none can
-    /// restart. Then stop the followers, and finally the leader.
+    /// restart. Then stop the followers, and finally the leader. Afterwards, run `migrate fence` on every server.
     Cutover {
         /// The dataDir of the last leader. If the leader is unknown, repeat this option to pass the dataDirs
         /// of a majority of the servers.
@@ -108,7 +113,7 @@ struct MigrationJson {
 }
 
 pub async fn run(arguments: MigrateArguments, context: &mut Context) -> Outcome {
-    let progress = Arc::new(Reporter::new(context.output, "{spinner} {elapsed}  {msg}"));
+    let progress = Arc::new(Reporter::new(context.output, "{spinner} {elapsed}  {msg}").ticking());
     let outcome = execute(arguments.command, context, &progress).await;
     progress.finish();
     outcome
@@ -118,6 +123,9 @@ async fn execute(command: MigrateCommand, context: &Context, progress: &Arc<Repo
     let connect = async || Loader::connect_for_migration(context.api.admin.duplicate()).await;
     match command {
         MigrateCommand::Check(arguments) => check::run(&arguments, progress),
+        MigrateCommand::Finish(arguments) => finish::run(&arguments, progress),
+        MigrateCommand::Fence(arguments) => host::fence(arguments, context.output),
+        MigrateCommand::Reset(arguments) => host::reset(arguments, context.output),
         MigrateCommand::Back(arguments) => back::run(arguments, context, progress).await,
         MigrateCommand::Files { data_dir, log_dir, snapshot_only, ignore_digest, enforce_quota } => {
             let files = ServerFiles::open(&data_dir, log_dir.as_deref())?;

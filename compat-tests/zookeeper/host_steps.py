@@ -1,0 +1,274 @@
+"""Tests what a move does to its hosts: the fence, ZooKeeper's start scripts, the last step, and a reset."""
+
+import json
+import os
+import shutil
+import socket
+import struct
+import subprocess
+import time
+from contextlib import ExitStack
+from pathlib import Path
+
+import tomllib
+from ensemble import Ensemble, Server, connect, wait_until
+from in_place import FIXTURE, contents, expect_exit, session, stopped_ensemble
+from kazoo.protocol.serialization import Connect, Exists
+from kazoo.protocol.states import KazooState
+from ports import free_port
+
+AUTHENTICATION = "-Dzookeeper.enforce.auth.enabled=true -Dzookeeper.enforce.auth.schemes=digest"
+AUTHENTICATION_REQUIRED = -124
+
+
+def standalone(stack: ExitStack, work: Path, *settings: str) -> tuple[Server, list[str]]:
+    """Returns a stopped server with data, and the options of its member."""
+    server = Server(work / "zookeeper", settings, ["preAllocSize=1024"])
+    stack.callback(server.stop)
+    shutil.copytree(FIXTURE, server.directory / "version-2")
+    return server, [f"--{name}-listen=127.0.0.1:{free_port()}" for name in ("client", "peer")]
+
+
+def check(server: Server, *options: str, status: int = 0) -> str:
+    return server.quorate("migrate", "check", f"--zoo-cfg={server.directory}/zoo.cfg", "--", *options, status=status)
+
+
+def expect_fence(server: Server) -> None:
+    server.start()
+    wait_until(lambda: server.process.poll() is not None or server.mode(), "ZooKeeper exits")
+    assert server.process.poll(), "ZooKeeper serves its outdated data"
+
+
+def the_fence_outlasts_a_new_myid_until_a_reset(stack: ExitStack, work: Path) -> None:
+    server, options = standalone(stack, work, f"dataLogDir={work}/logs")
+    (work / "logs/version-2").mkdir(parents=True)
+    for log in server.directory.glob("version-2/log.*"):
+        log.rename(work / "logs/version-2" / log.name)
+    before, reset = contents(work, "*/version-2/*"), ["migrate", "reset", f"--data-dir={server.directory}"]
+    (work / "logs/version-2/log.3c").touch()
+    server.start_quorate(*options)
+    wait_until(server.mode, "the member serves clients")
+    server.quorate("create", "/later")
+    assert "is running" in server.quorate(*reset, "--discard-writes", status=4)
+    server.stop()
+    (server.directory / "myid").write_text("1\n")
+    expect_fence(server)
+    assert "locks" in server.quorate(*reset, status=4)
+    (work / "logs/version-2/log.3c").unlink(missing_ok=True)
+    for _ in range(2):
+        server.quorate(*reset, "--discard-writes")
+    assert contents(work, "*/version-2/*") == before and (server.directory / "quorate.old-1/founding").exists()
+    server.start()
+    client = session(stack, server)
+    assert client.exists("/app") and not client.exists("/later")
+    client.stop()
+    server.stop()
+    server.quorate("migrate", "fence", f"--data-dir={server.directory}", f"--log-dir={work}/logs")
+    shutil.rmtree(work / "logs")
+    expect_fence(server)
+
+
+def reset_by_hand(server: Server) -> None:
+    """Takes the steps in the manual of release 0.4.0."""
+    shutil.rmtree(server.directory / "quorate")
+    (server.directory / "moved-to-quorate.json").unlink()
+    (server.directory / "myid.retired").rename(server.directory / "myid")
+
+
+def hosts_that_were_reset_move_again(stack: ExitStack, work: Path) -> None:
+    ensemble = stopped_ensemble(stack, work, "newest", "newest", "newest")
+    *returning, other = ensemble.servers
+    for reset in (reset_by_hand, None):
+        ensemble.start_quorate()
+        ensemble.wait_until_serving()
+        if reset:
+            ensemble.stop()
+            for server in ensemble.servers:
+                reset(server)
+    other.quorate("create", "/later")
+    for server in returning:
+        server.quorate("migrate", "back", "--retire", f"--data-dir={server.directory}")
+    ensemble.stop()
+    for server in returning:
+        shutil.rmtree(server.directory / "quorate")
+        server.start()
+    ensemble.leader()
+    other.quorate("migrate", "reset", f"--data-dir={other.directory}", "--discard-writes")
+    other.start()
+    client = session(stack, other)
+    client.create("/later/again")
+    client.stop()
+    ensemble.stop()
+    for server in ensemble.servers:
+        check(server, "--disk-reserve-mb=16")
+    ensemble.start_quorate()
+    assert session(stack, other).exists("/later/again")
+
+
+def anonymous_read(server: Server) -> int:
+    """Returns the error code of an anonymous client's first request. kazoo does not know all codes."""
+    requests = [Connect(0, 0, 10_000, 0, bytes(16), False).serialize(), struct.pack("!ii", 1, Exists.type) + Exists("/", None).serialize()]
+    with socket.create_connection(("127.0.0.1", server.port), 60) as connection, connection.makefile("rb") as responses:
+        for request in requests:
+            connection.sendall(struct.pack("!i", len(request)) + request)
+            response = responses.read(*struct.unpack("!i", responses.read(4)))
+    return struct.unpack_from("!iqi", response)[2]
+
+
+def start_scripts_are_enforced_or_stop_the_member(stack: ExitStack, work: Path) -> None:
+    server, options = standalone(stack, work)
+    script = server.directory / "java.env"
+    for text, word in [
+        ('SERVER_JVMFLAGS="-Dzookeeper.skipACL=yes"', "skipACL"),
+        (f'if [ -e /secure ]; then\n  JVMFLAGS="{AUTHENTICATION}"\nfi', "enforce.auth.enabled"),
+        ('JAVA_OPTS="-Djava.security.auth.login.config=$(locate jaas)"', "login.config"),
+    ]:
+        script.write_text(text)
+        assert all(expected in check(server, *options, status=4) for expected in ("java.env", word))
+        server.start_quorate(*options)
+        expect_exit(server, "java.env")
+    script.write_text('#JVMFLAGS=-Dzookeeper.skipACL=yes\nCLIENT_JVMFLAGS=-Dzookeeper.ssl.ocsp=true\nJVMFLAGS=-Djute.maxbuffer=4M\n')
+    (server.directory / "environment").write_text(f'\ufeffAUTH="{AUTHENTICATION}"\r\nJAVA_OPTS="$JAVA_OPTS \\\r\n $AUTH"\r\n')
+    check(server, *options)
+    server.start_quorate(*options)
+    assert session(stack, server).exists("/app")
+    assert anonymous_read(server) == AUTHENTICATION_REQUIRED
+
+
+def whatever_stops_the_move_stops_the_check_and_fences_nothing(stack: ExitStack, work: Path) -> None:
+    server, options = standalone(stack, work)
+    (work / "used").mkdir()
+    (work / "used/file").touch()
+    taken = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+    for option, text in [
+        (f"--data-dir={server.directory}", "shared with ZooKeeper"),
+        (f"--data-dir={work}/used", f"{work}/used"),
+        (f"--audit-log={work}/missing/audit.log", "audit_log"),
+        (f"--initial-admin-password-file={work}/missing", "initial_admin_password_file"),
+        (f"--consul-listen=127.0.0.1:{taken.getsockname()[1]}", "cannot listen"),
+        (f"--disk-reserve-mb={2**30}", "disk_reserve_mb"),
+    ]:
+        assert text in check(server, *options, option, status=4), option
+        server.start_quorate(*options, option)
+        expect_exit(server, text)
+        assert not [*server.directory.glob("myid*"), *server.directory.glob("version-2/log.7fff*")], option
+
+
+def members_leave_zookeepers_directories_one_at_a_time(stack: ExitStack, work: Path) -> None:
+    ensemble = stopped_ensemble(stack, work, "newest", "newest", "newest")
+    user = "nobody" if os.getuid() == 0 else str(os.getuid())
+    for directory in (work, work.parent):
+        directory.chmod(0o755)
+    for server in ensemble.servers:
+        (server.directory / "jaas.conf").write_text('Server { org.apache.zookeeper.server.auth.DigestLoginModule required user_a="b"; };')
+        (server.directory / "java.env").write_text('JVMFLAGS="-Djava.security.auth.login.config=$ZOOCFGDIR/jaas.conf"')
+        server.configure("audit.enable=true", "maxClientCnxns=0")
+    ensemble.start_quorate()
+    ensemble.wait_until_serving()
+    holder = connect(ensemble.addresses, 40)
+    stack.callback(holder.stop)
+    holder.create("/lock", ephemeral=True)
+    identity, published = holder.client_id, wait_until(lambda: holder.get("/zookeeper/config")[0], "it is published")
+
+    for number, server in enumerate(ensemble.servers):
+        home, old = work / f"host-{number}", server.directory / "quorate"
+        paths = {"data-dir": "data", "config": "etc/quorate.toml", "unit": "quorated.service", "audit-log": "log/audit.log"}
+        finish = ["migrate", "finish", f"--zoo-cfg={server.directory}/zoo.cfg", f"--user={user}"]
+        finish += [*(f"--{name}={home}/{path}" for name, path in paths.items())]
+        options = ["--", "--disk-reserve-mb=16", "--audit-reads"]
+        server.quorate(*finish, "--dry-run", *options)
+        assert "can-stop" in server.quorate(*finish, *options, status=1) and not home.exists()
+        server.stop()
+        if number == 0:
+            # An interruption before the commit leaves the old directory in charge, also without myid.
+            (home / "etc/from-zookeeper").parent.mkdir(parents=True)
+            (home / "etc/from-zookeeper").touch()
+            server.quorate(*finish, *options, status=1)
+            (home / "etc/from-zookeeper").unlink()
+            server.start_own(home / "etc/quorate.toml")
+            expect_exit(server, "jaas")
+            (server.directory / "myid.retired").rename(work / "myid")
+            server.start_quorate()
+            wait_until(server.mode, "the member serves clients")
+            server.quorate("create", "/after-the-first-copy")
+            server.stop()
+            (work / "myid").rename(server.directory / "myid.retired")
+        result = json.loads(server.quorate("--output=json", *finish, *options))
+        if number == 1:
+            # An interruption after the commit leaves neither directory able to start.
+            (home / "data/founding").rename(home / "data/founding.pending")
+            server.start_own(home / "etc/quorate.toml")
+            expect_exit(server, f"{home}/data")
+        assert json.loads(server.quorate("--output=json", *finish, *options)) == result
+        server.start_quorate()
+        expect_exit(server, f"has moved this member out of {old}")
+
+        settings = tomllib.loads((home / "etc/quorate.toml").read_text())
+        assert (settings["admin_access"], settings["disk_reserve_mb"], settings["audit_reads"]) == ("roles", 16, True)
+        assert f'serve --config "{home}/etc/quorate.toml"' in (home / "quorated.service").read_text()
+        subprocess.run([os.environ["QUORATED"], "check", f"--config={home}/etc/quorate.toml"], check=True, capture_output=True)
+        shutil.rmtree(server.directory)  # as a purge of Debian's package does
+        server.directory.mkdir()
+        server.start_own(home / "etc/quorate.toml", user)
+        wait_until(lambda server=server: server.process.poll() or server.mode(), "the member serves clients")
+        assert server.process.poll() is None and (home / "log/audit.log").exists(), server.member_log()
+
+    wait_until(lambda: holder.connected, "the holder has reconnected")
+    holder.retry(holder.sync, "/")
+    assert holder.client_id == identity and holder.exists("/lock") and holder.exists("/after-the-first-copy")
+    assert holder.get("/zookeeper/config")[0] == published
+
+
+def the_way_back_gives_no_lock_early_and_leaves_no_expired_node(stack: ExitStack, work: Path) -> None:
+    timeout, ensemble = 6, Ensemble(work, ["maxSessionTimeout=300000"])
+    stack.callback(ensemble.stop)
+    ensemble.start()
+    ensemble.wait_until_serving()
+    waiter = connect(ensemble.addresses, 300)
+    stack.callback(waiter.stop)
+    ensemble.stop()
+    ensemble.start_quorate()
+    ensemble.wait_until_serving()
+    # This client reaches no server after the retirement, as behind a partition, so it trusts its lock for a timeout.
+    first, *others = ensemble.servers
+    holder, states = connect(first.address, timeout), []
+    stack.callback(holder.stop)
+    holder.add_listener(states.append)
+    assert holder.Lock("/lock").acquire(timeout=60)
+    holder.create("/broker", ephemeral=True)
+    wait_until(lambda: waiter.connected, "the waiter has resumed its session")
+    lock = waiter.Lock("/lock")
+    acquired = waiter.handler.async_result()
+    waiter.handler.spawn(lambda: acquired.set(lock.acquire()))
+    wait_until(lambda: len(holder.get_children("/lock")) == 2, "the waiter is queued")
+
+    def back(server: Server) -> subprocess.Popen:
+        command = [os.environ["QUORATE"], f"--endpoints=unix:{server.directory}/quorate/admin.sock", "--timeout=60s"]
+        command += ["migrate", "back", "--retire", f"--data-dir={server.directory}"]
+        return stack.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True))
+
+    started, interrupted = time.monotonic(), back(first)
+    assert any("waiting until" in line for line in interrupted.stderr), "the command does not wait"
+    interrupted.kill()
+    assert not list(first.directory.glob("version-2.old-*")) and (first.directory / "myid.retired").exists()
+    assert [run.wait(120) for run in [back(server) for server in ensemble.servers]] == [0, 0, 0]
+    assert time.monotonic() - started >= timeout, "ZooKeeper could start while the holder trusts its lock"
+    assert back(first).wait(120) == 0 and not acquired.ready() and KazooState.LOST not in states
+    ensemble.stop()
+    for server in [*others, first]:
+        server.start()
+    wait_until(lambda: KazooState.LOST in states and holder.connected, "the holder hears of its expiry")
+    holder.retry(holder.create, "/broker", ephemeral=True)
+    assert acquired.get(timeout=60) and len(waiter.retry(waiter.get_children, "/lock")) == 1
+
+
+TESTS = [
+    the_fence_outlasts_a_new_myid_until_a_reset,
+    start_scripts_are_enforced_or_stop_the_member,
+    whatever_stops_the_move_stops_the_check_and_fences_nothing,
+    members_leave_zookeepers_directories_one_at_a_time,
+]
+SLOW_TESTS = [
+    hosts_that_were_reset_move_again,
+    the_way_back_gives_no_lock_early_and_leaves_no_expired_node,
+]
