@@ -1,4 +1,4 @@
-//! Where a snapshot is written: a regular file, which appears atomically, or a stream such as a pipe.
+//! Where a snapshot or an export is written: a regular file, which appears atomically, or a stream such as a pipe.
 
 use std::fs::{self, File, Metadata};
 use std::io::{self, IsTerminal, Seek, Write};
@@ -44,6 +44,15 @@ impl Destination {
     /// # Errors
     /// Fails with a conflict if data would be overwritten without `may_overwrite`. Rejects a terminal.
     pub fn open(path: &Path, may_overwrite: bool) -> Result<Destination> {
+        let destination = Destination::open_for_text(path, may_overwrite)?;
+        if matches!(&destination.kind, Kind::Stream { file, .. } if file.is_terminal()) {
+            return Err(Error::usage("cannot write a snapshot to a terminal; redirect the output"));
+        }
+        Ok(destination)
+    }
+
+    /// Like [`Destination::open`], but accepts a terminal.
+    pub fn open_for_text(path: &Path, may_overwrite: bool) -> Result<Destination> {
         let invalid = |error: io::Error| Error::usage(format!("cannot write {}: {error}", path.display()));
         let is_stdout = path == Path::new("-") || is_link_to_stdout(path);
         let file = match fs::metadata(path) {
@@ -57,9 +66,6 @@ impl Destination {
             Ok(_) => File::options().write(true).open(path),
         };
         let file = file.map_err(invalid)?;
-        if file.is_terminal() {
-            return Err(Error::usage("cannot write a snapshot to a terminal; redirect the output"));
-        }
         let path = if is_stdout { "standard output".into() } else { path.into() };
         Ok(Destination { path, kind: Kind::Stream { file, is_stdout, has_begun: false } })
     }
@@ -99,6 +105,22 @@ impl Destination {
             Kind::Stream { file, .. } if file.metadata().is_ok_and(|found| is_stream(&found)) => Ok(()),
             Kind::Stream { file, .. } => file.sync_all().map_err(|error| incomplete(&self.path, &error)),
         }
+    }
+}
+
+impl Write for Destination {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match &mut self.kind {
+            Kind::File(partial) => partial
+                .append(bytes)
+                .map(|()| bytes.len())
+                .map_err(|error| io::Error::other(error.to_string())),
+            Kind::Stream { file, .. } => file.write(bytes),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 

@@ -55,6 +55,12 @@ impl From<Cause> for Error {
     }
 }
 
+impl From<Rejection> for Error {
+    fn from(error: Rejection) -> Error {
+        Error::from_cluster(&error, "")
+    }
+}
+
 impl From<admin::Error> for Error {
     fn from(error: admin::Error) -> Error {
         match error {

@@ -76,6 +76,17 @@ impl<'a> Transaction<'a> {
         self.and(MultiOperation::SetData { path, data: Some(data.into()), version })
     }
 
+    /// Makes the preceding create or set store null, which differs from empty data. Has no effect after any other
+    /// operation.
+    pub fn without_data(mut self) -> Self {
+        if let Some(MultiOperation::Create(Create { data, .. }) | MultiOperation::SetData { data, .. }) =
+            self.operations.last_mut()
+        {
+            *data = None;
+        }
+        self
+    }
+
     /// Deletes a childless node.
     pub fn delete(self, path: &str) -> Self {
         self.delete_version(path, -1)

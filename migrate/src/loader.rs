@@ -83,6 +83,8 @@ pub struct Loader<A> {
     cluster: v1::DescribeBulkResponse,
     batch: Vec<BulkOperation>,
     batch_bytes: usize,
+    /// The operations of [`Loader::flush_with`] that have not reached a batch yet.
+    unsent: VecDeque<BulkOperation>,
     zxid_floor: Zxid,
     skipped: Vec<String>,
     /// An optional precondition that is sent as the first operation of every request.
@@ -128,6 +130,7 @@ impl<A: BulkApi> Loader<A> {
             cluster,
             batch: Vec::new(),
             batch_bytes: 0,
+            unsent: VecDeque::new(),
             zxid_floor: Zxid(0),
             skipped: Vec::new(),
             guard: None,
@@ -142,20 +145,12 @@ impl<A: BulkApi> Loader<A> {
 
     /// Checks that the cluster would accept `node` from this caller. The error names the path.
     pub fn check(&self, node: &NodeImage) -> Result<(), Rejection> {
-        check_sizes(&self.cluster, node)?;
-        self.check_access(&node.path)?;
-        node.validate(ClusterVersion(self.cluster.cluster_version))
+        check_node(&self.cluster, node)
     }
 
-    /// Checks that this caller may write or delete the node at `path`.
-    pub fn check_access(&self, path: &str) -> Result<(), Rejection> {
-        if roles::is_admin_only(path) && !self.cluster.may_write_roles {
-            return Err(Rejection::new(
-                ErrorKind::NoAuth,
-                format!("{path}: only the role admin may write this node"),
-            ));
-        }
-        Ok(())
+    /// Returns the member's limits, and the last zxid that the loader has seen.
+    pub(crate) fn description(&self) -> &v1::DescribeBulkResponse {
+        &self.cluster
     }
 
     /// Queues an operation. Sends the earlier operations first if they fill a request.
@@ -164,8 +159,7 @@ impl<A: BulkApi> Loader<A> {
             BulkOperation::Put { node, .. } | BulkOperation::Replace { node } => node_bytes(node),
             other => OPERATION_BYTES + other.path().len(),
         };
-        let bytes_max = BATCH_BYTES.min((self.cluster.request_bytes as usize).saturating_sub(ENVELOPE_BYTES));
-        let operations_max = BATCH_OPERATIONS_MAX.min(self.cluster.operations as usize);
+        let (operations_max, bytes_max) = batch_limits(&self.cluster);
         if self.batch_bytes + bytes > bytes_max || self.batch.len() >= operations_max {
             self.flush().await?;
         }
@@ -175,6 +169,16 @@ impl<A: BulkApi> Loader<A> {
         self.batch.push(operation);
         self.batch_bytes += bytes;
         Ok(())
+    }
+
+    /// Queues `operations`, and sends everything. After an error, what was not sent stays queued.
+    pub(crate) async fn flush_with(&mut self, operations: Vec<BulkOperation>) -> Result {
+        self.unsent.extend(operations);
+        while let Some(operation) = self.unsent.front() {
+            self.push(operation.clone()).await?;
+            self.unsent.pop_front();
+        }
+        self.flush().await
     }
 
     /// Makes the next request advance the cluster's zxid counter past `zxid`. An import uses this to keep the
@@ -202,9 +206,14 @@ impl<A: BulkApi> Loader<A> {
         Ok(())
     }
 
-    /// Returns the number of queued operations, which the cluster has not acknowledged.
-    pub fn queued(&self) -> usize {
-        self.batch.len()
+    /// Sends the queued operations, and then `operations` as one request, which must be within the
+    /// [limits](batch_limits). Returns how many of those the cluster has skipped.
+    pub(crate) async fn write(&mut self, operations: Vec<BulkOperation>) -> Result<usize> {
+        self.flush().await?;
+        let operations = operations.into_iter().map(Into::into).collect();
+        let response = self.api.write(v1::BulkWriteRequest { operations, ..Default::default() }).await?;
+        self.cluster.zxid = response.zxid;
+        Ok(response.skipped.len())
     }
 
     /// Returns the paths of the operations that the cluster has skipped since the previous call. The cluster
@@ -285,6 +294,30 @@ impl<A: BulkApi> Cluster for Loader<A> {
         let sessions = self.api.list_sessions().await?.sessions;
         Ok(sessions.iter().map(|session| (session.session_id, session.timeout_ms)).collect())
     }
+}
+
+/// Returns the maximum number of operations in one request, and their maximum size in bytes.
+pub(crate) fn batch_limits(cluster: &v1::DescribeBulkResponse) -> (usize, usize) {
+    let bytes = BATCH_BYTES.min((cluster.request_bytes as usize).saturating_sub(ENVELOPE_BYTES));
+    (BATCH_OPERATIONS_MAX.min(cluster.operations as usize), bytes)
+}
+
+/// Checks that the cluster would accept `node` from this caller. The error names the path.
+pub(crate) fn check_node(cluster: &v1::DescribeBulkResponse, node: &NodeImage) -> Result<(), Rejection> {
+    check_sizes(cluster, node)?;
+    check_access(cluster, &node.path)?;
+    node.validate(ClusterVersion(cluster.cluster_version))
+}
+
+/// Checks that this caller may write or delete the node at `path`.
+pub(crate) fn check_access(cluster: &v1::DescribeBulkResponse, path: &str) -> Result<(), Rejection> {
+    if roles::is_admin_only(path) && !cluster.may_write_roles {
+        return Err(Rejection::new(
+            ErrorKind::NoAuth,
+            format!("{path}: only the role admin may write this node"),
+        ));
+    }
+    Ok(())
 }
 
 /// Checks `node` against a member's limits. The error names the path.

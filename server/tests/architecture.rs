@@ -26,8 +26,8 @@ const LAYERS: [&str; 16] = [
 ];
 /// The layers that serve clients.
 const FRONTENDS: [&str; 8] = ["frontends", "grpc", "xds", "zookeeper", "dns", "http", "console", "consul"];
-/// The SDK and the crates of the command-line tool, from the bottom up.
-const CLIENT_LAYERS: [&str; 5] = ["client", "backup", "migrate", "cli/terminal", "cli"];
+/// The copy of a subtree, which the console uses too, the SDK, and the crates of the command-line tool, from the bottom up.
+const CLIENT_LAYERS: [&str; 6] = ["subtree", "client", "backup", "migrate", "cli/terminal", "cli"];
 /// The maximum number of lines of production code in one crate. A larger crate should be split.
 const CRATE_LINES_MAX: usize = 12_000;
 

@@ -25,6 +25,8 @@ pub const META: &str = "%meta";
 pub const LOCK: &str = "%lock";
 /// The longest name of a key's metadata nodes.
 pub const DELAY: &str = "%delay";
+/// The data of a `%lock` node whose session deletes the key when it ends. Since cluster version 5.
+pub const DELETES_KEY: &[u8] = b"delete";
 
 /// The data of a key's `%meta` node, as JSON.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,10 +2,12 @@
 //! so there is no undo log.
 
 use super::State;
+use super::kv::is_indexed;
 use super::quota::is_stats_node;
 use super::transaction::Transaction;
 use crate::access::acl::Identity;
 use crate::access::roles::{self, Role};
+use crate::cluster::version::ClusterVersion;
 use crate::error::{Error, ErrorKind};
 use crate::id::Zxid;
 use crate::operations::bulk::{BulkOperation, BulkWrite, IMPORTS_MAX, NodeImage, ZXID_MAX};
@@ -20,6 +22,14 @@ use crate::watches::change::ChangeKind;
 enum Existing {
     Merge,
     Replace,
+}
+
+impl ClusterVersion {
+    /// Returns whether a bulk write gives the keys and services that it changes its own zxid, and leaves the
+    /// indexes of all others alone. Since version 5.
+    fn stamps_bulk_writes(self) -> bool {
+        self.0 >= 5
+    }
 }
 
 impl State {
@@ -52,7 +62,11 @@ impl State {
         self.authorize_bulk_write(transaction.identities)?;
         let floor = self.validate_bulk_write(transaction.identities, write)?;
         transaction.zxid = transaction.zxid.max(Zxid(floor.0 + 1));
-        if write.operations.iter().any(|operation| super::kv::is_indexed(operation.path())) {
+        let is_unstamped = |operation: &BulkOperation| {
+            let path = operation.path();
+            is_indexed(path) && (matches!(operation, BulkOperation::Replace { .. }) || !self.is_stamped(path))
+        };
+        if write.operations.iter().any(is_unstamped) {
             self.raise_index(|indexes| indexes.restored = transaction.zxid);
         }
         let mut applied = Vec::with_capacity(write.operations.len());
@@ -90,6 +104,13 @@ impl State {
             applied.push(is_applied);
         }
         Ok(WriteResult::Bulk { applied })
+    }
+
+    /// Returns whether a change at `path` gets the zxid of the bulk write. Consul's API reports that zxid as an
+    /// index, which must rise with every change. An import of the whole tree keeps its zxids, and raises all
+    /// indexes instead.
+    fn is_stamped(&self, path: &str) -> bool {
+        is_indexed(path) && self.cluster_version().stamps_bulk_writes() && !self.is_importing_all()
     }
 
     /// Validates all operations of a bulk write. Returns the highest zxid among `write.zxid_floor` and the
@@ -162,7 +183,10 @@ impl State {
         {
             return false;
         }
+        let is_stamped = existing == Existing::Merge && self.is_stamped(&image.path);
         let Some(slot) = self.tree.lookup(&image.path) else {
+            let stamped = is_stamped.then(|| NodeImage { mzxid: transaction.zxid, ..image.clone() });
+            let image = stamped.as_ref().unwrap_or(image);
             return self.put_missing(transaction, image, updates_parent);
         };
         let live = self.image(slot, image.path.clone());
@@ -184,6 +208,9 @@ impl State {
                 // The counter does not wrap, so an exhausted one is later than any other.
                 image.sequence = highest.cast_signed();
             }
+        }
+        if is_stamped && (image.mzxid, &image.data, &image.acl) != (live.mzxid, &live.data, &live.acl) {
+            image.mzxid = transaction.zxid;
         }
         if image != live {
             self.overwrite(transaction, slot, &live, &image);
@@ -275,7 +302,7 @@ impl State {
         let parent = node.parent;
         let pzxid = self.tree.node(parent).pzxid;
         self.remove_node(transaction, slot, path);
-        if !updates_parent {
+        if !updates_parent && !self.is_stamped(path) {
             self.tree.node_mut(parent).pzxid = pzxid;
         }
         true

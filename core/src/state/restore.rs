@@ -10,6 +10,7 @@ use super::State;
 use crate::cluster::version as cluster_version;
 use crate::cluster::{ClusterRecord, Indexes};
 use crate::id::{Position, SessionId, Timestamp, Zxid};
+use crate::kv::layout;
 use crate::operations::command::{CloseReason, Command, EntryHeader, Operation, Origin};
 use crate::sessions::request_table::RequestTable;
 use crate::watches::change_log::ChangeLog;
@@ -31,6 +32,9 @@ const ZXID_JUMP: u64 = 1 << 40;
 /// whose snapshot this cluster was restored from, directly or indirectly. Each restore adds one or two ids,
 /// and the oldest ids are dropped first.
 const ANCESTORS_MAX: usize = 32;
+
+/// How far a restore moves the start of each lock-delay into the future: a year, in milliseconds.
+const DELAY_POSTPONED_MS: i64 = 365 * 24 * 3_600_000;
 
 impl State {
     /// Returns the zxid at which a restored cluster began, and the time of its first write if there has been one.
@@ -63,6 +67,7 @@ impl State {
             self.apply(&header, &Command { origin: Origin::Internal, identities: Vec::new(), operation });
         }
         self.zxid = first_zxid(self.zxid, self.time, now);
+        self.restore_keys(now.max(self.time));
         // Empty the change log through normal eviction, so that ACLs referenced only by changes are released.
         let bytes_max = std::mem::take(&mut self.settings.change_log_bytes);
         self.trim_change_log();
@@ -94,6 +99,25 @@ impl State {
         // The changes above bypass the journal, so recompute the digest.
         self.start_clean();
         self
+    }
+
+    /// Gives every key the new cluster's first zxid, so that its `ModifyIndex` equals the index of a query for
+    /// it, and makes every lock-delay run in full once the new cluster has a leader.
+    ///
+    /// A holder cannot learn of its loss before then, and that time is not known yet. So the delay's start moves
+    /// far ahead, and it ends when the leader's timer for its TTL node does.
+    fn restore_keys(&mut self, now: Timestamp) {
+        let Some(root) = self.tree.lookup(layout::ROOT) else { return };
+        for slot in Vec::from_iter(self.tree.descendants(root)) {
+            let is_key = self.tree.data_ref(slot).is_some();
+            let is_delay = self.tree.node(slot).name() == layout::DELAY;
+            let node = self.tree.node_mut(slot);
+            if is_delay {
+                node.ctime = Timestamp(now.0.saturating_add(DELAY_POSTPONED_MS));
+            } else if is_key {
+                node.mzxid = self.zxid;
+            }
+        }
     }
 }
 

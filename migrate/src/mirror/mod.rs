@@ -1,93 +1,67 @@
-//! Copies a tree from ZooKeeper, to ZooKeeper or from a backup, and verifies the copy.
-//! There are two ways to copy:
+//! Connects the copy of a subtree, [`quorate_subtree`], to what the command-line tool can reach, and reports on it.
 //!
-//! - An [`exact`] copy uses Quorate's bulk-write API, and keeps all node metadata. [`import`](mod@import)
-//!   reads from ZooKeeper, and [`restore`](mod@restore) from a backup. [`scope`] selects the nodes, and [`plan`] computes
-//!   the writes.
-//! - A [`plain`] copy uses ordinary client requests, and keeps only data and ACLs. [`tree_handle`] gives the
-//!   source and the target a common interface, [`preflight`] checks permissions, [`copy`] writes the nodes,
-//!   and [`compare`](mod@compare) verifies them.
-//!
-//! Both use [`follow`] to keep copying while the source changes, [`outcome`] to report the results, and
-//! [`system_nodes`] to warn about nodes under `/zookeeper` that are not copied.
+//! - A cluster is a [`Connection`]: an admin's [`bulk`] requests, which keep all metadata, or any other caller's
+//!   [`session`]. [`history`] keeps an admin's copy from lowering the counters of deleted nodes.
+//! - An ensemble is a [`zookeeper_source`] or a [`zookeeper_target`]. A file or a snapshot is a [`Location`].
+//! - A [`job`] checks, writes and verifies a copy. An [`import`](mod@import) from ZooKeeper does so too, and can
+//!   also [`follow`] its source.
+//! - [`outcome`] reports the results, and [`system_nodes`] warns about nodes under `/zookeeper` that are not copied.
 
-mod backup_tree;
-mod compare;
-mod consul_locks;
-mod copy;
-mod exact;
+mod bulk;
+mod connection;
 mod follow;
+mod history;
 mod import;
-#[cfg(test)]
-mod memory;
+mod job;
+mod location;
 mod outcome;
-mod plain;
-mod plan;
-mod preflight;
 mod progress;
-mod restore;
-mod scope;
+mod session;
 mod system_nodes;
-mod tree_handle;
 mod zookeeper_source;
+mod zookeeper_target;
 
+use std::fs::File;
+
+use futures_util::TryStreamExt;
 use quorate_backup::{Error, Result};
+use quorate_core::access::roles;
 use quorate_core::access::tenants::QUOTA_ROOT;
-use quorate_core::error::ErrorKind;
+use quorate_core::cluster::version::NEWEST_VERSION;
 use quorate_core::state::State;
-use quorate_core::tree::path::is_within;
+use quorate_core::tree::path::{self, is_within};
+use quorate_subtree::file::SubtreeFile;
+use quorate_subtree::{Origin, SYSTEM_ROOT, Scope, StateTree, Tree, Walk, WithoutSessionKeys, is_user_path};
 
-use crate::loader::{BulkApi, Loader};
 use crate::zookeeper::{self, KEEPER_ROOT, has_keeper_nodes};
-pub use copy::CopyStats;
-pub use exact::Unsupported;
+pub use connection::{Connection, Unsupported};
 pub use import::release;
-pub use outcome::{Action, Change, Copied, Summary};
+use job::Job;
+pub use location::{Location, export_file, open_file};
+pub use outcome::{Copied, CopyStats, Summary};
 pub use progress::{CopyOptions, Following, Progress};
-use scope::Scope;
-use tree_handle::{Ancestor, TreeHandle, zookeeper_failure};
+use session::Session;
+use zookeeper_source::failure;
+use zookeeper_target::Ensemble;
 
-/// The cluster that an import or a restore writes to.
-pub enum Destination<A> {
-    /// Bulk writes, which keep all metadata.
-    Exact(Box<Loader<A>>),
-    /// A session, and the reason why bulk writes are not possible.
-    Plain(quorate::Client, Unsupported),
-}
-
-impl<A: BulkApi> Destination<A> {
-    /// Uses bulk writes if the cluster allows them, and opens `session` otherwise.
-    pub async fn connect<E: From<Error>>(
-        api: A,
-        session: impl Future<Output = Result<quorate::Client, E>>,
-    ) -> Result<Self, E> {
-        let reason = match Loader::connect(api).await {
-            Ok(loader) => return Ok(Destination::Exact(Box::new(loader))),
-            Err(error) if error.is(ErrorKind::Unimplemented) => Unsupported::ClusterVersion,
-            Err(error) if error.is(ErrorKind::NoAuth) => Unsupported::Role,
-            Err(error) => return Err(error.into()),
-        };
-        Ok(Destination::Plain(session.await?, reason))
-    }
-
-    fn is_exact(&self) -> bool {
-        matches!(self, Destination::Exact(_))
-    }
-}
+const COUNTERS_LOST: &str = "versions, sequence counters, zxids and timestamps of new nodes start again, and quotas \
+                             are left out. Programs that rely on versions, sequential names or fencing tokens can \
+                             lose data";
+const KINDS_LOST: &str = "containers and TTL nodes cannot be recognized, and become persistent";
 
 /// Copies a subtree from a running ensemble.
 pub async fn import(
     source: &zookeeper::Client,
-    target: Destination<impl BulkApi>,
+    target: &Connection,
     options: &CopyOptions,
     progress: &mut Progress<'_>,
 ) -> Result<Copied> {
-    let (top, tree) = (options.path.as_str(), TreeHandle::zookeeper(source));
-    check_top(top, tree.read(top).await?.map(|node| node.is_ephemeral), target.is_exact())?;
-    let is_keeper = source.is_keeper().await.map_err(|error| zookeeper_failure(&error, "/"))?;
-    let mut hidden = Vec::new();
+    let (top, is_exact) = (options.path.as_str(), target.bulk().is_some());
+    check_top(&Walk(Ensemble(source, top)), top, is_exact).await?;
+    let is_keeper = source.is_keeper().await.map_err(|error| failure(&error, "/"))?;
+    let mut scope = if is_exact { Scope::with_quotas(top) } else { Scope::subtree(top) };
     if (top == "/" || is_within(top, KEEPER_ROOT))
-        && tree.children(KEEPER_ROOT).await.is_some_and(|names| has_keeper_nodes(&names))
+        && source.children(KEEPER_ROOT).await.is_ok_and(|names| has_keeper_nodes(&names))
     {
         let skipped =
             format!("{KEEPER_ROOT} is not copied: it announces features that only ClickHouse Keeper has");
@@ -95,31 +69,20 @@ pub async fn import(
             return Err(Error::usage(skipped));
         }
         progress.report.warn(&skipped);
-        hidden.push(KEEPER_ROOT);
+        scope.excluded.push(KEEPER_ROOT);
     }
-    match target {
-        Destination::Exact(loader) => {
-            if is_keeper {
-                progress.report.warn(
-                    "ClickHouse Keeper does not show sequence counters, so each continues from its node's \
-                     cversion: numbers may be skipped, but none is repeated",
-                );
-            }
-            let mut copied = import::run(source, *loader, options, progress).await?;
-            if let Copied::Compared(summary) = &mut copied {
-                summary.equal &= !is_keeper;
-            }
-            Ok(copied)
-        }
-        Destination::Plain(session, reason) => {
-            // The cluster's own nodes are neither read nor deleted, unless the source has some too.
-            if top == "/" && matches!(tree.ancestor("/quorate").await?, Ancestor::Missing) {
-                hidden.push("/quorate");
-            }
-            let (source, target) = (tree.without(&hidden), TreeHandle::quorate(session).without(&hidden));
-            plain::run((&source, &target), Some(reason), options, progress).await
-        }
+    warn_of_counters(target, progress);
+    if is_keeper && is_exact {
+        progress.report.warn(
+            "ClickHouse Keeper does not show sequence counters, so each continues from its node's \
+             cversion: numbers may be skipped, but none is repeated",
+        );
     }
+    let mut copied = import::run(source, target, scope, options, progress).await?;
+    if let Copied::Compared(summary) = &mut copied {
+        summary.equal &= !(is_keeper && is_exact);
+    }
+    Ok(copied)
 }
 
 /// Copies the data and ACLs of a subtree to a running ensemble.
@@ -129,53 +92,151 @@ pub async fn export(
     options: &CopyOptions,
     progress: &mut Progress<'_>,
 ) -> Result<Copied> {
-    let source = TreeHandle::quorate(source);
-    check_top(&options.path, source.read(&options.path).await?.map(|node| node.is_ephemeral), false)?;
-    plain::run((&source, &TreeHandle::zookeeper(target)), None, options, progress).await
+    let (source, top) =
+        (WithoutSessionKeys(Walk(Session::new(source, NEWEST_VERSION).await?)), &options.path);
+    check_top(&source, top, false).await?;
+    progress.report.warn(&format!(
+        "ZooKeeper's protocol cannot set metadata, so containers and TTL nodes become persistent, {COUNTERS_LOST}"
+    ));
+    warn_of_roles(&source, progress).await?;
+    warn_of_left_out(&source, top, progress).await;
+    let (writer, tree) = (Ensemble(target, top), Walk(Ensemble(target, top)));
+    let job = Job {
+        source: &source,
+        target: &tree,
+        writer: &writer,
+        bulk: None,
+        origin: Origin::Quorate,
+        restore_point: None,
+        is_source_live: true,
+    };
+    job.run(options, progress).await
 }
 
 /// Copies a subtree from `state`, which was restored from a backup.
 pub async fn restore(
     state: State,
-    target: Destination<impl BulkApi>,
+    target: &Connection,
     options: &CopyOptions,
     progress: &mut Progress<'_>,
 ) -> Result<Copied> {
-    let Some(top) = state.node_image(&options.path) else {
-        return Err(Error::not_found(format!("{} did not exist at the restore point", options.path)));
+    let top = &options.path;
+    if state.node_image(top).is_none() {
+        return Err(Error::not_found(format!("{top} did not exist at the restore point")));
+    }
+    if state.is_importing(top) {
+        progress.report.warn(&format!("{top} was still being imported at the restore point"));
+    }
+    if is_within(SYSTEM_ROOT, top) && state.scan(QUOTA_ROOT, None).nth(1).is_some() {
+        progress
+            .report
+            .warn(&format!("quotas are not restored; to restore them, pass --subtree {QUOTA_ROOT}"));
+    }
+    let (restore_point, source) = (Some(state.zxid()), WithoutSessionKeys(StateTree::new(state)));
+    check_top(&source, top, target.bulk().is_some()).await?;
+    warn_of_counters(target, progress);
+    warn_of_left_out(&source, top, progress).await;
+    Job { restore_point, ..Job::new(&source, target) }.run(options, progress).await
+}
+
+/// Copies a file, whose root must be at `options.path`.
+pub async fn import_file(
+    source: &SubtreeFile<File>,
+    target: &Connection,
+    options: &CopyOptions,
+    progress: &mut Progress<'_>,
+) -> Result<Copied> {
+    check_reserved(&options.path, target.bulk().is_some())?;
+    if source.has_counters() {
+        warn_of_counters(target, progress);
+    }
+    if !source.has_kinds() {
+        progress.report.warn(&format!("in this file, {KINDS_LOST}"));
+    }
+    Job { origin: Origin::File, ..Job::new(source, target) }.run(options, progress).await
+}
+
+/// Copies a subtree to `options.path`, which must not overlap it.
+pub async fn copy(
+    source: &Location,
+    target: &Connection,
+    options: &CopyOptions,
+    progress: &mut Progress<'_>,
+) -> Result<Copied> {
+    let (whole, from): (&dyn Tree<Error>, _) = match source {
+        Location::File(file) => return import_file(file, target, options, progress).await,
+        Location::Cluster(cluster, from) => (cluster.tree(), from),
+        Location::Snapshot(state, from) => (&**state, from),
     };
-    check_top(&top.path, Some(top.kind.is_ephemeral()), target.is_exact())?;
-    if state.is_importing(&options.path) {
-        progress.report.warn(&format!("{} was still being imported at the restore point", options.path));
+    check_top(whole, from, target.bulk().is_some()).await?;
+    check_reserved(&options.path, target.bulk().is_some())?;
+    if from != &options.path && roles::admin_only_below(from).next().is_some() {
+        return Err(Error::usage(format!(
+            "cannot copy {from} to another path: it contains the cluster's own nodes"
+        )));
     }
-    let excluded = Scope::restored(&options.path).excluded;
-    if !excluded.is_empty() {
-        progress.report.warn(&format!(
-            "the subtrees {} are left as they are, because restoring them could bring back revoked access; \
-             to restore one of them, pass its path to --subtree",
-            excluded.join(" and ")
-        ));
+    warn_of_counters(target, progress);
+    if let Location::Cluster(Connection::Plain(..), _) = source {
+        progress.report.warn(KINDS_LOST);
     }
-    match target {
-        Destination::Exact(loader) => restore::run(*loader, state, options, progress).await,
-        Destination::Plain(session, reason) => {
-            let source = TreeHandle::backup(state).without(&excluded);
-            let target = TreeHandle::quorate(session).without(&excluded);
-            plain::run((&source, &target), Some(reason), options, progress).await
-        }
+    warn_of_roles(whole, progress).await?;
+    warn_of_left_out(whole, from, progress).await;
+    let (tree, is_source_live) = (source.at(&options.path), matches!(source, Location::Cluster(..)));
+    Job { is_source_live, ..Job::new(&*tree, target) }.run(options, progress).await
+}
+
+fn warn_of_counters(target: &Connection, progress: &Progress<'_>) {
+    if let Connection::Plain(_, reason) = target {
+        progress.report.warn(&format!("{reason}; {COUNTERS_LOST}"));
     }
 }
 
+/// Warns if roles may protect the source's nodes. Most callers can only see whether there are any.
+async fn warn_of_roles(source: &dyn Tree<Error>, progress: &Progress<'_>) -> Result {
+    if source.node(roles::ROOT).await?.is_some() {
+        progress
+            .report
+            .warn("roles are not copied: only ACLs and the target's own rules protect the copied nodes");
+    }
+    Ok(())
+}
+
+/// Warns of the subtrees within `top` that a copy leaves out.
+async fn warn_of_left_out(source: &dyn Tree<Error>, top: &str, progress: &Progress<'_>) {
+    let excluded = Scope::without_access(top).excluded;
+    if !excluded.is_empty() {
+        progress.report.warn(&format!(
+            "the subtrees {} are left as they are, because they hold secrets and could bring back revoked access; \
+             to copy one of them, name its own path",
+            excluded.join(" and ")
+        ));
+    }
+    let children = async {
+        let nodes: Vec<_> = source.scan(SYSTEM_ROOT).try_collect().await.ok()?;
+        let children = nodes.iter().filter(|node| path::parent(node.path()) == SYSTEM_ROOT);
+        let names = children.map(|node| path::last_name(node.path()).to_owned());
+        nodes.first().is_none_or(|root| !root.is_denied).then(|| names.collect())
+    };
+    system_nodes::warn(progress, top, children).await;
+}
+
 /// Fails if a copy would skip `top`, the node that it was asked for: the two trees would then compare as equal.
-/// `is_ephemeral` is `None` if the source lacks the node.
-fn check_top(top: &str, is_ephemeral: Option<bool>, copies_quotas: bool) -> Result {
-    let reason = match is_ephemeral {
-        None => return Err(Error::not_found(format!("{top} does not exist in the source"))),
-        Some(true) => "it is an ephemeral node, which belongs to its session",
-        _ if copy::is_user_path(top) => return Ok(()),
-        _ if !is_within(top, QUOTA_ROOT) => "the path /zookeeper is reserved",
-        _ if copies_quotas => return Ok(()),
-        _ => "only an import or a restore with the role admin and cluster version 3 copies quotas",
+async fn check_top(source: &dyn Tree<Error>, top: &str, copies_quotas: bool) -> Result {
+    match source.node(top).await? {
+        None => Err(Error::not_found(format!("{top} does not exist in the source"))),
+        Some(node) if node.image.kind.is_ephemeral() => Err(Error::usage(format!(
+            "cannot copy {top}: it is an ephemeral node, which belongs to its session"
+        ))),
+        Some(_) => check_reserved(top, copies_quotas),
+    }
+}
+
+fn check_reserved(top: &str, copies_quotas: bool) -> Result {
+    let reason = match () {
+        () if is_user_path(top) => return Ok(()),
+        () if !is_within(top, QUOTA_ROOT) => "the path /zookeeper is reserved",
+        () if copies_quotas => return Ok(()),
+        () => "only an import or a restore with the role admin and cluster version 3 copies quotas",
     };
     Err(Error::usage(format!("cannot copy {top}: {reason}")))
 }

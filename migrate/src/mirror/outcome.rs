@@ -1,35 +1,25 @@
 //! What a copy reports: what it cannot copy, the changes of a dry run, and the result.
 
-use quorate_backup::Report;
+use quorate_backup::{Error, Report, Result};
+use quorate_core::error::Error as Rejection;
 use quorate_core::text::escape;
+use quorate_subtree::{Action, Change, List, Plan, Warning};
 use serde::Serialize;
 
-use super::copy::CopyStats;
-
-/// The number of items that a list of warnings shows. The others are only counted.
-const LISTED_MAX: usize = 1_000;
-
-/// The heading of the missing ancestors that a copy cannot take from its source.
-pub(super) const PLACEHOLDERS: &str =
-    "these ancestors cannot be read in the source, so they are created empty and with an open ACL";
-
-/// What a copy does to a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Action {
-    Create,
-    Change,
-    Delete,
-}
-
-/// One node that a copy writes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Change {
-    pub action: Action,
-    pub path: String,
+/// Counts of the nodes that a copy created, changed, deleted or skipped as ephemeral.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub struct CopyStats {
+    pub created: u64,
+    pub changed: u64,
+    pub deleted: u64,
+    pub ephemerals: u64,
 }
 
 impl CopyStats {
+    pub fn summary(&self) -> String {
+        format!("{} created, {} changed, {} deleted", self.created, self.changed, self.deleted)
+    }
+
     /// Adds `changes` to the counts.
     pub fn count(&mut self, changes: &[Change]) {
         for change in changes {
@@ -39,6 +29,13 @@ impl CopyStats {
                 Action::Delete => self.deleted += 1,
             }
         }
+    }
+
+    /// Adds the changes of a plan that was written.
+    pub(super) fn add(&mut self, plan: &Plan) {
+        self.created += plan.created;
+        self.changed += plan.changed;
+        self.deleted += plan.deleted;
     }
 }
 
@@ -72,16 +69,59 @@ pub struct Summary {
     pub hint: String,
 }
 
+impl Summary {
+    /// Reports on a copy of the subtree at `top`. `plan` was made afterwards, so it has the remaining differences.
+    pub(super) fn new(top: &str, plan: Plan, copied: CopyStats, with_metadata: bool, hint: &str) -> Summary {
+        let [digest_source, digest_target] = plan.digests.map(|digest| format!("{digest:032x}"));
+        let mut differing = plan.differing.items;
+        differing.sort();
+        let (path, nodes, raised, hint) = (top.into(), plan.nodes, plan.raised.count, hint.into());
+        let equal = differing.is_empty();
+        Summary {
+            path,
+            nodes,
+            copied,
+            digest_source,
+            digest_target,
+            equal,
+            differing,
+            with_metadata,
+            raised,
+            hint,
+        }
+    }
+}
+
+/// Reports `problems`, the reasons why some nodes cannot be copied, and fails with the first of them. Does
+/// nothing if there are none.
+pub(super) fn reject(report: &dyn Report, problems: &List<Rejection>, hint: &str) -> Result {
+    let Some(first) = problems.items.first() else { return Ok(()) };
+    let details = problems.items.iter().map(|problem| problem.detail.as_str());
+    report_items(report, "these nodes cannot be copied", details, problems.count);
+    Err(Error::rejected(first.kind, format!("cannot copy {}", first.detail)).with_hint(hint))
+}
+
+pub(super) fn warn(report: &dyn Report, warning: Warning<'_>) {
+    list(report, warning.heading, warning.paths);
+}
+
 /// Reports a heading and its items as warnings, unless there are no items.
-pub(super) fn list(report: &dyn Report, heading: &str, items: &[String]) {
-    if items.is_empty() {
-        return;
+pub(super) fn list(report: &dyn Report, heading: &str, list: &List) {
+    if !list.is_empty() {
+        report_items(report, heading, list.items.iter().map(String::as_str), list.count);
     }
+}
+
+fn report_items<'a>(
+    report: &dyn Report,
+    heading: &str,
+    items: impl ExactSizeIterator<Item = &'a str>,
+    count: u64,
+) {
+    let others = count - items.len() as u64;
     report.warn(&format!("{heading}:"));
-    for item in items.iter().take(LISTED_MAX) {
-        report.warn(&format!("  {}", escape(item)));
-    }
-    if items.len() > LISTED_MAX {
-        report.warn(&format!("  and {} more", items.len() - LISTED_MAX));
+    items.for_each(|item| report.warn(&format!("  {}", escape(item))));
+    if others > 0 {
+        report.warn(&format!("  and {others} more"));
     }
 }

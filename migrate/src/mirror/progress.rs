@@ -3,15 +3,16 @@
 use std::cell::Cell;
 
 use quorate_backup::Report;
+use quorate_subtree::{Options, Origin, Scope};
 use tokio::sync::oneshot;
 
-use super::copy::CopyStats;
+use super::outcome::CopyStats;
 
 /// The maximum number of compare-and-repair rounds while the source keeps changing.
 pub(super) const REPAIR_ROUNDS_MAX: usize = 5;
 
 /// What to copy, and how.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct CopyOptions {
     /// The root of the subtree, which must be a valid path.
     pub path: String,
@@ -20,6 +21,36 @@ pub struct CopyOptions {
     pub dry_run: bool,
     /// Whether an import keeps copying changes until [`Following::stop`].
     pub follow: bool,
+    /// Whether to create those missing ancestors that the source lacks too.
+    pub parents: bool,
+}
+
+impl CopyOptions {
+    pub(super) fn for_copier<'a>(&self, scope: Scope, origin: Origin<'a>) -> Options<'a> {
+        let mut options = Options::new(scope, origin);
+        (options.delete, options.creates_parents, options.lists_changes) =
+            (self.delete, self.parents, self.dry_run);
+        options
+    }
+}
+
+/// Passes the progress of each pass on to a [`Report`].
+pub(super) struct Steps<'a>(pub &'a dyn Report);
+
+impl quorate_subtree::Progress for Steps<'_> {
+    fn begin(&self, step: &str) {
+        self.0.begin(step);
+    }
+
+    fn advance(&self) {
+        self.0.advance(1);
+    }
+
+    fn stopped(&self, done: u64, total: u64) {
+        self.0.warn(&format!(
+            "the copy stopped after {done} of {total} writes; run the command again to resume"
+        ));
+    }
 }
 
 /// Stops an import that follows its source.

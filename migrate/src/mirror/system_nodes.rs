@@ -1,8 +1,8 @@
 //! Warns about the nodes that users have created in `/zookeeper`, which a copy leaves out.
 
 use quorate_core::tree::path::{self, is_within};
+use quorate_subtree::SYSTEM_ROOT;
 
-use super::copy::SYSTEM_ROOT;
 use super::outcome;
 use super::progress::Progress;
 
@@ -27,5 +27,5 @@ pub(super) async fn warn(
     paths.sort();
     let heading =
         "these subtrees are under the reserved path /zookeeper, so they are neither copied nor compared";
-    outcome::list(progress.report, heading, &paths);
+    outcome::list(progress.report, heading, &paths.into_iter().collect());
 }

@@ -1,35 +1,37 @@
 //! Reads nodes from a ZooKeeper ensemble, with all the metadata that the client protocol exposes.
 
+use std::collections::BTreeMap;
+
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use quorate_backup::{Error, Report, Result, Silent};
-use quorate_core::access::acl::AclEntry;
 use quorate_core::error::{Error as Rejection, ErrorKind};
 use quorate_core::operations::bulk::NodeImage;
 use quorate_core::tree::path;
+use quorate_subtree::{Listed, Node, Scope, ancestors, is_masked, is_user_path};
 
-use super::copy::is_user_path;
-use super::plan::Nodes;
-use super::scope::Scope;
-use super::tree_handle::{MASKED, is_masked, zookeeper_failure};
 use crate::zookeeper::{self, Client, KEEPER_ROOT, has_keeper_nodes};
 
 /// The maximum number of nodes that are read concurrently.
 const CONCURRENCY: usize = 256;
 
+/// The advice that is shown to the user when ZooKeeper denies access to a node.
+pub(super) const AUTH_HINT: &str =
+    "authenticate with --zookeeper-auth digest:USER:PASSWORD; the superuser may read everything";
+
 /// The nodes that were read from an ensemble.
 #[derive(Debug, Default)]
 pub(super) struct Source {
     /// The persistent nodes.
-    pub nodes: Nodes,
+    pub nodes: BTreeMap<String, NodeImage>,
     /// The paths of the ephemeral nodes.
     pub ephemerals: Vec<String>,
     /// Why some nodes could not be read completely. Each error names its path.
     pub problems: Vec<Rejection>,
     /// The paths of the quota nodes that the caller may not read.
     pub hidden_quotas: Vec<String>,
-    /// The ancestors that the caller may not read, and for which `nodes` has placeholders.
-    pub placeholders: Vec<String>,
+    /// The ancestors of the copied subtrees.
+    above: Vec<Node>,
 }
 
 /// What reading one path found.
@@ -56,29 +58,22 @@ impl Source {
         self.read(client, paths, None, &Silent).await
     }
 
-    /// Reads ancestors of the copied subtrees. Those that the caller may not read become empty, open nodes.
-    pub async fn read_ancestors(&mut self, client: &Client, paths: Vec<String>) -> Result {
-        for path in paths {
-            let node = match read_node(client, &path, false)
-                .await
-                .map_err(|error| zookeeper_failure(&error, &path))?
-            {
-                Found::Nothing | Found::Ephemeral => continue,
-                Found::Node(node, _) if !node.acl.iter().any(is_masked) => node,
-                _ => {
-                    self.placeholders.push(path.clone());
-                    // The counter accounts for the one child that the copy creates.
-                    NodeImage {
-                        path: path.clone(),
-                        acl: AclEntry::open(),
-                        sequence: 1,
-                        ..NodeImage::default()
-                    }
-                }
-            };
-            self.nodes.insert(path, node);
+    /// Reads the ancestors of the subtrees in `scope`, which the caller need not be allowed to read.
+    pub async fn read_ancestors(&mut self, client: &Client, scope: &Scope) -> Result {
+        for path in scope.roots().into_iter().flat_map(ancestors) {
+            match read_node(client, path, false).await.map_err(|error| failure(&error, path))? {
+                Found::Nothing | Found::Ephemeral => {}
+                Found::Node(node, _) => self.above.push(Node::without_kind(node)),
+                Found::Unreadable | Found::UnknownCounter => self.above.push(Node::denied(path.into())),
+            }
         }
         Ok(())
+    }
+
+    /// Moves the nodes into a tree.
+    pub fn take_tree(&mut self) -> Listed {
+        let nodes = std::mem::take(&mut self.nodes).into_values().map(Node::without_kind);
+        Listed::new(nodes.chain(self.above.drain(..)).collect())
     }
 
     async fn read(
@@ -99,7 +94,7 @@ impl Source {
             report.advance(1);
             let mut problem =
                 |reason| self.problems.push(Rejection::new(ErrorKind::NoAuth, format!("{path}: {reason}")));
-            match found.map_err(|error| zookeeper_failure(&error, &path))? {
+            match found.map_err(|error| failure(&error, &path))? {
                 Found::Nothing => {}
                 Found::UnknownCounter => {
                     return Err(Error::other(format!(
@@ -111,8 +106,8 @@ impl Source {
                 Found::Unreadable => problem("ZooKeeper denied permission to read the node"),
                 Found::Node(_, children) if path == KEEPER_ROOT && has_keeper_nodes(&children) => {}
                 Found::Node(node, children) => {
-                    if node.acl.iter().any(is_masked) {
-                        problem(MASKED);
+                    if is_masked(&node.acl) {
+                        problem("reading the password digests in the node's ACL requires ADMIN permission");
                     }
                     let is_covered = |path: &String| scope.is_none_or(|scope| scope.contains(path));
                     waiting.extend(children.iter().map(|name| path::join(&path, name)).filter(is_covered));
@@ -153,5 +148,16 @@ async fn read_node(client: &Client, path: &str, with_children: bool) -> Result<F
         Err(zookeeper::Error::Rejected(ErrorKind::NoNode)) => Ok(Found::Nothing),
         Err(zookeeper::Error::Rejected(ErrorKind::NoAuth)) => Ok(Found::Unreadable),
         found => found,
+    }
+}
+
+/// Converts the error of a request about `path`.
+pub(super) fn failure(error: &zookeeper::Error, path: &str) -> Error {
+    use zookeeper::Error::{Connection, Expired, NoHosts, Rejected, Timeout, Tls};
+    let message = format!("ZooKeeper: {path}: {error}");
+    match error {
+        Rejected(ErrorKind::NoAuth) => Error::other(message).with_hint(AUTH_HINT),
+        NoHosts | Timeout | Connection(_) | Tls(_) | Expired => Error::unavailable(message),
+        _ => Error::other(message),
     }
 }

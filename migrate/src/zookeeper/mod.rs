@@ -133,12 +133,12 @@ impl Client {
     }
 
     /// Creates a persistent node.
-    pub async fn create(&self, path: &str, data: &[u8], acl: &[AclEntry]) -> Result<(), Error> {
+    pub async fn create(&self, path: &str, data: Option<&[u8]>, acl: &[AclEntry]) -> Result<(), Error> {
         self.call(Request::create(&self.full(path), data, acl), None).await.map(drop)
     }
 
     /// Sets a node's data, whatever its version.
-    pub async fn set_data(&self, path: &str, data: &[u8]) -> Result<(), Error> {
+    pub async fn set_data(&self, path: &str, data: Option<&[u8]>) -> Result<(), Error> {
         self.call(Request::set_data(&self.full(path), data), None).await.map(drop)
     }
 

@@ -64,17 +64,17 @@ impl Request {
         Request::about(opcode::GET_ACL, path)
     }
 
-    pub fn create(path: &str, data: &[u8], acl: &[AclEntry]) -> Request {
+    pub fn create(path: &str, data: Option<&[u8]>, acl: &[AclEntry]) -> Request {
         let mut request = Request::about(opcode::CREATE, path);
-        put_buffer(&mut request.body, Some(data));
+        put_buffer(&mut request.body, data);
         put_acl(&mut request.body, acl);
         request.body.put_i32(0); // create mode 0: a persistent node
         request
     }
 
-    pub fn set_data(path: &str, data: &[u8]) -> Request {
+    pub fn set_data(path: &str, data: Option<&[u8]>) -> Request {
         let mut request = Request::about(opcode::SET_DATA, path);
-        put_buffer(&mut request.body, Some(data));
+        put_buffer(&mut request.body, data);
         request.body.put_i32(ANY_VERSION);
         request
     }

@@ -1,177 +1,209 @@
-//! Exports a subtree as a JSON file and imports such files. An import is one atomic transaction.
+//! Exports and imports a [subtree file](quorate_subtree::file), with the rights of the user's ordinary requests.
+//! An import is one transaction, unless it changes the ACL of an existing node.
+
+use std::io::Cursor;
 
 use axum::Json;
 use axum::body::Bytes;
-use axum::http::{HeaderName, header};
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
-use quorate_core::access::acl::AclEntry;
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use quorate_core::access::tenants::QUOTA_ROOT;
 use quorate_core::error::{Error, ErrorKind};
-use quorate_core::id::SessionId;
-use quorate_core::operations::command::{Create, MultiOperation, Operation};
-use quorate_core::tree::znode::CreateMode;
+use quorate_core::operations::bulk::NodeImage;
+use quorate_core::operations::command::Operation;
+use quorate_core::operations::reply::ReadResult;
+use quorate_core::operations::request::ReadRequest;
+use quorate_core::tree::path::{self, is_within};
+use quorate_subtree::file::{self, ExportOptions, SubtreeFile};
+use quorate_subtree::{
+    BatchLimits, Copier, Mode, Node, Options, Origin, Outcome, Reader, Scope, Walk, Warning, Writer,
+    is_user_path,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::BODY_BYTES_MAX;
-use crate::request::{ApiError, JsonResult, Principal, skip_inaccessible};
-use crate::walk::Walk;
+use crate::request::{ApiError, JsonResult, Principal, skip_inaccessible, unexpected};
 
 /// The maximum number of nodes in an exported or imported file. An import is one transaction, so this equals
 /// the default limit on operations per transaction.
-const NODES_MAX: usize = 10_000;
+const NODES_MAX: u64 = 10_000;
+/// The number of children listed per read.
+const PAGE_SIZE: u32 = 500;
+/// The number of paths that a warning names.
+const PATHS_MAX: usize = 10;
 
 /// The query of `GET /api/subtree` and `POST /api/subtree`.
 #[derive(Debug, Deserialize)]
 pub struct SubtreeQuery {
     path: String,
-    /// Whether the import is a dry run, which only counts the changes.
+    /// Whether this is a dry run, which only returns the counts and the warnings.
     #[serde(default, rename = "look")]
     dry_run: bool,
-}
-
-/// The format of an exported file.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Subtree {
-    /// The nodes, each listed after its parent.
-    nodes: Vec<NodeJson>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct NodeJson {
-    /// The path relative to the subtree's root, such as `/a/b`. Empty for the root itself.
-    path: String,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    value: Option<String>,
-    /// The node's data in base64, if it is not valid UTF-8.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    base64: Option<String>,
 }
 
 /// The numbers of nodes that an import creates, updates and leaves unchanged.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 pub struct ImportJson {
-    created: usize,
-    changed: usize,
-    /// The number of nodes that already have the file's value.
-    same: usize,
+    created: u64,
+    changed: u64,
+    /// The number of nodes that already have the file's value and ACL.
+    same: u64,
+    /// What the import cannot keep.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
-/// Exports a node and its descendants, without ephemeral nodes and ACLs.
+/// Exports a node and its descendants, without counters. The file marks the subtrees that the user may not read.
 pub async fn export(
     principal: Principal,
-    SubtreeQuery { path, .. }: SubtreeQuery,
-) -> Result<([(HeaderName, &'static str); 2], Bytes), ApiError> {
-    let (root, _) = principal.get(&path).await?;
-    let mut nodes = vec![NodeJson::new("", root.unwrap_or_default())];
-    let mut bytes = 0;
-    let mut walk = Walk::new(&path, None);
-    while let Some((at, child)) = walk.next(&principal).await? {
-        if child.stat.is_none_or(|stat| stat.ephemeral_owner != SessionId(0)) {
-            continue;
-        }
-        let Some((data, _)) = skip_inaccessible(principal.get(&at).await)? else { continue };
-        let data = data.unwrap_or_default();
-        bytes += at.len() + data.len();
-        if nodes.len() == NODES_MAX || bytes > BODY_BYTES_MAX / 2 {
+    SubtreeQuery { path, dry_run }: SubtreeQuery,
+) -> Result<Response, ApiError> {
+    path::validate(&path)?;
+    let (mut options, mut text, mut lines) = (ExportOptions::default(), String::new(), 0);
+    options.allows_partial = true;
+    let mut sink = |part: &str| {
+        text.push_str(part);
+        lines += 1;
+        // The header and the end are pieces too.
+        if lines > NODES_MAX + 2 || text.len() > BODY_BYTES_MAX {
             let detail = format!(
-                "cannot export {path}: it exceeds {NODES_MAX} nodes or {} MiB; use `quorate snapshot save`",
-                BODY_BYTES_MAX >> 21
+                "cannot export {path}: it exceeds {NODES_MAX} nodes or {} MiB; use `quorate export file`",
+                BODY_BYTES_MAX >> 20
             );
-            return Err(Error::new(ErrorKind::TooLarge, detail).into());
+            return Err(Error::new(ErrorKind::TooLarge, detail));
         }
-        nodes.push(NodeJson::new(&at[path.trim_end_matches('/').len()..], data));
+        Ok(())
+    };
+    let exported = file::export(&Walk(User::new(principal)), &path, options, &(), &mut sink).await?;
+    if dry_run {
+        let warnings = Vec::from_iter(exported.warnings().into_iter().map(describe));
+        return Ok(Json(serde_json::json!({ "nodes": exported.nodes, "warnings": warnings })).into_response());
     }
-    let file = serde_json::to_vec_pretty(&Subtree { nodes });
-    let file = file.map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?;
     let headers = [
         (header::CONTENT_TYPE, "application/json"),
         (header::CONTENT_DISPOSITION, "attachment; filename=\"subtree.json\""),
     ];
-    Ok((headers, file.into()))
+    Ok((headers, text).into_response())
 }
 
-/// Imports a file under `path`: creates missing nodes and updates the data of existing ones.
+/// Imports a file at `path`: creates missing nodes, and updates the data and ACLs of existing ones.
 pub async fn import(
     principal: Principal,
     SubtreeQuery { path, dry_run }: SubtreeQuery,
     file: Bytes,
 ) -> JsonResult<ImportJson> {
-    // Some Windows editors add a byte-order mark.
-    let file = file.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&file);
-    let Subtree { nodes } = serde_json::from_slice(file).map_err(|error| {
-        Error::bad_arguments(format!("cannot import: the file is not a valid subtree export: {error}"))
-    })?;
-    if nodes.is_empty() || nodes.len() > NODES_MAX {
-        return Err(Error::bad_arguments(format!(
-            "cannot import a file with {} nodes: it must have 1 to {NODES_MAX} nodes",
-            nodes.len()
-        ))
-        .into());
+    path::validate(&path)?;
+    if !is_user_path(&path) && !is_within(&path, QUOTA_ROOT) {
+        return Err(Error::bad_arguments(format!("cannot import into {path}: /zookeeper is reserved")).into());
     }
-    let root = path.trim_end_matches('/');
-    let (mut import, mut operations) = (ImportJson::default(), Vec::new());
-    for node in nodes {
-        let data = node.data()?;
-        let path = match format!("{root}{}", node.path) {
-            path if path.is_empty() => "/".into(),
-            path => path,
-        };
-        match principal.get(&path).await {
-            Ok((old, _)) if old.clone().unwrap_or_default() == data => import.same += 1,
-            Ok((_, stat)) => {
-                import.changed += 1;
-                operations.push(MultiOperation::SetData { path, data: Some(data), version: stat.version });
-            }
-            Err(error) if error.kind == ErrorKind::NoNode => {
-                import.created += 1;
-                let mode = CreateMode::Persistent;
-                operations.push(MultiOperation::Create(Create {
-                    path,
-                    data: Some(data),
-                    acl: AclEntry::open(),
-                    mode,
-                }));
-            }
-            Err(error) => return Err(error.into()),
-        }
+    let source = SubtreeFile::open(Cursor::new(file), "cannot import the file", &path)?;
+    if source.count() > NODES_MAX {
+        let detail = format!(
+            "cannot import a file with {} nodes: the limit is {NODES_MAX}; use `quorate import file`",
+            source.count()
+        );
+        return Err(Error::bad_arguments(detail).into());
     }
-    if !dry_run && !operations.is_empty() {
-        let Json(_) = principal.write(Operation::Multi(operations)).await?;
+    let (target, options) =
+        (Walk(User::new(principal)), Options::new(Scope::without_access(&path), Origin::File));
+    let copier =
+        Copier { source: &source, target: &target, writer: &target.0, options: &options, progress: &() };
+    let plan = copier.check().await?;
+    if let Some(Error { kind, detail, .. }) = plan.problems.items.first() {
+        return Err(Error::new(*kind, format!("cannot import {detail}")).into());
     }
-    Ok(Json(import))
+    let mut warnings = Vec::from_iter(plan.warnings().into_iter().map(describe));
+    if source.has_counters() {
+        warnings
+            .push("versions and sequence counters are kept only by an admin's `quorate import file`".into());
+    }
+    if !source.has_kinds() {
+        warnings.push("the file does not show containers and TTL nodes, so new ones are persistent".into());
+    }
+    if !dry_run {
+        copier.write(&plan).await?;
+    }
+    Ok(Json(ImportJson { created: plan.created, changed: plan.changed, same: plan.same, warnings }))
 }
 
-impl NodeJson {
-    fn new(path: &str, data: Bytes) -> NodeJson {
-        let (value, base64) = match String::from_utf8(data.into()) {
-            Ok(text) => (Some(text), None),
-            Err(other) => (None, Some(BASE64_STANDARD.encode(other.as_bytes()))),
-        };
-        NodeJson { path: path.into(), value, base64 }
+fn describe(Warning { heading, paths, .. }: Warning<'_>) -> String {
+    let named = &paths.items[..paths.items.len().min(PATHS_MAX)];
+    match paths.count - named.len() as u64 {
+        0 => format!("{heading}: {}", named.join(", ")),
+        others => format!("{heading}: {} and {others} more", named.join(", ")),
+    }
+}
+
+/// The tree as the console's user may read and write it.
+struct User {
+    principal: Principal,
+    mode: Mode,
+}
+
+impl User {
+    fn new(principal: Principal) -> User {
+        let cluster_version = principal.coordinator().view().with_state(|state| state.cluster_version());
+        User { mode: Mode::Client { identities: principal.identities.clone(), cluster_version }, principal }
     }
 
-    fn data(&self) -> Result<Bytes, Error> {
-        if !self.path.is_empty() && !self.path.starts_with('/') {
-            return Err(Error::bad_arguments(format!(
-                "invalid path {:?} in the file: it must be empty or start with a slash",
-                self.path
-            )));
+    async fn read(&self, path: &str) -> Result<(Node, bool), Error> {
+        let (data, stat) = self.principal.get(path).await?;
+        let acl = match self.principal.read(&ReadRequest::GetAcl { path: path.into() }).await? {
+            ReadResult::Acl { acl, .. } => acl,
+            other => return Err(unexpected(&other)),
+        };
+        let mut image = NodeImage::from_stat(path.into(), data, acl, &stat);
+        // No request shows the kind, but the user may read this node.
+        let stored = self.principal.coordinator().view().with_state(|state| state.node_image(path));
+        image.kind =
+            stored.filter(|stored| stored.czxid == stat.czxid).map_or(image.kind, |stored| stored.kind);
+        Ok((Node::exact(image), stat.num_children > 0))
+    }
+}
+
+impl Reader<Error> for User {
+    fn node<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<Option<(Node, bool)>, Error>> {
+        let read = self.read(path).map(move |read| match read {
+            Err(error) if error.kind == ErrorKind::NoAuth => Ok(Some((Node::denied(path.into()), false))),
+            read => skip_inaccessible(read),
+        });
+        read.boxed()
+    }
+
+    fn children<'a>(
+        &'a self,
+        path: &'a str,
+        after: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<(Vec<String>, bool), Error>> {
+        let listed =
+            self.principal.list(path, after.map(Into::into), PAGE_SIZE, false).map(|listed| match listed {
+                Ok((children, more)) => Ok((children.into_iter().map(|child| child.name).collect(), more)),
+                Err(error) if error.kind == ErrorKind::NoNode => Ok((Vec::new(), false)),
+                Err(error) => Err(error),
+            });
+        listed.boxed()
+    }
+}
+
+impl Writer<Error> for User {
+    fn mode(&self) -> &Mode {
+        &self.mode
+    }
+
+    fn limits(&self) -> BatchLimits {
+        BatchLimits::Atomic
+    }
+
+    fn submit(&self, operation: Operation) -> BoxFuture<'_, Result<Outcome, Error>> {
+        async move {
+            let writes = self.principal.coordinator().writes();
+            let reply = writes.write(self.principal.identities.clone(), operation, None).await;
+            Ok(reply
+                .and_then(|reply| reply.result)
+                .map_or_else(Outcome::Rejected, |_| Outcome::Applied { skipped: 0 }))
         }
-        match (&self.value, &self.base64) {
-            (Some(text), None) => Ok(text.clone().into()),
-            (None, Some(coded)) => {
-                let data = BASE64_STANDARD.decode(coded);
-                data.map(Into::into).map_err(|error| {
-                    Error::bad_arguments(format!("invalid base64 in node {:?}: {error}", self.path))
-                })
-            }
-            (None, None) => Ok(Bytes::new()),
-            (Some(_), Some(_)) => Err(Error::bad_arguments(format!(
-                "node {:?} has both `value` and `base64`: specify only one",
-                self.path
-            ))),
-        }
+        .boxed()
     }
 }

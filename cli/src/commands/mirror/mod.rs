@@ -1,26 +1,35 @@
 //! `quorate import`, `quorate export` and `quorate backup restore --subtree`: copy a tree, and verify the copy.
 //! [`quorate_migrate::mirror`] does the work.
 
+pub mod cp;
+pub mod diff;
+mod place;
 mod security;
 mod show;
 
+use std::path::PathBuf;
+
 use clap::{Args, Subcommand};
-use quorate::admin::Admin;
 use quorate_backup::Report;
+use quorate_backup::destination::Destination;
 use quorate_backup::objects::ClusterIds;
 use quorate_core::error::ErrorKind;
 use quorate_core::state::State;
 use quorate_migrate::Loader;
-use quorate_migrate::mirror::{self, Copied, CopyOptions, Destination, Following, Progress};
+use quorate_migrate::mirror::{self, Copied, CopyOptions, Following, Progress};
+use quorate_subtree::file::ExportOptions;
 
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CONFLICT, Failure, Outcome};
 use crate::job::Signals;
 use crate::output::Output;
 use crate::reporter::Reporter;
+use place::connect;
 use security::SecurityArguments;
 
-/// Import a tree from ZooKeeper.
+const PROGRESS_TEMPLATE: &str = "{spinner} {prefix}  {pos} nodes  {per_sec}  {elapsed}  {msg}";
+
+/// Import a tree from a file or from ZooKeeper.
 #[derive(Args, Debug)]
 pub struct ImportArguments {
     #[command(subcommand)]
@@ -29,6 +38,25 @@ pub struct ImportArguments {
 
 #[derive(Debug, Subcommand)]
 enum ImportCommand {
+    /// Import a file from `export file` or the console. Only differences are written, so rerun it to resume.
+    ///
+    /// The whole file and every permission are checked first. Ephemeral nodes and held locks are left alone.
+    File {
+        /// Path of the file, or - for standard input.
+        file: PathBuf,
+        /// The node that becomes the file's root.
+        #[arg(long)]
+        path: String,
+        /// Delete nodes that the file does not have, except ephemeral nodes and their parents.
+        #[arg(long)]
+        delete: bool,
+        /// Create missing ancestors.
+        #[arg(short, long)]
+        parents: bool,
+        /// List what would be written and what cannot be copied, without writing anything.
+        #[arg(long)]
+        dry_run: bool,
+    },
     /// Import from a running ZooKeeper ensemble. Only differences are written, so rerun it to resume.
     ///
     /// Keeps data, ACLs, Stats, sequence counters and quotas. The cluster's zxid is advanced past
@@ -48,7 +76,7 @@ enum ImportCommand {
     Release,
 }
 
-/// Export a tree to ZooKeeper.
+/// Export a tree to a file or to ZooKeeper.
 #[derive(Args, Debug)]
 pub struct ExportArguments {
     #[command(subcommand)]
@@ -57,6 +85,25 @@ pub struct ExportArguments {
 
 #[derive(Debug, Subcommand)]
 enum ExportCommand {
+    /// Export a subtree as a JSON file with one node on each line, without ephemeral nodes.
+    ///
+    /// The tree is read in pages, so the result is not atomic.
+    File {
+        /// Path of the file to write, or - for standard output.
+        file: PathBuf,
+        /// Export only this node and its descendants.
+        #[arg(long, default_value = "/")]
+        path: String,
+        /// Leave out versions, sequence counters, zxids and times, as for version control.
+        #[arg(long)]
+        no_counters: bool,
+        /// Mark the nodes and ACLs that you may not read, instead of failing.
+        #[arg(long)]
+        partial: bool,
+        /// Replace the file if it exists.
+        #[arg(short, long)]
+        force: bool,
+    },
     /// Export data and ACLs to a running ZooKeeper ensemble.
     ///
     /// ZooKeeper's protocol cannot set metadata. Versions, sequence counters, zxids and times start again,
@@ -96,20 +143,31 @@ impl ImportArguments {
 }
 
 pub async fn import(arguments: ImportArguments, context: &mut Context) -> Outcome {
-    let ImportCommand::Zookeeper { from, follow, arguments } = arguments.command else {
-        let released = mirror::release(Loader::connect(context.api.admin.duplicate()).await?).await?;
-        return context.output.show(&serde_json::json!({ "released": released }), |_| {
-            match released.is_empty() {
-                true => "no import is in progress".into(),
-                false => format!("released {}", released.join(", ")),
-            }
-        });
+    let (from, follow, arguments) = match arguments.command {
+        ImportCommand::Zookeeper { from, follow, arguments } => (from, follow, arguments),
+        ImportCommand::File { file, path, delete, parents, dry_run } => {
+            let options = CopyOptions { parents, ..options("--path", path, delete, dry_run)? };
+            let source = mirror::open_file(&file, &options.path)?;
+            return run(context.output, &options, async |progress| {
+                Ok(mirror::import_file(&source, &connect(context).await?, &options, progress).await?)
+            })
+            .await;
+        }
+        ImportCommand::Release => {
+            let released = mirror::release(Loader::connect(context.api.admin.duplicate()).await?).await?;
+            return context.output.show(&serde_json::json!({ "released": released }), |_| {
+                match released.is_empty() {
+                    true => "no import is in progress".into(),
+                    false => format!("released {}", released.join(", ")),
+                }
+            });
+        }
     };
     let MirrorArguments { path, delete, dry_run, security } = *arguments;
     let options = CopyOptions { follow, ..options("--path", path, delete, dry_run)? };
     let source = security.connect(&from).await?;
     let outcome = run(context.output, &options, async |progress| {
-        Ok(mirror::import(&source, destination(context).await?, &options, progress).await?)
+        Ok(mirror::import(&source, &connect(context).await?, &options, progress).await?)
     })
     .await;
     source.close().await;
@@ -117,7 +175,15 @@ pub async fn import(arguments: ImportArguments, context: &mut Context) -> Outcom
 }
 
 pub async fn export(arguments: ExportArguments, context: &mut Context) -> Outcome {
-    let ExportCommand::Zookeeper { to, follow, arguments } = arguments.command;
+    let (to, follow, arguments) = match arguments.command {
+        ExportCommand::Zookeeper { to, follow, arguments } => (to, follow, arguments),
+        ExportCommand::File { file, path, no_counters, partial, force } => {
+            let mut contents = ExportOptions::default();
+            (contents.with_counters, contents.allows_partial) = (!no_counters, partial);
+            return export_file(context, file, options("--path", path, false, false)?.path, contents, force)
+                .await;
+        }
+    };
     if follow {
         return Err(Failure::usage("--follow is only supported for import"));
     }
@@ -130,6 +196,30 @@ pub async fn export(arguments: ExportArguments, context: &mut Context) -> Outcom
     .await;
     target.close().await;
     outcome
+}
+
+async fn export_file(
+    context: &mut Context,
+    file: PathBuf,
+    path: String,
+    contents: ExportOptions,
+    force: bool,
+) -> Outcome {
+    let destination =
+        Destination::open_for_text(&file, force).map_err(|error| match Failure::from(error) {
+            failure if failure.exit_code() == CONFLICT => failure.with_hint("use --force to overwrite it"),
+            failure => failure,
+        })?;
+    let (is_stdout, mut signals) = (destination.is_stdout(), Signals::new()?);
+    let (source, reporter) = (connect(context).await?, Reporter::new(context.output, PROGRESS_TEMPLATE));
+    // An interrupted export removes its temporary file when it is dropped.
+    let nodes = tokio::select! {
+        exported = mirror::export_file(&source, &path, destination, contents, &reporter) => exported?.nodes,
+        _ = signals.next() => return Err(Failure::Silent(130)),
+    };
+    reporter.finish();
+    let document = serde_json::json!({ "file": file.to_string_lossy(), "path": path, "nodes": nodes });
+    context.output.show_beside(is_stdout, &document, |_| format!("exported {nodes} nodes of {path}"))
 }
 
 /// Copies the subtree at `path` from `state`, which was restored from a backup, into the running cluster.
@@ -145,7 +235,7 @@ pub async fn write_subtree(
     let options = options("--subtree", path, delete, dry_run)?;
     warn_if_other_cluster(context, origin).await?;
     run(context.output, &options, async |progress| {
-        Ok(mirror::restore(state, destination(context).await?, &options, progress).await?)
+        Ok(mirror::restore(state, &connect(context).await?, &options, progress).await?)
     })
     .await
 }
@@ -176,11 +266,7 @@ async fn warn_if_other_cluster(context: &mut Context, origin: &ClusterIds) -> Ou
 
 fn options(flag: &str, path: String, delete: bool, dry_run: bool) -> Outcome<CopyOptions> {
     quorate_core::tree::path::validate(&path).map_err(|error| Failure::usage(format!("{flag}: {error}")))?;
-    Ok(CopyOptions { path, delete, dry_run, follow: false })
-}
-
-async fn destination(context: &mut Context) -> Outcome<Destination<Admin>> {
-    Destination::connect(context.api.admin.duplicate(), context.session()).await
+    Ok(CopyOptions { path, delete, dry_run, ..CopyOptions::default() })
 }
 
 /// Runs a copy, and shows its progress and its result.
@@ -193,7 +279,7 @@ async fn run(
     copy: impl AsyncFnOnce(&mut Progress<'_>) -> Outcome<Copied>,
 ) -> Outcome {
     let mut signals = Signals::new()?;
-    let reporter = Reporter::new(output, "{spinner} {prefix}  {pos} nodes  {per_sec}  {elapsed}  {msg}");
+    let reporter = Reporter::new(output, PROGRESS_TEMPLATE);
     let following = Following::default();
     let aborted = async {
         signals.next().await;

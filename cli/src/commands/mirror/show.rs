@@ -1,7 +1,8 @@
 //! Prints the changes of a dry run, or the result of a copy.
 
 use quorate_core::text::escape;
-use quorate_migrate::mirror::{Action, Change, CopyStats, Summary};
+use quorate_migrate::mirror::{CopyStats, Summary};
+use quorate_subtree::{Action, Change};
 use serde::Serialize;
 
 use crate::failure::{Failure, Outcome};

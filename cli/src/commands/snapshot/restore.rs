@@ -50,11 +50,13 @@ pub fn run_server(file: &Path, data_dir: &Path, options: &[String], context: &Co
             data_dir.display()
         ))
     })?;
+    let stderr_text = String::from_utf8_lossy(&ended.stderr);
     if ended.status.success() {
+        stderr_text.lines().for_each(|warning| context.output.warn(warning));
         return context.output.raw(&ended.stdout);
     }
-    let stderr_text = String::from_utf8_lossy(&ended.stderr);
-    match stderr_text.trim() {
+    // Warnings may precede the error.
+    match stderr_text[stderr_text.find("\nquorated: ").unwrap_or(0)..].trim() {
         // `quorated` has already printed the error to the inherited stderr.
         "" => Err(Failure::Silent(ended.status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1))),
         why => Err(Failure::other(why.trim_start_matches("quorated: "))),

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::Results;
 use crate::access::acl::AclEntry;
+use crate::cluster::version::ClusterVersion;
 use crate::error::{Error, ErrorKind};
 use crate::kv::layout::{self, DELAY, LOCK, META, Meta, ROOT};
 use crate::kv::{Action, LockChange, Put};
@@ -16,6 +17,14 @@ use crate::state::{EPHEMERALS_MAX, State};
 use crate::tree::node::{Kind, Slot};
 use crate::tree::path;
 use crate::tree::znode::CreateMode;
+
+impl ClusterVersion {
+    /// Returns whether a `%lock` node shows that its session [deletes the key](layout::DELETES_KEY). Since
+    /// version 5.
+    fn marks_deleting_locks(self) -> bool {
+        self.0 >= 5
+    }
+}
 
 impl State {
     /// Writes a key. The caller has checked permissions and the lock, and rolls back after an error.
@@ -76,7 +85,11 @@ impl State {
                 ));
             }
             transaction.session = Some(id.session);
-            self.add_node(transaction, &path::join(path, LOCK), None, CreateMode::Ephemeral)?;
+            // A copy of the subtree reads this, so that the key does not outlive its session.
+            let is_marked = self.cluster_version().marks_deleting_locks()
+                && self.kv_session(id).is_some_and(|session| session.options.deletes_keys);
+            let data = is_marked.then_some(Bytes::from_static(layout::DELETES_KEY));
+            self.add_node(transaction, &path::join(path, LOCK), data, CreateMode::Ephemeral)?;
         }
         Ok(())
     }

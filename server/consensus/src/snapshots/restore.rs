@@ -67,6 +67,12 @@ pub fn begin(
 ) -> Result<Restored, StorageError> {
     let _lock = lock_data_dir(&config.data_dir)?;
     check_target(config)?;
+    // Nothing records the locks that were taken after the state, so no restore can protect them.
+    tracing::warn!(
+        "the new cluster has no sessions, so it grants locks that clients of the old one may still believe in. \
+         Start it only once the old cluster has been stopped for the longest session timeout (for Consul's \
+         sessions, twice the TTL plus the lock-delay), or stop those clients first"
+    );
     write(config, environment, state, old).inspect_err(|_| remove_written(&config.data_dir))
 }
 

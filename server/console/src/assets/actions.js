@@ -1,6 +1,6 @@
 // The actions on a node: edit, create, delete, export and import.
 
-import { address, button, change, childPath, confirm, count, make, nodeAddress } from "./common.js";
+import { address, button, change, childPath, confirm, count, get, make, nodeAddress } from "./common.js";
 import { edit } from "./editor.js";
 import { me } from "./account.js";
 
@@ -23,26 +23,44 @@ export function actions(path, node, text, reload) {
     if (await confirm(`Delete ${path}`, "Delete", request, what)) location.hash = nodeAddress(path.slice(0, path.lastIndexOf("/")) || "/");
   };
   const save = make("a", { href: address("subtree", { path }), download: "subtree.json" }, "Export");
+  const omitted = make("div", { role: "status" });
+  // The download cannot show what the file lacks, so a dry run does.
+  save.addEventListener("click", async () => {
+    const { warnings } = await get("subtree", { path, look: true }).catch((error) => ({ warnings: [error.message] }));
+    omitted.replaceChildren(...paragraphs(warnings));
+  });
   const writes = me.may_write && [
     text !== null && button("Edit value", set),
     button("New node", add),
     path !== "/" && button("Delete", remove),
     button("Import", () => importFile(path, reload)),
   ];
-  return make("div", { class: "views" }, writes, save);
+  return make("div", { class: "views" }, writes, save, omitted);
+}
+
+/**
+ * Renders the warnings of an export or an import.
+ * @param {string[]} warnings
+ */
+function paragraphs(warnings) {
+  return warnings.map((warning) => make("p", { class: "user-text error" }, `Warning: ${warning}`));
 }
 
 /** Shows the import dialog, which previews the changes with a dry run. */
 function importFile(path, reload) {
   const file = make("input", { type: "file", accept: "application/json", "aria-label": "File" });
   const summary = make("p", null, "Choose a JSON file created with Export.");
+  const losses = make("div", { role: "status" });
   let chosen = null;
   file.addEventListener("change", async () => {
     try {
-      const text = await file.files[0].text();
-      const { created, changed, same } = await (await change("POST", "subtree", { path, look: true }, text)).json();
+      losses.replaceChildren();
+      // Send the bytes, because the member also reads files that an editor has saved as UTF-16.
+      const bytes = await file.files[0].arrayBuffer();
+      const { created, changed, same, warnings = [] } = await (await change("POST", "subtree", { path, look: true }, bytes)).json();
+      losses.replaceChildren(...paragraphs(warnings));
       summary.textContent = `Nodes: ${count(created)} to create, ${count(changed)} to update, ${count(same)} unchanged.`;
-      chosen = text;
+      chosen = bytes;
     } catch (error) {
       summary.textContent = error.message;
       chosen = null;
@@ -52,5 +70,5 @@ function importFile(path, reload) {
     if (chosen === null) throw new Error("Choose a file first.");
     await change("POST", "subtree", { path }, chosen);
   };
-  confirm(`Import under ${path}`, "Import", submit, file, summary).then((isDone) => isDone && reload());
+  confirm(`Import under ${path}`, "Import", submit, file, summary, losses).then((isDone) => isDone && reload());
 }

@@ -29,10 +29,10 @@ export async function get(route, query, signal) {
   return (await fetchFrom(address(route, query), { signal })).json();
 }
 
-/** Sends a write request. `body` is a string, or an object to send as JSON. Throws an ApiError on failure. */
+/** Sends a write request. `body` is a string, bytes, or an object to send as JSON. Throws an ApiError on failure. */
 export async function change(method, route, query, body) {
-  const isText = body === undefined || typeof body === "string";
-  return fetchFrom(address(route, query), { method, headers: { "x-quorate-console": "1" }, body: isText ? body : JSON.stringify(body) });
+  const isRaw = body === undefined || typeof body === "string" || body instanceof ArrayBuffer;
+  return fetchFrom(address(route, query), { method, headers: { "x-quorate-console": "1" }, body: isRaw ? body : JSON.stringify(body) });
 }
 
 /** Fetches a URL and returns the response. Throws an ApiError unless the status is 2xx. */

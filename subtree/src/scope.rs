@@ -1,15 +1,16 @@
-//! Selects the nodes that an import or a subtree restore copies: one subtree and, optionally, its quota
-//! nodes. The rest of `/zookeeper` is never copied.
+//! Selects the nodes of a copy: one subtree and, optionally, its quota nodes.
+//! The rest of `/zookeeper` is never copied.
 
 use quorate_core::access::roles::admin_only_below;
 use quorate_core::access::tenants::QUOTA_ROOT;
 use quorate_core::tree::path::{self, is_within};
 
-use super::copy::is_user_path;
+/// The system subtree, of which only quotas are ever copied.
+pub const SYSTEM_ROOT: &str = "/zookeeper";
 
-/// The set of nodes that an import or a subtree restore copies.
+/// The set of nodes that a copy covers.
 #[derive(Clone, Debug)]
-pub(super) struct Scope {
+pub struct Scope {
     /// The root of the subtree.
     pub top: String,
     /// The root of the part of ZooKeeper's quota tree (`/zookeeper/quota`) that is also copied, if any.
@@ -26,10 +27,10 @@ impl Scope {
         Scope { top: top.to_owned(), quotas, excluded: Vec::new() }
     }
 
-    /// Creates the scope for restoring the subtree at `top` from a backup. The subtrees that store roles and
-    /// links to other clusters are excluded, because restoring them could bring back revoked access. Such a
-    /// subtree is restored only if `top` is its root or lies inside it.
-    pub fn restored(top: &str) -> Scope {
+    /// Like [`Scope::subtree`], but excludes the subtrees that store roles and links to other clusters. They hold
+    /// secrets that no ACL protects, and writing them could bring back revoked access. Such a
+    /// subtree is copied only if `top` is its root or lies inside it.
+    pub fn without_access(top: &str) -> Scope {
         Scope { excluded: admin_only_below(top).collect(), ..Scope::subtree(top) }
     }
 
@@ -50,13 +51,18 @@ impl Scope {
     /// Returns the roots of the subtrees that this scope covers: `top`, followed by the root of the copied
     /// quota nodes if there is a separate one.
     pub fn roots(&self) -> Vec<&str> {
-        let quotas = self.quotas.as_deref().filter(|quotas| *quotas != self.top);
+        let quotas = self.quotas.as_deref().filter(|quotas| !is_within(quotas, &self.top));
         std::iter::once(self.top.as_str()).chain(quotas).collect()
     }
 }
 
 /// Returns the ancestors of `path`, outermost first. The root and the reserved system nodes are omitted,
 /// because they exist in every cluster.
-pub(super) fn ancestors(path: &str) -> impl Iterator<Item = &str> {
+pub fn ancestors(path: &str) -> impl Iterator<Item = &str> {
     path.match_indices('/').skip(1).map(|(index, _)| &path[..index]).filter(|path| !path::is_reserved(path))
+}
+
+/// Returns whether `path` is outside the `/zookeeper` system subtree.
+pub fn is_user_path(path: &str) -> bool {
+    !is_within(path, SYSTEM_ROOT)
 }

@@ -1,0 +1,98 @@
+//! Runs a copy whose source does not have to be followed: checks it, writes it, and verifies it.
+
+use quorate_backup::{Error, Result};
+use quorate_core::id::Zxid;
+use quorate_subtree::{Copier, Options, Origin, Scope, Tree, Writer};
+
+use super::bulk::Bulk;
+use super::connection::Connection;
+use super::history::WithHistory;
+use super::outcome::{self, Copied, Summary};
+use super::progress::{CopyOptions, Progress, REPAIR_ROUNDS_MAX, Steps};
+
+pub(super) struct Job<'a> {
+    pub source: &'a dyn Tree<Error>,
+    pub target: &'a dyn Tree<Error>,
+    pub writer: &'a dyn Writer<Error>,
+    /// The target, if it is written with bulk requests.
+    pub bulk: Option<&'a Bulk>,
+    pub origin: Origin<'static>,
+    /// The transaction at which the source was the target's state, if that is known.
+    pub restore_point: Option<Zxid>,
+    /// Whether the source may change, so that differences after the copy are copied too.
+    pub is_source_live: bool,
+}
+
+impl<'a> Job<'a> {
+    pub fn new(source: &'a dyn Tree<Error>, target: &'a Connection) -> Job<'a> {
+        let (writer, bulk, target) = (target.writer(), target.bulk(), target.tree());
+        Job {
+            source,
+            target,
+            writer,
+            bulk,
+            origin: Origin::Quorate,
+            restore_point: None,
+            is_source_live: false,
+        }
+    }
+
+    pub async fn run(&self, given: &CopyOptions, progress: &mut Progress<'_>) -> Result<Copied> {
+        let (report, top) = (progress.report, &given.path);
+        let options = given.for_copier(Scope::without_access(top), self.origin);
+        let (steps, since) = (Steps(report), self.restore_point.unwrap_or_default());
+        let mut source = WithHistory::read(self.source, self.bulk, top, since).await?;
+        let mut plan = self.copier(&source, &options, &steps).check().await?;
+        outcome::reject(report, &plan.problems, self.hint())?;
+        plan.warnings().into_iter().for_each(|warning| outcome::warn(report, warning));
+        if source.is_incomplete && self.restore_point.is_some() && plan.created > 0 {
+            report.warn(
+                "the cluster no longer retains the full change history since the restore point, so \
+                 deleted nodes are recreated with the versions and sequence counters in the backup, \
+                 which may be lower than the values that clients last saw",
+            );
+        }
+        if given.dry_run {
+            return Ok(Copied::Planned(plan.changes));
+        }
+        progress.copied.ephemerals = plan.ephemerals.count;
+        for _ in 0..REPAIR_ROUNDS_MAX {
+            if plan.writes == 0 {
+                break;
+            }
+            // Clients may have deleted more nodes meanwhile.
+            drop(source);
+            source = WithHistory::read(self.source, self.bulk, top, since).await?;
+            let copier = self.copier(&source, &options, &steps);
+            let conflicts = copier.write(&plan).await?;
+            progress.copied.add(&plan);
+            plan = copier.compare().await?;
+            // Do not undo what clients have done to the copied nodes, such as taking items from a queue.
+            if conflicts == 0 && !self.is_source_live {
+                break;
+            }
+        }
+        outcome::reject(report, &plan.problems, "the copy may be incomplete; run the command again")?;
+        let hint = "either clients changed the subtree during the copy, or the target has ephemeral nodes, which a \
+                    copy never replaces or deletes";
+        Ok(Copied::Compared(Summary::new(top, plan, progress.copied, self.bulk.is_some(), hint)))
+    }
+
+    fn copier<'b>(
+        &'b self,
+        source: &'b WithHistory<'_>,
+        options: &'b Options<'_>,
+        steps: &'b Steps<'_>,
+    ) -> Copier<'b, Error> {
+        Copier { source, target: self.target, writer: self.writer, options, progress: steps }
+    }
+
+    fn hint(&self) -> &'static str {
+        match self.bulk {
+            Some(_) => "nothing was written",
+            None => {
+                "nothing was written; an admin of a Quorate cluster with version 3 or later needs no ACL's permission"
+            }
+        }
+    }
+}

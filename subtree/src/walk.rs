@@ -1,0 +1,95 @@
+//! Scans a tree with the requests and the rights of an ordinary client.
+
+use std::collections::VecDeque;
+
+use futures_util::future::{BoxFuture, try_join_all};
+use futures_util::{FutureExt, StreamExt, stream};
+use quorate_core::tree::path::join;
+
+use crate::{Failure, Node, Nodes, Tree};
+
+/// The number of siblings that are read concurrently.
+const CONCURRENCY: usize = 64;
+
+/// The reads of a client.
+pub trait Reader<E: Failure>: Send + Sync {
+    /// Returns a node and whether it has children, or `None` if it does not exist. A node that the caller may not
+    /// read must be [denied](Node::denied), without children.
+    fn node<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<Option<(Node, bool)>, E>>;
+
+    /// Returns the next names of children after `after`, in order, and whether more follow. A node that does not
+    /// exist any more must have none.
+    fn children<'a>(
+        &'a self,
+        path: &'a str,
+        after: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<(Vec<String>, bool), E>>;
+}
+
+/// A tree that is read node by node, so a scan is not atomic.
+#[derive(Debug)]
+pub struct Walk<R>(pub R);
+
+/// The unvisited children of one node.
+#[derive(Default)]
+struct Level {
+    path: String,
+    /// The children that were read, each with the first page of its own.
+    read: VecDeque<(Node, Option<Level>)>,
+    /// The paths of the children that were only listed.
+    listed: VecDeque<String>,
+    /// The last name that was listed, if more follow.
+    after: Option<String>,
+}
+
+impl<R> Walk<R> {
+    async fn list<E: Failure>(&self, path: String, after: Option<String>) -> Result<Level, E>
+    where
+        R: Reader<E>,
+    {
+        let (mut names, has_more) = self.0.children(&path, after.as_deref()).await?;
+        let listed = names.iter().map(|name| join(&path, name)).collect();
+        Ok(Level { path, read: VecDeque::new(), listed, after: names.pop().filter(|_| has_more) })
+    }
+
+    async fn read<E: Failure>(&self, path: String) -> Result<Option<(Node, Option<Level>)>, E>
+    where
+        R: Reader<E>,
+    {
+        let Some((node, has_children)) = self.0.node(&path).await? else { return Ok(None) };
+        Ok(Some((node, if has_children { Some(self.list(path, None).await?) } else { None })))
+    }
+
+    async fn next<E: Failure>(&self, mut levels: Vec<Level>) -> Result<Option<(Node, Vec<Level>)>, E>
+    where
+        R: Reader<E>,
+    {
+        while let Some(mut level) = levels.pop() {
+            if let Some((node, below)) = level.read.pop_front() {
+                levels.push(level);
+                levels.extend(below);
+                return Ok(Some((node, levels)));
+            }
+            if !level.listed.is_empty() {
+                let paths = level.listed.drain(..level.listed.len().min(CONCURRENCY));
+                let reads = Vec::from_iter(paths.map(|path| self.read(path)));
+                level.read.extend(try_join_all(reads).await?.into_iter().flatten());
+                levels.push(level);
+            } else if level.after.is_some() {
+                levels.push(self.list(level.path, level.after).await?);
+            }
+        }
+        Ok(None)
+    }
+}
+
+impl<E: Failure, R: Reader<E>> Tree<E> for Walk<R> {
+    fn scan(&self, top: &str) -> Nodes<'_, E> {
+        let first = Level { listed: [top.to_owned()].into(), ..Level::default() };
+        stream::try_unfold(vec![first], move |levels| self.next(levels)).boxed()
+    }
+
+    fn node<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<Option<Node>, E>> {
+        async move { Ok(self.0.node(path).await?.map(|(node, _)| node)) }.boxed()
+    }
+}
