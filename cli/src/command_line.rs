@@ -34,9 +34,12 @@ pub enum Command {
     Create(commands::create::CreateArguments),
     Get(commands::get::GetArguments),
     Set(commands::set::SetArguments),
+    Edit(commands::edit::EditArguments),
     Delete(commands::delete::DeleteArguments),
     Ls(commands::ls::LsArguments),
     Tree(commands::tree::TreeArguments),
+    Find(commands::find::FindArguments),
+    Du(commands::du::DuArguments),
     Stat(commands::stat::StatArguments),
     Cp(commands::mirror::cp::CpArguments),
     Diff(commands::mirror::diff::DiffArguments),
@@ -84,6 +87,9 @@ pub async fn run(command: Command, context: &mut Context) -> Outcome {
         Command::Ls(arguments) => commands::ls::run(arguments, context).await,
         Command::Tree(arguments) => commands::tree::run(arguments, context).await,
         Command::Stat(arguments) => commands::stat::run(arguments, context).await,
+        Command::Edit(arguments) => commands::edit::run(arguments, context).await,
+        Command::Find(arguments) => commands::find::run(arguments, context).await,
+        Command::Du(arguments) => commands::du::run(arguments, context).await,
         Command::Cp(arguments) => commands::mirror::cp::run(arguments, context).await,
         Command::Diff(arguments) => commands::mirror::diff::run(arguments, context).await,
         Command::Watch(arguments) => commands::watch::run(arguments, context).await,
@@ -116,7 +122,7 @@ pub async fn run(command: Command, context: &mut Context) -> Outcome {
         Command::Quota(arguments) => commands::quota::run(arguments, context).await,
         Command::Tls(arguments) => commands::tls::run(arguments, context.tls(), &context.output),
         Command::Completions(arguments) => {
-            commands::completions::run(arguments, Arguments::command(), context)
+            commands::completions::run(arguments, Arguments::command(), context).await
         }
         Command::Shell => Err(Failure::usage("cannot start a shell inside a shell")),
     }

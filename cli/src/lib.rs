@@ -22,12 +22,12 @@ mod reference;
 mod reporter;
 mod shell;
 mod values;
-mod words;
+mod walk;
 
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches};
-use quorate_terminal::{child, failure, fence, job, output, supervisor};
+use quorate_terminal::{child, failure, fence, job, output, supervisor, words};
 
 use arguments::Format;
 use command_line::{Arguments, Command};

@@ -8,11 +8,11 @@ use quorate_core::operations::command::MultiOperation;
 use quorate_core::tree::path::join;
 use quorate_proto::v1;
 
-use super::ls::below;
 use crate::api::Call;
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::json::DoneJson;
+use crate::walk::Page;
 
 /// The maximum number of nodes that one transaction deletes.
 const ATOMIC_NODES_MAX: u32 = 100_000;
@@ -107,17 +107,18 @@ impl BatchDelete {
     }
 
     async fn round(&mut self, context: &mut Context, top: &str) -> Outcome {
-        let mut waiting = vec![(top.to_owned(), true)];
+        // Each node comes with what to list before it is deleted: the children after a name, or all of them.
+        let mut waiting: Vec<(String, Option<Option<String>>)> = vec![(top.to_owned(), Some(None))];
         let mut to_delete = Vec::new();
-        while let Some((path, has_children)) = waiting.pop() {
-            if has_children {
-                let children = below(context, &path, false).await?;
-                waiting.push((path.clone(), false));
-                waiting.extend(children.into_iter().map(|child| {
+        while let Some((path, unlisted)) = waiting.pop() {
+            if let Some(after) = unlisted {
+                let page = Page::below(context, &path, after, false).await?;
+                waiting.push((path.clone(), page.next.map(Some)));
+                waiting.extend(page.children.into_iter().map(|child| {
                     // The list omits the `Stat` of a node that the caller may not read. Its child count is
                     // then unknown, so assume that it has children.
                     let has_children = child.stat.is_none_or(|stat| stat.num_children > 0);
-                    (join(&path, &child.name), has_children)
+                    (join(&path, &child.name), has_children.then_some(None))
                 }));
                 continue;
             }

@@ -1,27 +1,30 @@
 //! `quorate ls`: lists a node's children, or all nodes below it.
 
 use clap::Args;
-use quorate_core::tree::path::join;
-use quorate_core::tree::znode::Stat;
-use quorate_proto::v1;
 use serde::Serialize;
 
-use crate::api::Call;
 use crate::context::Context;
 use crate::failure::{NOT_FOUND, Outcome};
 use crate::output::human::{excerpt, instant, size};
 use crate::output::json::{DataJson, StatJson};
+use crate::output::listing::Listing;
 use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
+use crate::walk::{ListedNode, Walk};
+
+/// The number of rows whose columns are aligned with each other.
+const ROWS_MAX: usize = 10_000;
 
 /// List a node's children.
+///
+/// Up to 10,000 children, or 1 MiB of data, are read atomically. A longer list is read in pages.
 #[derive(Args, Debug)]
 pub struct LsArguments {
     /// Path of the parent node.
     #[arg(default_value = "/")]
     path: String,
-    /// List all descendants as paths. The tree is read level by level, so the result is not atomic.
-    #[arg(short = 'R', visible_short_alias = 'r', long)]
+    /// List all descendants as paths. The result is not atomic.
+    #[arg(short = 'R', short_alias = 'r', long)]
     recursive: bool,
     /// Show metadata.
     #[arg(long)]
@@ -31,18 +34,9 @@ pub struct LsArguments {
     data: bool,
 }
 
-/// The JSON output of `quorate ls`. `zxid` is the zxid at which the children were read. A recursive listing
-/// takes several reads, and reports the zxid of the first.
-#[derive(Debug, Serialize)]
-struct ListJson {
-    path: String,
-    zxid: u64,
-    children: Vec<ChildJson>,
-}
-
 /// A child node. In a recursive list, `name` is the path relative to the parent.
 #[derive(Debug, Serialize)]
-struct ChildJson {
+pub(super) struct ChildJson {
     name: String,
     #[serde(flatten)]
     data: DataJson,
@@ -50,82 +44,55 @@ struct ChildJson {
     stat: Option<StatJson>,
 }
 
-/// A child node as returned by a list request.
-#[derive(Clone, Debug)]
-pub struct ListedNode {
-    /// The node's path, relative to the node that was listed.
-    pub name: String,
-    /// The node's metadata, or `None` if the caller may not read the node.
-    pub stat: Option<Stat>,
-    pub data: Option<bytes::Bytes>,
-}
-
-impl ListedNode {
-    /// Returns the number of children, or 0 if the caller may not read the node.
-    pub fn children(&self) -> i32 {
-        self.stat.map_or(0, |stat| stat.num_children)
-    }
-}
-
+/// The JSON document has `path`, `children`, and the `zxid` of the first read.
 pub async fn run(arguments: LsArguments, context: &mut Context) -> Outcome {
     let LsArguments { path, recursive, stat: with_stat, data: with_data } = arguments;
-    let (mut nodes, zxid) = children(context, &path, with_data).await?;
-    if recursive {
-        let mut next = 0;
-        while next < nodes.len() {
-            if nodes[next].children() > 0 {
-                let name = nodes[next].name.clone();
-                let below = below(context, &join(&path, &name), with_data).await?;
-                nodes.extend(
-                    below.into_iter().map(|child| ListedNode { name: join(&name, &child.name), ..child }),
-                );
-            }
-            next += 1;
-        }
-        // Sort depth-first, by making "/" sort before every other character.
-        nodes.sort_by_cached_key(|node| node.name.replace('/', "\0"));
+    let mut walk = Walk::start(context, &path, if recursive { usize::MAX } else { 1 }, with_data).await?;
+    let (style, mut listing) = (context.output.style, Listing::new(context.output));
+    let (mut rows, mut is_first) = (Vec::new(), true);
+    if listing.is_json() {
+        listing.push_open(
+            "",
+            &serde_json::json!({ "path": path, "zxid": walk.start.1 }),
+            ",\"children\":[",
+        )?;
     }
-    let document = ListJson {
-        path,
-        zxid,
-        children: nodes.iter().map(|node| child_json(node, with_stat, with_data)).collect(),
-    };
-    context.output.show(&document, |style| match (with_stat, with_data) {
-        (false, false) => nodes.iter().map(|node| format!("{}\n", painted(style, node))).collect(),
-        _ => table(style, &nodes, with_stat, with_data),
-    })
+    while let Some(visit) = walk.next(context).await? {
+        listing.advance();
+        if recursive && visit.is_denied {
+            listing.warn_denied(&visit.path);
+        }
+        let name = visit.path[path.trim_end_matches('/').len() + 1..].to_owned();
+        let node = ListedNode { name, ..visit.node };
+        if listing.is_json() {
+            let separator = if std::mem::take(&mut is_first) { "" } else { "," };
+            listing.push_open(separator, &child_json(&node, with_stat, with_data), "}")?;
+        } else if with_stat || with_data {
+            // A table shows only the beginning of the data.
+            let data = node.data.as_ref().map(|data| data[..data.len().min(256)].to_vec().into());
+            rows.push(ListedNode { data, ..node });
+        } else {
+            listing.push(&format!("{}\n", painted(&style, &node)))?;
+        }
+        if rows.len() == ROWS_MAX {
+            listing.push(&table(&style, &std::mem::take(&mut rows), with_stat, with_data, &mut is_first))?;
+        }
+    }
+    if listing.is_json() {
+        listing.push("]}\n")?;
+    } else if with_stat || with_data {
+        listing.push(&table(&style, &rows, with_stat, with_data, &mut is_first))?;
+    }
+    listing.flush()
 }
 
-/// Lists a node's children with their metadata in one consistent read. Returns the children and the zxid of
-/// the read.
+/// Lists all children of a node with their metadata. Also returns the zxid of the first read.
 pub async fn children(context: &mut Context, path: &str, with_data: bool) -> Outcome<(Vec<ListedNode>, u64)> {
-    let request = v1::ListRequest {
-        path: path.into(),
-        with_stat: true,
-        with_data,
-        consistency: context.api.consistency(),
-        credentials: context.api.credentials(),
-        ..v1::ListRequest::default()
-    };
-    let (children, zxid) = context
-        .api
-        .znodes(Call::Read, path, async |client| {
-            let mut parts = client.list(request.clone()).await?.into_inner();
-            let (mut children, mut zxid) = (Vec::new(), 0);
-            while let Some(part) = parts.message().await? {
-                zxid = part.zxid;
-                children.extend(part.children);
-            }
-            Ok((children, zxid))
-        })
-        .await?;
-    context.api.observe_zxid(zxid);
-    let listed = children.into_iter().map(|child| ListedNode {
-        name: child.name,
-        stat: child.stat.map(Stat::from),
-        data: child.data,
-    });
-    Ok((listed.collect(), zxid))
+    let (mut walk, mut children) = (Walk::start(context, path, 1, with_data).await?, Vec::new());
+    while let Some(visit) = walk.next(context).await? {
+        children.push(visit.node);
+    }
+    Ok((children, walk.start.1))
 }
 
 /// Like [`children`], but returns an empty list if the node was deleted concurrently.
@@ -152,7 +119,7 @@ fn colour(node: &ListedNode) -> fn(&Style, &str) -> String {
     }
 }
 
-fn child_json(node: &ListedNode, with_stat: bool, with_data: bool) -> ChildJson {
+pub(super) fn child_json(node: &ListedNode, with_stat: bool, with_data: bool) -> ChildJson {
     ChildJson {
         name: node.name.clone(),
         data: DataJson::new(node.data.as_deref().filter(|_| with_data)),
@@ -160,7 +127,14 @@ fn child_json(node: &ListedNode, with_stat: bool, with_data: bool) -> ChildJson 
     }
 }
 
-fn table(style: &Style, nodes: &[ListedNode], with_stat: bool, with_data: bool) -> String {
+/// Renders rows, with a header if they are the first.
+fn table(
+    style: &Style,
+    nodes: &[ListedNode],
+    with_stat: bool,
+    with_data: bool,
+    is_first: &mut bool,
+) -> String {
     let mut header = vec!["NAME"];
     if with_stat {
         header.extend(["KIND", "SIZE", "CHILDREN", "VERSION", "MODIFIED (UTC)", "ZXID"]);
@@ -194,11 +168,13 @@ fn table(style: &Style, nodes: &[ListedNode], with_stat: bool, with_data: bool) 
         }
         table.row(row);
     }
-    table.render(style)
+    table.render(style).split_inclusive('\n').skip(usize::from(!std::mem::take(is_first))).collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use quorate_core::tree::znode::Stat;
+
     use super::*;
 
     #[test]
@@ -208,12 +184,11 @@ mod tests {
             stat: Some(Stat::default()),
             data: Some(bytes::Bytes::from_static(b"x")),
         };
-        let list = |with_stat, with_data| {
-            let children = vec![child_json(&node, with_stat, with_data)];
-            serde_json::to_string(&ListJson { path: "/a".into(), zxid: 7, children }).expect("serializes")
+        let child = |with_stat, with_data| {
+            serde_json::to_string(&child_json(&node, with_stat, with_data)).expect("serializes")
         };
-        assert_eq!(list(false, false), r#"{"path":"/a","zxid":7,"children":[{"name":"b"}]}"#);
-        assert_eq!(list(false, true), r#"{"path":"/a","zxid":7,"children":[{"name":"b","data":"x"}]}"#);
-        assert!(list(true, false).contains(r#""children":[{"name":"b","stat":{"czxid":0,"#));
+        assert_eq!(child(false, false), r#"{"name":"b"}"#);
+        assert_eq!(child(false, true), r#"{"name":"b","data":"x"}"#);
+        assert!(child(true, false).starts_with(r#"{"name":"b","stat":{"czxid":0,"#));
     }
 }

@@ -1,30 +1,21 @@
 //! Tab completion for the shell: commands, subcommands, options, and node paths read from the cluster.
 
 use clap::CommandFactory;
-use quorate_core::tree::path::join;
 
-use super::Line;
 use super::reader::Candidates;
-use crate::commands::ls;
+use super::{Line, directory};
+use crate::commands::completions::{Typed, paths};
 use crate::context::Context;
 
-/// Returns the completions for the last word of `line`.
-pub async fn candidates(context: &mut Context, line: &str) -> Candidates {
-    let start = line.rfind(char::is_whitespace).map_or(0, |at| at + 1);
-    let (before, word) = line.split_at(start);
-    let words = match word.rsplit_once('/') {
-        Some((parent, name)) if word.starts_with('/') => paths(context, parent, name).await,
-        _ => words_of_commands(before, word),
-    };
-    Candidates { start, words }
-}
-
-async fn paths(context: &mut Context, parent: &str, name: &str) -> Vec<String> {
-    let path = if parent.is_empty() { "/" } else { parent };
-    // Offer no completions if the parent cannot be listed.
-    let Ok((children, _)) = ls::children(context, path, false).await else { return Vec::new() };
-    let fitting = children.iter().filter(|child| child.name.starts_with(name));
-    fitting.map(|child| join(parent, &child.name)).collect()
+/// Returns the completions for the last word of `line`. `current` is the node that relative paths start from.
+pub async fn candidates(context: &mut Context, current: &str, line: &str) -> Candidates {
+    let Typed { before, word, .. } = Typed::new(line);
+    let mut words = words_of_commands(before, &word);
+    if word.starts_with('/') || (words.is_empty() && !before.trim().is_empty() && !word.starts_with('-')) {
+        let found = paths(context, &word, |parent| directory::resolve(current, parent)).await;
+        words = found.iter().map(|path| Typed::new(line).completed(path)).collect();
+    }
+    Candidates { start: before.len(), words }
 }
 
 fn words_of_commands(before: &str, word: &str) -> Vec<String> {

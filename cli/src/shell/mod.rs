@@ -5,11 +5,12 @@
 //! failure.
 
 mod complete;
+mod directory;
 mod reader;
 
 use std::io::IsTerminal;
 
-use clap::Parser;
+use clap::{CommandFactory, FromArgMatches, Parser};
 use tokio::sync::mpsc;
 
 use crate::arguments::Format;
@@ -18,11 +19,12 @@ use crate::commands::link::rewrite_remote_options;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::job::Signals;
+use crate::walk::Page;
 use crate::words;
 use reader::ShellRequest;
 
 /// The interactive quorate shell. Enter commands without the leading `quorate`, and use exit or Ctrl-D to
-/// leave.
+/// leave. `cd PATH` selects the node that relative paths start from, and `pwd` prints it.
 #[derive(Debug, Parser)]
 #[command(name = "", no_binary_name = true, disable_version_flag = true, max_term_width = 100)]
 struct Line {
@@ -51,6 +53,7 @@ pub async fn run(context: &mut Context) -> Outcome {
         .map_err(|error| Failure::other(format!("cannot start the input thread: {error}")))?;
     // For scripts, listen for signals throughout, so that one arriving between two lines is not lost.
     let mut signals = if is_interactive { None } else { Some(Signals::new()?) };
+    let mut current = "/".to_owned();
     loop {
         let request = tokio::select! {
             biased;
@@ -61,10 +64,10 @@ pub async fn run(context: &mut Context) -> Outcome {
         match request {
             ShellRequest::Complete { line, reply } => {
                 // Ignore a failed send: the reader thread may have stopped waiting for the completions.
-                let _ = reply.send(complete::candidates(context, &line).await);
+                let _ = reply.send(complete::candidates(context, &current, &line).await);
             }
             ShellRequest::Run { line, done } => {
-                let outcome = run_line(context, &line, &mut signals).await;
+                let outcome = run_line(context, &mut current, &line, &mut signals).await;
                 let format = context.output.format;
                 match outcome {
                     Ok(Next::Continue) => {}
@@ -100,7 +103,12 @@ async fn next_signal(signals: &mut Option<Signals>) {
     }
 }
 
-async fn run_line(context: &mut Context, line: &str, signals: &mut Option<Signals>) -> Outcome<Next> {
+async fn run_line(
+    context: &mut Context,
+    current: &mut String,
+    line: &str,
+    signals: &mut Option<Signals>,
+) -> Outcome<Next> {
     let mut words = words::split(line).map_err(Failure::usage)?;
     if words.first().is_some_and(|word| word == "quorate") {
         words.remove(0);
@@ -108,9 +116,26 @@ async fn run_line(context: &mut Context, line: &str, signals: &mut Option<Signal
     match words.first().map(String::as_str) {
         None => return Ok(Next::Continue),
         Some("exit" | "quit") => return Ok(Next::End),
+        Some("pwd") => {
+            return context
+                .output
+                .show(&serde_json::json!({ "path": current }), |_| current.clone())
+                .map(|()| Next::Continue);
+        }
+        Some("cd") if words.len() > 2 => return Err(Failure::usage("cd takes one path")),
+        Some("cd") => {
+            let path = words.get(1).map_or("/", String::as_str);
+            let path =
+                directory::resolve(if path.starts_with('/') { "/" } else { current }, &format!("./{path}"));
+            Page::read(context, &path, None, false).await?;
+            *current = path;
+            return Ok(Next::Continue);
+        }
         Some(_) => {}
     }
-    let line = match Line::try_parse_from(rewrite_remote_options(words.into_iter().map(Into::into))) {
+    let words = rewrite_remote_options(words.into_iter().map(Into::into));
+    let given = directory::within(Line::command(), current).try_get_matches_from(words);
+    let line = match given.and_then(|given| Line::from_arg_matches(&given)) {
         Ok(line) => line,
         Err(error) if !error.use_stderr() => {
             // clap returns the output of `help` and `--help` as an error. Print it as normal output.
@@ -130,10 +155,10 @@ async fn run_line(context: &mut Context, line: &str, signals: &mut Option<Signal
 }
 
 async fn run_command(context: &mut Context, command: Command, signals: &mut Option<Signals>) -> Outcome {
-    // These commands handle Ctrl-C themselves: `lock` and `elect` forward it to their child command, and
+    // These commands handle Ctrl-C themselves: `lock`, `elect` and `edit` leave it to their child, and
     // `import --follow` stops copying changes.
     let handles_signals = match &command {
-        Command::Lock(_) | Command::Elect(_) => true,
+        Command::Lock(_) | Command::Elect(_) | Command::Edit(_) => true,
         Command::Import(import) => import.follows(),
         _ => false,
     };
@@ -158,8 +183,6 @@ async fn run_command(context: &mut Context, command: Command, signals: &mut Opti
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
 
     #[test]

@@ -2,7 +2,8 @@
 //!
 //! - [`output`] prints tables or JSON, and [`failure`] turns errors into messages and exit codes;
 //! - [`child`] runs a user's command as a [`job`]. Its [`fence`] ends the command before the session can expire, and
-//!   the [`supervisor`] does so even if this process is suspended.
+//!   the [`supervisor`] does so even if this process is suspended;
+//! - [`words`] splits a line as a shell does.
 
 pub mod child;
 pub mod failure;
@@ -10,3 +11,4 @@ pub mod fence;
 pub mod job;
 pub mod output;
 pub mod supervisor;
+pub mod words;

@@ -33,15 +33,22 @@ impl Connection {
         admin: Admin,
         session: impl Future<Output = Result<quorate::Client, E>>,
     ) -> Result<Connection, E> {
-        let (reason, version) = match Loader::connect(admin).await {
-            Ok(loader) => return Ok(Connection::Exact(Box::new(Bulk::new(loader)))),
-            Err(error) if error.is(ErrorKind::Unimplemented) => {
-                (Unsupported::ClusterVersion, ClusterVersion(2))
-            }
-            Err(error) if error.is(ErrorKind::NoAuth) => (Unsupported::Role, NEWEST_VERSION),
-            Err(error) => return Err(error.into()),
+        let reason = match Connection::exact(admin).await? {
+            Ok(connection) => return Ok(connection),
+            Err(reason) => reason,
         };
+        let version = if reason == Unsupported::ClusterVersion { ClusterVersion(2) } else { NEWEST_VERSION };
         Ok(Connection::Plain(Walk(Session::new(session.await?, version).await?), reason))
+    }
+
+    /// Connects for bulk requests, or returns why the cluster does not allow them.
+    pub async fn exact(admin: Admin) -> Result<Result<Connection, Unsupported>> {
+        match Loader::connect(admin).await {
+            Ok(loader) => Ok(Ok(Connection::Exact(Box::new(Bulk::new(loader))))),
+            Err(error) if error.is(ErrorKind::Unimplemented) => Ok(Err(Unsupported::ClusterVersion)),
+            Err(error) if error.is(ErrorKind::NoAuth) => Ok(Err(Unsupported::Role)),
+            Err(error) => Err(error),
+        }
     }
 
     pub fn tree(&self) -> &dyn Tree<Error> {

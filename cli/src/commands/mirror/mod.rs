@@ -3,7 +3,7 @@
 
 pub mod cp;
 pub mod diff;
-mod place;
+pub mod place;
 mod security;
 mod show;
 

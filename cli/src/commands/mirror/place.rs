@@ -13,7 +13,7 @@ use crate::failure::{Failure, Outcome};
 
 /// A subtree: `/PATH`, `CLUSTER:/PATH`, `@FILE` or `@SNAPSHOT:/PATH`.
 #[derive(Clone, Debug)]
-pub(super) enum Place {
+pub enum Place {
     Cluster { name: Option<String>, path: String },
     File { file: PathBuf, path: Option<String> },
 }

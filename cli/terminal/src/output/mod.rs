@@ -1,14 +1,14 @@
 //! Prints results as tables or JSON. Results go to standard output; notes, progress and errors go to standard
 //! error.
 //!
-//! - [`style`] applies colours, [`table`] aligns columns, and [`outline`] draws trees.
+//! - [`style`] applies colours, [`table`] aligns columns, and [`listing`] prints long results in pieces.
 //! - [`human`] formats times, sizes and data, and [`json`] defines shared JSON types.
 //!
 //! A closed pipe (`quorate ls / | head -1`) ends the command silently.
 
 pub mod human;
 pub mod json;
-pub mod outline;
+pub mod listing;
 pub mod style;
 pub mod table;
 

@@ -1,0 +1,117 @@
+//! `quorate du`: lists the largest subtrees.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use clap::Args;
+use futures_util::TryStreamExt;
+use quorate_core::tree::path::is_within;
+use quorate_migrate::mirror::Connection;
+use serde::Serialize;
+
+use crate::context::Context;
+use crate::failure::Outcome;
+use crate::output::human::size;
+use crate::output::listing::Listing;
+use crate::output::table::{Cell, Table};
+use crate::walk::Walk;
+
+/// List the largest subtrees of a node, by the bytes of their data.
+///
+/// Subtrees that you may not read are named on standard error, and count as one node.
+#[derive(Args, Debug)]
+pub struct DuArguments {
+    /// Path of the subtree's root.
+    #[arg(default_value = "/")]
+    path: String,
+    /// Consider subtrees down to this many levels.
+    #[arg(long, default_value_t = 1)]
+    depth: usize,
+    /// List at most this many subtrees.
+    #[arg(long, default_value_t = 20)]
+    limit: usize,
+    /// Sort by the number of nodes.
+    #[arg(long)]
+    nodes: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+struct Usage {
+    path: String,
+    bytes: u64,
+    nodes: u64,
+}
+
+/// Adds up nodes that arrive in tree order.
+struct Tally<'a> {
+    arguments: &'a DuArguments,
+    /// The root and those of the current node's ancestors that are within `--depth`.
+    open: Vec<Usage>,
+    largest: BTreeSet<(Reverse<(u64, u64)>, Usage)>,
+}
+
+impl Tally<'_> {
+    fn add(&mut self, path: &str, bytes: u64) {
+        self.close(|open| !is_within(path, open));
+        if self.open.len() <= self.arguments.depth {
+            self.open.push(Usage { path: path.into(), ..Usage::default() });
+        }
+        self.open
+            .iter_mut()
+            .for_each(|usage| (usage.bytes, usage.nodes) = (usage.bytes + bytes, usage.nodes + 1));
+    }
+
+    /// Ranks the open subtrees that are complete, except the root.
+    fn close(&mut self, is_complete: impl Fn(&str) -> bool) {
+        while self.open.len() > 1
+            && let Some(usage) = self.open.pop_if(|usage| is_complete(&usage.path))
+        {
+            let rank =
+                if self.arguments.nodes { (usage.nodes, usage.bytes) } else { (usage.bytes, usage.nodes) };
+            self.largest.insert((Reverse(rank), usage));
+            if self.largest.len() > self.arguments.limit {
+                self.largest.pop_last();
+            }
+        }
+    }
+}
+
+pub async fn run(arguments: DuArguments, context: &mut Context) -> Outcome {
+    let (top, listing) = (&arguments.path, Listing::new(context.output));
+    let mut tally = Tally { arguments: &arguments, open: Vec::new(), largest: BTreeSet::new() };
+    // An admin's reads need no request for each parent.
+    if let Ok(admin) = Connection::exact(context.api.admin.duplicate()).await? {
+        let mut nodes = admin.tree().scan(top);
+        while let Some(node) = nodes.try_next().await? {
+            listing.advance();
+            tally.add(node.path(), node.image.data.as_ref().map_or(0, |data| data.len() as u64));
+        }
+    }
+    if tally.open.is_empty() {
+        let mut walk = Walk::start(context, top, usize::MAX, false).await?;
+        tally.add(top, walk.start.0.data_length.unsigned_abs().into());
+        while let Some(visit) = walk.next(context).await? {
+            listing.advance();
+            tally.add(&visit.path, visit.node.stat.map_or(0, |stat| stat.data_length.unsigned_abs().into()));
+            if visit.is_denied {
+                listing.warn_denied(&visit.path);
+            }
+        }
+    }
+    drop(listing);
+    tally.close(|_| true);
+    let (total, subtrees) = (&tally.open[0], Vec::from_iter(tally.largest.iter().map(|(_, usage)| usage)));
+    let document =
+        serde_json::json!({ "path": top, "bytes": total.bytes, "nodes": total.nodes, "subtrees": subtrees });
+    context.output.show(&document, |style| {
+        let mut table = Table::new(&["SIZE", "NODES", "PATH"]);
+        for usage in [total].iter().chain(&subtrees) {
+            table.row(vec![
+                Cell::number(size(usage.bytes)),
+                Cell::number(usage.nodes),
+                Cell::text(&usage.path),
+            ]);
+        }
+        table.render(style)
+    })
+}

@@ -1,0 +1,111 @@
+//! `quorate edit`: changes a node's data in the user's editor.
+
+use std::io::Write;
+use std::path::Path;
+
+use clap::Args;
+use quorate_core::id::Zxid;
+use quorate_core::operations::command::{Guard, MultiOperation};
+use quorate_core::tree::path::last_name;
+use quorate_proto::v1;
+
+use crate::api::Call;
+use crate::context::Context;
+use crate::failure::{CONFLICT, Failure, Outcome};
+use crate::job::Signals;
+
+/// Edit a node's data in $VISUAL or $EDITOR.
+///
+/// If another client changes the node meanwhile, or the write fails, the edited text is kept in a file. A final
+/// newline is not stored unless the data had one.
+#[derive(Args, Debug)]
+pub struct EditArguments {
+    /// Path of the node.
+    path: String,
+}
+
+pub async fn run(EditArguments { path }: EditArguments, context: &mut Context) -> Outcome {
+    let request =
+        v1::GetRequest { path: path.clone(), consistency: None, credentials: context.api.credentials() };
+    let node =
+        context.api.znodes(Call::Read, &path, async |client| client.get(request.clone()).await).await?;
+    let v1::GetResponse { data, stat, .. } = node.into_inner();
+    let (old, read_at) = (data.unwrap_or_default(), Zxid(stat.unwrap_or_default().mzxid));
+    // The name keeps its extension, which selects the editor's syntax.
+    let name = String::from_iter(
+        last_name(&path).chars().filter(|c| c.is_ascii_alphanumeric() || *c == '.').take(100),
+    );
+    let file = std::env::temp_dir().join(format!(
+        "quorate-{}-{}-{name}",
+        std::process::id(),
+        quorate_backup::now_ms()
+    ));
+    let mut options = std::fs::File::options();
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    options.write(true).create_new(true).open(&file)?.write_all(&old)?;
+
+    let edited = run_editor(&file).await;
+    let mut new = std::fs::read(&file)?;
+    if !old.ends_with(b"\n") && new.pop_if(|last| *last == b'\n').is_some() && !old.ends_with(b"\r") {
+        new.pop_if(|last| *last == b'\r');
+    }
+    let is_changed = new != old;
+    let stored = match edited {
+        Ok(()) if is_changed => store(context, &path, new, read_at).await,
+        other => other,
+    };
+    match stored {
+        Err(failure) if is_changed => {
+            Err(failure.with_hint(format!("the edited text is in {}", file.display())))
+        }
+        stored => {
+            std::fs::remove_file(&file)?;
+            stored?;
+            let text = format!("{path} {}", if is_changed { "was saved" } else { "is unchanged" });
+            context.output.show(&serde_json::json!({ "path": path, "changed": is_changed }), |_| text)
+        }
+    }
+}
+
+async fn run_editor(file: &Path) -> Outcome {
+    let named = ["VISUAL", "EDITOR"]
+        .into_iter()
+        .find_map(|name| std::env::var(name).ok().filter(|set| !set.is_empty()));
+    let editor = named.unwrap_or_else(|| if cfg!(windows) { "notepad" } else { "vi" }.into());
+    let mut command = tokio::process::Command::new(if cfg!(windows) { &editor } else { "sh" });
+    if !cfg!(windows) {
+        // As in git, the variable may hold arguments.
+        command.args(["-c", &format!("{editor} \"$@\""), "sh"]);
+    }
+    // Ctrl-C is meant for the editor, and must not end this process.
+    let _signals = Signals::new()?;
+    match command.arg(file).status().await? {
+        status if status.success() => Ok(()),
+        status => {
+            Err(Failure::other(format!("the editor `{editor}` failed ({status}), so nothing was saved")))
+        }
+    }
+}
+
+/// Sets the data unless it was set after `read_at`. A version would not show that the node was created again.
+async fn store(context: &mut Context, path: &str, data: Vec<u8>, read_at: Zxid) -> Outcome {
+    let guard = MultiOperation::Guard(Guard::Modified { path: path.into(), zxid: read_at });
+    let set = MultiOperation::SetData { path: path.into(), data: Some(data.into()), version: -1 };
+    let (request_id, credentials) = (context.api.request_id().await?, context.api.credentials());
+    let request = v1::MultiRequest { operations: vec![guard.into(), set.into()], request_id, credentials };
+    match context
+        .api
+        .znodes(Call::IdempotentWrite, path, async |client| client.multi(request.clone()).await)
+        .await
+    {
+        Ok(response) => {
+            context.api.observe_zxid(response.into_inner().zxid);
+            Ok(())
+        }
+        Err(failure) if failure.exit_code() == CONFLICT => Err(Failure::conflict(format!(
+            "another client has changed or deleted {path}, so nothing was saved"
+        ))),
+        Err(failure) => Err(failure),
+    }
+}
