@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Self
 
 from fixtures import TIMEOUT, Api, Quorate
 from kazoo.client import KazooClient
@@ -52,7 +53,7 @@ class Site(Quorate):
         self.token = self.admin_token = ""
         self.zookeeper = self.addresses("zookeeper")[0]
 
-    def __enter__(self) -> "Site":
+    def __enter__(self) -> Self:
         super().__enter__()
         self.token, self.admin_token = (
             re.search(r"qt_[\w-]+", self.admin.run("token", "create", name).stdout)[0] for name in ("db", "root")
