@@ -123,7 +123,8 @@ impl<'a, E: Failure> Copier<'a, E> {
     async fn pass(&self, mut pass: Pass<'_, 'a, E>) -> Result<Plan, E> {
         let scope = &self.options.scope;
         let mut planner = Planner::new(self.options, self.writer, held_keys(self.target, &scope.top).await?);
-        for root in scope.roots() {
+        // A scan of `/` reaches the quotas too.
+        for root in scope.roots().into_iter().filter(|root| *root == scope.top || scope.top != "/") {
             let mut pairs = Pairs::new(self.source.scan(root), self.target.scan(root));
             let mut next = pairs.next().await?;
             if let Some(first) = &next {

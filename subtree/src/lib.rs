@@ -7,7 +7,7 @@
 //! target: Tree --+                 +------> Writer    (write)
 //! ```
 //! - A [`Tree`] streams [`Node`]s in [tree order](order). It is a cluster ([`Walk`], or bulk reads), a restored
-//!   [state](StateTree), or a [`file`].
+//!   [state](StateTree), or a [`file`](mod@file).
 //! - A [`Copier`] first compares both trees, and returns a [`Plan`] with everything that it cannot keep. It then
 //!   reads them again, and writes the differences. So memory does not grow with the tree, and an interrupted copy
 //!   can be repeated.

@@ -51,7 +51,7 @@ impl Scope {
     /// Returns the roots of the subtrees that this scope covers: `top`, followed by the root of the copied
     /// quota nodes if there is a separate one.
     pub fn roots(&self) -> Vec<&str> {
-        let quotas = self.quotas.as_deref().filter(|quotas| !is_within(quotas, &self.top));
+        let quotas = self.quotas.as_deref().filter(|quotas| *quotas != self.top);
         std::iter::once(self.top.as_str()).chain(quotas).collect()
     }
 }
