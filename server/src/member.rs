@@ -88,6 +88,7 @@ impl Member {
         bootstrapped: Bootstrapped,
         metrics: Metrics,
     ) -> Result<Member, ServerError> {
+        let has_unfinished_move = crate::in_place::is_unfinished(config);
         let Config { replica: config, limits, resources, .. } = config;
         let Platform { environment, threads, transport, switch, disk, observer } = platform;
         let boot_counter_file = BootCounterFile::new(disk.files.clone(), &config.data_dir);
@@ -150,6 +151,9 @@ impl Member {
             environment.random_u64() >> 1,
         );
         let backend = Backend::new(coordinator);
+        if has_unfinished_move {
+            backend.monitor.report_unfinished_move();
+        }
         tasks.extend(spawn_tasks(&backend, &local, threads, bootstrapped.peer_versions));
         Ok(Member { backend, replica, local, tasks })
     }

@@ -155,7 +155,7 @@ fn diagnostics(wire: &v1::Diagnostics) -> Diagnostics {
     let v1::Repairs { count, last, waits_for } = wire.repairs.clone().unwrap_or_default();
     Diagnostics {
         repairs: Repairs { count, last, waits_for },
-        has_unfinished_move: false,
+        has_unfinished_move: wire.has_unfinished_move,
         stale_reason: wire.stale_reason.clone(),
         disk_stalled_ms: wire.disk_stalled_ms,
         sync_ms: wire.sync_us.unwrap_or(0) / 1000,

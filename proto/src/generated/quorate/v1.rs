@@ -2203,6 +2203,9 @@ pub struct Diagnostics {
     /// The member's repairs of damaged files. Absent if there were none in the last week.
     #[prost(message, optional, tag = "13")]
     pub repairs: ::core::option::Option<Repairs>,
+    /// Whether the member still runs from a ZooKeeper server's configuration and directory.
+    #[prost(bool, tag = "14")]
+    pub has_unfinished_move: bool,
 }
 /// A member's repairs within the last week.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

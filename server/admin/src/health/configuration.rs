@@ -41,6 +41,11 @@ impl Monitor {
         Some(format!("the configuration contradicts the stored membership: {conflict}. {REMEDY}"))
     }
 
+    /// Makes health checks remind of `quorate migrate finish` for this member.
+    pub fn report_unfinished_move(&self) {
+        self.observed().has_unfinished_move = true;
+    }
+
     /// Compares the cluster with the settings for its bootstrap, for as long as the member runs.
     pub async fn watch_initial_access(self, initial: InitialAccess) {
         loop {

@@ -90,6 +90,8 @@ struct Observed {
     foreign_members: Vec<u64>,
     /// How the cluster differs from the settings for its bootstrap.
     initial_access_differences: Vec<String>,
+    /// Whether this member still runs from a ZooKeeper server's configuration and directory.
+    has_unfinished_move: bool,
 }
 
 /// The latest observations of another member.
