@@ -96,9 +96,7 @@ fn to_text(log_end: &LogEnd, made: Option<(&Config, u64)>) -> String {
     let (MemberId(id), data_dir) = (config.replica.member, config.replica.data_dir.display());
     text += &format!(
         "Recovered {znodes} znodes into {data_dir} for member {id} of a new cluster. Writes that only the lost members had are gone: check \
-         what was written just before {time}.\n\
-         Start the member: quorated serve --member-id {id} --data-dir {data_dir} …\n\
-         Add members with empty data directories: quorate cluster add ID --peer H:P --client H:P, then promote them.\n"
+         what was written just before {time}.\n"
     );
-    text
+    text + &crate::restore::next_steps(config)
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use quorate_runtime::environment::Environment;
 use quorate_runtime::logging;
 
-use crate::config::Settings;
+use crate::config::{Config, Settings};
 use crate::error::ServerError;
 use crate::stdout::print_output;
 
@@ -30,10 +30,22 @@ pub fn run(
         return Ok(());
     }
     print_output(&format!(
-        "Restored {} znodes into {data_dir} for member {member}; transaction ids continue from {}.\n\
-         Start the member: quorated serve --member-id {member} --data-dir {data_dir} …\n\
-         This is a new single-member cluster. To add members: quorate cluster add ID --peer H:P --client H:P, then promote them.\n",
-        restored.znodes, restored.zxid,
+        "Restored {} znodes into {data_dir} for member {member}; transaction ids continue from {}.\n{}",
+        restored.znodes,
+        restored.zxid,
+        next_steps(&config),
     ));
     Ok(())
+}
+
+/// Returns how to make a cluster of a member that was just restored or recovered.
+pub(crate) fn next_steps(config: &Config) -> String {
+    let add = match &config.replica.peers[..] {
+        [] => "quorate cluster add ID --peer H:P --client H:P, then promote them".into(),
+        peers => format!("quorate cluster reconcile {}", peers.join(" ")),
+    };
+    format!(
+        "This is a new single-member cluster. Start it with `quorated serve` and the same settings.\n\
+         Start the other members with empty data directories, and add them: {add}\n"
+    )
 }
