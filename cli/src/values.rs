@@ -1,6 +1,7 @@
 //! Parses values on the command line: durations, data, credentials, ACL entries, session ids, addresses. The
 //! cluster checks paths and limits.
 
+use std::convert::Infallible;
 use std::ffi::OsStr;
 use std::io::Read;
 use std::path::Path;
@@ -218,6 +219,11 @@ pub fn parse_acl_entry(text: &str) -> Result<AclEntry, String> {
 pub fn parse_session_id(text: &str) -> Result<SessionId, String> {
     let parsed = SessionId::from_hex(text).or_else(|| text.parse().ok().map(SessionId));
     parsed.ok_or_else(|| "expected a session id as shown by `quorate session list` (0x…)".into())
+}
+
+/// Parses a node's path, which may end in a slash, as after completion in a shell. The cluster checks the rest.
+pub fn parse_node_path(text: &str) -> Result<String, Infallible> {
+    Ok(text.strip_suffix('/').filter(|rest| !rest.is_empty() && !rest.ends_with('/')).unwrap_or(text).into())
 }
 
 /// Parses HOST:PORT.

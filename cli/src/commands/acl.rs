@@ -11,7 +11,7 @@ use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::json::AclEntryJson;
 use crate::output::table::{Cell, Table};
-use crate::values::AclArgument;
+use crate::values::{AclArgument, parse_node_path};
 
 /// Get or set a node's access control list (ACL).
 #[derive(Args, Debug)]
@@ -25,11 +25,13 @@ enum AclCommand {
     /// Print a node's ACL. Password digests are hidden unless you have the admin permission on the node.
     Get {
         /// Path of the node.
+        #[arg(value_parser = parse_node_path)]
         path: String,
     },
     /// Set a node's ACL. ACLs are not inherited by children.
     Set {
         /// Path of the node.
+        #[arg(value_parser = parse_node_path)]
         path: String,
         /// ACL entries as SCHEME:ID:PERMISSIONS, with the permissions c (create), d (delete), r (read), w
         /// (write) and a (admin). Examples: world:anyone:r, ip:10.0.0.0/8:rw, digest:USER:HASH:cdrwa, or

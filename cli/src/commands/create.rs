@@ -65,6 +65,7 @@ pub fn mode(ephemeral: bool, sequential: bool, container: bool, ttl: Option<Dura
 
 pub async fn run(arguments: CreateArguments, context: &mut Context) -> Outcome {
     let CreateArguments { path, data, ephemeral, sequential, container, ttl, parents, acl } = arguments;
+    let Ok(path) = if sequential { Ok(path) } else { crate::values::parse_node_path(&path) };
     let data = data.map(DataArgument::read).transpose()?;
     let mode = mode(ephemeral, sequential, container, ttl);
     let acl = if acl.is_empty() { AclEntry::open() } else { AclArgument::join(acl) };

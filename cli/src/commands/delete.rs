@@ -12,6 +12,7 @@ use crate::api::Call;
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::json::DoneJson;
+use crate::values::parse_node_path;
 use crate::walk::Page;
 
 /// The maximum number of nodes that one transaction deletes.
@@ -26,6 +27,7 @@ const PASSES_MAX: u32 = 10;
 #[derive(Args, Debug)]
 pub struct DeleteArguments {
     /// Path of the node.
+    #[arg(value_parser = parse_node_path)]
     path: String,
     /// Delete the node only if it has this version; -1 matches any version.
     #[arg(long, allow_negative_numbers = true)]

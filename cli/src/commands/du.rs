@@ -14,6 +14,7 @@ use crate::failure::Outcome;
 use crate::output::human::size;
 use crate::output::listing::Listing;
 use crate::output::table::{Cell, Table};
+use crate::values::parse_node_path;
 use crate::walk::Walk;
 
 /// List the largest subtrees of a node, by the bytes of their data.
@@ -22,7 +23,7 @@ use crate::walk::Walk;
 #[derive(Args, Debug)]
 pub struct DuArguments {
     /// Path of the subtree's root.
-    #[arg(default_value = "/")]
+    #[arg(default_value = "/", value_parser = parse_node_path)]
     path: String,
     /// Consider subtrees down to this many levels.
     #[arg(long, default_value_t = 1)]

@@ -13,6 +13,7 @@ use crate::api::Call;
 use crate::context::Context;
 use crate::failure::{CONFLICT, Failure, Outcome};
 use crate::job::Signals;
+use crate::values::parse_node_path;
 
 /// Edit a node's data in $VISUAL or $EDITOR.
 ///
@@ -21,6 +22,7 @@ use crate::job::Signals;
 #[derive(Args, Debug)]
 pub struct EditArguments {
     /// Path of the node.
+    #[arg(value_parser = parse_node_path)]
     path: String,
 }
 

@@ -14,7 +14,7 @@ use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::human::{line, now_ms};
 use crate::output::listing::Listing;
-use crate::values::{parse_duration, parse_session_id};
+use crate::values::{parse_duration, parse_node_path, parse_session_id};
 use crate::walk::Walk;
 
 /// Find the descendants of a node that match all given conditions.
@@ -23,7 +23,7 @@ use crate::walk::Walk;
 #[derive(Args, Debug)]
 pub struct FindArguments {
     /// Path of the subtree's root.
-    #[arg(default_value = "/")]
+    #[arg(default_value = "/", value_parser = parse_node_path)]
     path: String,
     /// The whole name matches this pattern, in which * is any text and ? any character.
     #[arg(long, value_name = "PATTERN")]

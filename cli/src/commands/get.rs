@@ -13,6 +13,7 @@ use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::human::block;
 use crate::output::json::{DataJson, NodeJson};
+use crate::values::parse_node_path;
 
 /// Print a node's data.
 ///
@@ -21,6 +22,7 @@ use crate::output::json::{DataJson, NodeJson};
 #[derive(Args, Debug)]
 pub struct GetArguments {
     /// Path of the node.
+    #[arg(value_parser = parse_node_path)]
     path: String,
     /// Print the raw bytes, even to a terminal.
     #[arg(long)]

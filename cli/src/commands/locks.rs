@@ -11,6 +11,7 @@ use crate::failure::Outcome;
 use crate::output::human::{duration, excerpt, line, now_ms};
 use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
+use crate::values::parse_node_path;
 
 /// List the locks, elections and semaphores, with their holders and waiters.
 ///
@@ -19,7 +20,7 @@ use crate::output::table::{Cell, Table};
 #[derive(Args, Debug)]
 pub struct LocksArguments {
     /// List only the locks at or below this path.
-    #[arg(default_value = "/")]
+    #[arg(default_value = "/", value_parser = parse_node_path)]
     path: String,
 }
 

@@ -10,6 +10,7 @@ use crate::output::json::{DataJson, StatJson};
 use crate::output::listing::Listing;
 use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
+use crate::values::parse_node_path;
 use crate::walk::{ListedNode, Walk};
 
 /// The number of rows whose columns are aligned with each other.
@@ -21,7 +22,7 @@ const ROWS_MAX: usize = 10_000;
 #[derive(Args, Debug)]
 pub struct LsArguments {
     /// Path of the parent node.
-    #[arg(default_value = "/")]
+    #[arg(default_value = "/", value_parser = parse_node_path)]
     path: String,
     /// List all descendants as paths. The result is not atomic.
     #[arg(short = 'R', short_alias = 'r', long)]

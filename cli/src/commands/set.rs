@@ -9,12 +9,13 @@ use crate::api::Call;
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::json::{DataJson, NodeJson};
-use crate::values::DataArgument;
+use crate::values::{DataArgument, parse_node_path};
 
 /// Set a node's data.
 #[derive(Args, Debug)]
 pub struct SetArguments {
     /// Path of the node.
+    #[arg(value_parser = parse_node_path)]
     path: String,
     /// Data to store. Use - for standard input or @FILE for a file.
     #[arg(allow_negative_numbers = true)]

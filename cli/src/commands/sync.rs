@@ -7,6 +7,7 @@ use crate::api::Call;
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::json::DoneJson;
+use crate::values::parse_node_path;
 
 /// Wait for the member to catch up with the leader, so that later reads see all previously committed writes.
 ///
@@ -14,7 +15,7 @@ use crate::output::json::DoneJson;
 #[derive(Args, Debug)]
 pub struct SyncArguments {
     /// A node path. It has no effect on the sync and is only echoed in the response.
-    #[arg(default_value = "/")]
+    #[arg(default_value = "/", value_parser = parse_node_path)]
     path: String,
 }
 

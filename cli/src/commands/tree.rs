@@ -8,6 +8,7 @@ use crate::failure::Outcome;
 use crate::output::human::{excerpt, line};
 use crate::output::listing::Listing;
 use crate::output::style::Style;
+use crate::values::parse_node_path;
 use crate::walk::{Visit, Walk};
 
 /// Print a subtree as a diagram.
@@ -16,7 +17,7 @@ use crate::walk::{Visit, Walk};
 #[derive(Args, Debug)]
 pub struct TreeArguments {
     /// Path of the subtree's root.
-    #[arg(default_value = "/")]
+    #[arg(default_value = "/", value_parser = parse_node_path)]
     path: String,
     /// Show at most this many levels.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]

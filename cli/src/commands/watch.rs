@@ -21,6 +21,7 @@ use crate::outage::Outage;
 use crate::output::human::excerpt;
 use crate::output::json::{DataJson, StatJson};
 use crate::output::style::Style;
+use crate::values::parse_node_path;
 
 /// How long a watch stream may be silent before it counts as stalled. A healthy member sends a progress
 /// message every second.
@@ -33,6 +34,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(4);
 #[derive(Args, Debug)]
 pub struct WatchArguments {
     /// Path of the node, which does not have to exist yet.
+    #[arg(value_parser = parse_node_path)]
     path: String,
     /// Also watch all descendants.
     #[arg(short, long)]

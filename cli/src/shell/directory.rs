@@ -4,6 +4,7 @@ use clap::{Arg, Command};
 
 use crate::commands::completions::NODE_COMMANDS;
 use crate::commands::mirror::place::Place;
+use crate::values::parse_node_path;
 
 /// Returns the absolute form of `path`, without `.` and `..`. An absolute path stays as it is.
 pub fn resolve(current: &str, path: &str) -> String {
@@ -29,13 +30,17 @@ pub fn within(line: Command, current: &str) -> Command {
 }
 
 fn adapt(command: Command, current: &str) -> Command {
+    // The prefix of a sequential node may end in a slash.
+    let is_prefix = command.get_name() == "create";
     let adapt_argument = |argument: Arg| {
         let current = current.to_owned();
         match argument.get_id().as_str() {
             "path" => {
                 let has_default = !argument.get_default_values().is_empty();
-                let argument =
-                    argument.value_parser(move |path: &str| Ok::<_, String>(resolve(&current, path)));
+                let argument = argument.value_parser(move |path: &str| match resolve(&current, path) {
+                    path if is_prefix => Ok(path),
+                    path => parse_node_path(&path),
+                });
                 if has_default { argument.default_value(".") } else { argument }
             }
             "source" | "target" | "first" | "second" => argument.value_parser(move |text: &str| {

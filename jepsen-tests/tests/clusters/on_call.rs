@@ -267,3 +267,39 @@ fn a_mistyped_role_and_the_loss_of_the_last_admin_get_a_warning() -> Result<(), 
         Ok(())
     })
 }
+
+#[test]
+fn an_instance_without_traffic_names_the_step_that_excludes_it() -> Result<(), Failure> {
+    run_local(async {
+        let cluster = Cluster::start(Options::members(1)).await?;
+        for line in [
+            "register shop/web a --persistent --port 1 --release v1",
+            "register shop/web b --persistent --port 2 --release v1",
+            "register shop/web c --persistent --port 3 --release v1 --priority 1",
+            "register shop/web d --persistent --port 4 --release v2",
+            "maintenance shop/web b",
+            "policy shop/web --split v1=100",
+        ] {
+            output(&cluster, &["service"].into_iter().chain(line.split(' ')).collect::<Vec<_>>()).await;
+        }
+        let show = ["service", "show", "shop/web", "--traffic"];
+        let shown = run_json(&cluster, &show).await;
+        let steps =
+            shown["instances"].as_array().expect("a list").iter().map(|row| row["excluded_by"].clone());
+        assert_eq!(steps.collect::<Value>(), json!([null, "health", "nearness", "split"]));
+        assert!(output(&cluster, &show).await.contains("no traffic (split)"));
+        assert!(output(&cluster, &["service", "show", "web"]).await.contains("shop/web"));
+        Ok(())
+    })
+}
+
+#[test]
+fn a_path_may_end_in_a_slash() -> Result<(), Failure> {
+    run_local(async {
+        let cluster = Cluster::start(Options::members(1)).await?;
+        assert_eq!(output(&cluster, &["create", "/apps/"]).await, "/apps\n");
+        assert_eq!(output(&cluster, &["create", "--sequential", "/apps/"]).await, "/apps/0000000000\n");
+        assert_eq!(output(&cluster, &["ls", "/apps/"]).await, "0000000000\n");
+        Ok(())
+    })
+}

@@ -52,6 +52,48 @@ struct ServiceJson {
     warnings: Vec<WarningJson>,
 }
 
+/// A step of the selection rule.
+#[derive(Clone, Copy, Debug, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Exclusion {
+    Health,
+    Port,
+    Nearness,
+    Staleness,
+    Split,
+}
+
+impl Exclusion {
+    /// Returns a step that excludes `instance`, which is one of `all` and has no share of the traffic.
+    fn of(instance: &InstanceJson, all: &[InstanceJson], policy: &v1::Policy) -> Exclusion {
+        let receivers = || all.iter().filter(|other| other.traffic.is_some_and(|share| share > 0.0));
+        let is_in_split = |instance: &InstanceJson| {
+            policy.split.iter().any(|part| part.weight > 0 && part.version == instance.version)
+        };
+        if !instance.is_usable() {
+            Exclusion::Health
+        } else if !policy.port.is_empty() && !instance.ports.contains_key(&policy.port) {
+            Exclusion::Port
+        } else if instance.stale && !receivers().any(|other| other.stale) {
+            Exclusion::Staleness
+        } else if !policy.split.is_empty() && !is_in_split(instance) && receivers().all(is_in_split) {
+            Exclusion::Split
+        } else {
+            Exclusion::Nearness
+        }
+    }
+
+    fn explain(self) -> &'static str {
+        match self {
+            Exclusion::Health => "no traffic (health): its status excludes it",
+            Exclusion::Port => "no traffic (port): it lacks the port that the policy names",
+            Exclusion::Nearness => "no traffic (nearness): another cluster, priority or zone comes first",
+            Exclusion::Staleness => "no traffic (staleness): it is only the last resort",
+            Exclusion::Split => "no traffic (split): its release has no weight",
+        }
+    }
+}
+
 /// A service instance in JSON output.
 #[derive(Debug, Serialize)]
 pub struct InstanceJson {
@@ -67,6 +109,9 @@ pub struct InstanceJson {
     /// The instance's share of the traffic, from 0 to 1.
     #[serde(skip_serializing_if = "Option::is_none")]
     traffic: Option<f64>,
+    /// Why the instance gets no traffic, if the shares were requested.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    excluded_by: Option<Exclusion>,
     #[serde(skip_serializing_if = "String::is_empty")]
     zone: String,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -103,6 +148,10 @@ impl InstanceJson {
     pub fn endpoint(&self) -> &str {
         &self.endpoint
     }
+
+    fn is_usable(&self) -> bool {
+        matches!(self.status, "passing" | "warning")
+    }
 }
 
 /// Converts a protobuf instance for output.
@@ -125,6 +174,7 @@ pub fn instance(mut wire: v1::Instance) -> Outcome<InstanceJson> {
         reason: instance.reason,
         weight: instance.weight,
         traffic: None,
+        excluded_by: None,
         zone: instance.locality.zone,
         version: instance.version,
         cluster: instance.cluster,
@@ -173,11 +223,19 @@ pub async fn run(arguments: ShowArguments, context: &mut Context) -> Outcome {
     response.warnings.extend(of_imports(&response));
     let mut instances = response.instances.into_iter().map(instance).collect::<Outcome<Vec<_>>>()?;
     // A member of an older release sends no shares, even if there are usable instances.
-    let is_usable = |instance: &InstanceJson| matches!(instance.status, "passing" | "warning");
-    if !response.traffic.is_empty() || !instances.iter().any(is_usable) {
+    if !response.traffic.is_empty() || !instances.iter().any(InstanceJson::is_usable) {
         for instance in &mut instances {
             instance.traffic = Some(response.traffic.get(&instance.id).copied().unwrap_or(0.0));
         }
+    }
+    let policy = response.policy.unwrap_or_default();
+    for index in 0..instances.len() {
+        let is_excluded = shows_traffic && instances[index].traffic == Some(0.0);
+        instances[index].excluded_by =
+            is_excluded.then(|| Exclusion::of(&instances[index], &instances, &policy));
+    }
+    if instances.is_empty() {
+        suggest_namespaces(context, &service).await;
     }
     let (version, zxid, panicking) = (response.version, response.zxid, response.panicking);
     let warnings = report(&context.output, response.warnings);
@@ -205,6 +263,22 @@ pub async fn run(arguments: ShowArguments, context: &mut Context) -> Outcome {
         }
         text
     })
+}
+
+/// Names the services that differ from `service` only in their namespace.
+async fn suggest_namespaces(context: &mut Context, service: &ServiceName) {
+    let (consistency, credentials) = (context.api.consistency(), context.api.credentials());
+    let request = v1::ListServicesRequest { namespace: String::new(), consistency, credentials };
+    let listed = context.api.registry(Call::Read, async |client| client.list_services(request.clone()).await);
+    let Ok(listed) = listed.await else { return };
+    let others = listed.into_inner().services.into_iter().filter(|other| {
+        other.service == service.service() && other.namespace != service.namespace() && other.instances > 0
+    });
+    for other in others.take(5) {
+        context
+            .output
+            .warn(&format!("another namespace has this service: {}/{}", other.namespace, other.service));
+    }
 }
 
 /// Builds a table with one row per instance. The TRAFFIC column is included only if `shows_traffic` is true.
@@ -240,7 +314,8 @@ fn table_of(instances: &[InstanceJson], shows_traffic: bool) -> Table {
 }
 
 fn note(instance: &InstanceJson) -> String {
-    let mut parts = vec![instance.maintenance_reason.clone()];
+    let mut parts: Vec<String> = instance.excluded_by.iter().map(|step| step.explain().into()).collect();
+    parts.push(instance.maintenance_reason.clone());
     parts.extend(instance.stale.then(|| format!("cluster {} is unreachable", instance.cluster)));
     parts.push(instance.reason.clone());
     let failures = instance.checks.iter().filter_map(CheckJson::failure);
