@@ -41,3 +41,8 @@ export SDK_CALLER
 for test in ${TESTS:-xds_test killed_test ${ENVOY:+envoy_test outage_test owners_test access_test identity_test keys_test}}; do
   timeout "${TIMEOUT:-300}" "$python" "$here/$test.py"
 done
+if [[ -z ${TESTS:-} && -n $ENVOY ]]; then
+  cd "$root"
+  PATH=$(dirname "$ENVOY"):$PATH QUORATED=$quorated \
+    cargo cluster-test --locked --quiet --test manual -- --ignored the_tutorial_with_envoy
+fi
