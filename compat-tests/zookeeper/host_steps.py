@@ -4,6 +4,7 @@ import json
 import os
 import shutil
 import socket
+import ssl
 import struct
 import subprocess
 import time
@@ -219,6 +220,35 @@ def members_leave_zookeepers_directories_one_at_a_time(stack: ExitStack, work: P
     assert holder.get("/zookeeper/config")[0] == published
 
 
+def key_stores_and_their_passwords_leave_with_the_member(stack: ExitStack, work: Path) -> None:
+    server, options = standalone(stack, work, "client.portUnification=true", "ssl.clientAuth=want")
+    for store, password in (("key", 'se"cret-1'), ("trust", "secret-2")):
+        server.configure(f"ssl.{store}Store.location={server.directory}/{store}.jks", f"ssl.{store}Store.password={password}")
+    for store, password, arguments in [
+        ("key", 'se"cret-1', '-genkeypair -keypass se"cret-1 -keyalg EC -dname CN=localhost -ext SAN=ip:127.0.0.1'),
+        ("key", 'se"cret-1', f"-exportcert -rfc -file {work}/own.pem"),
+        ("trust", "secret-2", f"-importcert -noprompt -file {work}/own.pem"),
+    ]:
+        command = ["keytool", *arguments.split(), "-storetype", "JKS", "-keystore", f"{store}.jks", "-storepass", password]
+        subprocess.run(command, cwd=server.directory, check=True, capture_output=True)
+    server.start_quorate(*options)
+    wait_until(lambda: server.process.poll() or server.mode(), "the member serves clients")
+    server.stop()
+    finish = ["migrate", "finish", f"--zoo-cfg={server.directory}/zoo.cfg", f"--user={os.getuid()}"]
+    finish += [f"--config={work}/quorate.toml", f"--unit={work}/quorated.service"]
+    assert "which a purge deletes" in server.quorate(*finish, f"--data-dir={server.directory}/own", "--", *options, status=1)
+    assert "trust.jks" in server.quorate(*finish, f"--data-dir={work}/data", "--", *options)
+    assert "belongs to the member in" in server.quorate(*finish, f"--data-dir={work}/other", "--", *options, status=1)
+    shutil.rmtree(server.directory)
+    server.directory.mkdir()
+    server.start_own(work / "quorate.toml")
+    assert session(stack, server).exists("/app")
+    context = ssl.create_default_context(cafile=work / "own.pem")
+    with context.wrap_socket(socket.create_connection(("127.0.0.1", server.port), 60), server_hostname="127.0.0.1") as secure:
+        secure.sendall(b"ruok")
+        assert secure.recv(4) == b"imok"
+
+
 def the_way_back_gives_no_lock_early_and_leaves_no_expired_node(stack: ExitStack, work: Path) -> None:
     timeout, ensemble = 6, Ensemble(work, ["maxSessionTimeout=300000"])
     stack.callback(ensemble.stop)
@@ -253,6 +283,7 @@ def the_way_back_gives_no_lock_early_and_leaves_no_expired_node(stack: ExitStack
     assert not list(first.directory.glob("version-2.old-*")) and (first.directory / "myid.retired").exists()
     assert [run.wait(120) for run in [back(server) for server in ensemble.servers]] == [0, 0, 0]
     assert time.monotonic() - started >= timeout, "ZooKeeper could start while the holder trusts its lock"
+    assert not list(first.directory.glob("version-2.new-*")), "the interrupted run's files remain"
     assert back(first).wait(120) == 0 and not acquired.ready() and KazooState.LOST not in states
     ensemble.stop()
     for server in [*others, first]:
@@ -270,5 +301,6 @@ TESTS = [
 ]
 SLOW_TESTS = [
     hosts_that_were_reset_move_again,
+    key_stores_and_their_passwords_leave_with_the_member,
     the_way_back_gives_no_lock_early_and_leaves_no_expired_node,
 ]

@@ -9,7 +9,7 @@
 #   trips=COUNT                  moves in place and back; every second one with a lagging or a killed member
 #   move=NODES                   one move in place, with its pause and peak memory
 #   guards[=NAME]                moves of damaged or outdated files, `migrate check`, the way back from a backup, and the last step
-#   slow[=NAME]                  a move after a reset, and an interrupted way back while a lock is held
+#   slow[=NAME]                  a move after a reset, the last step with TLS, and an interrupted way back while a lock is held
 #
 # ZOOKEEPER_CLASSPATH=...  use this ZooKeeper instead of Debian's
 # PYTHON=/usr/bin/python3  an interpreter that has kazoo

@@ -16,6 +16,7 @@ spec:
           resources:
             requests: {cpu: 10m, memory: 32Mi}
           securityContext:
+            runAsUser: 99
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}

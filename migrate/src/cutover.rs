@@ -105,7 +105,7 @@ pub async fn cut_over<C: Cluster>(
     check_stopped(&ensemble, options)?;
     let summary = complete(target, &replica, epoch, options.enforce_quota, report).await?;
     // A directory may be a read-only copy.
-    for error in servers.values().filter_map(|files| files.directory().take_over(None).err()) {
+    for error in servers.values().filter_map(|files| files.directory()?.take_over(None).err()) {
         report.warn(&format!("cannot fence {error}"));
     }
     report.note("run `quorate migrate fence` on each ZooKeeper server, so that none can serve the old data");

@@ -70,6 +70,8 @@ pub(super) struct Contents<'a> {
     is_final: bool,
     /// The sessions that are left out.
     expired: BTreeSet<SessionId>,
+    /// Whether the cluster still serves clients, so that no wait would end their locks.
+    pub is_cluster_live: bool,
 }
 
 impl<'a> Contents<'a> {
@@ -79,12 +81,15 @@ impl<'a> Contents<'a> {
         let of_consul = BTreeSet::from_iter(state.kv_sessions().map(|session| session.id.session));
         let is_kept = |id: &SessionId| of_consul.contains(id) || is_final && is_imported(state, *id);
         let expired = state.sessions().map(|view| view.session).filter(|id| !is_kept(id)).collect();
-        Contents { state, is_final, expired }
+        Contents { state, is_final, expired, is_cluster_live: false }
     }
 
     /// Returns for how long after the cluster's end a client can trust a lock that the files lack. Any session of a
     /// backup may have taken one since.
     pub fn grace_period(&self) -> Duration {
+        if self.is_cluster_live {
+            return Duration::ZERO;
+        }
         let expired = self.state.sessions().filter(|view| self.expired.contains(&view.session));
         let holders = expired.filter(|view| view.ephemerals > 0 || !self.is_final);
         Duration::from_millis(holders.map(|view| view.timeout_ms).max().unwrap_or(0).into())

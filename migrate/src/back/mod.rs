@@ -128,7 +128,9 @@ pub async fn from_backup(
              stop for good, one session timeout before ZooKeeper starts",
         );
     }
-    write(&Contents::new(state, is_final), &Output::open(options)?, options, report).await
+    let mut contents = Contents::new(state, is_final);
+    contents.is_cluster_live = !is_final && live.is_some();
+    write(&contents, &Output::open(options)?, options, report).await
 }
 
 pub(crate) async fn retire(cluster: &mut impl Cluster) -> Result {

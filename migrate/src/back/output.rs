@@ -3,7 +3,7 @@
 //! The new files are first staged beside them, which a dry run does too. The fence leaves with the old files in
 //! `dataDir`, which go last, so that ZooKeeper cannot start on a directory that is partly replaced.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
@@ -17,11 +17,16 @@ use crate::files::{History, VERSION_DIR, snapshot_writer};
 use crate::in_place::directory::{rename, set_aside, sync_directory};
 use crate::in_place::{Directory, Stage};
 
+/// The start of a staging directory's name.
+const STAGING_PREFIX: &str = "version-2.new-";
+
 pub(super) struct Output {
     directory: Directory,
     stage: Option<Stage>,
     /// A private directory for the new files, which is removed on drop.
     staging: PathBuf,
+    /// The lock on that directory, which shows other runs that it is in use.
+    _lock: Option<File>,
 }
 
 impl Output {
@@ -29,19 +34,20 @@ impl Output {
     pub fn open(options: &Options) -> Result<Output> {
         let directory = options.directory.clone().resolve()?;
         let stage = directory.marker()?.map(|marker| marker.stage);
-        let name = format!("{VERSION_DIR}.new-{}-{}", quorate_backup::now_ms(), std::process::id());
+        let name = format!("{STAGING_PREFIX}{}-{}", quorate_backup::now_ms(), std::process::id());
         for parent in directory.log_dir.iter().chain([&directory.data_dir]) {
             let probe = parent.ancestors().find(|path| path.exists()).unwrap_or(Path::new(".")).join(&name);
             let probed = fs::create_dir(&probe).and_then(|()| fs::remove_dir(&probe));
             probed.map_err(|error| Error::in_file(parent, error))?;
             check_movable(&parent.join(VERSION_DIR))?;
         }
+        remove_abandoned(&directory.data_dir);
         let staging = directory.data_dir.join(name);
         let mut builder = fs::DirBuilder::new();
         #[cfg(unix)]
         std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
         builder.create(&staging).map_err(|error| Error::in_file(&staging, error))?;
-        Ok(Output { directory, stage, staging })
+        Ok(Output { directory, stage, _lock: lock(&staging), staging })
     }
 
     /// Empties the staging directory, and returns a path in it.
@@ -122,6 +128,22 @@ impl Drop for Output {
         // It no longer exists after a success.
         let _ = fs::remove_dir_all(&self.staging);
     }
+}
+
+/// Removes the staging directories of interrupted runs, each of which can hold a whole snapshot.
+fn remove_abandoned(data_dir: &Path) {
+    for entry in fs::read_dir(data_dir).into_iter().flatten().flatten() {
+        if entry.file_name().to_string_lossy().starts_with(STAGING_PREFIX)
+            && let Some(_lock) = lock(&entry.path())
+        {
+            // One that stays only takes space.
+            let _ = fs::remove_dir_all(entry.path());
+        }
+    }
+}
+
+fn lock(directory: &Path) -> Option<File> {
+    File::open(directory).ok().filter(|directory| directory.try_lock().is_ok())
 }
 
 /// Checks that `path` is no mount point, which cannot be renamed.

@@ -122,10 +122,11 @@ impl ServerFiles {
         History { epoch: self.current_epoch().unwrap_or(0).max(epoch_of(zxid)), zxid }
     }
 
-    /// Returns the server's directories.
-    pub(crate) fn directory(&self) -> Directory {
+    /// Returns the server's directories, or `None` for a copy of the files from which no server can start.
+    pub(crate) fn directory(&self) -> Option<Directory> {
         let log_dir = self.log_dir.parent().filter(|_| self.log_dir.ends_with(VERSION_DIR));
-        Directory { data_dir: self.data_dir.clone(), log_dir: log_dir.map(Into::into) }
+        let directory = Directory { data_dir: self.data_dir.clone(), log_dir: log_dir.map(Into::into) };
+        self.snapshot_dir.ends_with(VERSION_DIR).then_some(directory)
     }
 
     pub(crate) fn data_dir(&self) -> &Path {

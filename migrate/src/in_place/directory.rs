@@ -160,7 +160,11 @@ impl Directory {
     /// Fails if the directory has no files of ZooKeeper, or is not writable.
     pub fn fence(self) -> Result {
         let directory = self.resolve()?;
-        ServerFiles::open(&directory.data_dir, directory.log_dir.as_deref())?;
+        if ServerFiles::open(&directory.data_dir, directory.log_dir.as_deref())?.directory().is_none() {
+            return Err(Error::usage(format!(
+                "--data-dir must be the dataDir of zoo.cfg, which has {VERSION_DIR}"
+            )));
+        }
         directory.take_over(None)
     }
 

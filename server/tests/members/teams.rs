@@ -192,7 +192,8 @@ async fn a_team_can_neither_change_nor_see_what_another_team_stores() {
     cluster.run_as("shop", SHOP).await;
     let registered = cluster.consul("shop", "PUT /v1/agent/service/register", CONSUL_SERVICE);
     assert!(cluster.consul("shop", "GET /v1/agent/services", "").contains(SECRET), "{registered}");
-    cluster.run_as("ann", "quorate create -p /quorate/kv/shop/key secret").await;
+    let stored = cluster.consul("shop", "PUT /v1/kv/shop/key?ns=default", SECRET);
+    assert!(stored.contains("true"), "{stored}");
     let created =
         cluster.consul("shop", "PUT /v1/session/create?ns=default", r#"{"Name": "secret", "TTL": "1h"}"#);
     let session = created.split('"').skip_while(|part| *part != "ID").nth(2).expect("a session's id");
