@@ -155,6 +155,14 @@ def whatever_stops_the_move_stops_the_check_and_fences_nothing(stack: ExitStack,
         assert not [*server.directory.glob("myid*"), *server.directory.glob("version-2/log.7fff*")], option
 
 
+def unfinished(server: Server) -> list[int]:
+    """Returns the members that `cluster check` reminds of, whatever else it finds."""
+    command = [os.environ["QUORATE"], f"--endpoints=unix:{server.directory}/quorate/admin.sock", "--output=json"]
+    report = subprocess.run([*command, "cluster", "check"], capture_output=True, text=True, check=False).stdout
+    findings = json.loads(report or "{}").get("findings", [])
+    return sorted(finding["member"] for finding in findings if finding["cause"] == "unfinished_move")
+
+
 def members_leave_zookeepers_directories_one_at_a_time(stack: ExitStack, work: Path) -> None:
     ensemble = stopped_ensemble(stack, work, "newest", "newest", "newest")
     user = "nobody" if os.getuid() == 0 else str(os.getuid())
@@ -177,6 +185,7 @@ def members_leave_zookeepers_directories_one_at_a_time(stack: ExitStack, work: P
         finish = ["migrate", "finish", f"--zoo-cfg={server.directory}/zoo.cfg", f"--user={user}"]
         finish += [*(f"--{name}={home}/{path}" for name, path in paths.items())]
         options = ["--", "--disk-reserve-mb=16", "--audit-reads"]
+        wait_until(lambda server=server, number=number: unfinished(server) == [1, 2, 3][number:], "the check reminds")
         server.quorate(*finish, "--dry-run", *options)
         assert "can-stop" in server.quorate(*finish, *options, status=1) and not home.exists()
         server.stop()
