@@ -8,10 +8,10 @@ import ssl
 import struct
 import subprocess
 import time
+import tomllib
 from contextlib import ExitStack
 from pathlib import Path
 
-import tomllib
 from ensemble import Ensemble, Server, connect, wait_until
 from in_place import FIXTURE, contents, expect_exit, session, stopped_ensemble
 from kazoo.protocol.serialization import Connect, Exists
