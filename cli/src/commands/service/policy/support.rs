@@ -14,8 +14,8 @@ const GRPC: &str = "grpc";
 const DNS: &str = "dns";
 const LINKERD: &str = "linkerd";
 
-/// Maps each kind of client, such as `envoy`, to the policy settings that it ignores. A setting is identified
-/// by its command-line option, such as `--rate-limit`.
+/// Maps each kind of client, such as `envoy`, to the policy settings that it ignores, at least in part. A
+/// setting is identified by its command-line option, such as `--rate-limit`.
 pub(super) type NotApplied = BTreeMap<&'static str, Vec<&'static str>>;
 
 /// Returns the options of this policy that some kind of client ignores.
@@ -36,7 +36,8 @@ pub(super) fn not_applied(policy: &Policy, routes: &[Route], has_identity: bool)
     let ignoring_retries: &[&str] = if exceeds_grpc { &[GRPC, DNS, LINKERD] } else { &[DNS, LINKERD] };
     let settings: [(&str, bool, &[&str]); 14] = [
         ("--balancing", true, ignoring_balancing),
-        ("--route", !routes.is_empty(), &[DNS]),
+        // Linkerd routes HTTP and gRPC, but not the connections that it passes through.
+        ("--route", !routes.is_empty(), &[DNS, LINKERD]),
         ("--identity", has_identity, &[DNS]),
         ("--request-timeout", policy.timeout_ms > 0, &[DNS]),
         ("--port", !policy.port.is_empty(), &[DNS]),
@@ -70,6 +71,11 @@ pub(super) fn not_applied(policy: &Policy, routes: &[Route], has_identity: bool)
 /// Describes the result of [`not_applied`], with one line for each kind of client.
 pub(super) fn describe(not_applied: &NotApplied) -> impl Iterator<Item = String> {
     not_applied.iter().map(|(client, options)| {
+        let qualify = |option: &&'static str| match (*client, *option) {
+            (LINKERD, "--route") => "--route (except to HTTP and gRPC)",
+            _ => option,
+        };
+        let options: Vec<&str> = options.iter().map(qualify).collect();
         format!("these policy options are not applied by {client} clients: {}", options.join(", "))
     })
 }
