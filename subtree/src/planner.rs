@@ -54,6 +54,8 @@ struct Frame {
     is_queue: bool,
     /// Whether nothing is written in this subtree.
     is_skipped: bool,
+    /// Whether the target's node is unreadable, which is a problem only once the source has a descendant.
+    hides_target: bool,
     /// Whether the source's nodes in this subtree cannot be written, because the target has an ephemeral node.
     is_blocked: bool,
     /// Whether the creation of a child depends on a write that cannot be tried beforehand.
@@ -125,6 +127,12 @@ impl<'a, E: Failure> Planner<'a, E> {
         let mut frame = Frame { path, live: target, is_skipped, is_blocked, ..Frame::default() };
         if !is_skipped {
             self.decide(&mut frame, source);
+        } else if source.is_some()
+            && let Some(above) = self.frames.iter_mut().find(|above| above.hides_target)
+        {
+            above.hides_target = false;
+            let path = above.path.clone();
+            self.reject_unreadable_target(&path);
         }
         self.frames.push(frame);
     }
@@ -167,7 +175,9 @@ impl<'a, E: Failure> Planner<'a, E> {
         }
         if frame.live.as_ref().is_some_and(|live| live.is_denied) {
             if source.is_some() || (self.options.delete && !self.is_protected(path)) {
-                self.reject(path, None, Error::new(ErrorKind::NoAuth, "you may not read it in the target"));
+                self.reject_unreadable_target(path);
+            } else {
+                frame.hides_target = true;
             }
             frame.is_skipped = true;
             return;
@@ -188,6 +198,10 @@ impl<'a, E: Failure> Planner<'a, E> {
                 self.copy(frame, source);
             }
         }
+    }
+
+    fn reject_unreadable_target(&mut self, path: &str) {
+        self.reject(path, None, Error::new(ErrorKind::NoAuth, "you may not read it in the target"));
     }
 
     /// Leaves a held key or its `%meta` node as it is.
