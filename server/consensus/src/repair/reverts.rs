@@ -5,6 +5,7 @@
 //!
 //! - A member under repair marks its conflicts, and gets the permission. It does so for each conflict, because a
 //!   heartbeat's response can be delayed until after the first revert.
+//! - So does a learner, which counts in no quorum, and may return with an empty disk.
 //! - Any other member is unaware of its loss. The network notifies it, and withholds its conflicts until it is under
 //!   repair, and so has no vote.
 
@@ -65,7 +66,7 @@ impl RevertRequests {
 }
 
 async fn check(node: &Node, Conflict { member, index, is_repairing }: Conflict) -> Option<Verdict> {
-    if is_repairing {
+    if is_repairing || !node.voters().contains(member) {
         node.raft.trigger().allow_next_revert(&member, true).await.ok()?.ok()?;
     } else if node.matched().get(&member).copied().flatten() >= Some(index) {
         return Some(Verdict::EntriesLost(node.vote_and_log().await.ok()?.0));
