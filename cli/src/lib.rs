@@ -15,19 +15,14 @@ mod command_line;
 mod commands;
 mod context;
 mod home;
-mod outage;
 pub mod parsers;
-#[cfg(test)]
-mod reference;
-mod reporter;
 mod shell;
-mod values;
 mod walk;
 
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches};
-use quorate_terminal::{child, failure, fence, job, output, supervisor, words};
+use quorate_terminal::{child, failure, fence, job, outage, output, reporter, supervisor, values, words};
 
 use arguments::Format;
 use command_line::{Arguments, Command};

@@ -22,6 +22,8 @@ pub mod migrate;
 pub mod mirror;
 pub mod policy;
 pub mod quota;
+#[cfg(test)]
+mod reference_tests;
 pub mod ring;
 pub mod role;
 pub mod service;
