@@ -1,10 +1,11 @@
 //! `quorate ls`: lists a node's children, or all nodes below it.
 
 use clap::Args;
+use quorate_core::error::{Error, ErrorKind};
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::failure::{NOT_FOUND, Outcome};
+use crate::failure::{Failure, NOT_FOUND, Outcome};
 use crate::output::human::{excerpt, instant, size};
 use crate::output::json::{DataJson, StatJson};
 use crate::output::listing::Listing;
@@ -50,7 +51,7 @@ pub async fn run(arguments: LsArguments, context: &mut Context) -> Outcome {
     let LsArguments { path, recursive, stat: with_stat, data: with_data } = arguments;
     let mut walk = Walk::start(context, &path, if recursive { usize::MAX } else { 1 }, with_data).await?;
     let (style, mut listing) = (context.output.style, Listing::new(context.output));
-    let (mut rows, mut is_first) = (Vec::new(), true);
+    let (mut rows, mut is_first, mut denied, mut failure) = (Vec::new(), true, Vec::new(), None);
     if listing.is_json() {
         listing.push_open(
             "",
@@ -61,7 +62,15 @@ pub async fn run(arguments: LsArguments, context: &mut Context) -> Outcome {
     while let Some(visit) = walk.next(context).await? {
         listing.advance();
         if recursive && visit.is_denied {
-            listing.warn_denied(&visit.path);
+            if visit.node.children() > 0 {
+                let error = Failure::from_cluster(&Error::new(ErrorKind::NoAuth, ""), &visit.path);
+                // A script gets the whole document, or the error.
+                if listing.is_json() {
+                    return Err(error);
+                }
+                failure.get_or_insert(error);
+            }
+            denied.extend((denied.len() < ROWS_MAX).then(|| visit.path.clone()));
         }
         let name = visit.path[path.trim_end_matches('/').len() + 1..].to_owned();
         let node = ListedNode { name, ..visit.node };
@@ -84,7 +93,9 @@ pub async fn run(arguments: LsArguments, context: &mut Context) -> Outcome {
     } else if with_stat || with_data {
         listing.push(&table(&style, &rows, with_stat, with_data, &mut is_first))?;
     }
-    listing.flush()
+    listing.flush()?;
+    denied.iter().for_each(|path| listing.warn_denied(path));
+    failure.map_or(Ok(()), Err)
 }
 
 /// Lists all children of a node with their metadata. Also returns the zxid of the first read.

@@ -48,7 +48,7 @@ pub struct RegisterArguments {
     /// The instance's id: a DNS label, unique within the service.
     id: String,
     /// The instance's IP address or host name, or `auto` for the address from which this host reaches the cluster.
-    /// The default is 127.0.0.1.
+    /// [default: 127.0.0.1]
     #[arg(long)]
     address: Option<String>,
     /// Port as NAME=NUMBER, or a number for the port named main. Can be repeated.
