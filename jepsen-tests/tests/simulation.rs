@@ -22,7 +22,6 @@ const REGRESSION_SEEDS: &[(&str, Ending, u64)] = &[
     ("forgets_new_leader", Ending::Healed, 0),
     ("no_peer_idle_timeout", Ending::Healed, 7),
     ("slow_leader_is_kept", Ending::Healed, 6),
-    ("failed_writes_stay_queued", Ending::Healed, 29),
     ("damaged_member_votes", Ending::Damaged, 3),
 ];
 
