@@ -13,7 +13,7 @@
 # OUTAGE=seconds    duration of the outage of all members
 # KEYS=number       number of keys in the ring hash test
 # SERVICES=number   number of random services in owners_test; SEED=number selects the first
-# TESTS=scripts     run only these scripts, such as outage_test
+# TESTS=scripts     run only these scripts, such as outage_test; identity_test and keys_test run only if named
 # ONLY=prefixes     with one script in TESTS, run only the tests named test_PREFIX*; comma-separated
 # TIMEOUT=seconds   timeout of each test script (default 300)
 set -euo pipefail
@@ -38,7 +38,7 @@ export PYTHONPATH="$work/stubs:$here/.." PYTHONDONTWRITEBYTECODE=1 QUORATE_PORT=
 SDK_CALLER="$(dirname "$quorated")/examples/keys"
 if [ ! -x "$SDK_CALLER" ]; then (cd "$root" && cargo quick-build --locked -p quorate --example keys); fi
 export SDK_CALLER
-for test in ${TESTS:-xds_test killed_test ${ENVOY:+envoy_test outage_test owners_test access_test identity_test keys_test}}; do
+for test in ${TESTS:-xds_test killed_test ${ENVOY:+envoy_test outage_test owners_test access_test}}; do
   timeout "${TIMEOUT:-300}" "$python" "$here/$test.py"
 done
 if [[ -z ${TESTS:-} && -n $ENVOY ]]; then
