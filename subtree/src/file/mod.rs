@@ -6,7 +6,7 @@
 //! {"path":"/queue","value":null,"acl":["ip:10.0.0.0/8:cdrwa"],"kind":"container"}
 //! ]}
 //! ```
-//! [`export`] writes such a file, and [`SubtreeFile`] reads it as a tree. The console's files from before this
+//! [`export()`] writes such a file, and [`SubtreeFile`] reads it as a tree. The console's files from before this
 //! format have the same shape, without `format`, ACLs, kinds and null data.
 
 mod entry;
