@@ -2,8 +2,8 @@
 # Runs a command on a workstation, 10.0.0.9, that reaches three empty machines, 10.0.0.1 to 10.0.0.3. Start it in new user,
 # network and mount namespaces. Each machine has its own network, and its own directories for what is installed on it.
 #
-# Under the names of the programs below, this script stands in for them. `systemctl` runs the unit's ExecStart and creates
-# its directories, and applies none of its restrictions.
+# Under the names of the programs below, this script stands in for them. `systemctl` creates the unit's directories, runs its
+# ExecStart and waits for READY=1, as `Type=notify` asks. It applies none of the unit's restrictions.
 set -euo pipefail
 
 case ${0##*/} in
@@ -30,8 +30,18 @@ case ${0##*/} in
       daemon-reload) ;;
       enable | start)
         mkdir -p "/var/lib/$(unit StateDirectory)" "/var/log/$(unit LogsDirectory)"
-        bash -c "exec $(unit ExecStart)" >>"$name.log" 2>&1 </dev/null &
-        echo $! >"$name.pid"
+        python3 - "$name" "$(unit ExecStart)" <<'END'
+import os, pathlib, socket, subprocess, sys
+name, path = sys.argv[1], f"/var/lib/notify.{os.getpid()}"
+notifications = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+notifications.bind(path)
+notifications.settimeout(90)
+service = subprocess.Popen(sys.argv[2].split(), env={**os.environ, "NOTIFY_SOCKET": path},
+                           stdin=subprocess.DEVNULL, stdout=open(f"{name}.log", "a"), stderr=subprocess.STDOUT)
+pathlib.Path(f"{name}.pid").write_text(str(service.pid))
+while b"READY=1" not in notifications.recv(4096):
+    pass
+END
         ;;
       stop)
         pid=$(<"$name.pid")
