@@ -6,7 +6,7 @@
 
 use std::fmt;
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -40,7 +40,11 @@ const RETRANSMISSIONS_MS: [u64; 5] = [200, 400, 800, 1600, 3200];
 
 /// All open connections. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub struct Connections(Arc<Mutex<Vec<Weak<Connection>>>>);
+pub struct Connections {
+    open: Arc<Mutex<Vec<Weak<Connection>>>>,
+    /// The segments that new connections may have in flight beyond [`WINDOW_SEGMENTS`].
+    extra_segments: Arc<AtomicUsize>,
+}
 
 #[derive(Debug)]
 struct Connection {
@@ -54,6 +58,11 @@ struct Connection {
 }
 
 impl Connections {
+    /// Enlarges the window of new connections by `bytes`, as TCP does on a fast link with a long round trip.
+    pub fn widen(&self, bytes: usize) {
+        self.extra_segments.store(bytes / SEGMENT_BYTES, Ordering::Relaxed);
+    }
+
     /// Picks a random connection and makes it deliver nothing from now on, without notifying either side.
     /// Returns a description of that connection, or `None` if there is no candidate.
     ///
@@ -105,7 +114,7 @@ impl Connections {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Weak<Connection>>> {
-        self.0.lock()
+        self.open.lock()
     }
 }
 
@@ -173,7 +182,8 @@ fn direction(
     to: Node,
 ) -> (DuplexStream, DuplexStream) {
     let ((writer, outgoing), (incoming, reader)) = (duplex(SEGMENT_BYTES), duplex(SEGMENT_BYTES));
-    let (segments, in_flight) = mpsc::channel(WINDOW_SEGMENTS);
+    let (segments, in_flight) =
+        mpsc::channel(WINDOW_SEGMENTS + network.connections.extra_segments.load(Ordering::Relaxed));
     // A crash ends this task, which closes the connection after the segments that are in flight.
     sender.spawn(send(network.clone(), sender.clone(), outgoing, segments));
     network.spawn_detached(deliver(

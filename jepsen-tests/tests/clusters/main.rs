@@ -51,4 +51,5 @@ mod stalled_links;
 mod stalled_member;
 mod subtree_restore;
 mod traffic_agreement;
+mod window;
 mod without_quorum;

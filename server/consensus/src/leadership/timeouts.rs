@@ -42,6 +42,10 @@ impl Timeouts {
         Timeouts { round_trip: self.round_trip.max(round_trip), ..self }
     }
 
+    pub(crate) fn round_trip(self) -> Duration {
+        self.round_trip
+    }
+
     /// Returns the time that the network may add to a request.
     pub fn network_delay(self) -> Duration {
         self.delay(6, 0)

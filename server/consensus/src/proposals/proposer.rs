@@ -42,7 +42,7 @@ use super::forwarding::LeaderClock;
 use super::in_flight::{InFlight, Outcome};
 use super::queue::{LeaderCommand, ProposalReceiver};
 use super::throttle::Throttle;
-use super::window::Window;
+use super::window::{Load, Window};
 use super::{Capacity, ENTRY_BYTES, Group, Proposals, disk_full_rejection};
 use crate::Leadership;
 use crate::leadership::elector::Elector;
@@ -114,17 +114,20 @@ impl Proposer {
         let (member, mut capacities) = (self.node.member, self.proposals.capacity.subscribe());
         let mut in_flight = InFlight::new(self.proposals.earliest_deadline.clone());
         self.clock.settle(&self.node.voter_ids(), self.peers.timing.of_quorum().quorum_round()).await;
-        let (mut window, mut backoff) = (Window::default(), Backoff::default());
+        let (mut window, mut backoff) = (Window::new(Instant::now()), Backoff::default());
         let (mut taken, mut leader_only) = (Vec::<Group>::new(), Vec::<LeaderCommand>::new());
         loop {
             let capacity = *capacities.borrow_and_update();
             let is_full = capacity == Capacity::DiskFull;
             self.proposals.set_write_rejection(is_full.then(|| disk_full_rejection(member).to_string()));
-            let count = in_flight.len();
-            let has_slot = window.has_slot(count) && !is_full;
+            let load = in_flight.load();
+            let has_slot = window.has_slot(load) && !is_full;
             tokio::select! {
                 biased;
                 Some(outcome) = in_flight.next() => {
+                    if let Outcome::Applied { bytes, took } = outcome {
+                        window.applied(bytes, took, self.peers.timing.of_quorum().round_trip(), in_flight.load());
+                    }
                     self.collect_rejected(outcome, &mut in_flight, &mut taken).await;
                     if taken.is_empty() {
                         continue;
@@ -133,8 +136,8 @@ impl Proposer {
                 }
                 () = handover_begun(&self.elector, term, member) => {}
                 Ok(()) = capacities.changed() => continue,
-                () = async { sleep(self.peers.timing.of_quorum().batch()).await }, if window.can_grow(count) => {
-                    window.grow(count);
+                () = next_slot(&self.peers, &window, load), if window.can_grow(load) => {
+                    window.grow(load);
                     continue;
                 }
                 received = self.queue.leader_only.recv_many(&mut leader_only, TAKE_LEADER_ONLY), if has_slot => {
@@ -154,8 +157,9 @@ impl Proposer {
             }
             // The successor needs the whole log to win, so nothing is appended during a hand-over.
             handover_ended(&self.elector, term, member).await;
-            let count = in_flight.len();
-            window.proposed(count, self.append(term, &mut taken, &mut in_flight).await?);
+            let now = Instant::now();
+            self.append(term, now, &mut taken, &mut in_flight).await?;
+            window.proposed(now);
         }
     }
 
@@ -165,7 +169,7 @@ impl Proposer {
         let mut next = Some(first);
         while let Some(outcome) = next {
             match outcome {
-                Outcome::Applied => {}
+                Outcome::Applied { .. } => {}
                 Outcome::Rejected(group) => rejected.push(group),
                 Outcome::Unknown => self.proposals.note_lost(),
             }
@@ -173,11 +177,17 @@ impl Proposer {
         }
     }
 
-    /// Submits the commands to Raft in as few entries as possible, and returns their size. Raft appends them only if
+    /// Submits the commands to Raft in as few entries as possible. Raft appends them only if
     /// this member is still the leader of `term`, because the proposer's view may lag behind Raft's.
-    async fn append(&self, term: u64, groups: &mut Vec<Group>, in_flight: &mut InFlight) -> Option<usize> {
-        let (leader, mut bytes) = (CommittedLeaderId { term, node_id: self.node.member.0 }, 0);
-        for batch in batches(groups) {
+    async fn append(
+        &self,
+        term: u64,
+        now: Instant,
+        groups: &mut Vec<Group>,
+        in_flight: &mut InFlight,
+    ) -> Option<()> {
+        let leader = CommittedLeaderId { term, node_id: self.node.member.0 };
+        for batch in batches(groups, now) {
             let time = self.clock.next_timestamp(term, || self.node.voter_ids());
             let mut builder = BatchBuilder::new(EntryHeader { time, entropy: self.environment.entropy() });
             batch.iter().for_each(|proposal| builder.push(&proposal.command));
@@ -185,11 +195,10 @@ impl Proposer {
             self.metrics.commands_per_entry.observe(batch.len() as f64);
             let payload = Payload(builder.finish());
             let (responder, response) = ProgressResponder::<TypeConfig, _>::complete_only();
-            bytes += payload.len();
-            in_flight.push(batch, response.map(Result::ok).boxed());
+            in_flight.push(batch, payload.len(), now, response.map(Result::ok).boxed());
             self.node.raft.write(payload).with_leader(leader).responder(responder).await.ok()?;
         }
-        Some(bytes)
+        Some(())
     }
 
     /// Forwards commands on one stream, until it ends.
@@ -229,7 +238,7 @@ impl Proposer {
                 is_open = next_to_forward(&self.elector, term, leader, &mut self.queue, &mut taken), if unsent.is_empty() => {
                     is_open.then_some(())?;
                     self.queue.take_more(&mut taken);
-                    unsent = batches(&mut taken);
+                    unsent = batches(&mut taken, Instant::now());
                 }
             }
         };
@@ -239,6 +248,15 @@ impl Proposer {
             sleep(DISK_FULL_RETRY).await;
         }
         Some(())
+    }
+}
+
+/// Waits for the pause after which the window may grow.
+async fn next_slot(peers: &Peers, window: &Window, load: Load) {
+    let timeouts = peers.timing.of_quorum();
+    match window.paced_slot(load, timeouts.round_trip()) {
+        Some(opens) => sleep_until(opens).await,
+        None => sleep(timeouts.batch()).await,
     }
 }
 
@@ -274,8 +292,8 @@ async fn handover_ended(elector: &Elector, term: u64, leader: MemberId) {
 }
 
 /// Moves the commands that are still valid into batches of bounded size, in order.
-fn batches(groups: &mut Vec<Group>) -> VecDeque<Group> {
-    let (mut batches, mut bytes, now) = (VecDeque::<Group>::new(), 0, Instant::now());
+fn batches(groups: &mut Vec<Group>, now: Instant) -> VecDeque<Group> {
+    let (mut batches, mut bytes) = (VecDeque::<Group>::new(), 0);
     for proposal in groups.drain(..).flatten().filter(|proposal| proposal.is_valid(now)) {
         bytes += proposal.command.len();
         match batches.back_mut().filter(|_| bytes <= ENTRY_BYTES) {

@@ -1,78 +1,83 @@
-//! Limits how many log entries the leader has in flight (proposed but not yet applied).
+//! Limits the log entries that the leader has in flight (proposed but not yet applied).
 //!
-//! The limit is normally low, so that commands accumulate into larger batches. But an entry can take long,
-//! because the quorum is far away or the leader's clients have many watches. A low limit would then delay the
-//! writes of all clients. So the leader raises the limit, as long as the additional entries are small.
+//! Two entries are enough for a nearby quorum, and let commands accumulate into large batches. Each further entry waits
+//! for a pause after the previous one:
+//! - A distant quorum needs a round trip's worth of entries in flight. Those follow each other after [`PACE`].
+//! - An entry can also take long because of a slow disk, or of many watches. Further ones follow after a longer pause.
+//!
+//! The bytes of the further entries are limited as in TCP's slow start: the limit doubles in each round trip in which it
+//! is used and no queue builds up. On a slow link it thus stays low, and commands wait in the fair queue instead.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 /// The usual number of entries in flight: one being synced and one being sent, while new commands accumulate. A
 /// higher limit would produce more and smaller entries, and each entry has a fixed cost on every member.
 pub(super) const ENTRIES_IN_FLIGHT: usize = 2;
-/// The maximum number of log entries in flight (proposed but not yet applied), however slowly they are
-/// applied.
+/// The maximum number of entries in flight, however slowly they are applied.
 const SLOTS_MAX: usize = 512;
-/// The leader stops raising its limit of log entries in flight after proposing this many bytes. The count
-/// restarts whenever fewer than `ENTRIES_IN_FLIGHT` entries are in flight. Further commands wait in the
-/// proposal queue, which schedules clients fairly.
-const EXTRA_BYTES_MAX: usize = 512 << 10;
+/// The pause between the entries that fill a round trip.
+const PACE: Duration = Duration::from_millis(2);
+/// The initial limit on the bytes in flight after the oldest entry.
+const BYTES_MIN: usize = 512 << 10;
+/// The ceiling of that limit. It allows 230 MB a second at 70 ms of round trip.
+const BYTES_MAX: usize = 16 << 20;
 
-/// The limit on the leader's log entries in flight (proposed but not yet applied). Each entry takes one slot.
+/// The entries in flight.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Load {
+    pub entries: usize,
+    /// Their size without the oldest, so that one large entry does not hold up small ones.
+    pub bytes: usize,
+}
+
+/// The limit on the entries in flight. Each entry takes one slot.
 #[derive(Debug)]
 pub(super) struct Window {
     slots: usize,
-    bytes: usize,
-}
-
-impl Default for Window {
-    fn default() -> Window {
-        Window { slots: ENTRIES_IN_FLIGHT, bytes: 0 }
-    }
+    bytes_max: usize,
+    proposed_at: Instant,
 }
 
 impl Window {
-    pub fn has_slot(&self, in_flight: usize) -> bool {
-        in_flight < self.slots
+    pub fn new(now: Instant) -> Window {
+        Window { slots: ENTRIES_IN_FLIGHT, bytes_max: BYTES_MIN, proposed_at: now }
     }
 
-    /// Returns whether the limit on entries in flight may be raised by one. This is true only if `in_flight`
-    /// has reached the current limit, and the hard limits on entries and bytes have not been reached.
-    pub fn can_grow(&self, in_flight: usize) -> bool {
-        (self.slots..SLOTS_MAX).contains(&in_flight) && self.bytes < EXTRA_BYTES_MAX
+    pub fn has_slot(&self, load: Load) -> bool {
+        load.entries < self.slots
     }
 
-    pub fn grow(&mut self, in_flight: usize) {
-        self.slots = in_flight + 1;
+    /// Returns whether all slots are taken, and the limits on entries and bytes allow another.
+    pub fn can_grow(&self, load: Load) -> bool {
+        (self.slots..SLOTS_MAX).contains(&load.entries) && load.bytes < self.bytes_max
     }
 
-    /// Records that `bytes` were proposed while `in_flight` earlier entries were in flight.
-    pub fn proposed(&mut self, in_flight: usize, bytes: usize) {
-        let earlier = if in_flight < ENTRIES_IN_FLIGHT { 0 } else { self.bytes };
-        *self = Window { slots: ENTRIES_IN_FLIGHT, bytes: earlier + bytes };
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Returns how many entries of `bytes` can be in flight while none is applied.
-    fn entries_without_apply(bytes: usize) -> usize {
-        let (mut window, mut in_flight) = (Window::default(), 0);
-        loop {
-            if window.can_grow(in_flight) {
-                window.grow(in_flight);
-            }
-            if !window.has_slot(in_flight) {
-                return in_flight;
-            }
-            window.proposed(in_flight, bytes);
-            in_flight += 1;
-        }
+    /// Returns when the next slot opens, if the entries in flight do not fill a round trip yet.
+    pub fn paced_slot(&self, load: Load, round_trip: Duration) -> Option<Instant> {
+        let further = (load.entries + 1).saturating_sub(ENTRIES_IN_FLIGHT) as u32;
+        (PACE * further <= round_trip).then_some(self.proposed_at + PACE)
     }
 
-    #[test]
-    fn a_slow_apply_admits_many_small_entries_but_no_more_large_ones() {
-        assert_eq!(entries_without_apply(100), SLOTS_MAX);
-        assert_eq!(entries_without_apply(EXTRA_BYTES_MAX / 4), 5);
-        assert_eq!(entries_without_apply(EXTRA_BYTES_MAX), ENTRIES_IN_FLIGHT);
+    pub fn grow(&mut self, load: Load) {
+        self.slots = load.entries + 1;
+    }
+
+    pub fn proposed(&mut self, now: Instant) {
+        (self.slots, self.proposed_at) = (ENTRIES_IN_FLIGHT, now);
+    }
+
+    /// Records that an entry of `bytes` was applied after `took`, and that `load` remains.
+    pub fn applied(&mut self, bytes: usize, took: Duration, round_trip: Duration, load: Load) {
+        let limit = if load.entries == 0 {
+            // The link may be slower by the time of the next burst.
+            0
+        } else if took < 2 * round_trip {
+            (self.bytes_max + bytes).min(2 * (load.bytes + bytes)).max(self.bytes_max)
+        } else {
+            self.bytes_max.saturating_sub(bytes)
+        };
+        self.bytes_max = limit.clamp(BYTES_MIN, BYTES_MAX);
     }
 }
