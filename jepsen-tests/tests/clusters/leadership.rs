@@ -168,12 +168,22 @@ async fn a_leader_that_accepts_no_connections_is_replaced_while_it_appends() {
 async fn a_leader_that_serves_only_its_established_connections_is_replaced() {
     let cluster = Cluster::start().await;
     let [former, leader, third] = roles(&cluster).await;
+    cluster.set_round_trip(SECOND / 10);
+    let mut readers = JoinSet::new();
     for follower in [former, third] {
         // Fill the pool, so that no call needs a new connection.
         let coordinator = coordinator(follower);
         join_all((0..8).map(|_| coordinator.replica().peers().query(leader.node, &PeerRequest::Status)))
             .await;
         cluster.network.change_link((follower.node, leader.node), LinkChange::Port(Port::RefusesNew));
+        // A refused connection empties the pool. One that is always in use escapes that.
+        readers.spawn(async move {
+            loop {
+                if coordinator.replica().read_barrier().await.is_err() {
+                    sleep(SECOND / 100).await;
+                }
+            }
+        });
     }
     let transfer = MembershipChange::Transfer { to: leader.node };
     coordinator(former).replica().membership().change(transfer).await.expect("the calls still work");
@@ -207,6 +217,9 @@ async fn a_leader_passes_over_successors_that_are_full_cut_off_or_hung() {
     sleep(10 * SECOND).await;
     hung.set_disk_fault(Some(DiskFault::Stalled));
     [leader, full].iter().for_each(|host| coordinator(host).replica().set_capacity(Capacity::LowDisk));
+    // The hung disk shows only once it has a write to do.
+    let best = coordinator(leader).replica().membership().best_successor().await.expect("followers respond");
+    assert!([hung.node, distant.node].contains(&best.0), "member {best} is full or cut off");
     coordinator(leader).replica().membership().hand_over(Reason::Shortage).await;
     assert!(distant.leads());
 }
