@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use jepsen_tests::cluster::admin::exchange;
 use jepsen_tests::cluster::{Cluster, Options, PortBlock};
 use jepsen_tests::run_local;
 use quorate::registry::{Check, CheckKind, Health, Instance, Mode, ServiceFollower};
@@ -54,6 +55,31 @@ async fn until(follower: &mut ServiceFollower, what: &str, predicate: impl Fn(&S
     };
     let waited = timeout(TIMEOUT, waiting).await;
     assert!(waited.is_ok(), "timed out waiting until {what}: {:?}", follower.current().entries());
+}
+
+#[test]
+fn a_new_service_and_its_first_instance_are_one_transaction() {
+    run(async {
+        let cluster =
+            Cluster::start(Options { consul: true, ..Options::members(1) }).await.expect("the member starts");
+        let client = client(&cluster).await;
+        let before = client.create("/before", "").await.expect("the path is free").stat.czxid;
+        let body = r#"{"Name": "web", "Port": 80}"#;
+        let request = format!(
+            "PUT /v1/agent/service/register HTTP/1.0\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        // The Consul frontend takes the ZooKeeper frontend's port.
+        let response = exchange(&cluster.member(1).zookeeper, &request).await.expect("a response");
+        assert!(response.contains(" 200 "), "{response}");
+        let instances =
+            client.exists("/quorate/registry/default/web/instances").await.expect("the session is alive");
+        let instances = instances.expect("the service exists");
+        assert_eq!(
+            (instances.czxid.0, instances.pzxid.0, instances.num_children),
+            (before.0 + 1, before.0 + 1, 1)
+        );
+    });
 }
 
 #[test]

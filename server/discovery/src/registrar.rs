@@ -12,7 +12,7 @@ use quorate_coordination::connection::{Connect, Connection};
 use quorate_core::access::acl::{AclEntry, Identity, Permissions};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, WriteNumber, Zxid};
-use quorate_core::operations::command::{Create, Operation, RequestId};
+use quorate_core::operations::command::{Create, MultiOperation, Operation, RequestId};
 use quorate_core::operations::reply::WriteReply;
 use quorate_core::operations::request::{Consistency, ReadRequest};
 use quorate_core::registry::{Instance, ParsedEntry, Policy, ServiceName, registration};
@@ -241,6 +241,8 @@ impl Discovery {
             let instance = self.inherit(service, instance.clone(), earlier, inheritance)?;
             let operation = registration::register(service, &instance, session, existing.as_deref())
                 .map_err(|conflict| self.disclose(conflict, service, identities))?;
+            let parents = self.missing_parents(service);
+            let operation = with_parents(&parents, operation);
             let reply = match &mut lease {
                 None => self.coordinator.writes().write(identities.to_vec(), operation, None).await?,
                 Some(lease) => self.write_in_lease(lease, operation).await?,
@@ -248,23 +250,29 @@ impl Discovery {
             match reply.result {
                 Ok(_) => return Ok(reply.zxid),
                 Err(error) => match error.kind {
-                    ErrorKind::NoNode => {
-                        // This member has just applied the failed write, so it knows which parents are missing.
-                        let mut parents = service.parents();
-                        parents.retain(|(path, _)| {
-                            let exists = ReadRequest::Exists { path: path.clone(), watch: None };
-                            self.coordinator.system().read_as_superuser(&exists).is_err()
-                        });
-                        self.create_parents(parents, identities).await?;
-                        last = error;
-                    }
-                    // Another client has changed the node meanwhile.
-                    ErrorKind::NodeExists | ErrorKind::BadVersion | ErrorKind::GuardFailed => last = error,
+                    // Another client has changed the node or its parents meanwhile.
+                    ErrorKind::NoNode
+                    | ErrorKind::NodeExists
+                    | ErrorKind::BadVersion
+                    | ErrorKind::GuardFailed => last = error,
+                    // Creating an existing parent can be denied. This member has applied the failed write, so it knows now.
+                    ErrorKind::NoAuth if self.missing_parents(service) != parents => last = error,
                     _ => return Err(without_operation_index(error)),
                 },
             }
         }
         Err(without_operation_index(last))
+    }
+
+    /// Returns the ancestors of an instance's node that this member does not have, as [`ServiceName::parents`] does.
+    fn missing_parents(&self, service: &ServiceName) -> Vec<(String, bool)> {
+        let exists = |(path, _): &(String, bool)| {
+            let request = ReadRequest::Exists { path: path.clone(), watch: None };
+            self.coordinator.system().read_as_superuser(&request).is_ok()
+        };
+        let mut parents = service.parents();
+        let existing = parents.iter().rposition(exists).map_or(0, |index| index + 1);
+        parents.split_off(existing)
     }
 
     /// Returns the record to store for `instance`, given the registration that it replaces.
@@ -367,8 +375,7 @@ impl Discovery {
         parents: Vec<(String, bool)>,
         identities: &[Identity],
     ) -> Result<(), Error> {
-        let mode = |is_container| if is_container { CreateMode::Container } else { CreateMode::Persistent };
-        let nodes = parents.into_iter().map(|(path, is_container)| (path, mode(is_container)));
+        let nodes = parents.into_iter().map(|(path, is_container)| (path, parent_mode(is_container)));
         self.coordinator.writes().create_missing_nodes(nodes, identities).await
     }
 
@@ -515,6 +522,26 @@ impl Discovery {
         }
         Err(last)
     }
+}
+
+/// Adds `parents` to the transaction that creates an instance, so that no client sees a new service without it.
+fn with_parents(parents: &[(String, bool)], operation: Operation) -> Operation {
+    let parent = |(path, is_container): &(String, bool)| Create {
+        path: path.clone(),
+        data: None,
+        acl: AclEntry::open(),
+        mode: parent_mode(*is_container),
+    };
+    match operation {
+        Operation::Create(instance) if !parents.is_empty() => Operation::Multi(
+            parents.iter().map(parent).chain([instance]).map(MultiOperation::Create).collect(),
+        ),
+        operation => operation,
+    }
+}
+
+fn parent_mode(is_container: bool) -> CreateMode {
+    if is_container { CreateMode::Container } else { CreateMode::Persistent }
 }
 
 pub(crate) fn no_instance(service: &ServiceName, id: &str) -> Error {
