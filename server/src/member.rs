@@ -126,6 +126,9 @@ impl Member {
             &metrics,
         )
         .await?;
+        if !local.cluster().ancestors.is_empty() {
+            bootstrap::predecessor::check(config, &started, switch).await?;
+        }
         let wiring = Wiring {
             started,
             touches: deadlines.clone(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_admin::audit::Audit;
 use quorate_consensus::Replica;
-use quorate_consensus::bootstrap::{Bootstrapped, assignment};
+use quorate_consensus::bootstrap::{Bootstrapped, assignment, predecessor};
 use quorate_consensus::startup::{Disk, StorageError};
 use quorate_core::cluster::version as cluster_version;
 use quorate_core::error::{Error, ErrorKind};
@@ -142,9 +142,11 @@ async fn run(
         .push(TaskGuard::spawn("memory release", release_memory(member.local.clone(), threads.clone())));
     log_start(&config, &member);
 
+    let is_restored = !member.local.cluster().ancestors.is_empty();
     let outcome = tokio::select! {
         () = &mut shutdown => Ok(()),
         error = failure(&replica, &config, &lock) => Err(error),
+        error = predecessor::until_found(&replica, &config.replica), if is_restored => Err(error.into()),
     };
     stopping.send_replace(true);
     if !matches!(outcome, Err(ServerError::NeedsRestart(_) | ServerError::Removed)) {

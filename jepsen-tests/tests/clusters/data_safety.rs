@@ -155,7 +155,35 @@ fn a_restored_member_does_not_serve_beside_a_quorum_and_stops_no_healthy_member(
         .await;
         cluster.restart(3).await?;
         assert!(cluster.member(3).log_tail(50).contains("cannot check a configured peer"));
-        Ok(cluster.restart(2).await?)
+        cluster.restart(2).await?;
+        // The old cluster has its quorum again.
+        expect_startup_failure(&mut cluster, 3, &["still runs with a quorum"]).await
+    })
+}
+
+#[test]
+fn of_members_that_are_all_restored_at_most_one_serves() -> Result<(), Failure> {
+    run_local(async {
+        let mut cluster = Cluster::start(Options::members(3)).await?;
+        let backup = cluster.base_dir().join("backup").display().to_string();
+        assert!(cluster.quorate(&["snapshot", "save", &backup]).await?.status.success());
+        for id in 1..=3 {
+            cluster.kill(id)?;
+            cluster.wipe(id)?;
+            let (directory, id) = (cluster.member(id).data_dir.display().to_string(), id.to_string());
+            let restore =
+                ["snapshot", "restore", "--data-dir", &directory, &backup, "--", "--member-id", &id];
+            assert!(cluster.quorate(&restore).await?.status.success());
+        }
+        (1..=3).try_for_each(|id| cluster.launch(id))?;
+        eventually("two members have refused to start", async || {
+            (1..=3)
+                .filter(|id| cluster.member(*id).log_tail(5).contains("Restore on one member only"))
+                .count()
+                >= 2
+        })
+        .await;
+        Ok(())
     })
 }
 

@@ -290,11 +290,6 @@ pub async fn start_raft(
         }
         bootstrap::mark_as_member(disk.as_ref(), &config.data_dir, bootstrapped)?;
     }
-    if !local.cluster().ancestors.is_empty()
-        && raft.with_raft_state(|state| state.membership_state.effective().voter_ids().count()).await == Ok(1)
-    {
-        bootstrap::predecessor::check(config, bootstrapped.cluster, network.transport.as_ref()).await?;
-    }
     let boots_in_log = read_boots(&mut tail, local.progress_now().index).await?;
     Ok(Started { raft, network, boots_in_log, log: tail, maintenance, revert_requests, ticker })
 }

@@ -116,6 +116,18 @@ pub enum BootstrapError {
         /// The peer address of one of its members.
         address: String,
     },
+    /// This member was restored, and a configured peer is a cluster of one member too.
+    #[error(
+        "this member was restored as a new cluster, but the server at {address} is the only voter of another one, \
+         {cluster:032x}. Both would grant the same locks. Restore on one member only; empty the data directories of \
+         the others, and add them with: quorate cluster add, or with peers: quorate cluster reconcile"
+    )]
+    SiblingRuns {
+        /// The id of the other cluster.
+        cluster: u128,
+        /// The peer address of its voter.
+        address: String,
+    },
     /// The initial members disagree about the cluster's name or initial membership.
     #[error(
         "member {peer} is not bootstrapping the same cluster: {reason}; check cluster_name and initial_cluster on both"

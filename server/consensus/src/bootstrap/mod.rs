@@ -31,7 +31,7 @@ pub mod assignment;
 pub mod cluster_id;
 mod error;
 mod hello;
-pub(crate) mod predecessor;
+pub mod predecessor;
 
 use std::collections::BTreeMap;
 use std::path::Path;

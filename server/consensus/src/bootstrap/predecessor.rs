@@ -1,51 +1,101 @@
-//! Keeps a restored or recovered member from serving beside the cluster that it was meant to replace.
+//! Keeps a restored or recovered member from serving beside the cluster that it was meant to replace, or beside another
+//! member that was restored at the same time.
 //!
 //! Clients that list both would be given the same lock twice. Peers that do not respond prove nothing, and must not
-//! block a recovery, so the check cannot see a cluster behind a partition.
+//! block a recovery, so the check cannot see a cluster behind a partition. It is repeated until the member has peers.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use prost::Message;
 use quorate_proto::v1::StatusResponse;
-use quorate_transport::peer::PeerTransport;
+use quorate_runtime::backoff::Backoff;
+use quorate_transport::peer::{PeerSwitch, PeerTransport};
 
 use super::{BootstrapError, cluster_id};
+use crate::Replica;
 use crate::config::ReplicaConfig;
 use crate::peers::messages::{Envelope, PeerRequest, PeerResponse, decode, encode};
-use crate::peers::occupant::{self, KnownCluster};
+use crate::peers::occupant::{self, KnownCluster, Occupant, Survey};
+use crate::startup::Started;
 
 /// How long a peer may take to respond. No delay is measured yet, and a distant peer must not be overlooked.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Fails if the configured peers run another cluster than `own`, and that one has a quorum.
-pub(crate) async fn check(
+/// Checks a restored member before it serves, unless it has other voters already.
+///
+/// # Errors
+/// Fails if a configured peer belongs to another cluster, and that one has a quorum.
+pub async fn check(
     config: &ReplicaConfig,
-    own: u128,
-    transport: &dyn PeerTransport,
+    started: &Started,
+    switch: &PeerSwitch,
 ) -> Result<(), BootstrapError> {
+    let (own, transport) = (started.network.cluster, started.network.transport.as_ref());
+    if started.raft.with_raft_state(|state| state.membership_state.effective().voter_ids().count()).await
+        != Ok(1)
+    {
+        return Ok(());
+    }
+    // Responding before asking ensures that of two members that start together, at least one sees the other.
+    let mut itself = Occupant::empty(config, config.member.0);
+    let members = [(itself.member, itself.address.clone())].into();
+    itself.cluster = Some(KnownCluster { id: own, members, ..KnownCluster::default() });
+    switch.set(Arc::new(itself));
+    for (address, found) in survey(config, transport).await {
+        let error = match found {
+            Ok(Occupant { cluster: Some(known), member, .. }) if known.id != own => {
+                if voters(&known).eq([member]) {
+                    return Err(BootstrapError::SiblingRuns { cluster: known.id, address });
+                }
+                if has_quorum(transport, &known).await {
+                    return Err(BootstrapError::PredecessorRuns { cluster: known.id, address });
+                }
+                "it belongs to another cluster, which has no quorum now".to_owned()
+            }
+            Ok(_) => continue,
+            Err(error) => error.to_string(),
+        };
+        tracing::warn!(
+            error,
+            address,
+            "this member was restored, and cannot check a configured peer; if the old cluster still runs there, \
+             stop it, because both would grant the same locks"
+        );
+    }
+    Ok(())
+}
+
+/// Resolves if several configured peers regain the quorum of another cluster while this restored member is alone.
+pub async fn until_found(replica: &Replica, config: &ReplicaConfig) -> BootstrapError {
+    let (transport, mut backoff) = (replica.peers().transport.as_ref(), Backoff::BACKGROUND);
+    while replica.peers().node.voter_ids().len() <= 1 {
+        backoff.wait().await;
+        for (address, found) in survey(config, transport).await {
+            if let Ok(Occupant { cluster: Some(known), .. }) = found
+                && known.id != replica.cluster()
+                && voters(&known).count() > 1
+                && has_quorum(transport, &known).await
+            {
+                return BootstrapError::PredecessorRuns { cluster: known.id, address };
+            }
+        }
+    }
+    std::future::pending().await
+}
+
+async fn survey(config: &ReplicaConfig, transport: &dyn PeerTransport) -> Survey {
     let listed = config.initial_members.values().map(|member| &member.peer).chain(&config.peers);
     let addresses: BTreeSet<&String> = listed.filter(|peer| **peer != config.announced.peer).collect();
     let name_id = cluster_id::by_name(&config.cluster_name);
-    for (address, found) in
-        occupant::survey(transport, name_id, addresses.into_iter().cloned().collect(), TIMEOUT).await
-    {
-        match found.map(|occupant| occupant.cluster.filter(|known| known.id != own)) {
-            Ok(Some(known)) if has_quorum(transport, &known).await => {
-                return Err(BootstrapError::PredecessorRuns { cluster: known.id, address });
-            }
-            Ok(_) => {}
-            Err(error) => tracing::warn!(
-                %error,
-                address,
-                "this member was restored, and cannot check a configured peer; if the old cluster still runs there, \
-                 stop it, because both would grant the same locks"
-            ),
-        }
-    }
-    Ok(())
+    occupant::survey(transport, name_id, addresses.into_iter().cloned().collect(), TIMEOUT).await
+}
+
+fn voters(cluster: &KnownCluster) -> impl Iterator<Item = u64> {
+    cluster.members.keys().copied().filter(|id| !cluster.learners.contains(id))
 }
 
 /// Returns whether a voter of `cluster` is current, or so many run that they can elect a leader.

@@ -73,6 +73,9 @@ pub fn begin(
          Start it only once the old cluster has been stopped for the longest session timeout (for Consul's \
          sessions, twice the TTL plus the lock-delay), or stop those clients first"
     );
+    tracing::warn!(
+        "roles, users and tokens return to the saved state, so access that was revoked since is valid again"
+    );
     write(config, environment, state, old).inspect_err(|_| remove_written(&config.data_dir))
 }
 
