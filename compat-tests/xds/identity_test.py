@@ -228,6 +228,36 @@ def test_a_renewal_under_load_fails_no_call(callers: dict[str, Call]) -> None:
     print(f"  {len(results)} calls during two renewals, and none failed")
 
 
+def test_envoy_sends_no_plaintext_while_its_files_are_unusable_and_recovers(_: dict[str, Call]) -> None:
+    cli("service", "policy", "secured", "--identity", PAYMENTS)
+    backends = [Backend("payments").register("secured")]
+    for variant in ("DELTA_GRPC", "GRPC"):
+        service, directory = f"torn-{variant[0].lower()}", Path(WORK) / variant
+        backends += [Backend(None).register(service, "grpc")]
+        directory.mkdir()
+        files = [shutil.copy(path, directory) for path in (CA, *OWN)]
+        options = ["--instance-ca", files[0], "--client-cert", files[1], "--client-key", files[2]]
+        with through_envoy(f"envoy-{service}", *options, variant=variant) as proxy:
+            wait_until_all({variant: proxy}, service, lambda result: result == "plaintext")
+            wait_until_all({variant: proxy}, "secured", lambda result: result == "payments")
+            shutil.copy(PKI / "blog.default.pem", files[1])
+            wait_for(True, lambda name=f"envoy-{service}": "KEY_VALUES_MISMATCH" in (Path(WORK) / f"{name}.log").read_text())
+            cli("service", "policy", service, "--identity", PAYMENTS, "--eject-after", "0")
+            wait_until_all({variant: proxy}, service, lambda result: result != "plaintext")
+            assert "rejected (NACK)" in cli("xds", "clients")
+            backends += [Backend("payments").register(service, "grpc")]
+            shutil.copy(PKI / "blog.default-key.pem", files[2])
+            wait_until_all({variant: proxy}, service, lambda result: result == "payments")
+        for fault in (lambda key=files[2]: Path(key).unlink(), lambda key=files[2]: shutil.copy(OWN[1], key)):
+            starting = envoy(ENDPOINT, f"envoy-early-{service}", *options, variant=variant)
+            fault()
+            with starting:
+                wait_for(True, lambda: "rejected (NACK)" in cli("xds", "clients"))
+                shutil.copy(PKI / "blog.default-key.pem", files[2])
+                call = over(lambda name, port=starting.port: through(port, name).channel)
+                wait_until_all({variant: call}, "secured", lambda result: result == "payments")
+
+
 def test_health_checks_present_a_certificate_of_their_own(_: dict[str, Call]) -> None:
     cli("tls", "create-cert", "client", "checks", "--dir", str(PKI))
     cli("tls", "create-cert", "member", "1", "--host", "localhost", "--dir", str(PKI))

@@ -146,11 +146,14 @@ impl ClientHandle {
         });
     }
 
-    /// Records and logs a NACK, with the client's error message.
+    /// Records a NACK with the client's error message, and logs it unless it is a repetition.
     pub fn record_nack(&self, kind: &str, why: &str) {
         self.clients.nacks.inc();
         let client_error = shortened(why);
         self.update(|client| {
+            if client.refusals.get(kind) == Some(&client_error) {
+                return;
+            }
             tracing::warn!(
                 node = &*escape(&client.node),
                 address = client.address,

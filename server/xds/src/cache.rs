@@ -99,6 +99,11 @@ impl ServiceResources {
         self.view.refusal()
     }
 
+    /// Returns the identity that the service's instances must prove.
+    pub fn identity(&self) -> Option<&quorate_core::registry::ServiceIdentity> {
+        self.view.service.identity()
+    }
+
     /// Returns [`security::secret_names`].
     pub fn secret_names(&self) -> Vec<&'static str> {
         security::secret_names(&self.view)

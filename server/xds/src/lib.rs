@@ -24,6 +24,7 @@ pub mod endpoints;
 pub mod names;
 pub mod ordering;
 pub mod protocols;
+pub mod rejections;
 pub mod resources;
 pub mod routes;
 pub mod security;

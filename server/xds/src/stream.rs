@@ -20,6 +20,7 @@ use tonic::{Code, Status, Streaming};
 use super::cache::{ClientCache, Resource};
 use super::names::{ALL_ROUTES, AssignmentName, ClusterName, target};
 use super::ordering::{Published, UpdateOrder};
+use super::rejections::Rejections;
 use super::resources::Kind;
 use super::subscriptions::{NAMES_MAX, Subscriptions, TooManyNames};
 use super::variants::{Named, Names, Variant, XdsRequest, XdsResponse, split_into_messages};
@@ -60,6 +61,7 @@ pub struct XdsStream<V: Variant> {
     notifications: broadcast::Receiver<RegistryChange>,
     subscriptions: [Subscriptions; Kind::ALL.len()],
     order: UpdateOrder,
+    rejections: Rejections,
     /// For each resource type, the services that may have changed since the last response was built.
     dirty: [Dirty; Kind::ALL.len()],
     /// Resource types that must get a response even if nothing changed.
@@ -99,6 +101,7 @@ impl<V: Variant> XdsStream<V> {
             notifications,
             subscriptions: Default::default(),
             order: UpdateOrder::default(),
+            rejections: Rejections::default(),
             dirty: Default::default(),
             due: BTreeSet::new(),
             resume_deadline: None,
@@ -133,7 +136,9 @@ impl<V: Variant> XdsStream<V> {
                 }
             }
             let deadline = self.in_flight.map(|(_, deadline)| deadline).or(self.resume_deadline);
-            let deadline = deadline.or(self.held_until()).or_else(|| self.order.next_deadline());
+            let deadline = deadline
+                .or(self.held_until())
+                .or_else(|| self.order.next_deadline().into_iter().chain(self.rejections.retry_at()).min());
             tokio::select! {
                 biased;
                 request = self.requests.message() => match request? {
@@ -192,6 +197,9 @@ impl<V: Variant> XdsStream<V> {
         // A client that has reconnected may repeat a nonce of its previous stream in its first request.
         let is_current_nonce = (subscriptions.has_begun && !request.nonce.is_empty())
             .then(|| request.nonce == subscriptions.nonce.to_string());
+        if let Some(nonce) = is_current_nonce.and(request.nonce.parse().ok()) {
+            self.rejections.answered(kind, nonce, request.nack.is_none(), Instant::now());
+        }
         match (is_current_nonce, &request.nack) {
             (Some(true), Some(why)) => {
                 subscriptions.is_accepted = false;
@@ -199,7 +207,9 @@ impl<V: Variant> XdsStream<V> {
             }
             (Some(true), None) => {
                 subscriptions.is_accepted = true;
-                self.client.record_ack(kind.name());
+                if !self.rejections.has(kind) {
+                    self.client.record_ack(kind.name());
+                }
             }
             // The nonce is stale. In the state-of-the-world protocol, ignore the request: the client will
             // send all its names again after the latest response.
@@ -286,13 +296,21 @@ impl<V: Variant> XdsStream<V> {
         let routes = &self.subscriptions[Kind::Route as usize];
         let expired = self.order.expire(now, routes.is_accepted || routes.nonce == 0);
         self.dirty[Kind::Cluster as usize].services.extend(expired);
+        for (kind, name) in self.rejections.take_due(now) {
+            self.subscriptions[kind as usize].sent.entry(name).and_modify(|version| *version = 0);
+            self.dirty[kind as usize].is_all = true;
+        }
         for kind in Kind::ALL {
             let mut dirty = std::mem::take(&mut self.dirty[kind as usize]);
             if kind == Kind::Route && !self.update_routes(&mut dirty, now) {
                 self.dirty[kind as usize] = dirty;
                 continue;
             }
-            let (names, candidates_for_removal) = self.names(kind, &dirty, now);
+            let (mut names, mut candidates_for_removal) = self.names(kind, &dirty, now);
+            for cluster in self.rejections.withdrawn().filter(|_| kind == Kind::Cluster) {
+                names.remove(cluster);
+                candidates_for_removal.push(cluster.clone());
+            }
             self.respond(kind, names, candidates_for_removal);
         }
         // Drop the snapshots of services that the client no longer uses, once they are the majority.
@@ -414,6 +432,10 @@ impl<V: Variant> XdsStream<V> {
         if resources.is_empty() && (removed.is_empty() || !reports_removals) && !is_due {
             return;
         }
+        let reads_files = self.cache.client().is_envoy && matches!(kind, Kind::Cluster | Kind::Secret);
+        let changed: BTreeSet<String> =
+            resources.iter().filter(|_| reads_files).map(|(name, _)| name.clone()).collect();
+        removed.iter().filter(|_| kind == Kind::Cluster).for_each(|cluster| self.rejections.removed(cluster));
         let parts = if is_whole {
             let all: Vec<String> = self.subscriptions[kind as usize].sent.keys().cloned().collect();
             let with_resource = |name: String| self.resource(kind, &name).map(|resource| (name, resource));
@@ -425,6 +447,12 @@ impl<V: Variant> XdsStream<V> {
         };
         for resources in parts {
             self.nonces += 1;
+            for (name, _) in resources.iter().filter(|(name, _)| changed.contains(name)) {
+                let cluster = ClusterName::parse(name).filter(|_| kind == Kind::Cluster);
+                let identity = cluster
+                    .and_then(|cluster| self.cache.snapshot(&cluster.service).resources.identity().cloned());
+                self.rejections.sent(kind, name.clone(), self.nonces, identity);
+            }
             let removed = std::mem::take(&mut removed);
             self.unsent.push_back(XdsResponse {
                 url: kind.url().into(),

@@ -125,6 +125,8 @@ fn transport_socket<'a>(hosts: impl Iterator<Item = &'a str>, tls: &'a TlsArgume
     };
     let mut context = json!({
         "alpn_protocols": ["h2"],
+        // As a client, Envoy stops at TLS 1.2 by default.
+        "tls_params": {"tls_maximum_protocol_version": "TLSv1_3"},
         "validation_context": {
             "trusted_ca": {"filename": file(&authority)},
             "match_typed_subject_alt_names": names.iter().map(matcher).collect::<Vec<_>>(),
