@@ -87,7 +87,7 @@ pub struct Plan {
     pub same: u64,
     /// The number of persistent nodes that only the target has, and that are kept.
     pub extra: u64,
-    /// The number of writes, which also counts ancestors and the deletions of replaced nodes.
+    /// The number of writes, which also counts the deletions of replaced nodes.
     pub writes: u64,
     /// Every change, if [`Options::lists_changes`](crate::Options::lists_changes) is set.
     pub changes: Vec<Change>,
@@ -113,6 +113,8 @@ pub struct Plan {
     pub(crate) without_acl: List,
     pub(crate) other_kind: List,
     pub(crate) queues: List,
+    pub(crate) opened: List,
+    pub(crate) checked: List,
 }
 
 impl Plan {
@@ -146,6 +148,15 @@ impl Plan {
                 &self.queues,
                 "sequence counters are not copied, so new sequential children of these nodes may collide with the \
                  names of copied children",
+            ),
+            (
+                &self.opened,
+                "the source's ACL of these nodes grants permissions that their ACL in the target denies",
+            ),
+            (
+                &self.checked,
+                "these instances have health checks, and are changed or deleted: Consul's sessions that depend on the \
+                 checks may end, and lose their locks",
             ),
         ])
     }

@@ -9,6 +9,7 @@ use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{Timestamp, Zxid};
 use quorate_core::kv::layout::{META, Meta};
 use quorate_core::operations::bulk::{NodeImage, next_version};
+use quorate_core::registry::Instance;
 use quorate_core::registry::layout::{RegistryPath, classify};
 use quorate_core::tree::path::{self, is_within, parent};
 use xxhash_rust::xxh3::Xxh3;
@@ -102,7 +103,11 @@ impl<'a, E: Failure> Planner<'a, E> {
         let mut frame = Frame { path: path.into(), ..Frame::default() };
         frame.is_blocked = self.frames.last().is_some_and(|above| above.is_blocked);
         if source.is_none() && !self.options.creates_parents {
-            self.reject(path, None, Error::new(ErrorKind::NoNode, "this ancestor does not exist"));
+            self.reject(
+                path,
+                None,
+                Error::new(ErrorKind::NoNode, "this ancestor does not exist; create it, or pass --parents"),
+            );
             frame.is_skipped = true;
         } else if !frame.is_blocked {
             if source.as_ref().is_some_and(|node| node.is_denied || is_masked(&node.image.acl)) {
@@ -113,6 +118,7 @@ impl<'a, E: Failure> Planner<'a, E> {
             let data = (!is_key(path)).then(Bytes::new);
             let empty = NodeImage { path: path.into(), data, ..NodeImage::default() };
             let node = self.completed(node.unwrap_or(Node { image: empty, ..Node::default() }), None);
+            self.count(&mut frame, Action::Create);
             self.create(&mut frame, node);
         }
         self.frames.push(frame);
@@ -397,6 +403,12 @@ impl<'a, E: Failure> Planner<'a, E> {
         if is_changed {
             self.count(frame, Action::Change);
             frame.hinders_probe = image.acl != live.acl;
+            if rights::grants_more(&live.acl, &image.acl) {
+                self.plan.opened.push(&image.path);
+            }
+            if image.data != live.data && has_checks(&live) {
+                self.plan.checked.push(&live.path);
+            }
             let is_exposed = !self.is_bulk() && image.data != live.data;
             let interim_acl = is_exposed.then(|| rights::interim_acl(&live.acl, &image.acl)).flatten();
             let edit = Edit::Update { node: image, live };
@@ -469,6 +481,9 @@ impl<'a, E: Failure> Planner<'a, E> {
             None => self.count(&mut frame, Action::Delete),
         }
         self.plan.has_deletes = true;
+        if has_checks(&live) {
+            self.plan.checked.push(&live.path);
+        }
         let is_counted =
             self.is_exact_import() && self.frames.last().is_some_and(|above| above.copy.is_some());
         let is_independent = !frame.has_live_child;
@@ -589,4 +604,11 @@ impl<'a, E: Failure> Planner<'a, E> {
 /// Returns whether the node at `path` stores a service's number of shards, and has their locks below it.
 fn is_shards(path: &str) -> bool {
     matches!(classify(path), RegistryPath::Unrecognized(service) if path == service.shards_path())
+}
+
+/// Returns whether `node` is an instance with a health check, which can keep a session of Consul's API alive.
+fn has_checks(node: &NodeImage) -> bool {
+    matches!(classify(&node.path), RegistryPath::Instance(..))
+        && Instance::decode(node.data.as_deref().unwrap_or_default())
+            .is_ok_and(|instance| instance.has_checks())
 }

@@ -64,12 +64,6 @@ pub(crate) fn not_private() -> Error {
 ///
 /// A transaction cannot set an ACL, and setting `new` first could expose the old value.
 pub(crate) fn interim_acl(old: &[AclEntry], new: &[AclEntry]) -> Option<Vec<AclEntry>> {
-    let granted = |acl: &[AclEntry], to: &AclEntry| {
-        let matching = acl
-            .iter()
-            .filter(|entry| entry.scheme == "world" || (&entry.scheme, &entry.id) == (&to.scheme, &to.id));
-        matching.fold(0, |bits, entry| bits | entry.permissions.0)
-    };
     let mut readers = old.iter().filter(|entry| entry.permissions.intersects(Permissions::READ));
     if readers.all(|reader| Permissions(granted(new, reader)).intersects(Permissions::READ)) {
         return None;
@@ -82,4 +76,17 @@ pub(crate) fn interim_acl(old: &[AclEntry], new: &[AclEntry]) -> Option<Vec<AclE
         }
     }
     Some(common)
+}
+
+/// Returns whether the ACL `new` grants any identity a permission that `old` does not.
+pub(crate) fn grants_more(old: &[AclEntry], new: &[AclEntry]) -> bool {
+    new.iter().any(|entry| entry.permissions.0 & !granted(old, entry) != 0)
+}
+
+/// Returns the permissions that `acl` gives to the identity of the entry `to`.
+fn granted(acl: &[AclEntry], to: &AclEntry) -> u8 {
+    let matching = acl
+        .iter()
+        .filter(|entry| entry.scheme == "world" || (&entry.scheme, &entry.id) == (&to.scheme, &to.id));
+    matching.fold(0, |bits, entry| bits | entry.permissions.0)
 }

@@ -8,7 +8,7 @@ use quorate_core::tree::path::join;
 
 use crate::{Failure, Node, Nodes, Tree};
 
-/// The number of siblings that are read concurrently.
+/// The number of nodes that are read concurrently.
 const CONCURRENCY: usize = 64;
 
 /// The reads of a client.
@@ -60,6 +60,16 @@ impl<R> Walk<R> {
         Ok(Some((node, if has_children { Some(self.list(path, None).await?) } else { None })))
     }
 
+    /// Reads the next `count` of the listed children.
+    async fn read_listed<E: Failure>(&self, level: &mut Level, count: usize) -> Result<(), E>
+    where
+        R: Reader<E>,
+    {
+        let reads = Vec::from_iter(level.listed.drain(..count).map(|path| self.read(path)));
+        level.read.extend(try_join_all(reads).await?.into_iter().flatten());
+        Ok(())
+    }
+
     async fn next<E: Failure>(&self, mut levels: Vec<Level>) -> Result<Option<(Node, Vec<Level>)>, E>
     where
         R: Reader<E>,
@@ -71,9 +81,17 @@ impl<R> Walk<R> {
                 return Ok(Some((node, levels)));
             }
             if !level.listed.is_empty() {
-                let paths = level.listed.drain(..level.listed.len().min(CONCURRENCY));
-                let reads = Vec::from_iter(paths.map(|path| self.read(path)));
-                level.read.extend(try_join_all(reads).await?.into_iter().flatten());
+                // A parent with few children would cost a round trip by itself, so its next siblings share it.
+                let siblings = levels.last_mut().into_iter().flat_map(|above| &mut above.read);
+                let unread =
+                    siblings.filter_map(|(_, below)| below.as_mut()).filter(|below| below.read.is_empty());
+                let (mut reads, mut left) = (Vec::new(), CONCURRENCY);
+                for parent in std::iter::once(&mut level).chain(unread) {
+                    let count = parent.listed.len().min(left);
+                    left -= count;
+                    reads.push(self.read_listed(parent, count));
+                }
+                try_join_all(reads).await?;
                 levels.push(level);
             } else if level.after.is_some() {
                 levels.push(self.list(level.path, level.after).await?);

@@ -17,6 +17,8 @@ use quorate_core::kv::Action;
 use quorate_core::kv::LockChange::{Acquire, Keep, Release};
 use quorate_core::operations::bulk::{NodeImage, NodeKind};
 use quorate_core::operations::command::{Create, MultiOperation, Operation};
+use quorate_core::registry::registration::register;
+use quorate_core::registry::{HealthCheck, Instance, Probe, ServiceName};
 use quorate_core::tree::path::{is_within, join};
 use quorate_core::tree::znode::CreateMode;
 use quorate_subtree::file::{ExportOptions, SubtreeFile, export};
@@ -391,6 +393,39 @@ fn a_copy_that_cannot_finish_or_stay_private_writes_nothing() {
         assert!(error.kind == kind && error.detail.contains(word), "{last}: {error}");
         assert_eq!(cluster.images("/"), before);
     }
+}
+
+#[test]
+fn a_plan_names_wider_acls_checked_instances_and_missing_ancestors() {
+    let (source, target) = (Cluster::new(), Cluster::new());
+    for (cluster, opened, closed) in [(&source, OPEN, PRIVATE), (&target, PRIVATE, OPEN)] {
+        cluster.create("/opened", "", opened);
+        cluster.create("/closed", "", closed);
+    }
+    source.create("/opened/a", "", OPEN);
+    source.create("/opened/a/b", "", OPEN);
+    let service: ServiceName = "db".parse().expect("a valid name");
+    service.parents().iter().for_each(|(path, _)| target.create(path, "", OPEN));
+    let mut instance = Instance::new("plain", "10.0.0.1", 80);
+    target.must(register(&service, &instance, None, None).expect("valid"));
+    instance.id = "checked".into();
+    instance.set_checks(&[HealthCheck::new("ttl", Probe::Ttl { ttl_ms: 1000 })]);
+    target.must(register(&service, &instance, None, None).expect("valid"));
+
+    let plan = |top| {
+        let (options, target) = (options(top, Origin::Quorate, true), target.connect(true, UNINTERRUPTED));
+        let copier = Copier {
+            source: &backup(&source),
+            target: &target,
+            writer: &target,
+            options: &options,
+            progress: &(),
+        };
+        wait(copier.check()).expect("compared")
+    };
+    let warned: Vec<_> = plan("/").warnings().iter().map(|warning| warning.paths.items.clone()).collect();
+    assert_eq!(warned, [["/opened".to_owned()], [service.instance_path("checked")]]);
+    assert_eq!(plan("/opened/a/b").created, 2);
 }
 
 #[test]

@@ -122,7 +122,12 @@ pub async fn from_backup(
         ))
         .with_hint("use --retire, which loses nothing, or stop all members first"));
     }
-    if !is_final {
+    if is_final {
+        report.warn(
+            "this is the final state of a retired cluster, so its imported sessions resume. If ZooKeeper has served \
+             clients since, its locks are missing from it: stop all clients before you start ZooKeeper again",
+        );
+    } else {
         report.warn(
             "locks that were taken after the backup are missing from it. They stay exclusive only if all members \
              stop for good, one session timeout before ZooKeeper starts",

@@ -211,6 +211,11 @@ async fn warn_of_left_out(source: &dyn Tree<Error>, top: &str, progress: &Progre
             excluded.join(" and ")
         ));
     }
+    if roles::is_admin_only(top) {
+        progress
+            .report
+            .warn(&format!("{top} defines access, so the copy can bring back access that was revoked"));
+    }
     let children = async {
         let nodes: Vec<_> = source.scan(SYSTEM_ROOT).try_collect().await.ok()?;
         let children = nodes.iter().filter(|node| path::parent(node.path()) == SYSTEM_ROOT);
