@@ -98,7 +98,13 @@ async function checkPages(browser) {
 
   await open("tree/", "config", XSS_PAYLOAD);
   await screenshot("tree");
-  await page.getByRole("link", { name: XSS_PAYLOAD }).click();
+  await page.getByRole("button", { name: "Measure sizes" }).click();
+  await page.getByText(/nodes below this one\.$/).waitFor();
+  const largest = page.locator("section", { hasText: "Largest subtrees" }).last();
+  assert.match(await largest.getByRole("row", { name: "many" }).textContent(), new RegExp(`${(CHILDREN + 1).toLocaleString("en")}$`));
+  await largest.getByRole("link", { name: XSS_PAYLOAD }).waitFor();
+  await screenshot("sizes");
+  await page.getByRole("link", { name: XSS_PAYLOAD }).first().click();
   await page.getByRole("heading", { name: `/${XSS_PAYLOAD}` }).waitFor();
   assert.equal(await page.locator("pre").textContent(), XSS_PAYLOAD);
   await open("tree/config/billing", '"retries": 3');

@@ -209,6 +209,7 @@ class Denial(Fixture):
             ("node?path=/", 200, '"denied":true'),
             ("children?path=/apps", 200, "shop"),
             ("search?path=/&text=node", 200, "/apps/shop/node"),
+            ("sizes?path=/apps", 200, '"name":"shop"'),
             ("services", 200, ""),
             ("locks", 200, ""),
             ("value?path=/apps", 403, ""),

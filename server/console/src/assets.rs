@@ -9,7 +9,7 @@ const CSS: &str = "text/css; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// The URL path, content type and content of each file.
-const ASSETS: [(&str, &str, &str); 21] = [
+const ASSETS: [(&str, &str, &str); 22] = [
     ("/", HTML, include_str!("assets/index.html")),
     ("/console.css", CSS, include_str!("assets/console.css")),
     ("/console.js", SCRIPT, include_str!("assets/console.js")),
@@ -24,6 +24,7 @@ const ASSETS: [(&str, &str, &str); 21] = [
     ("/editor.js", SCRIPT, include_str!("assets/editor.js")),
     ("/diff.js", SCRIPT, include_str!("assets/diff.js")),
     ("/search.js", SCRIPT, include_str!("assets/search.js")),
+    ("/sizes.js", SCRIPT, include_str!("assets/sizes.js")),
     ("/history.js", SCRIPT, include_str!("assets/history.js")),
     ("/services.js", SCRIPT, include_str!("assets/services.js")),
     ("/balancing.js", SCRIPT, include_str!("assets/balancing.js")),

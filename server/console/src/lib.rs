@@ -6,7 +6,7 @@
 //! - [`request`]: the caller's identity, query parsing and error responses; [`logins`]: password logins;
 //! - [`cluster`] and [`samples`]: the Cluster page and its charts;
 //! - [`tree`], [`writes`] and [`history`]: a node's contents, writes and recent changes;
-//! - [`walk`]: subtree traversal, used by [`search`] and by the export in [`subtree`];
+//! - [`walk`]: subtree traversal, used by [`search`], [`sizes`] and by the export in [`subtree`];
 //! - [`services`] with [`rings`], [`locks`], [`sessions`], [`activity`] and [`configuration`]: the other pages.
 //!
 //! As in the gRPC frontend, a caller is identified by its address, certificate and login, and ACLs and roles
@@ -28,6 +28,7 @@ pub mod samples;
 pub mod search;
 pub mod services;
 pub mod sessions;
+pub mod sizes;
 pub mod subtree;
 pub mod tree;
 pub mod walk;
@@ -170,6 +171,7 @@ async fn route(State(frontend): State<ConsoleFrontend>, request: Request) -> Res
         ("GET", "/api/watchers") => call.handle(tree::watchers),
         ("GET", "/api/history") => call.handle(history::history),
         ("GET", "/api/search") => call.handle(search::search),
+        ("GET", "/api/sizes") => call.handle(sizes::sizes),
         ("GET", "/api/subtree") => call.handle(subtree::export),
         ("POST", "/api/subtree") => call.handle_with_body(subtree::import),
         ("GET", "/api/services") => call.handle(services::services),

@@ -79,6 +79,7 @@ const CONSOLE_ROUTES: [(&str, &str, Outcome); 38] = [
     ("GET /api/watchers", "", Denied),
     ("GET /api/history", "", Filtered),
     ("GET /api/search", "", Denied),
+    ("GET /api/sizes", "", Denied),
     ("GET /api/subtree", "", Denied),
     ("POST /api/subtree", r#"{"nodes":[{"path":"/a","value":"x"}]}"#, Denied),
     ("GET /api/services", "", Filtered),

@@ -4,6 +4,7 @@ import { address, ago, childPath, chip, count, definitionList, formatTime, get, 
 import { actions } from "./actions.js";
 import { history } from "./history.js";
 import { search } from "./search.js";
+import { sizes } from "./sizes.js";
 import { read, value } from "./value.js";
 
 export async function tree({ part, title, segments, signal, reload }) {
@@ -20,7 +21,7 @@ export async function tree({ part, title, segments, signal, reload }) {
   const held = node.stat.bytes > 0 ? await read(url, signal) : { bytes: new Uint8Array(), text: "" };
   const about = [history(path, node, held.text, reload, signal), section("Metadata", metadata(node), await watchers(path, signal)), section("ACL", aclTable(node.acl))];
   const shown = node.stat.bytes > 0 ? value(held, url) : none(node);
-  const halves = children ? [children, [section("Value", ...shown), about]] : [section("Value", ...shown), about];
+  const halves = children ? [[children, sizes(path, signal)], [section("Value", ...shown), about]] : [section("Value", ...shown), about];
   part.append(...[actions(path, node, held.text, reload), node.stat.children > 0 && search(path, signal), make("div", { class: "halves" }, halves.map((half) => make("div", { class: "stack" }, half)))].filter(Boolean));
 }
 

@@ -1,0 +1,50 @@
+// Measures the subtrees below a node, and lists the largest.
+
+import { button, childPath, count, get, make, nodeLink, section, size, table } from "./common.js";
+
+/** @typedef {{name: string, nodes: number, bytes: number, denied: number}} Size */
+
+const ROWS_MAX = 20;
+
+/**
+ * Renders a button that starts the measurement.
+ * @param {string} path
+ * @param {AbortSignal} signal
+ */
+export function sizes(path, signal) {
+  const result = make("div", { "aria-live": "polite" });
+  const columns = [
+    ["Subtree", (/** @type {Size} */ child) => nodeLink(childPath(path, child.name), child.name)],
+    ["Size", (/** @type {Size} */ child) => size(child.bytes), "number"],
+    ["Nodes", (/** @type {Size} */ child) => count(child.nodes) + (child.denied > 0 ? ` (${count(child.denied)} not readable)` : ""), "number"],
+  ];
+  const measure = async () => {
+    /** @type {Size[]} */
+    let largest = [];
+    /** @type {Size | undefined} */
+    let current;
+    /** @type {string | null} */
+    let after = null;
+    let [nodes, bytes] = [0, 0];
+    do {
+      /** @type {{children: Size[], after: string | null}} */
+      const part = await get("sizes", { path, after }, signal);
+      for (const child of part.children) {
+        [nodes, bytes] = [nodes + child.nodes, bytes + child.bytes];
+        if (current?.name === child.name) {
+          current = { name: child.name, nodes: current.nodes + child.nodes, bytes: current.bytes + child.bytes, denied: current.denied + child.denied };
+          largest = largest.filter(({ name }) => name !== child.name);
+        } else {
+          current = child;
+        }
+        largest.push(current);
+      }
+      largest = largest.sort((one, other) => other.bytes - one.bytes || other.nodes - one.nodes).slice(0, ROWS_MAX);
+      after = part.after;
+      const total = `${size(bytes)} in ${count(nodes)} nodes below this one${after === null ? "." : " so far …"}`;
+      result.replaceChildren(make("p", null, total), table(columns, largest, "short"));
+    } while (after !== null);
+  };
+  const fail = (/** @type {Error} */ error) => result.replaceChildren(make("p", { class: "user-text", role: "alert" }, error.message));
+  return section("Largest subtrees", button("Measure sizes", () => measure().catch(fail)), result);
+}

@@ -1,0 +1,64 @@
+//! Adds up the nodes and bytes of each child's subtree. Each request scans a part, and returns a cursor for the next.
+
+use axum::Json;
+use quorate_core::operations::request::ReadRequest;
+use serde::{Deserialize, Serialize};
+use tokio::task::yield_now;
+
+use crate::request::{JsonResult, Principal};
+use crate::walk::Walk;
+
+/// The number of nodes that one request scans.
+const SCANNED_MAX: usize = 20_000;
+/// The number of nodes scanned before yielding to other tasks.
+const YIELD_INTERVAL: usize = 500;
+
+/// The query of `GET /api/sizes`.
+#[derive(Debug, Deserialize)]
+pub struct SizesQuery {
+    path: String,
+    /// Resumes the scan after the node with this path.
+    after: Option<String>,
+}
+
+/// The sizes in one part of the subtree.
+#[derive(Debug, Default, Serialize)]
+pub struct SizesJson {
+    /// In name order. The first may continue the last of the previous response.
+    children: Vec<SizeJson>,
+    /// The cursor for the next request, or `None` when the scan is complete.
+    after: Option<String>,
+}
+
+#[derive(Debug, Default, Serialize)]
+struct SizeJson {
+    name: String,
+    nodes: u64,
+    bytes: u64,
+    /// The number of nodes that the caller may not read. Their descendants are not counted.
+    denied: u64,
+}
+
+/// Scans the next part of the subtree.
+pub async fn sizes(principal: Principal, query: SizesQuery) -> JsonResult<SizesJson> {
+    // The traversal would skip a missing or unreadable root silently.
+    principal.read(&ReadRequest::Exists { path: query.path.clone(), watch: None }).await?;
+    let (mut walk, mut response) = (Walk::new(&query.path, query.after.as_deref()), SizesJson::default());
+    for scanned in 1..=SCANNED_MAX {
+        let Some((path, node)) = walk.next(&principal).await? else { break };
+        let name = path[query.path.len()..].split('/').find(|name| !name.is_empty()).unwrap_or_default();
+        let same = response.children.pop_if(|last| last.name == name);
+        let mut size = same.unwrap_or_else(|| SizeJson { name: name.into(), ..SizeJson::default() });
+        size.nodes += 1;
+        match node.stat {
+            Some(stat) => size.bytes += u64::from(stat.data_length.unsigned_abs()),
+            None => size.denied += 1,
+        }
+        response.children.push(size);
+        response.after = (scanned == SCANNED_MAX).then_some(path);
+        if scanned.is_multiple_of(YIELD_INTERVAL) {
+            yield_now().await;
+        }
+    }
+    Ok(Json(response))
+}
