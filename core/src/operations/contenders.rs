@@ -53,3 +53,14 @@ pub fn holders<'a>(queue: impl ExactSizeIterator<Item = (&'a str, &'a [u8])>) ->
         readers => (LockKind::Shared, readers),
     }
 }
+
+/// Returns the position of a lease among its siblings, if `name` is that of a lease of Curator's semaphore.
+pub fn curator_lease(name: &str) -> Option<u32> {
+    name.rsplit_once("-lease-").and_then(|(_, number)| number.parse().ok())
+}
+
+/// Returns whether `name` is that of a lease of kazoo's semaphore: a UUID below a node that holds the number of permits.
+pub fn is_kazoo_lease(name: &str, parent_data: &[u8]) -> bool {
+    let is_uuid = name.len() == 32 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+    is_uuid && !parent_data.is_empty() && parent_data.iter().all(u8::is_ascii_digit)
+}

@@ -7,6 +7,7 @@ use super::State;
 use crate::id::SessionId;
 use crate::kv::layout;
 use crate::operations::command::queue_number;
+use crate::operations::contenders::{curator_lease, is_kazoo_lease};
 use crate::tree::node::{Node, Slot};
 
 impl State {
@@ -28,8 +29,11 @@ impl State {
     }
 
     fn contenders<'a>(&'a self, owned: impl Iterator<Item = &'a Slot>) -> impl Iterator<Item = &'a Node> {
-        owned
-            .map(|slot| self.tree.node(*slot))
-            .filter(|node| queue_number(node.name()).is_some() || node.name() == layout::LOCK)
+        owned.map(|slot| self.tree.node(*slot)).filter(|node| {
+            let name = node.name();
+            queue_number(name).or_else(|| curator_lease(name)).is_some()
+                || name == layout::LOCK
+                || is_kazoo_lease(name, self.tree.data_ref(node.parent).unwrap_or_default())
+        })
     }
 }

@@ -8,7 +8,7 @@ use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, Timestamp, Zxid};
 use quorate_core::kv::layout;
 use quorate_core::operations::command::queue_number;
-use quorate_core::operations::contenders::{self, LockKind};
+use quorate_core::operations::contenders::{self, LockKind, curator_lease, is_kazoo_lease};
 use quorate_core::operations::reply::ReadResult;
 use quorate_core::operations::request::ReadRequest;
 use quorate_core::tree::path::{is_within, join};
@@ -108,13 +108,79 @@ impl Reads {
     /// # Errors
     /// The same as [`Reads::read`].
     pub async fn lock(&self, identities: &[Identity], path: &str) -> Result<Lock, Error> {
-        let exists = ReadRequest::Exists { path: path.into(), watch: None };
-        if let ReadResult::Exists(stat) = self.read_local(identities, &exists).await?
-            && stat.num_children > CHILDREN_MAX
-        {
+        let get = ReadRequest::Get { path: path.into(), watch: None };
+        let ReadResult::Data { data, stat } = self.read_local(identities, &get).await? else {
+            return Err(Error::new(ErrorKind::Internal, "unexpected result of a get request"));
+        };
+        if stat.num_children > CHILDREN_MAX {
             let kind = LockKind::Exclusive;
             return Ok(Lock { path: path.into(), kind, holders: 0, queue: Vec::new(), waiting: None });
         }
+        let children = self.child_names(identities, path).await?;
+        let is_key = layout::key_of(path).is_some();
+        let mut names = in_order(&children, |name| {
+            if is_key { (name == layout::LOCK).then_some(0) } else { queue_number(name) }
+        });
+        let has_leases = names.is_empty() && !is_key;
+        if has_leases {
+            let data = data.unwrap_or_default();
+            names =
+                in_order(&children, |name| curator_lease(name).or(is_kazoo_lease(name, &data).then_some(0)));
+        }
+        let (mut queue, mut length) = (Vec::new(), names.len());
+        for name in &names {
+            match self.contender(identities, path, name).await {
+                Some(contender) => queue.push(contender),
+                None => length -= 1,
+            }
+            // Read on only while every contender so far is a holder.
+            if queue.len() >= SHOWN_MAX && queue.len().is_power_of_two() && holders(&queue).1 < queue.len() {
+                break;
+            }
+        }
+        let (kind, holders) = match names.last() {
+            _ if is_key => (LockKind::Consul, length),
+            Some(last) if has_leases => {
+                let waits = self.lease_waits(identities, path, last).await;
+                (LockKind::Semaphore, length.saturating_sub(waits.into()))
+            }
+            _ => holders(&queue),
+        };
+        queue.truncate(SHOWN_MAX);
+        Ok(Lock { path: path.into(), kind, holders, queue, waiting: Some(length - holders) })
+    }
+
+    /// Returns whether the newest lease of Curator's semaphore is a waiter's. Curator creates a lease while it holds the
+    /// lock beside `leases`, and keeps that lock until a permit is free.
+    async fn lease_waits(&self, identities: &[Identity], leases: &str, newest: &str) -> bool {
+        let Some(semaphore) = leases.strip_suffix("/leases") else { return false };
+        let lock = format!("{semaphore}/locks");
+        let children = self.child_names(identities, &lock).await.unwrap_or_default();
+        let Some(first) = in_order(&children, queue_number).first().copied() else { return false };
+        let holder = self.contender(identities, &lock, first).await.and_then(|holder| holder.details);
+        let lease = self.contender(identities, leases, newest).await.and_then(|lease| lease.details);
+        holder
+            .zip(lease)
+            .is_some_and(|(holder, lease)| holder.session == lease.session && holder.token < lease.token)
+    }
+
+    /// Returns `None` if the contender has left.
+    async fn contender(&self, identities: &[Identity], lock: &str, name: &str) -> Option<Contender> {
+        let get = ReadRequest::Get { path: join(lock, name), watch: None };
+        let details = match self.read_local(identities, &get).await {
+            Ok(ReadResult::Data { data, stat }) => Some(ContenderDetails {
+                token: stat.czxid,
+                since: stat.ctime,
+                session: stat.ephemeral_owner,
+                data: data.map(|data| data.slice(..data.len().min(DATA_BYTES_MAX))),
+            }),
+            Err(error) if error.kind == ErrorKind::NoNode => return None,
+            _ => None,
+        };
+        Some(Contender { name: name.into(), details })
+    }
+
+    async fn child_names(&self, identities: &[Identity], path: &str) -> Result<Vec<String>, Error> {
         let list = ReadRequest::List {
             path: path.into(),
             after: None,
@@ -123,41 +189,20 @@ impl Reads {
             with_data: false,
             watch: None,
         };
-        let ReadResult::Children { children, .. } = self.read_local(identities, &list).await? else {
-            return Err(Error::new(ErrorKind::Internal, "unexpected result of a list request"));
-        };
-        let is_key = layout::key_of(path).is_some();
-        let position =
-            |name: &str| if is_key { (name == layout::LOCK).then_some(0) } else { queue_number(name) };
-        let mut names: Vec<(u32, String)> =
-            children.into_iter().filter_map(|child| Some((position(&child.name)?, child.name))).collect();
-        names.sort_unstable();
-        let (mut queue, mut length) = (Vec::new(), names.len());
-        for (_, name) in names {
-            let get = ReadRequest::Get { path: join(path, &name), watch: None };
-            let details = match self.read_local(identities, &get).await {
-                Ok(ReadResult::Data { data, stat }) => Some(ContenderDetails {
-                    token: stat.czxid,
-                    since: stat.ctime,
-                    session: stat.ephemeral_owner,
-                    data: data.map(|data| data.slice(..data.len().min(DATA_BYTES_MAX))),
-                }),
-                Err(error) if error.kind == ErrorKind::NoNode => {
-                    length -= 1;
-                    continue;
-                }
-                _ => None,
-            };
-            queue.push(Contender { name, details });
-            // Read on only while every contender so far is a holder.
-            if queue.len().is_multiple_of(SHOWN_MAX) && holders(&queue).1 < queue.len() {
-                break;
+        match self.read_local(identities, &list).await? {
+            ReadResult::Children { children, .. } => {
+                Ok(children.into_iter().map(|child| child.name).collect())
             }
+            _ => Err(Error::new(ErrorKind::Internal, "unexpected result of a list request")),
         }
-        let (kind, holders) = if is_key { (LockKind::Consul, length) } else { holders(&queue) };
-        queue.truncate(SHOWN_MAX);
-        Ok(Lock { path: path.into(), kind, holders, queue, waiting: Some(length - holders) })
     }
+}
+
+/// Returns the names that have a `position`, in its order.
+fn in_order(names: &[String], position: impl Fn(&str) -> Option<u32>) -> Vec<&str> {
+    let mut names: Vec<_> = names.iter().filter_map(|name| Some((position(name)?, name.as_str()))).collect();
+    names.sort_unstable();
+    names.into_iter().map(|(_, name)| name).collect()
 }
 
 fn holders(queue: &[Contender]) -> (LockKind, usize) {
