@@ -122,7 +122,7 @@ impl std::fmt::Display for Timing {
 }
 
 /// A child process that is killed on drop.
-struct Process(Child);
+pub struct Process(pub Child);
 
 impl Process {
     fn stop(&mut self) -> Outcome<()> {

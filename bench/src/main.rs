@@ -3,6 +3,7 @@
 //! - `compare` starts a three-member cluster of each on loopback, runs the same workloads on all of them and
 //!   prints the results side by side.
 //! - `run` runs workloads on an existing cluster.
+//! - `steady` measures latency at a steady rate of random arrivals.
 //! - `isolation` measures how bursts of client work affect another client.
 //! - `threads` measures how a member's CPU time is spread over its threads.
 //! - `instructions` counts the instructions of a single write.
@@ -11,6 +12,7 @@
 //! - `shards` measures hand-overs, balance and idle cost of a sharded service.
 //! - `backup` measures backup and restore of a large tree, and the overhead of a continuous backup.
 //! - `age` measures disk space, writes and memory while the same amount of data is rewritten again and again.
+//! - `inspect` measures the CLI's commands on large trees, and the cost of `quorate top`.
 //! - `train` generates the load for profile-guided optimisation (deploy/tune.sh).
 //! - `floor` measures the baseline performance of the disk, of replication and of gRPC.
 //!
@@ -24,12 +26,14 @@ mod failure;
 mod floor;
 mod followers;
 mod generated;
+mod inspect;
 mod instructions;
 mod isolation;
 mod progress;
 mod report;
 mod scale;
 mod shards;
+mod steady;
 mod targets;
 mod threads;
 mod training;
@@ -82,6 +86,8 @@ enum Command {
     },
     /// Run workloads on a running cluster.
     Run(Load),
+    /// Measure the latency of sets that arrive at random, at a steady rate.
+    Steady(steady::Steady),
     /// Measure how much bursts of heavy client work at the leader delay another client's writes, and count
     /// the elections that they cause.
     Isolation(Isolation),
@@ -100,6 +106,8 @@ enum Command {
     Backup(Backups),
     /// Measure disk space, writes and memory while the data is overwritten, deleted and refilled.
     Age(Age),
+    /// Measure the CLI's commands on large trees, and the cost of `quorate top`.
+    Inspect(inspect::Inspect),
     /// Run a mixed load for profile-guided optimisation (used by deploy/tune.sh).
     Train,
     /// Measure the baseline performance of fsync, of a replicated write and of gRPC echo.
@@ -177,6 +185,11 @@ async fn run(command: Command) -> Outcome<ExitCode> {
             }
             Ok(if report.failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
         }
+        Command::Steady(steady) => {
+            println!("{}", report::text(&steady.run().await?));
+            Ok(ExitCode::SUCCESS)
+        }
+        Command::Inspect(inspect) => inspect.run().await.map(|()| ExitCode::SUCCESS),
         Command::Run(load) => load.run().await,
         Command::Isolation(isolation) => {
             Ok(if isolation.run().await? { ExitCode::SUCCESS } else { ExitCode::FAILURE })

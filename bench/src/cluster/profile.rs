@@ -11,7 +11,6 @@ use super::relay::Relay;
 use super::{MEMBERS, Plan};
 use crate::failure::Outcome;
 
-const ROUND_TRIP: Duration = Duration::from_millis(1);
 const FSYNC_DELAY: Duration = Duration::from_millis(1);
 
 /// The artificial network and disk latency to add to a cluster. Client connections are never delayed.
@@ -22,15 +21,27 @@ pub enum Profile {
     Loopback,
     /// Add 1 ms to each round trip between members, and 1 ms to each fsync. Requires a C compiler.
     DataCentre,
+    /// Add 70 ms to each round trip between members.
+    Regions,
 }
 
 impl Profile {
+    fn round_trip(self) -> Duration {
+        Duration::from_millis(match self {
+            Profile::Loopback => 0,
+            Profile::DataCentre => 1,
+            Profile::Regions => 70,
+        })
+    }
+
     /// Returns a one-line summary for reports.
     pub fn description(self) -> String {
+        let round_trip = self.round_trip();
         match self {
+            Profile::Regions => format!("{round_trip:?} added per round trip between members"),
             Profile::Loopback => "no added latency".to_owned(),
             Profile::DataCentre => {
-                format!("{ROUND_TRIP:?} added per round trip between members, {FSYNC_DELAY:?} per fsync")
+                format!("{round_trip:?} added per round trip between members, {FSYNC_DELAY:?} per fsync")
             }
         }
     }
@@ -40,29 +51,35 @@ impl Profile {
         ports.address(member, if self == Profile::Loopback { PEER } else { RELAY })
     }
 
-    /// Adds this profile's latency to a cluster, if it has any. Wraps each member's command in a launcher
-    /// that delays fsync, and starts a TCP relay that delays the traffic to each member's peer port.
+    /// Adds this profile's latency to a cluster. Returns the relays that delay the traffic to the members' peer ports.
     pub(super) fn apply(self, plans: &mut [Plan], dir: &Path, ports: &PortBlock) -> Outcome<Vec<Relay>> {
         if self == Profile::Loopback {
             return Ok(Vec::new());
         }
-        let (source, launcher) = (dir.join("slow_fsync.c"), dir.join("slow-fsync"));
-        std::fs::write(&source, include_str!("slow_fsync.c"))?;
-        let compiled = Command::new("cc").args(["-pthread", "-o"]).args([&launcher, &source]).output();
-        let compiled = compiled.map_err(|error| format!("the data-centre profile requires cc: {error}"))?;
-        if !compiled.status.success() {
-            let errors = String::from_utf8_lossy(&compiled.stderr);
-            return Err(format!("failed to compile the program that delays fsync:\n{errors}").into());
+        if self == Profile::DataCentre {
+            delay_fsync(plans, dir)?;
         }
-        for plan in plans {
-            let program = std::mem::replace(&mut plan.program, launcher.clone());
-            plan.arguments.insert(0, FSYNC_DELAY.as_micros().to_string());
-            plan.arguments.insert(1, program.display().to_string());
-        }
-        (0..MEMBERS)
-            .map(|member| {
-                Relay::start(&ports.address(member, RELAY), ports.address(member, PEER), ROUND_TRIP / 2)
-            })
-            .collect()
+        let relay = |member| {
+            Relay::start(&ports.address(member, RELAY), ports.address(member, PEER), self.round_trip() / 2)
+        };
+        (0..MEMBERS).map(relay).collect()
     }
+}
+
+/// Wraps each member's command in a launcher that delays fsync.
+fn delay_fsync(plans: &mut [Plan], dir: &Path) -> Outcome<()> {
+    let (source, launcher) = (dir.join("slow_fsync.c"), dir.join("slow-fsync"));
+    std::fs::write(&source, include_str!("slow_fsync.c"))?;
+    let compiled = Command::new("cc").args(["-pthread", "-o"]).args([&launcher, &source]).output();
+    let compiled = compiled.map_err(|error| format!("the data-centre profile requires cc: {error}"))?;
+    if !compiled.status.success() {
+        let errors = String::from_utf8_lossy(&compiled.stderr);
+        return Err(format!("failed to compile the program that delays fsync:\n{errors}").into());
+    }
+    for plan in plans {
+        let program = std::mem::replace(&mut plan.program, launcher.clone());
+        plan.arguments.insert(0, FSYNC_DELAY.as_micros().to_string());
+        plan.arguments.insert(1, program.display().to_string());
+    }
+    Ok(())
 }

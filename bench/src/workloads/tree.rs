@@ -19,7 +19,7 @@ const BATCH: u64 = 100;
 const IN_FLIGHT: usize = 4;
 
 /// Returns the path of node `index`.
-pub(super) fn path(index: u64) -> String {
+pub fn path(index: u64) -> String {
     format!("/tree/{}/{}", index / CHILDREN, index % CHILDREN)
 }
 
