@@ -79,6 +79,13 @@ pub enum Command {
 
 /// Runs any command except `shell`, which calls this for each line.
 pub async fn run(command: Command, context: &mut Context) -> Outcome {
+    match Box::pin(dispatch(command, context)).await {
+        Err(failure) => Err(crate::denial::explain(failure, context).await),
+        Ok(()) => Ok(()),
+    }
+}
+
+async fn dispatch(command: Command, context: &mut Context) -> Outcome {
     match command {
         Command::Create(arguments) => commands::create::run(arguments, context).await,
         Command::Get(arguments) => commands::get::run(arguments, context).await,

@@ -14,6 +14,7 @@ mod clusters;
 mod command_line;
 mod commands;
 mod context;
+mod denial;
 mod home;
 pub mod parsers;
 mod shell;
@@ -74,7 +75,8 @@ pub fn run() -> ExitCode {
 
 /// Prints clap's help or usage error and exits. Errors are printed as JSON if JSON output was requested.
 fn exit_with_clap_error(error: &clap::Error) -> ! {
-    let mut words = std::env::args().skip(1).take_while(|word| word != "--").peekable();
+    let words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
+    let mut words = words.skip(1).take_while(|word| word != "--").peekable();
     let mut wants_json = std::env::var("QUORATE_OUTPUT").is_ok_and(|output| output == "json");
     while let Some(word) = words.next() {
         let value = match word.as_str() {

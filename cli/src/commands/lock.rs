@@ -103,9 +103,13 @@ pub async fn run(arguments: LockArguments, context: &mut Context) -> Outcome {
 /// Returns the failure of a command that has lost `what` it held: a denial, or else an outage.
 pub fn loss(what: &str, error: &quorate::Error) -> Failure {
     match Failure::from_client(error, "") {
-        Failure::Message { kind, code: DENIED, message, hint } => {
-            Failure::Message { kind, code: DENIED, message: format!("{what} is lost: {message}"), hint }
-        }
+        Failure::Message { kind, code: DENIED, message, hint, denied } => Failure::Message {
+            kind,
+            code: DENIED,
+            message: format!("{what} is lost: {message}"),
+            hint,
+            denied,
+        },
         _ => Failure::unavailable(format!("{what} is lost: {error}")),
     }
 }

@@ -324,7 +324,8 @@ struct DecisionJson {
 }
 
 async fn check(context: &mut Context, identity: Identity, path: &str) -> Outcome {
-    let request = v1::CheckAccessRequest { identity: Some(identity.into()), path: path.into() };
+    let request =
+        v1::CheckAccessRequest { identity: Some(identity.into()), path: path.into(), caller: false };
     let response =
         context.api.access(Call::Read, async |client| client.check_access(request.clone()).await).await?;
     let decisions = response.into_inner().decisions.into_iter();

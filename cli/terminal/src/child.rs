@@ -87,11 +87,12 @@ pub async fn run(
         fence.release();
     }
     match (output.format, stop_reason) {
-        (Format::Json, Failure::Message { kind, code, message, hint }) => Err(Failure::Message {
+        (Format::Json, Failure::Message { kind, code, message, hint, denied }) => Err(Failure::Message {
             kind,
             code,
             message: format!("{message}; {program} was terminated"),
             hint,
+            denied,
         }),
         (_, reason) => Err(Failure::Silent(reason.exit_code())),
     }

@@ -40,6 +40,8 @@ pub enum Failure {
         message: String,
         /// A suggested remedy.
         hint: Option<String>,
+        /// The node to which access was denied.
+        denied: Option<Box<str>>,
     },
     /// Exits with this code without a message, for example to pass on a child command's exit code.
     Silent(u8),
@@ -52,7 +54,7 @@ pub type Outcome<T = ()> = Result<T, Failure>;
 
 impl Failure {
     fn new(kind: &'static str, code: u8, message: impl Into<String>) -> Failure {
-        Failure::Message { kind, code, message: message.into(), hint: None }
+        Failure::Message { kind, code, message: message.into(), hint: None, denied: None }
     }
 
     /// Creates a usage error (exit code 2).
@@ -116,6 +118,8 @@ impl Failure {
             hint: hint_of_path(subject)
                 .or_else(|| hint_of(error.kind).filter(|_| is_about_node))
                 .map(Into::into),
+            denied: (error.kind == ErrorKind::NoAuth && quorate_core::tree::path::validate(about).is_ok())
+                .then(|| about.into()),
         }
     }
 
@@ -154,7 +158,7 @@ impl Failure {
 
     /// Prints the error to standard error and returns the exit code.
     pub fn report(&self, format: Format) -> ExitCode {
-        if let Failure::Message { kind, code, message, hint } = self {
+        if let Failure::Message { kind, code, message, hint, .. } = self {
             let text = match format {
                 Format::Table => {
                     let style = Style::of_stderr();

@@ -1,13 +1,14 @@
 //! Each test causes a problem, and finds its culprit in the output of one command, as a table and as JSON.
 
+use std::process::Command;
 use std::time::Duration;
 
 use jepsen_tests::cluster::admin::exchange;
-use jepsen_tests::cluster::{Cluster, Options};
+use jepsen_tests::cluster::{Binaries, Cluster, Options};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
 use quorate::recipes::{Lock, ReadWriteLock, Semaphore};
-use quorate::{AclEntry, Client, Credential, Permissions, SessionId};
+use quorate::{AclEntry, Client, CreateMode, Credential, Permissions, SessionId};
 use serde_json::{Value, json};
 
 use crate::repair::{output, wait_until};
@@ -174,6 +175,72 @@ fn locks_of_every_kind_show_their_holders_and_can_be_broken() -> Result<(), Fail
         let (closed, acquired, ..) =
             tokio::join!(inspect, waiter.acquire(), shared.write(), semaphore.acquire());
         assert!(acquired.is_ok(), "{closed}");
+        Ok(())
+    })
+}
+
+#[test]
+fn the_semaphores_of_kazoo_and_curator_are_listed() -> Result<(), Failure> {
+    run_local(async {
+        let cluster = Cluster::start(Options::members(1)).await?;
+        let (ann, bob) = (connect_as(&cluster, 1, "ann").await?, connect_as(&cluster, 1, "bob").await?);
+        for path in ["/curator/leases", "/curator/locks", "/group"] {
+            ann.ensure_path(path).await?;
+        }
+        ann.create("/kazoo", "2").await?;
+        for (parent, number) in [("/kazoo", 1), ("/kazoo", 2), ("/group", 3)] {
+            ann.create(&format!("{parent}/{number:032x}"), "").mode(CreateMode::Ephemeral).await?;
+        }
+        for (client, prefix) in
+            [(&ann, "leases/_c_1-lease-"), (&bob, "locks/_c_2-lock-"), (&bob, "leases/_c_3-lease-")]
+        {
+            client.create(&format!("/curator/{prefix}"), "").mode(CreateMode::EphemeralSequential).await?;
+        }
+        let listed = run_json(&cluster, &["locks"]).await;
+        let summary = |lock: &Value| json!([lock["path"], lock["kind"], lock["holders"], lock["waiters"]]);
+        assert_eq!(
+            listed["locks"].as_array().expect("a list").iter().map(summary).collect::<Value>(),
+            json!([
+                ["/curator/leases", "semaphore", 1, 1],
+                ["/curator/locks", "exclusive", 1, 0],
+                ["/kazoo", "semaphore", 2, 0]
+            ])
+        );
+        Ok(())
+    })
+}
+
+#[test]
+fn a_denial_names_the_rule_or_the_acl() -> Result<(), Failure> {
+    run_local(async {
+        let cluster = Cluster::start(Options::members(1)).await?;
+        let socket = format!("--endpoints=unix:{}", cluster.member(1).data_dir.join("admin.sock").display());
+        for line in ["create /shop", "create /fixed --acl world:anyone:r", "role allow shop cdrw /shop"] {
+            let printed =
+                Command::new(Binaries::find()?.quorate).arg(&socket).args(line.split(' ')).output()?;
+            assert!(printed.status.success(), "{printed:?}");
+        }
+        let printed = output(&cluster, &["get", "/shop"]).await;
+        assert!(printed.contains("a rule of role shop restricts the path: cdrw /shop"), "{printed}");
+        let printed = output(&cluster, &["-o", "json", "set", "/fixed", "x"]).await;
+        assert!(printed.contains(r#""hint":"write, admin: not granted by the ACL of /fixed""#), "{printed}");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_change_of_policy_prints_only_its_own_notes_for_connected_clients() -> Result<(), Failure> {
+    run_local(async {
+        let cluster = Cluster::start(Options::members(1)).await?;
+        let policy = async |options: &[&str]| {
+            output(&cluster, &[&["service", "policy", "web"], options].concat()).await
+        };
+        let printed = policy(&["--balancing", "ring-hash"]).await;
+        assert!(printed.contains("--key-failover") && !printed.contains("gRPC's xDS clients"), "{printed}");
+        assert_eq!(printed.lines().count(), 3, "{printed}");
+        assert_eq!(policy(&["--panic-threshold", "400"]).await, "the policy of web is set\n");
+        assert!(policy(&["--panic-threshold", "300", "--all-notes"]).await.contains("gRPC's xDS clients"));
+        assert!(policy(&[]).await.contains("not applied by linkerd clients: --balancing"));
         Ok(())
     })
 }

@@ -93,17 +93,23 @@ impl v1::access_server::Access for AccessService {
         &self,
         request: Request<v1::CheckAccessRequest>,
     ) -> Result<Response<v1::CheckAccessResponse>, Status> {
-        let (message, _) = self.authorise("check_access", request, Role::Operator).await?;
+        let (message, mut identities) = match request.get_ref().caller {
+            true => self.context.open(request, |_| &[])?,
+            false => self.authorise("check_access", request, Role::Operator).await?,
+        };
         let (coordinator, path) = (&self.context.coordinator, message.path);
         coordinator
             .limits()
             .check_path(&path)
             .and_then(|()| quorate_core::tree::path::validate(&path))
             .map_err(to_status)?;
-        let v1::Identity { scheme, id } = message.identity.unwrap_or_default();
-        let identity = roles::parse(&format!("{scheme}:{id}")).map_err(to_status)?;
-        let identities = self.context.with_superuser(identity);
-        coordinator.reads().wait_fresh(Consistency::Linearizable).await.map_err(to_status)?;
+        // A caller asks the member that has just denied it, which needs no quorum to explain that.
+        if !message.caller {
+            let v1::Identity { scheme, id } = message.identity.unwrap_or_default();
+            identities =
+                self.context.with_superuser(roles::parse(&format!("{scheme}:{id}")).map_err(to_status)?);
+            coordinator.reads().wait_fresh(Consistency::Linearizable).await.map_err(to_status)?;
+        }
         let decisions = coordinator.view().with_state(|state| {
             PERMISSIONS.map(|(name, permission)| {
                 let (allowed, reason) = state.explain_access(&path, permission, &identities);

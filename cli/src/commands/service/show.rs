@@ -64,22 +64,28 @@ enum Exclusion {
 }
 
 impl Exclusion {
-    /// Returns a step that excludes `instance`, which is one of `all` and has no share of the traffic.
-    fn of(instance: &InstanceJson, all: &[InstanceJson], policy: &v1::Policy) -> Exclusion {
+    /// Returns a function that names a step which excludes an instance of `all` that has no share of the traffic.
+    fn among<'a>(
+        all: &[InstanceJson],
+        policy: &'a v1::Policy,
+    ) -> impl Fn(&InstanceJson) -> Exclusion + use<'a> {
         let receivers = || all.iter().filter(|other| other.traffic.is_some_and(|share| share > 0.0));
-        let is_in_split = |instance: &InstanceJson| {
+        let is_in_split = move |instance: &InstanceJson| {
             policy.split.iter().any(|part| part.weight > 0 && part.version == instance.version)
         };
-        if !instance.is_usable() {
-            Exclusion::Health
-        } else if !policy.port.is_empty() && !instance.ports.contains_key(&policy.port) {
-            Exclusion::Port
-        } else if instance.stale && !receivers().any(|other| other.stale) {
-            Exclusion::Staleness
-        } else if !policy.split.is_empty() && !is_in_split(instance) && receivers().all(is_in_split) {
-            Exclusion::Split
-        } else {
-            Exclusion::Nearness
+        let (uses_stale, is_split) = (receivers().any(|other| other.stale), receivers().all(is_in_split));
+        move |instance| {
+            if !instance.is_usable() {
+                Exclusion::Health
+            } else if !policy.port.is_empty() && !instance.ports.contains_key(&policy.port) {
+                Exclusion::Port
+            } else if instance.stale && !uses_stale {
+                Exclusion::Staleness
+            } else if !policy.split.is_empty() && !is_in_split(instance) && is_split {
+                Exclusion::Split
+            } else {
+                Exclusion::Nearness
+            }
         }
     }
 
@@ -229,10 +235,9 @@ pub async fn run(arguments: ShowArguments, context: &mut Context) -> Outcome {
         }
     }
     let policy = response.policy.unwrap_or_default();
-    for index in 0..instances.len() {
-        let is_excluded = shows_traffic && instances[index].traffic == Some(0.0);
-        instances[index].excluded_by =
-            is_excluded.then(|| Exclusion::of(&instances[index], &instances, &policy));
+    let exclusion = Exclusion::among(&instances, &policy);
+    for instance in instances.iter_mut().filter(|instance| shows_traffic && instance.traffic == Some(0.0)) {
+        instance.excluded_by = Some(exclusion(instance));
     }
     if instances.is_empty() {
         suggest_namespaces(context, &service).await;

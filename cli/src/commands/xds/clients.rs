@@ -15,14 +15,14 @@ use crate::output::human::instant;
 use crate::output::table::{Cell, Table};
 
 #[derive(Debug, Serialize)]
-struct ClientsJson {
-    clients: Vec<ClientJson>,
+pub struct ClientsJson {
+    pub clients: Vec<ClientJson>,
     /// Ids of the members that did not respond.
-    silent: Vec<u64>,
+    pub silent: Vec<u64>,
 }
 
 #[derive(Debug, Serialize)]
-struct ClientJson {
+pub struct ClientJson {
     member: u64,
     node: String,
     program: String,
@@ -35,7 +35,15 @@ struct ClientJson {
     warnings: Vec<String>,
 }
 
-pub(super) async fn run(context: &mut Context) -> Outcome {
+impl ClientJson {
+    /// Returns whether the client's user agent is Envoy. Members treat any other client as gRPC.
+    pub fn is_envoy(&self) -> bool {
+        self.program.split(' ').next() == Some("envoy")
+    }
+}
+
+/// Asks each member for its clients.
+pub async fn list(context: &mut Context) -> Outcome<ClientsJson> {
     let v1::StatusResponse { members, member_id, .. } = context.api.admin.status().await?;
     // The admin socket's rights do not apply on the client port, so ask its member through the socket.
     let mut own = None;
@@ -72,6 +80,11 @@ pub(super) async fn run(context: &mut Context) -> Outcome {
             left_out: client.left_out.into_iter().collect(),
         }));
     }
+    Ok(document)
+}
+
+pub(super) async fn run(context: &mut Context) -> Outcome {
+    let document = list(context).await?;
     context.output.show(&document, |style| {
         let mut table = Table::new(&["NODE", "PROGRAM", "ADDRESS", "MEMBER", "CONNECTED", "LAST ACK"]);
         let mut further = String::new();

@@ -1,7 +1,7 @@
 //! `quorate xds`: xDS service discovery for proxyless gRPC clients and Envoy.
 
 mod bootstrap;
-mod clients;
+pub(super) mod clients;
 mod envoy;
 mod linkerd;
 

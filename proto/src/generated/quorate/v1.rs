@@ -533,6 +533,9 @@ pub struct CheckAccessRequest {
     /// The path. The node does not have to exist.
     #[prost(string, tag = "2")]
     pub path: ::prost::alloc::string::String,
+    /// Checks the caller with all its identities, instead of `identity`.
+    #[prost(bool, tag = "3")]
+    pub caller: bool,
 }
 /// The response of Access.CheckAccess.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -687,7 +690,7 @@ pub mod access_client {
             };
             self.unary(AT, request).await
         }
-        ///Explains which permissions an identity has on a path. Requires the operator role.
+        ///Explains which permissions an identity has on a path. Requires the operator role, except for the caller's own.
         pub async fn check_access(
             &mut self,
             request: impl IntoRequest<super::CheckAccessRequest>,
@@ -803,7 +806,7 @@ pub mod access_server {
             &self,
             request: Request<super::SetAccessPolicyRequest>,
         ) -> Result<Response<super::AccessPolicyResponse>, Status>;
-        ///Explains which permissions an identity has on a path. Requires the operator role.
+        ///Explains which permissions an identity has on a path. Requires the operator role, except for the caller's own.
         async fn check_access(
             &self,
             request: Request<super::CheckAccessRequest>,

@@ -1,18 +1,19 @@
 //! `quorate service policy`: shows or changes a service's load balancing and resilience policy.
 
+mod notes;
 mod routes;
 mod support;
 
 use std::time::Duration;
 
 use clap::Args;
-use quorate_core::registry::ownership::{GRPC_FAILOVER, GRPC_SPLIT};
 use quorate_core::registry::policy::{CircuitBreaker, RateLimit, RetryBudget, Split};
 use quorate_core::registry::routes::Route;
 use quorate_core::registry::{Balancing, KeyOptions, PointsPerWeight, Policy, ServiceIdentity, ServiceName};
 use quorate_proto::v1;
 use serde::Serialize;
 
+use self::notes::Note;
 use self::routes::RouteJson;
 use self::support::NotApplied;
 use super::parse_service;
@@ -22,9 +23,6 @@ use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::table::{Cell, Table};
 use crate::values::parse_duration;
-
-const IDENTITY_NOTE: &str = "SDKs up to 0.4.0 ignore the identity and connect in plaintext, as does a gRPC channel \
-     without xDS credentials; instances must require TLS themselves";
 
 /// Show or change a service's load balancing and resilience policy.
 ///
@@ -108,6 +106,9 @@ pub struct PolicyArguments {
     /// Remove the policy, so that the default applies again.
     #[arg(long)]
     remove: bool,
+    /// After a change, print all notes on the policy. By default, only new ones for connected clients are printed.
+    #[arg(long)]
+    all_notes: bool,
 }
 
 /// An optional policy setting. `None` removes it.
@@ -338,18 +339,7 @@ pub async fn run(arguments: PolicyArguments, context: &mut Context) -> Outcome {
     let identity = arguments.identity.as_deref().map_or_else(|| Ok(old_identity.clone()), parse_identity)?;
     let not_applied = support::not_applied(&policy, &routes, identity.is_some());
     let keys = arguments.apply_to_keys(old_keys, &before, &policy)?;
-    let mut notes: Vec<String> = support::describe(&not_applied).collect();
-    if policy.balancing.is_keyed() && !keys.failover {
-        notes.push(
-            "ejection and retries on other instances are off; --key-failover true turns them on".into(),
-        );
-        notes.push(GRPC_FAILOVER.into());
-    }
-    let is_split = policy.split.len() > 1 || routes.iter().any(|route| route.split.len() > 1);
-    if policy.balancing.is_keyed() && is_split {
-        notes.push(format!("{GRPC_SPLIT}; SDKs up to 0.4.0 draw it too"));
-    }
-    notes.extend(identity.as_ref().map(|_| IDENTITY_NOTE.into()));
+    let mut notes = notes::of_policy(&policy, &routes, keys, identity.is_some());
     if policy != before || routes != old_routes || keys != old_keys || identity != old_identity {
         let changed_identity = (identity != old_identity)
             .then(|| v1::ServiceIdentity { names: identity.clone().unwrap_or_default() });
@@ -374,12 +364,17 @@ pub async fn run(arguments: PolicyArguments, context: &mut Context) -> Outcome {
         if stored.keys.points_per_weight != old_keys.points_per_weight
             && arguments.points_per_weight.is_none()
         {
-            notes.push(
-                "the points per weight are now fixed, which SDKs up to 0.3.0 ignore; if you use those with unequal \
-                 weights, set --points-per-weight auto".into());
+            notes.push(Note::fixed_points());
         }
-        notes.iter().for_each(|line| context.output.note(line));
-        stored.warnings.iter().for_each(|warning| context.output.warn(&warning.message));
+        notes.extend(stored.warnings.iter().map(Note::of_warning));
+        if arguments.all_notes {
+            notes.iter().for_each(|note| note.print(&context.output));
+        } else {
+            let mut earlier = notes::of_policy(&before, &old_routes, old_keys, old_identity.is_some());
+            earlier.extend(warnings.iter().map(Note::of_warning));
+            notes.retain(|note| !earlier.contains(note));
+            notes::print_relevant(context, &subject, notes).await;
+        }
         let is_explicit = arguments.key_failover.is_some() || arguments.points_per_weight.is_some();
         if is_explicit && keys != KeyOptions::default() && stored.keys == KeyOptions::default() {
             return Err(Failure::other(
@@ -506,7 +501,7 @@ pub async fn run(arguments: PolicyArguments, context: &mut Context) -> Outcome {
         let names = |names: &Vec<String>| or_default_text(&names.join(","), "damaged: no instance is called");
         let identity = document.identity.as_ref().map(|identity| ("identity", names(identity)));
         let routes = routes.iter().map(|route| ("route", routes::format(route)));
-        let notes = notes.into_iter().map(|line| ("note", line));
+        let notes = notes.into_iter().map(|note| ("note", note.text));
         let facts = facts
             .into_iter()
             .chain(identity)

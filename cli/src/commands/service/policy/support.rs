@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use quorate_core::registry::routes::Route;
 use quorate_core::registry::{Balancing, Policy};
 
-const ENVOY: &str = "envoy";
-const GRPC: &str = "grpc";
+pub(super) const ENVOY: &str = "envoy";
+pub(super) const GRPC: &str = "grpc";
 const DNS: &str = "dns";
 const LINKERD: &str = "linkerd";
 
@@ -69,14 +69,14 @@ pub(super) fn not_applied(policy: &Policy, routes: &[Route], has_identity: bool)
 }
 
 /// Describes the result of [`not_applied`], with one line for each kind of client.
-pub(super) fn describe(not_applied: &NotApplied) -> impl Iterator<Item = String> {
+pub(super) fn describe(not_applied: &NotApplied) -> impl Iterator<Item = (&'static str, String)> {
     not_applied.iter().map(|(client, options)| {
         let qualify = |option: &&'static str| match (*client, *option) {
             (LINKERD, "--route") => "--route (except to HTTP and gRPC)",
             _ => option,
         };
         let options: Vec<&str> = options.iter().map(qualify).collect();
-        format!("these policy options are not applied by {client} clients: {}", options.join(", "))
+        (*client, format!("these policy options are not applied by {client} clients: {}", options.join(", ")))
     })
 }
 

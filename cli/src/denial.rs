@@ -1,0 +1,24 @@
+//! Explains a denial: asks the cluster which role's rule or ACL has caused it.
+
+use std::collections::BTreeMap;
+
+use quorate_proto::v1;
+
+use crate::api::Call;
+use crate::context::Context;
+use crate::failure::Failure;
+
+/// If `failure` denies access to a node, replaces its hint with the permissions that the caller lacks there, and why.
+pub async fn explain(failure: Failure, context: &mut Context) -> Failure {
+    let Failure::Message { denied: Some(path), .. } = &failure else { return failure };
+    let request = v1::CheckAccessRequest { identity: None, path: path.to_string(), caller: true };
+    let checked = context.api.access(Call::Read, async |client| client.check_access(request.clone()).await);
+    let decisions = checked.await.map(|response| response.into_inner().decisions).unwrap_or_default();
+    let mut lacking = BTreeMap::<String, Vec<String>>::new();
+    for decision in decisions.into_iter().filter(|decision| !decision.allowed) {
+        lacking.entry(decision.reason).or_default().push(decision.permission);
+    }
+    let lines: Vec<String> =
+        lacking.iter().map(|(reason, permissions)| format!("{}: {reason}", permissions.join(", "))).collect();
+    if lines.is_empty() { failure } else { failure.with_hint(lines.join("\n  ")) }
+}
