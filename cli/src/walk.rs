@@ -1,11 +1,14 @@
 //! Lists children in pages, and walks a subtree with them, so that memory does not grow with the tree.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
+use futures_util::future::join_all;
+use quorate::admin::Authorized;
 use quorate_core::error::ErrorKind;
 use quorate_core::tree::path::join;
 use quorate_core::tree::znode::Stat;
 use quorate_proto::v1;
+use tonic::Status;
 
 use crate::api::Call;
 use crate::context::Context;
@@ -13,6 +16,10 @@ use crate::failure::Outcome;
 
 /// The number of children in one read. A page with data also ends after 1 MiB.
 const PAGE_SIZE: u32 = 10_000;
+/// The number of siblings whose children are listed in one round trip.
+const READ_AHEAD: usize = 16;
+
+type Client = v1::znodes_client::ZnodesClient<Authorized>;
 
 /// A child node as returned by a list request.
 #[derive(Clone, Debug)]
@@ -49,32 +56,47 @@ impl Page {
         after: Option<String>,
         with_data: bool,
     ) -> Outcome<Page> {
-        let (consistency, credentials) = (context.api.consistency(), context.api.credentials());
-        let request = v1::ListRequest {
-            path: path.into(),
-            after,
-            limit: PAGE_SIZE,
-            with_stat: true,
-            with_data,
-            consistency,
-            credentials,
-        };
-        let read = async |client: &mut v1::znodes_client::ZnodesClient<_>| {
-            let (mut parts, mut page) = (client.list(request.clone()).await?.into_inner(), Page::default());
-            while let Some(part) = parts.message().await? {
-                let listed = |child: v1::Child| ListedNode {
-                    name: child.name,
-                    stat: child.stat.map(Stat::from),
-                    data: child.data,
-                };
-                page.children.extend(part.children.into_iter().map(listed));
-                page.next = page.children.back().filter(|_| part.more).map(|last| last.name.clone());
-                (page.stat, page.zxid) = (part.stat.map(Stat::from).unwrap_or_default(), part.zxid);
-            }
-            Ok(page)
-        };
-        let page = context.api.znodes(Call::Read, path, read).await?;
+        let request = request(context, path.into(), after, with_data);
+        let page = context
+            .api
+            .znodes(Call::Read, path, async |client| Page::list(client.clone(), request.clone()).await)
+            .await?;
         context.api.observe_zxid(page.zxid);
+        Ok(page)
+    }
+
+    /// Reads the first pages of several nodes concurrently. Leaves out those that fail.
+    async fn read_ahead(
+        context: &mut Context,
+        paths: Vec<String>,
+        with_data: bool,
+    ) -> Outcome<BTreeMap<String, Page>> {
+        let requests =
+            Vec::from_iter(paths.iter().map(|path| request(context, path.clone(), None, with_data)));
+        let read = async |client: &mut Client| {
+            let lists = requests.iter().map(|request| Page::list(client.clone(), request.clone()));
+            Ok(join_all(lists).await)
+        };
+        let pages = context.api.znodes(Call::Read, "", read).await?;
+        let pages = BTreeMap::from_iter(
+            paths.into_iter().zip(pages).filter_map(|(path, page)| Some((path, page.ok()?))),
+        );
+        pages.values().for_each(|page| context.api.observe_zxid(page.zxid));
+        Ok(pages)
+    }
+
+    async fn list(mut client: Client, request: v1::ListRequest) -> Result<Page, Status> {
+        let (mut parts, mut page) = (client.list(request).await?.into_inner(), Page::default());
+        while let Some(part) = parts.message().await? {
+            let listed = |child: v1::Child| ListedNode {
+                name: child.name,
+                stat: child.stat.map(Stat::from),
+                data: child.data,
+            };
+            page.children.extend(part.children.into_iter().map(listed));
+            page.next = page.children.back().filter(|_| part.more).map(|last| last.name.clone());
+            (page.stat, page.zxid) = (part.stat.map(Stat::from).unwrap_or_default(), part.zxid);
+        }
         Ok(page)
     }
 
@@ -90,6 +112,11 @@ impl Page {
             page => page,
         }
     }
+}
+
+fn request(context: &Context, path: String, after: Option<String>, with_data: bool) -> v1::ListRequest {
+    let (consistency, credentials) = (context.api.consistency(), context.api.credentials());
+    v1::ListRequest { path, after, limit: PAGE_SIZE, with_stat: true, with_data, consistency, credentials }
 }
 
 /// A node that a [`Walk`] has reached.
@@ -110,6 +137,8 @@ pub struct Visit {
 pub struct Walk {
     /// The unvisited children of the root, and of each node down to the current one.
     levels: Vec<(String, Page)>,
+    /// The first pages of the next nodes that have children.
+    ahead: BTreeMap<String, Page>,
     depth_max: usize,
     with_data: bool,
     /// The root's metadata, and the zxid of the first read.
@@ -119,7 +148,13 @@ pub struct Walk {
 impl Walk {
     pub async fn start(context: &mut Context, top: &str, depth_max: usize, with_data: bool) -> Outcome<Walk> {
         let page = Page::read(context, top, None, with_data).await?;
-        Ok(Walk { start: (page.stat, page.zxid), levels: vec![(top.into(), page)], depth_max, with_data })
+        Ok(Walk {
+            start: (page.stat, page.zxid),
+            levels: vec![(top.into(), page)],
+            ahead: BTreeMap::new(),
+            depth_max,
+            with_data,
+        })
     }
 
     pub async fn next(&mut self, context: &mut Context) -> Outcome<Option<Visit>> {
@@ -136,7 +171,24 @@ impl Walk {
             let (path, is_last) = (join(parent, &node.name), page.children.is_empty() && page.next.is_none());
             let mut is_denied = node.stat.is_none();
             if node.children() > 0 && depth < self.depth_max {
-                match Page::below(context, &path, None, self.with_data).await {
+                // A node with many children is worth a round trip, and would take too much memory meanwhile.
+                let is_small = |node: &&ListedNode| {
+                    (1..=(PAGE_SIZE as usize / READ_AHEAD) as i32).contains(&node.children())
+                };
+                if is_small(&&node) && !self.ahead.contains_key(&path) {
+                    let siblings =
+                        std::iter::once(&node).chain(&page.children).filter(is_small).take(READ_AHEAD);
+                    let paths = siblings
+                        .map(|sibling| join(parent, &sibling.name))
+                        .filter(|path| !self.ahead.contains_key(path));
+                    let pages = Page::read_ahead(context, paths.collect(), self.with_data).await?;
+                    self.ahead.extend(pages);
+                }
+                let below = match self.ahead.remove(&path) {
+                    Some(page) => Ok(page),
+                    None => Page::below(context, &path, None, self.with_data).await,
+                };
+                match below {
                     Err(failure) if failure.is(ErrorKind::NoAuth) => is_denied = true,
                     page => self.levels.push((path.clone(), page?)),
                 }

@@ -95,6 +95,25 @@ def test_the_shell_resolves_relative_paths(site: Site) -> None:
     assert result.returncode == 3 and result.stdout.splitlines()[-4:] == ["a", "b", "/apps", "1"], result
 
 
+def test_copies_take_paths_as_they_are_typed(site: Site) -> None:
+    site.team.run("create", "--parents", "/apps/typed/a/value", "x" * 300 + "1")
+    site.team.run("cp", "/apps/typed/a/", "/apps/typed/b/")
+    site.team.run("set", "/apps/typed/b/value", "x" * 300 + "2")
+    assert re.search('"…x+1" -> "…x+2"', site.team.run("diff", "/apps/typed/a/", "/apps/typed/b/", codes=(4,)).stdout)
+    exported = run(site.team.command("shell"), "cd /apps/typed/a\nexport file -\ncp value stage:copy\n")
+    assert '"path":"/value"' in exported.stdout and "./stage:copy" in exported.stderr, exported
+    assert "--parents" in site.team.run("cp", "/apps/typed/a", "/apps/typed/c/d", codes=(3,)).stderr
+    assert subprocess.run([QUORATE, "get", b"/caf\xe9"], capture_output=True, check=False).returncode == 2
+
+
+def test_diff_reports_a_difference_although_its_output_is_closed(site: Site) -> None:
+    site.team.run("create", "--parents", "/apps/piped/a/extra")
+    site.team.run("create", "/apps/piped/b")
+    reader, writer = os.pipe()
+    os.close(reader)
+    assert subprocess.run(site.team.command("diff", "/apps/piped/a", "/apps/piped/b"), stdout=writer, check=False).returncode == 4
+
+
 def test_bash_completes_paths_with_quoting(site: Site) -> None:
     site.team.run("create", "--parents", "/apps/c/it's a:$b/child")
     script = 'source <(quorate completions bash); COMP_LINE=$1 COMP_POINT=${#1} COMP_WORDS=($1) COMP_CWORD=1\n'

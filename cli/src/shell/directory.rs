@@ -24,9 +24,11 @@ pub fn resolve(current: &str, path: &str) -> String {
 
 /// Makes the commands on nodes resolve their paths, and default to the `current` node instead of the root.
 pub fn within(line: Command, current: &str) -> Command {
-    NODE_COMMANDS
+    let adapt = |command| adapt(command, current);
+    let line = NODE_COMMANDS.into_iter().fold(line, |line, name| line.mut_subcommand(name, adapt));
+    ["import", "export"]
         .into_iter()
-        .fold(line, |line, name| line.mut_subcommand(name, |command| adapt(command, current)))
+        .fold(line, |line, name| line.mut_subcommand(name, |command| command.mut_subcommand("file", adapt)))
 }
 
 fn adapt(command: Command, current: &str) -> Command {
@@ -45,6 +47,11 @@ fn adapt(command: Command, current: &str) -> Command {
             }
             "source" | "target" | "first" | "second" => argument.value_parser(move |text: &str| {
                 let is_path = !text.starts_with('@') && !text.contains(":/");
+                if is_path && text.split('/').next().is_some_and(|first| first.contains(':')) {
+                    return Err(format!(
+                        "write CLUSTER:/PATH for another cluster, or ./{text} for a node here"
+                    ));
+                }
                 if is_path { resolve(&current, text).parse::<Place>() } else { text.parse() }
             }),
             _ => argument,

@@ -15,6 +15,8 @@ use crate::output::Output;
 use crate::output::human::{excerpt, line};
 use crate::output::json::DataJson;
 
+const EXCERPT_CHARS: usize = 40;
+
 /// Compare the data, ACLs and kinds of two subtrees, without their ephemeral nodes.
 ///
 /// Exits with 4 if they differ, and with 6 if a part is not readable. JSON output has one line for each node.
@@ -57,8 +59,10 @@ async fn compare(first: &Location, second: &Location, top: &str, output: Output)
                 (describe("added", None, Some(&node)), format!("+ {}", line(&node.path)))
             }
             Difference::Changed { before, after, fields } => {
-                let change =
-                    |name: &&str| format!("  {name}: {} -> {}", field(&before, name), field(&after, name));
+                let skipped = common_start(&before, &after);
+                let change = |name: &&str| {
+                    format!("  {name}: {} -> {}", field(&before, name, skipped), field(&after, name, skipped))
+                };
                 let text = format!("~ {}{}", line(&after.path), String::from_iter(fields.iter().map(change)));
                 let mut document = describe("changed", Some(&before), Some(&after));
                 document["fields"] = fields.into();
@@ -68,7 +72,11 @@ async fn compare(first: &Location, second: &Location, top: &str, output: Output)
                 (json!({ "change": "denied", "path": path }), format!("? {}  not readable", line(&path)))
             }
         };
-        bar.suspend(|| output.show(&document, |_| text))?;
+        match bar.suspend(|| output.show(&document, |_| text)) {
+            // The exit code must still say that the trees differ.
+            Err(Failure::ClosedPipe) => break,
+            shown => shown?,
+        }
     }
     bar.finish_and_clear();
     if code == 0 { Ok(()) } else { Err(Failure::Silent(code)) }
@@ -83,10 +91,25 @@ fn describe(change: &str, before: Option<&NodeImage>, after: Option<&NodeImage>)
     json!({ "change": change, "path": before.or(after).map(|node| &node.path), "before": before.map(side), "after": after.map(side) })
 }
 
-fn field(node: &NodeImage, name: &str) -> String {
+/// Returns how many bytes of both values to skip, so that an excerpt shows their first difference.
+fn common_start(before: &NodeImage, after: &NodeImage) -> usize {
+    let [before, after] = [before, after].map(|node| node.data.as_deref().unwrap_or_default());
+    let common = before.iter().zip(after).take_while(|(one, other)| one == other).count();
+    let starts_character = |index: &usize| before.get(*index).is_none_or(|byte| byte & 0xc0 != 0x80);
+    if common < EXCERPT_CHARS / 2 {
+        0
+    } else {
+        (0..=common - EXCERPT_CHARS / 4).rfind(starts_character).unwrap_or(0)
+    }
+}
+
+fn field(node: &NodeImage, name: &str, skipped: usize) -> String {
+    let ellipsis = if skipped > 0 { "…" } else { "" };
     match name {
         "acl" => line(&Vec::from_iter(node.acl.iter().map(acl_text)).join(",")),
         "kind" => kind_text(node.kind),
-        _ => node.data.as_ref().map_or("null".into(), |data| format!("\"{}\"", excerpt(data, 40))),
+        _ => node.data.as_ref().map_or("null".into(), |data| {
+            format!("\"{ellipsis}{}\"", excerpt(&data[skipped..], EXCERPT_CHARS))
+        }),
     }
 }

@@ -265,7 +265,9 @@ async fn warn_if_other_cluster(context: &mut Context, origin: &ClusterIds) -> Ou
 }
 
 fn options(flag: &str, path: String, delete: bool, dry_run: bool) -> Outcome<CopyOptions> {
-    quorate_core::tree::path::validate(&path).map_err(|error| Failure::usage(format!("{flag}: {error}")))?;
+    let Ok(path) = crate::values::parse_node_path(&path);
+    quorate_core::tree::path::validate(&path)
+        .map_err(|error| Failure::usage(format!("{flag}: {}", error.detail)))?;
     Ok(CopyOptions { path, delete, dry_run, ..CopyOptions::default() })
 }
 

@@ -10,6 +10,7 @@ use quorate_migrate::mirror::{Connection, Location};
 use crate::arguments::GlobalArguments;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
+use crate::values::parse_node_path;
 
 /// A subtree: `/PATH`, `CLUSTER:/PATH`, `@FILE` or `@SNAPSHOT:/PATH`.
 #[derive(Clone, Debug)]
@@ -25,8 +26,9 @@ impl FromStr for Place {
         let start = if text.starts_with('/') { Some(0) } else { text.find(":/").map(|colon| colon + 1) };
         let (prefix, path) =
             start.map_or((text, None), |start| (&text[..start.saturating_sub(1)], Some(&text[start..])));
-        path.map(path::validate).transpose().map_err(|error| error.detail)?;
-        match (prefix.strip_prefix('@'), path.map(String::from)) {
+        let Ok(path) = path.map(parse_node_path).transpose();
+        path.as_deref().map(path::validate).transpose().map_err(|error| error.detail)?;
+        match (prefix.strip_prefix('@'), path) {
             (Some(file), path) => Ok(Place::File { file: file.into(), path }),
             (None, Some(path)) => {
                 Ok(Place::Cluster { name: (!prefix.is_empty()).then(|| prefix.into()), path })
