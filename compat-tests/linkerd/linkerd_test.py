@@ -124,6 +124,7 @@ def check_split() -> None:
     wait_until("the proxy serves", lambda: get("split") == "v1")
     counts = count("split", 2000)
     assert 140 <= counts["v2"] <= 260 and not counts["failed"], counts
+    print(f"  a split of 90 to 10: {dict(counts)}")
 
 
 def check_ejection() -> None:
@@ -132,6 +133,7 @@ def check_ejection() -> None:
     register("flaky", "dead", free_port())
     counts = count("flaky", 300)
     assert counts["failed"] <= 10, counts
+    print(f"  one dead instance of three: {dict(counts)}")
 
 
 def check_identity(workload_api: WorkloadApi) -> None:

@@ -124,7 +124,7 @@ impl Typed<'_> {
             ('"' | '\\', Some('"')) => format!("\\{character}"),
             ('$' | '`' | '!', Some('"')) => format!("\"\\{character}\""),
             (_, None)
-                if character.is_ascii()
+                if (character.is_ascii() || character.is_whitespace())
                     && !character.is_ascii_alphanumeric()
                     && !"/._-+,%".contains(character) =>
             {
