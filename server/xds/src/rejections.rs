@@ -24,14 +24,16 @@ pub struct Rejections {
     verified: BTreeMap<String, ServiceIdentity>,
     /// The rejected resources, and whether each must be withdrawn.
     rejected: BTreeMap<(Kind, String), bool>,
+    /// The secrets that were sent again an odd number of times.
+    respelled: BTreeSet<String>,
     retry_at: Option<Instant>,
     backoff: Backoff,
 }
 
 impl Default for Rejections {
     fn default() -> Rejections {
-        let (unanswered, verified, rejected) = Default::default();
-        Rejections { unanswered, verified, rejected, retry_at: None, backoff: RETRY }
+        let (unanswered, verified, rejected, respelled) = Default::default();
+        Rejections { unanswered, verified, rejected, respelled, retry_at: None, backoff: RETRY }
     }
 }
 
@@ -85,9 +87,21 @@ impl Rejections {
 
     /// Returns the rejected resources, if it is time to send them again.
     pub fn take_due(&mut self, now: Instant) -> BTreeSet<(Kind, String)> {
-        match self.retry_at.take_if(|due| *due <= now) {
-            Some(_) => std::mem::take(&mut self.rejected).into_keys().collect(),
-            None => BTreeSet::new(),
+        if self.retry_at.take_if(|due| *due <= now).is_none() {
+            return BTreeSet::new();
         }
+        let due: BTreeSet<_> = std::mem::take(&mut self.rejected).into_keys().collect();
+        for (_, secret) in due.iter().filter(|(kind, _)| *kind == Kind::Secret) {
+            if !self.respelled.remove(secret) {
+                self.respelled.insert(secret.clone());
+            }
+        }
+        due
+    }
+
+    /// Returns whether a secret must have the other spelling of its paths. Envoy ignores a secret that equals the
+    /// previous one, even if it has rejected that.
+    pub fn is_respelled(&self, secret: &str) -> bool {
+        self.respelled.contains(secret)
     }
 }

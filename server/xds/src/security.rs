@@ -103,9 +103,12 @@ pub fn secret_names(view: &ServiceView) -> Vec<&'static str> {
     names.into_iter().flatten().filter(|_| is_used).collect()
 }
 
-/// Builds the secret `name`, if the client has its files.
-pub fn secret(client: &ClientInfo, name: &str) -> Option<xds::Secret> {
-    let file = |path: &str| Some(xds::DataSource { filename: path.into() });
+/// Builds the secret `name`, if the client has its files. With `is_respelled`, their paths have a redundant `./`.
+pub fn secret(client: &ClientInfo, name: &str, is_respelled: bool) -> Option<xds::Secret> {
+    let file = |path: &str| {
+        let filename = if is_respelled { path.replacen('/', "/./", 1) } else { path.into() };
+        Some(xds::DataSource { filename })
+    };
     // By default Envoy notices only files that are moved into place, but SPIRE's helper overwrites them.
     let directory = |path: &str| {
         let path = Path::new(path).parent()?.to_str().filter(|parent| !parent.is_empty())?.into();

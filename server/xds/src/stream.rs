@@ -199,12 +199,12 @@ impl<V: Variant> XdsStream<V> {
             .then(|| request.nonce == subscriptions.nonce.to_string());
         if let Some(nonce) = is_current_nonce.and(request.nonce.parse().ok()) {
             self.rejections.answered(kind, nonce, request.nack.is_none(), Instant::now());
-        }
-        match (is_current_nonce, &request.nack) {
-            (Some(true), Some(why)) => {
-                subscriptions.is_accepted = false;
+            if let Some(why) = &request.nack {
                 self.client.record_nack(kind.name(), why);
             }
+        }
+        match (is_current_nonce, &request.nack) {
+            (Some(true), Some(_)) => subscriptions.is_accepted = false,
             (Some(true), None) => {
                 subscriptions.is_accepted = true;
                 if !self.rejections.has(kind) {
@@ -409,7 +409,8 @@ impl<V: Variant> XdsStream<V> {
         let is_one_by_one = self.is_paced && kind == Kind::Assignment;
         let subscriptions = &mut self.subscriptions[kind as usize];
         removed.retain(|name| !names.contains(name) && subscriptions.sent.remove(name).is_some());
-        let mut resources: Vec<Named> = Vec::new();
+        let reads_files = self.cache.client().is_envoy && matches!(kind, Kind::Cluster | Kind::Secret);
+        let (mut resources, mut changed) = (Vec::<Named>::new(), BTreeSet::new());
         for name in names {
             if kind == Kind::Assignment && self.is_superseded(&name) {
                 continue;
@@ -420,6 +421,7 @@ impl<V: Variant> XdsStream<V> {
             };
             let sent = self.subscriptions[kind as usize].sent.insert(name.clone(), resource.version);
             if sent != Some(resource.version) {
+                changed.extend(reads_files.then(|| name.clone()));
                 if kind == Kind::Cluster {
                     self.resend_endpoints(&name);
                 }
@@ -432,9 +434,6 @@ impl<V: Variant> XdsStream<V> {
         if resources.is_empty() && (removed.is_empty() || !reports_removals) && !is_due {
             return;
         }
-        let reads_files = self.cache.client().is_envoy && matches!(kind, Kind::Cluster | Kind::Secret);
-        let changed: BTreeSet<String> =
-            resources.iter().filter(|_| reads_files).map(|(name, _)| name.clone()).collect();
         removed.iter().filter(|_| kind == Kind::Cluster).for_each(|cluster| self.rejections.removed(cluster));
         let parts = if is_whole {
             let all: Vec<String> = self.subscriptions[kind as usize].sent.keys().cloned().collect();
@@ -495,7 +494,8 @@ impl<V: Variant> XdsStream<V> {
                 routes::listener(name, &service, self.cache.snapshot(&service).resources.refusal())
                     .encode_to_vec()
             }
-            Kind::Secret => security::secret(self.cache.client(), name)?.encode_to_vec(),
+            Kind::Secret => security::secret(self.cache.client(), name, self.rejections.is_respelled(name))?
+                .encode_to_vec(),
             Kind::Route if name == ALL_ROUTES => {
                 let listed = self.order.published().values().filter(|published| published.is_among_all);
                 routes::configuration(name, listed.map(|published| &published.routing.among_all[..]))
