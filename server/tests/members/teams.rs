@@ -61,7 +61,7 @@ const QUERY: &str = "path=/retail&namespace=shop&service=web&instance=known&mode
 
 /// Every route of the web console, as (method and path, request body, expected outcome for a caller from
 /// another team).
-const CONSOLE_ROUTES: [(&str, &str, Outcome); 38] = [
+const CONSOLE_ROUTES: [(&str, &str, Outcome); 39] = [
     ("GET /api/me", "", Filtered),
     ("POST /api/login", "shop:guessed", Filtered),
     ("DELETE /api/login", "", Filtered),
