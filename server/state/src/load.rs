@@ -65,6 +65,8 @@ pub struct Table<K> {
     pub rows: HashMap<K, Usage>,
     /// The usage of the names that were evicted.
     pub other: Usage,
+    /// The latest name, and its usage that is not in `rows` yet. Requests come in runs, which so need no hashing.
+    latest: Option<(K, Usage)>,
 }
 
 /// What was counted during one sample.
@@ -143,7 +145,11 @@ impl Sample<'_> {
     pub fn finish(self) -> Counts {
         let empty = Counts { depth: 0, clients: Table::new(), paths: Table::new() };
         let mut samples = self.load.samples.lock();
-        std::mem::replace(samples.get_mut(&self.id).expect("only its drop removes a sample"), empty)
+        let mut counts =
+            std::mem::replace(samples.get_mut(&self.id).expect("only its drop removes a sample"), empty);
+        counts.clients.flush();
+        counts.paths.flush();
+        counts
     }
 }
 
@@ -157,15 +163,32 @@ impl Drop for Sample<'_> {
 
 impl<K: Eq + Hash> Table<K> {
     fn new() -> Table<K> {
-        Table { rows: HashMap::new(), other: Usage::default() }
+        Table { rows: HashMap::new(), other: Usage::default(), latest: None }
     }
 
-    fn add<Q: Eq + Hash + ToOwned<Owned = K> + ?Sized>(&mut self, name: &Q, usage: Usage)
+    fn add<Q: Eq + ToOwned<Owned = K> + ?Sized>(&mut self, name: &Q, usage: Usage)
     where
         K: std::borrow::Borrow<Q>,
     {
-        if let Some(row) = self.rows.get_mut(name) {
-            return *row += usage;
+        if let Some((_, run)) = self.latest.as_mut().filter(|(latest, _)| latest.borrow() == name) {
+            return *run += usage;
+        }
+        let key = self.flush().map_or_else(
+            || name.to_owned(),
+            |mut reused| {
+                name.clone_into(&mut reused);
+                reused
+            },
+        );
+        self.latest = Some((key, usage));
+    }
+
+    /// Adds the latest run to its row. Returns its name, unless a new row has taken that.
+    fn flush(&mut self) -> Option<K> {
+        let (name, usage) = self.latest.take()?;
+        if let Some(row) = self.rows.get_mut(&name) {
+            *row += usage;
+            return Some(name);
         }
         if self.rows.len() == ROWS_MAX {
             let mut rows: Vec<(K, Usage)> = self.rows.drain().collect();
@@ -173,7 +196,8 @@ impl<K: Eq + Hash> Table<K> {
             rows.drain(ROWS_MAX / 2..).for_each(|(_, usage)| self.other += usage);
             self.rows.extend(rows);
         }
-        self.rows.insert(name.to_owned(), usage);
+        self.rows.insert(name, usage);
+        None
     }
 }
 
