@@ -239,6 +239,7 @@ async fn a_slow_leader_hands_over_only_to_a_member_with_space_and_sheds_its_clie
     assert!(leader.leads());
     coordinator(second).replica().set_capacity(Capacity::Sufficient);
     timeout(10 * SECOND, coordinator(leader).availability().until_stale()).await.expect("its clients move");
-    assert!(second.leads());
+    // The clients move as soon as the successor asks for votes.
     write_through(leader).await;
+    assert!(second.leads());
 }
