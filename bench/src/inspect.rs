@@ -116,11 +116,13 @@ async fn measure_top(programs: &Programs, rounds: usize) -> Outcome<()> {
         let without = gets().await?;
         // A run begins with a pause, in which `top` starts to count.
         let mut top =
-            Process(quorate(programs, &cluster, "top --duration 30s").stdout(Stdio::null()).spawn()?);
+            Process(quorate(programs, &cluster, "top --duration 5s").stdout(Stdio::null()).spawn()?);
         ratios.push(gets().await? / without);
         if top.0.try_wait()?.is_some() {
             return Err("`top` ended before the gets".into());
         }
+        // Other members would count on if it were killed.
+        top.0.wait()?;
     }
     ratios.sort_by(f64::total_cmp);
     if let Some(median) = ratios.get(rounds / 2) {
