@@ -17,6 +17,11 @@ for released in "${QUORATE_RELEASED:-}" ../shared/released target/released; do
   fi
 done
 
+# The slowest tests of the fault harness, which .ci/run leaves to .ci/release.
+# shellcheck disable=SC2034
+slowest_tests=(members_move_to_tls_and_back below_the_reserve_backups_and_repairs distant_members_with_slow_disks
+  a_misconfigured_link_reports a_leader_whose_disk_hangs_exits a_restore_does_not_crash a_subtree_too_large)
+
 steps=() name="" began=$SECONDS lints="" cluster=""
 finish_step() { if [[ -n $name ]]; then steps+=("$(printf '%5d s  %s' $((SECONDS - began)) "$name")"); fi; }
 step() {
