@@ -7,10 +7,13 @@ FROM ${KUBECTL_IMAGE} AS kubectl
 
 FROM ${BUILD_BASE} AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends libkrb5-dev libclang-dev
+# `--build-arg TUNE=0` skips profile-guided optimisation, which compiles the server twice. See deploy/build.sh.
+ARG TUNE=1
+RUN if [ "$TUNE" != 0 ] && command -v rustup >/dev/null; then rustup component add llvm-tools; fi
 WORKDIR /source
 COPY . .
-RUN cargo build --release --locked --features quorate-server/kerberos \
- && strip --strip-unneeded target/release/quorated target/release/quorate
+RUN deploy/build.sh \
+ && strip --strip-unneeded target/shipped/quorated target/shipped/quorate
 
 FROM ${RUN_BASE}
 RUN apt-get update && apt-get install --yes --no-install-recommends libgssapi-krb5-2 && rm -rf /var/lib/apt/lists/*
@@ -19,7 +22,8 @@ RUN apt-get update && apt-get install --yes --no-install-recommends libgssapi-kr
 RUN groupadd --system --gid 999 quorate \
  && useradd --system --uid 999 --gid 999 --home-dir /var/lib/quorate quorate \
  && install -d -o quorate -g quorate /var/lib/quorate
-COPY --from=build /source/target/release/quorated /source/target/release/quorate /usr/local/bin/
+COPY --from=build /source/target/shipped/quorated /source/target/shipped/quorate /usr/local/bin/
+COPY --from=build /source/target/shipped/build.txt /usr/share/doc/quorate/
 # The CLI verifies S3 endpoints with these certificates, which the slim image lacks.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 # The Helm chart's job restarts pods.

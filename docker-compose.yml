@@ -25,7 +25,11 @@ services:
   quorate-1:
     <<: *member
     # Only one service builds, because parallel builds of one tag can fail.
-    build: .
+    build:
+      context: .
+      args:
+        # A trial should start soon, so only TUNE=1 makes the profile-guided build, which compiles the server twice.
+        TUNE: ${TUNE:-0}
     hostname: quorate-1
     environment:
       <<: *environment

@@ -4,6 +4,7 @@
 # The steps follow https://doc.rust-lang.org/rustc/profile-guided-optimization.html
 #
 # Arguments are passed to cargo, for example `--no-default-features`.
+# --print-profdata        only print the llvm-profdata that would be used, or nothing if there is none
 # LLVM_PROFDATA=program   path of llvm-profdata, if it is neither installed by rustup nor on PATH
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -20,6 +21,10 @@ for program in "${LLVM_PROFDATA:-}" "$(rustc --print sysroot)/lib/rustlib/$host/
     break
   fi
 done
+if [[ ${1:-} == --print-profdata ]]; then
+  echo "$profdata"
+  exit
+fi
 if [[ -z $profdata ]]; then
   echo "tune.sh needs llvm-profdata of LLVM $llvm: run 'rustup component add llvm-tools' or 'apt-get install llvm-$llvm'" >&2
   exit 1

@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
 # Builds target/debian/quorate_VERSION_ARCH.deb. Requires dpkg-deb, help2man, libkrb5-dev and libclang-dev.
 #
-# PROGRAMS=dir      package quorated and quorate from this directory instead of building them with the `release` profile
+# PROGRAMS=dir      package quorated and quorate from this directory instead of building them with ../build.sh
+# TUNE=0            see ../build.sh
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
 target=${CARGO_TARGET_DIR:-$root/target}
 if [[ -z ${PROGRAMS:-} ]]; then
-  (cd "$root" && cargo build --locked --release --features quorate-server/kerberos)
-  PROGRAMS=$target/release
+  PROGRAMS=$("$root/deploy/build.sh")
 fi
 version=$("$PROGRAMS/quorated" --version | cut -d' ' -f2)
 architecture=$(dpkg --print-architecture)
@@ -25,6 +25,7 @@ sed -e '/^# systemd looks for/d' -e 's#^ExecStart=#&/usr/bin/#' "$root/deploy/sy
 put 644 "$work/quorated.service" lib/systemd/system/quorated.service
 put 644 "$here/quorate.sysusers" usr/lib/sysusers.d/quorate.conf
 put 644 "$here/copyright" usr/share/doc/quorate/copyright
+if [[ -f $PROGRAMS/build.txt ]]; then put 644 "$PROGRAMS/build.txt" usr/share/doc/quorate/build.txt; fi
 put 644 "$root/deploy/monitoring/alerts.yml" usr/share/doc/quorate/alerts.yml
 put 644 "$root/deploy/monitoring/dashboard.json" usr/share/doc/quorate/dashboard.json
 commit_time=$(git -C "$root" log -1 --format=%ct 2>/dev/null || echo 0)

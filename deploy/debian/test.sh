@@ -3,9 +3,10 @@
 # service user. Requires root (for the mount namespace), lintian and systemd.
 #
 # PROGRAMS=dir      see build.sh
+# TUNE=1            test the profile-guided build; the default is the plain one, which is quicker to make
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
-deb=$("$here/build.sh" | tail -1)
+deb=$(TUNE=${TUNE:-0} "$here/build.sh" | tail -1)
 lintian --allow-root --fail-on error,warning "$deb"
 
 work=$(mktemp -d)
