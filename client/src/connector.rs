@@ -47,6 +47,33 @@ pub(crate) struct Connection {
     pub(crate) connect_sent_at: Instant,
 }
 
+/// Why an attempt to open or resume a session has failed.
+#[derive(Debug)]
+pub(crate) struct AttemptError {
+    pub(crate) error: Rejection,
+    /// Whether a member has rejected the client's certificate. `error` is then `AuthFailed`.
+    pub(crate) is_certificate_denied: bool,
+}
+
+impl AttemptError {
+    fn new(error: Rejection, is_certificate_denied: bool) -> AttemptError {
+        let kind = if is_certificate_denied { ErrorKind::AuthFailed } else { error.kind };
+        AttemptError { error: Rejection { kind, ..error }, is_certificate_denied }
+    }
+}
+
+impl From<Rejection> for AttemptError {
+    fn from(error: Rejection) -> AttemptError {
+        AttemptError::new(error, false)
+    }
+}
+
+impl From<tonic::Status> for AttemptError {
+    fn from(status: tonic::Status) -> AttemptError {
+        AttemptError::new(stream_error(&status), tls::is_denial(&status))
+    }
+}
+
 impl Connector {
     pub(crate) fn new(failover: Failover, compression: Option<CompressionEncoding>) -> Connector {
         Connector {
@@ -73,7 +100,7 @@ impl Connector {
         hello: ClientFrame,
         time_left: Duration,
         handshake_max: Duration,
-    ) -> Result<Connection, Rejection> {
+    ) -> Result<Connection, AttemptError> {
         let deadline = Instant::now() + time_left;
         let unavailable = |reason: &str| Rejection::new(ErrorKind::Unavailable, reason);
         let mut overdue = FuturesUnordered::new();
@@ -83,7 +110,7 @@ impl Connector {
                 biased;
                 connection = first_accepted(&mut overdue) => break connection,
                 found = self.failover.search(&[], deadline.saturating_duration_since(Instant::now())) => {
-                    found.map_err(|error| unavailable(&error.reason))?
+                    found.map_err(|error| AttemptError::new(unavailable(&error.cause.reason), error.is_denied))?
                 }
             };
             let mut latest = Box::pin(handshake(member.clone(), hello.clone(), self.compression));
@@ -97,7 +124,7 @@ impl Connector {
             }
             self.failover.abandon(&member);
             if Instant::now() >= deadline {
-                return Err(unavailable("the session handshake timed out"));
+                return Err(unavailable("the session handshake timed out").into());
             }
             self.handshake_timeout_min = timeout * 2;
             overdue.push(latest);
@@ -120,7 +147,7 @@ impl Connector {
 
 /// Waits until one of `handshakes` succeeds. Never resolves if all of them fail.
 async fn first_accepted(
-    handshakes: &mut FuturesUnordered<impl Future<Output = Result<Connection, Rejection>>>,
+    handshakes: &mut FuturesUnordered<impl Future<Output = Result<Connection, AttemptError>>>,
 ) -> Connection {
     while let Some(response) = handshakes.next().await {
         if let Ok(connection) = response {
@@ -134,7 +161,7 @@ async fn handshake(
     member: failover::Connection,
     hello: ClientFrame,
     compression: Option<CompressionEncoding>,
-) -> Result<Connection, Rejection> {
+) -> Result<Connection, AttemptError> {
     let mut client = SessionClient::new(member.channel()).max_decoding_message_size(FRAME_BYTES_MAX);
     if let Some(encoding) = compression {
         client = client.send_compressed(encoding).accept_compressed(encoding);
@@ -143,21 +170,26 @@ async fn handshake(
     let (outbound, frames) = mpsc::channel(OUTBOUND_FRAMES_MAX);
     let connect_sent_at = Instant::now();
     outbound.try_send(hello).expect("a new queue is not full");
-    let response = client.open(ReceiverStream::new(frames)).await.map_err(|s| stream_error(&s))?;
+    let response = client.open(ReceiverStream::new(frames)).await?;
     let mut inbound = response.into_inner();
 
-    let greeting = inbound.message().await.map_err(|status| stream_error(&status))?;
+    let greeting = inbound.message().await?;
     match greeting.and_then(|frame| frame.greeting) {
         Some(server_frame::Greeting::Connected(connected)) => {
             Ok(Connection { member, outbound, inbound, connected, connect_sent_at })
         }
-        Some(server_frame::Greeting::Refused(detail)) => Err(detail.try_into().unwrap_or_else(|error| {
-            Rejection::new(
-                ErrorKind::Unavailable,
-                format!("the member rejected the session, and its reason could not be decoded: {error}"),
-            )
-        })),
-        None => Err(Rejection::new(ErrorKind::Unavailable, "the stream ended during the session handshake")),
+        Some(server_frame::Greeting::Refused(detail)) => Err(Rejection::try_from(detail)
+            .unwrap_or_else(|error| {
+                Rejection::new(
+                    ErrorKind::Unavailable,
+                    format!("the member rejected the session, and its reason could not be decoded: {error}"),
+                )
+            })
+            .into()),
+        None => {
+            Err(Rejection::new(ErrorKind::Unavailable, "the stream ended during the session handshake")
+                .into())
+        }
     }
 }
 

@@ -105,9 +105,25 @@ pub fn explain(error: &(dyn std::error::Error + 'static)) -> Option<String> {
     }
 }
 
+/// Returns whether `error` was caused by a member's rejection of the client's certificate. That is a denial. Any
+/// other TLS failure is an outage, which an operator may repair on the member.
+pub(crate) fn is_denial(error: &(dyn std::error::Error + 'static)) -> bool {
+    chain(error).filter_map(alert).any(|alert| REJECTIONS.iter().any(|(name, _)| *name == alert))
+}
+
+/// Returns the name of the TLS alert that `error` is or wraps. h2 preserves only the text of rustls's error.
+fn alert(error: &(dyn std::error::Error + 'static)) -> Option<String> {
+    let inner = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
+    let inner: Option<&(dyn std::error::Error + 'static)> = inner.map(|inner| inner as _);
+    #[cfg(feature = "tls")]
+    if let Some(rustls::Error::AlertReceived(alert)) = inner.unwrap_or(error).downcast_ref() {
+        return Some(format!("{alert:?}"));
+    }
+    inner?.to_string().strip_prefix("received fatal alert: ").map(str::to_owned)
+}
+
 /// Returns whether `explanation`, which ends with a result of [`explain`], says that a member has rejected the
-/// client's certificate. That is a denial. Any other TLS failure is an outage, which an operator may repair on
-/// the member.
+/// client's certificate.
 pub fn is_rejection(explanation: &str) -> bool {
     REJECTIONS.iter().any(|(_, meaning)| explanation.ends_with(meaning))
 }
@@ -240,14 +256,14 @@ mod files {
         (sections.len() == text.matches("-----END ").count()).then(|| sections.concat())
     }
 
-    /// Returns a readable explanation if `error` is a TLS error, or an `io::Error` that wraps one. The
-    /// wrapped error may be a rustls error, or only the text of a TLS alert, which is all that h2 preserves.
+    /// Returns a readable explanation if `error` is a TLS error, or an `io::Error` that wraps one.
     pub(super) fn reason(error: &(dyn StdError + 'static)) -> Option<String> {
+        if let Some(alert) = super::alert(error) {
+            return Some(explain_alert(&alert));
+        }
         let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
         let inner: Option<&(dyn StdError + 'static)> = inner.map(|inner| inner as _);
-        let Some(error) = inner.unwrap_or(error).downcast_ref::<TlsError>() else {
-            return inner?.to_string().strip_prefix("received fatal alert: ").map(explain_alert);
-        };
+        let error = inner.unwrap_or(error).downcast_ref::<TlsError>()?;
         Some(match error {
             TlsError::InvalidMessage(_) => {
                 "this port does not use TLS: prefix the address with http://".into()
@@ -271,7 +287,6 @@ mod files {
             TlsError::InconsistentKeys(_) => {
                 "the client's private key does not match its certificate: use a matching pair of files, with the client's own certificate first".into()
             }
-            TlsError::AlertReceived(alert) => explain_alert(&format!("{alert:?}")),
             other => format!("TLS error: {other}"),
         })
     }

@@ -34,11 +34,9 @@ impl Error {
         }
     }
 
-    pub(super) fn unreachable(endpoints: &[String], cause: Unreachable) -> Error {
+    pub(super) fn unreachable(endpoints: &[String], cause: Unreachable, is_denied: bool) -> Error {
         match cause.tls {
-            Some(reason) if crate::tls::is_rejection(&reason) => {
-                Error::Rejected(Rejection::new(ErrorKind::AuthFailed, reason))
-            }
+            Some(reason) if is_denied => Error::Rejected(Rejection::new(ErrorKind::AuthFailed, reason)),
             tls => Error::Unreachable { endpoints: endpoints.to_vec(), tls },
         }
     }

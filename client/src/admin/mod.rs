@@ -139,7 +139,9 @@ impl Admin {
     /// Fails if no member can be reached within the timeout.
     pub async fn check_reachable(&mut self) -> Result<()> {
         let connection = self.failover.connection(self.timeouts.total).await;
-        connection.map(drop).map_err(|cause| Error::unreachable(&self.endpoints, cause))
+        connection
+            .map(drop)
+            .map_err(|cause| Error::unreachable(&self.endpoints, cause, self.failover.is_denied()))
     }
 
     /// Returns a member that has just confirmed a quorum, and its last zxid.
@@ -210,7 +212,9 @@ impl Admin {
     /// Returns the error of a call, unless renewed credentials make it worth repeating.
     async fn recover(&mut self, error: CallError) -> Result<()> {
         match error {
-            CallError::Unreachable(cause) => Err(Error::unreachable(&self.endpoints, cause)),
+            CallError::Unreachable(cause) => {
+                Err(Error::unreachable(&self.endpoints, cause, self.failover.is_denied()))
+            }
             CallError::Failed(error) => {
                 let is_renewed =
                     error.kind == ErrorKind::AuthFailed && Credential::renew(&mut self.credentials).await;

@@ -18,7 +18,7 @@ use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
 use super::socket::{Phase, Socket, Stream, TICK, Traffic};
-use super::{STAGGER, Unreachable};
+use super::{ConnectError, STAGGER, Unreachable};
 use crate::error::{Error, Result};
 use crate::tls::{self, Tls};
 
@@ -73,8 +73,11 @@ impl Target {
     }
 
     /// Connects, and waits for the member's first bytes.
-    pub(super) async fn connect(&self, index: usize) -> Result<Connection, Unreachable> {
-        let failed = |reason: &str, tls| Unreachable { reason: format!("{}: {reason}", self.name), tls };
+    pub(super) async fn connect(&self, index: usize) -> Result<Connection, ConnectError> {
+        let failed = |reason: &str, tls| ConnectError {
+            cause: Unreachable { reason: format!("{}: {reason}", self.name), tls },
+            is_denied: false,
+        };
         let endpoint = self.tls.apply(&self.endpoint).map_err(|error| failed(&error.to_string(), None))?;
         let traffic = Arc::new(Traffic::default());
         let mut phase = traffic.phase.subscribe();
@@ -95,7 +98,10 @@ impl Target {
             }
         });
         let channel = endpoint.connect_with_connector(connector).await;
-        let channel = channel.map_err(|error| failed(&tls::describe(&error), tls::explain(&error)))?;
+        let channel = channel.map_err(|error| ConnectError {
+            is_denied: tls::is_denial(&error),
+            ..failed(&tls::describe(&error), tls::explain(&error))
+        })?;
         let phase = phase.wait_for(|phase| *phase != Phase::Opening).await.map(|phase| *phase);
         match phase {
             Ok(Phase::Open | Phase::Closed) => Ok(Connection { index, channel, traffic, may_redial }),

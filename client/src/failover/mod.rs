@@ -63,6 +63,14 @@ pub struct Unreachable {
     pub tls: Option<String>,
 }
 
+/// A failure to connect, with what the released [`Unreachable`] has only as text.
+#[derive(Clone, Debug)]
+pub(crate) struct ConnectError {
+    pub(crate) cause: Unreachable,
+    /// Whether a member has rejected the client's certificate.
+    pub(crate) is_denied: bool,
+}
+
 /// The endpoints of a cluster, and the connection in use. [`crate::ClientBuilder::failover`] creates one.
 #[derive(Clone, Debug)]
 pub struct Failover {
@@ -71,12 +79,13 @@ pub struct Failover {
     order: Vec<usize>,
     last_failed: Option<usize>,
     current: Option<Connection>,
+    is_denied: bool,
 }
 
 /// The state of the connection attempt to one endpoint, while the client searches for a member to use.
 enum Candidate {
     Connecting,
-    Unreachable(Unreachable),
+    Unreachable(ConnectError),
     /// The member responds, and a sync request is checking whether it has a quorum.
     Syncing(Connection),
     /// The member responds, but has no quorum.
@@ -91,7 +100,13 @@ impl Failover {
         }
         let targets = endpoints.iter().map(|name| Target::parse(name, tls, keep_alive_timeout));
         let targets = targets.collect::<Result<Vec<Target>>>()?;
-        Ok(Failover { order: (0..targets.len()).collect(), targets, last_failed: None, current: None })
+        Ok(Failover {
+            order: (0..targets.len()).collect(),
+            targets,
+            last_failed: None,
+            current: None,
+            is_denied: false,
+        })
     }
 
     /// Shuffles the endpoint order, which spreads clients over the members.
@@ -138,8 +153,14 @@ impl Failover {
             Some(closed) => self.abandon(&closed),
             None => {}
         }
-        let connection = self.search(excluded, timeout).await?;
-        Ok(self.current.insert(connection).clone())
+        let found = self.search(excluded, timeout).await;
+        self.is_denied = found.as_ref().is_err_and(|error| error.is_denied);
+        Ok(self.current.insert(found.map_err(|error| error.cause)?).clone())
+    }
+
+    /// Returns whether the latest [`Unreachable`] was caused by a rejection of the client's certificate.
+    pub(crate) fn is_denied(&self) -> bool {
+        self.is_denied
     }
 
     /// Opens a connection to the first member that is found to reach a quorum. If there is none, uses any
@@ -148,7 +169,7 @@ impl Failover {
         &self,
         excluded: &[usize],
         timeout: Duration,
-    ) -> Result<Connection, Unreachable> {
+    ) -> Result<Connection, ConnectError> {
         let order: Vec<usize> =
             self.order.iter().copied().filter(|index| !excluded.contains(index)).collect();
         let mut candidates: Vec<Candidate> = order.iter().map(|_| Candidate::Connecting).collect();
@@ -195,11 +216,10 @@ impl Failover {
             if let Some(connection) = self.fallback(&candidates, may_fall_back) {
                 return Ok(connection.clone());
             }
-            let is_tls_error =
-                |candidate: &_| matches!(candidate, Candidate::Unreachable(Unreachable { tls: Some(_), .. }));
+            let is_tls_error = |candidate: &_| matches!(candidate, Candidate::Unreachable(error) if error.cause.tls.is_some());
             // A member that is down must not make a rejected certificate look like an outage.
             let is_denied = candidates.iter().all(|candidate| matches!(candidate, Candidate::Unreachable(_)))
-                && unreachable(&candidates).tls.is_some_and(|reason| crate::tls::is_rejection(&reason));
+                && unreachable(&candidates).is_denied;
             if is_denied || candidates.iter().all(is_tls_error) {
                 return Err(unreachable(&candidates));
             }
@@ -234,7 +254,8 @@ async fn probe(rank: usize, connection: Connection) -> (usize, Candidate) {
     // With TLS 1.3, a client learns that its certificate is rejected only from its first request.
     let (error, tls) = (classify(&status), crate::tls::explain(&status));
     if tls.is_some() || is_transient(&error) && !connection.is_open() {
-        return (rank, Candidate::Unreachable(Unreachable { reason: error.detail, tls }));
+        let (cause, is_denied) = (Unreachable { reason: error.detail, tls }, crate::tls::is_denial(&status));
+        return (rank, Candidate::Unreachable(ConnectError { cause, is_denied }));
     }
     // Every member would return a permanent error. Use this one, so that the caller sees the error.
     (rank, if is_transient(&error) { Candidate::Stale(connection) } else { Candidate::Current(connection) })
@@ -246,11 +267,12 @@ async fn is_current(connection: &Connection) -> bool {
 }
 
 /// Returns the most informative connection error, preferring a TLS failure.
-fn unreachable(candidates: &[Candidate]) -> Unreachable {
+fn unreachable(candidates: &[Candidate]) -> ConnectError {
     let errors = candidates.iter().filter_map(|candidate| match candidate {
         Candidate::Unreachable(error) => Some(error),
         _ => None,
     });
-    let error = errors.min_by_key(|error| error.tls.is_none()).cloned();
-    error.unwrap_or_else(|| Unreachable { reason: "no member responded in time".into(), tls: None })
+    let error = errors.min_by_key(|error| error.cause.tls.is_none()).cloned();
+    let cause = Unreachable { reason: "no member responded in time".into(), tls: None };
+    error.unwrap_or(ConnectError { cause, is_denied: false })
 }

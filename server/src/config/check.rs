@@ -14,6 +14,7 @@ use quorate_consensus::bootstrap;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_storage::data_dir::LOCK;
+use quorate_transport::security::files::TlsError;
 use rustix::fs::{Access, access};
 
 use super::addresses::{is_host_and_port, is_wildcard};
@@ -48,6 +49,10 @@ impl FromArgMatches for Unparsed {
     }
 }
 
+/// Keys whose default can be invalid, each with the key whose value makes it so.
+const BOUNDS: [(&str, &str); 2] =
+    [("request_bytes", "znode_bytes"), ("session_timeout_min_ms", "session_timeout_max_ms")];
+
 /// One configured value.
 struct Value {
     key: String,
@@ -81,7 +86,7 @@ pub fn run(file: Option<&Path>, zoo_cfg: Option<&Path>, given: &Unparsed) -> Res
         let remaining: Vec<&Value> = values.iter().filter(|value| !is_left_out(&value.key)).collect();
         let Err(error) = validate(&remaining, &rejected, zoo_cfg, &mut warnings) else { break };
         let message = error.to_string();
-        let Some(value) = blame(&remaining, &message) else {
+        let Some(value) = blame(&remaining, &error) else {
             let source = zoo_cfg.map_or("not set".into(), Path::to_string_lossy);
             problems.push(format!("{source}: {message}"));
             break;
@@ -159,13 +164,20 @@ fn read(path: &Path) -> Result<Vec<Value>, ConfigError> {
     Ok(values.collect())
 }
 
-/// Returns the value that an error message is about: it starts with the key or with a file's path, or else
-/// mentions the key. Flags and variables come first in `values`, as they override the file.
-fn blame<'a>(values: &[&'a Value], message: &str) -> Option<&'a Value> {
-    let starts_with =
-        |subject: &str| message.strip_prefix(subject).is_some_and(|rest| rest.starts_with([':', ' ']));
-    let named = values.iter().find(|value| starts_with(&value.key) || starts_with(&value.text));
-    named.or_else(|| values.iter().find(|value| message.contains(&value.key))).copied()
+/// Returns the value that an error is about. Flags and variables come first in `values`, as they override the file.
+fn blame<'a>(values: &[&'a Value], error: &ServerError) -> Option<&'a Value> {
+    let of_key = |key: &str| values.iter().copied().find(|value| value.key == key);
+    match error {
+        ServerError::Config(ConfigError::Invalid { key, .. }) => {
+            of_key(key).or_else(|| of_key(BOUNDS.iter().find(|(bounded, _)| bounded == key)?.1))
+        }
+        ServerError::Config(ConfigError::Unreadable { path, .. } | ConfigError::Malformed { path, .. })
+        | ServerError::Tls(TlsError::File { path, .. } | TlsError::Mismatch { key: path, .. }) => {
+            values.iter().copied().find(|value| Path::new(&value.text) == path)
+        }
+        ServerError::Tls(TlsError::NoAuthority(_)) => of_key("tls_client_auth"),
+        _ => None,
+    }
 }
 
 fn validate(
