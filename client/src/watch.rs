@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use quorate_core::id::Position;
+use quorate_core::id::{Position, Zxid};
 use quorate_core::operations::request::{Consistency, ReadRequest, WatchId, WatchKind};
 use quorate_core::tree::znode::Stat;
 use quorate_core::watches::change::{EventBody, EventKind, Value};
@@ -180,9 +180,7 @@ impl Watch {
 
     /// Returns whether the stream has, ready or already yielded, all events that earlier responses reflect.
     pub(crate) async fn is_current(&self) -> bool {
-        let (respond, response) = oneshot::channel();
-        self.listener.send_control(Control::IsCurrent(self.listener.key, respond));
-        response.await.unwrap_or(false)
+        self.listener.is_current(Zxid(0)).await
     }
 }
 
@@ -207,6 +205,14 @@ impl Stream for Watch {
 #[must_use = "dropping this future removes the watch"]
 pub struct OneShot {
     listener: Listener,
+}
+
+impl OneShot {
+    /// Returns true if the watched node is known to be unchanged up to the end of transaction `zxid`. Sends no
+    /// request.
+    pub(crate) async fn is_unchanged_through(&self, zxid: Zxid) -> bool {
+        self.listener.is_current(zxid).await
+    }
 }
 
 impl Future for OneShot {
@@ -338,6 +344,12 @@ impl Listener {
             stat: body.stat,
             value: self.with_value.then(|| body.value.clone()),
         }
+    }
+
+    async fn is_current(&self, through: Zxid) -> bool {
+        let (respond, response) = oneshot::channel();
+        self.send_control(Control::IsCurrent(self.key, through, respond));
+        response.await.unwrap_or(false)
     }
 
     fn send_control(&self, control: Control) {

@@ -218,9 +218,10 @@ impl Inner {
         let command = Command { origin, identities, operation };
         let applied = self.state.apply(&header, &command);
         let connections = &self.connections;
-        for change in &applied.changes {
+        for (index, change) in applied.changes.iter().enumerate() {
             self.watches.match_change(change, &mut |body, matched, _| {
-                for (watcher, event) in events_by_watcher(&body, matched) {
+                for (watcher, mut event) in events_by_watcher(&body, matched) {
+                    event.is_last_change = index + 1 == applied.changes.len();
                     if let Some(connection) = connections.get(&watcher.0) {
                         connection.send((&event).into());
                     }

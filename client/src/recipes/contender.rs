@@ -7,11 +7,11 @@
 //! - the fencing token is the czxid of the contender's node, so later contenders have higher tokens;
 //! - a contender that is first stays first for as long as its node exists;
 //! - new contenders join at the end, so a contender's predecessors only decrease. When its last predecessor
-//!   is deleted, the contender is first and needs no read to confirm that;
+//!   is deleted, the contender is first, provided that its own node still exists;
 //! - dropping a contender, or the future that creates one, deletes its node.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_core::error::ErrorKind;
@@ -22,7 +22,6 @@ use quorate_core::operations::request::Consistency;
 use quorate_core::tree::path::join;
 use quorate_core::tree::znode::{CreateMode, Stat};
 use quorate_core::watches::change::EventKind;
-use tokio::time::Instant;
 
 use super::nearest;
 use crate::calls::{Children, Created};
@@ -32,11 +31,6 @@ use crate::failover::Backoff;
 use crate::pending::Pending;
 use crate::session::OnDenial;
 use crate::watch::OneShot;
-
-/// How long a waiting client trusts its last read of a lock's wait queue. When the lock becomes free, the
-/// client takes it at once if that read is recent enough. Otherwise the client first reads the queue again,
-/// to check that its own node still exists.
-const OWN_READ_MAX_AGE: Duration = Duration::from_millis(50);
 
 /// A pending `exists` request with a one-shot watch.
 type Watched = Pending<(Option<Stat>, OneShot)>;
@@ -158,30 +152,49 @@ impl Contender {
     pub(super) async fn wait_until_first(&self) -> Result<()> {
         let mut likely_holder: Option<String> = None;
         loop {
-            let read_at = Instant::now();
             // Pipeline the reads: queue all of them before awaiting any.
             let before = self.nearest();
-            let likely = likely_holder.take().map(|name| (self.watched(&name), name));
-            let before = before.await?;
-            match &before[..] {
+            let watch = |holder: &str| (self.watched(holder), self.watched(self.name()));
+            let likely = likely_holder.take().map(|name| (watch(&name), name));
+            match &before.await?[..] {
                 [] => return Ok(()),
                 [holder] => {
-                    match likely {
-                        Some((watched, name)) if name == *holder => {
-                            self.wait_for_deletion_with(watched, holder).await?
-                        }
-                        _ => self.wait_for_deletion(holder).await?,
-                    }
-                    if read_at.elapsed() <= OWN_READ_MAX_AGE {
+                    let likely = likely.filter(|(_, name)| name == holder);
+                    let (of_holder, own) = likely.map_or_else(|| watch(holder), |(watched, _)| watched);
+                    if self.outlives(holder, of_holder, own).await? {
                         return Ok(());
                     }
                 }
                 [.., last_but_one, last] => {
+                    drop(likely);
                     self.wait_for_deletion(last_but_one).await?;
                     likely_holder = Some(last.clone());
                 }
             }
         }
+    }
+
+    /// Waits until `holder`, the only predecessor, is deleted. Returns whether this contender's node provably
+    /// still exists; if not, the queue must be read again.
+    ///
+    /// Events arrive in order, so a silent watch on the own node proves that, once the transaction that deleted
+    /// the holder is complete. After a pause of this process the event may be old, so the session must be certain
+    /// to be alive too.
+    async fn outlives(&self, holder: &str, of_holder: Watched, own: Watched) -> Result<bool> {
+        let (stat, own_change) = own.await?;
+        if stat.is_none_or(|stat| stat.czxid != self.token()) {
+            return Ok(false);
+        }
+        let Some(deleted_at) = self.wait_for_deletion_with(of_holder, holder).await? else {
+            return Ok(false);
+        };
+        Ok(own_change.is_unchanged_through(deleted_at).await && !self.remaining().is_zero())
+    }
+
+    /// Returns how long the node counts as alive without another heartbeat.
+    pub(super) fn remaining(&self) -> Duration {
+        let deadline = *self.client.deadline().borrow();
+        deadline.saturating_duration_since(Instant::now() + self.client.session_timeout() / 10)
     }
 
     /// Returns how many nodes are ahead of this one in the wait queue, and a one-shot watch that fires when
@@ -202,18 +215,22 @@ impl Contender {
 
     /// Waits until the predecessor called `name` has been deleted.
     pub(super) async fn wait_for_deletion(&self, name: &str) -> Result<()> {
-        self.wait_for_deletion_with(self.watched(name), name).await
+        self.wait_for_deletion_with(self.watched(name), name).await.map(drop)
     }
 
-    async fn wait_for_deletion_with(&self, mut watched: Watched, name: &str) -> Result<()> {
+    /// Returns the zxid of the deletion, if an event has reported it.
+    async fn wait_for_deletion_with(&self, mut watched: Watched, name: &str) -> Result<Option<Zxid>> {
         loop {
             let (stat, changed) = watched.await?;
             // If the queue was deleted and recreated, the name may now belong to a later contender.
-            let exists = stat.is_some_and(|stat| stat.czxid < self.token());
-            if !exists || wait_for_event(changed).await? == Some(EventKind::NodeDeleted) {
-                return Ok(());
+            if stat.is_none_or(|stat| stat.czxid >= self.token()) {
+                return Ok(None);
             }
-            watched = self.watched(name);
+            match changed.await {
+                Ok(event) if event.kind == EventKind::NodeDeleted => return Ok(Some(event.position.zxid)),
+                Err(error) if error.kind() != ErrorKind::WatchGap => return Err(error),
+                _ => watched = self.watched(name),
+            }
         }
     }
 

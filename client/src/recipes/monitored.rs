@@ -5,7 +5,6 @@
 //! - a loss does not delete the holder's node, so that the holder has as long as possible to stop.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_core::error::ErrorKind;
@@ -69,7 +68,7 @@ impl MonitoredGuard {
             self.shared.record(error.clone());
         } else if session.closing.get().is_some() {
             self.shared.record(Error::Closed);
-        } else if self.shared.remaining().is_zero() {
+        } else if self.shared.contender.remaining().is_zero() {
             self.shared.record(Error::SessionExpired);
         }
         self.shared.loss.borrow().clone().map_or(Ok(()), Err)
@@ -136,21 +135,14 @@ impl Drop for MonitoredGuard {
 impl Shared {
     async fn monitor(self: Arc<Shared>) {
         let expiry = async {
-            while !self.remaining().is_zero() {
-                tokio::time::sleep(self.remaining()).await;
+            while !self.contender.remaining().is_zero() {
+                tokio::time::sleep(self.contender.remaining()).await;
             }
         };
         self.record(tokio::select! {
             error = self.contender.lost() => error,
             () = expiry => Error::SessionExpired,
         });
-    }
-
-    /// Returns how long the lock counts as held without another heartbeat.
-    fn remaining(&self) -> Duration {
-        let client = self.contender.client();
-        let deadline = *client.deadline().borrow();
-        deadline.saturating_duration_since(Instant::now() + client.session_timeout() / 10)
     }
 
     fn record(&self, error: Error) {

@@ -127,7 +127,7 @@ pub(crate) enum Control {
     /// emptied the queue and now needs the events that it missed.
     Resume(u64),
     /// Requests [`watches::Watches::is_current`] for the watch with this key.
-    IsCurrent(u64, oneshot::Sender<bool>),
+    IsCurrent(u64, Zxid, oneshot::Sender<bool>),
 }
 
 /// Session properties that the task publishes to the handles.

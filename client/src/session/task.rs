@@ -31,7 +31,7 @@ use super::events::Publisher;
 use super::requests::{Entry, Purpose, Requests};
 use super::watches::Watches;
 use super::{Control, Job, JobKind, OnDenial, Outcome, ReadOrder, Response, SessionState, SharedState};
-use crate::connector::{Connection, Connector, stream_error};
+use crate::connector::{AttemptError, Connection, Connector, stream_error};
 use crate::credential::{Credential, RENEWAL_GRACE};
 use crate::error::{Error, Result};
 use crate::failover::Backoff;
@@ -153,14 +153,18 @@ impl Task {
                     |last| last.to_string(),
                 )));
             }
-            match self.connector.attempt(self.connect_frame(), left, left).await.map_err(as_denial) {
+            match self.connector.attempt(self.connect_frame(), left, left).await {
                 Ok(connection) => break connection,
-                Err(error) if self.renews_credentials(&error, left / 2).await => last = Some(error),
-                Err(error) if is_final(&error) => return Err(Error::Refused { error, zxid: Zxid(0) }),
+                Err(failure) if self.renews_credentials(&failure, left / 2).await => {
+                    last = Some(failure.error)
+                }
+                Err(AttemptError { error, .. }) if is_final(&error) => {
+                    return Err(Error::Refused { error, zxid: Zxid(0) });
+                }
                 // Keep the previous error: it is more informative than that of an attempt cut short by the
                 // deadline.
                 Err(_) if last.is_some() && Instant::now() >= give_up => {}
-                Err(error) => last = Some(error),
+                Err(failure) => last = Some(failure.error),
             }
             tokio::time::timeout_at(give_up, self.connector.pause()).await.ok();
         };
@@ -291,8 +295,7 @@ impl Task {
             let connect_frame = self.connect_frame();
             let handshake_max = (self.timeout / 3).max(Duration::from_millis(100));
             let attempt = async {
-                let connection =
-                    self.connector.attempt(connect_frame, left, handshake_max).await.map_err(as_denial);
+                let connection = self.connector.attempt(connect_frame, left, handshake_max).await;
                 if connection.is_err() {
                     self.connector.pause().await;
                 }
@@ -300,23 +303,25 @@ impl Task {
             };
             match tokio::time::timeout_at(self.deadline, attempt).await {
                 Ok(Ok(connection)) => return Ok(connection),
-                Ok(Err(error)) if error.kind == ErrorKind::SessionExpired => {
+                Ok(Err(failure)) if failure.error.kind == ErrorKind::SessionExpired => {
                     self.is_expiry_confirmed = true;
                     return Err(Error::SessionExpired);
                 }
-                Ok(Err(error))
-                    if crate::tls::is_rejection(&error.detail)
+                Ok(Err(failure))
+                    if failure.is_certificate_denied
                         && first_rejected.get_or_insert_with(Instant::now).elapsed()
                             < RENEWAL_GRACE.min(self.timeout / 5) => {}
-                Ok(Err(error))
+                Ok(Err(failure))
                     if self
                         .renews_credentials(
-                            &error,
+                            &failure,
                             self.deadline.saturating_duration_since(Instant::now()) / 2,
                         )
                         .await => {}
-                Ok(Err(error)) if is_final(&error) => return Err(Error::Refused { error, zxid: Zxid(0) }),
-                Ok(Err(error)) => {
+                Ok(Err(AttemptError { error, .. })) if is_final(&error) => {
+                    return Err(Error::Refused { error, zxid: Zxid(0) });
+                }
+                Ok(Err(AttemptError { error, .. })) => {
                     tracing::debug!(session = %self.session, %error, "failed to resume the session")
                 }
                 Err(_) => return Err(Error::SessionExpired),
@@ -324,10 +329,10 @@ impl Task {
         }
     }
 
-    /// Returns whether `error` has rejected a credential whose file has a new one within `limit`.
-    async fn renews_credentials(&mut self, error: &Rejection, limit: Duration) -> bool {
-        error.kind == ErrorKind::AuthFailed
-            && !crate::tls::is_rejection(&error.detail)
+    /// Returns whether `failure` has rejected a credential whose file has a new one within `limit`.
+    async fn renews_credentials(&mut self, failure: &AttemptError, limit: Duration) -> bool {
+        failure.error.kind == ErrorKind::AuthFailed
+            && !failure.is_certificate_denied
             && tokio::time::timeout(limit, Credential::renew(&mut self.options.credentials)).await == Ok(true)
     }
 
@@ -491,7 +496,9 @@ impl Task {
         match control {
             Control::Remove(key) => self.watches.remove(key),
             Control::Resume(key) => self.watches.resume(key),
-            Control::IsCurrent(key, respond) => _ = respond.send(self.watches.is_current(key)),
+            Control::IsCurrent(key, through, respond) => {
+                _ = respond.send(self.watches.is_current(key, through))
+            }
         }
     }
 
@@ -678,14 +685,6 @@ impl Task {
 
 fn is_exists(request: &v1::Request) -> bool {
     matches!(request.operation, Some(v1::request::Operation::Exists(_)))
-}
-
-/// Turns a failure to connect into `AuthFailed` if members have rejected the client's certificate.
-fn as_denial(error: Rejection) -> Rejection {
-    match crate::tls::is_rejection(&error.detail) {
-        true => Rejection { kind: ErrorKind::AuthFailed, ..error },
-        false => error,
-    }
 }
 
 /// Returns whether a handshake error is permanent, so that trying another member is pointless.

@@ -78,6 +78,8 @@ pub(crate) struct Watches {
     by_key: HashMap<u64, Watch>,
     keys: HashMap<u64, u64>,
     wire_ids: u64,
+    /// The latest transaction whose last change was reported on this connection.
+    complete: Zxid,
     /// Internal requests to add or remove watches that have not been sent yet.
     requests: Vec<v1::Request>,
 }
@@ -118,10 +120,11 @@ impl Watches {
         }
     }
 
-    /// Returns whether the watch `key` has queued all events that the responses so far reflect. That is not so
-    /// while it is paused or being re-registered.
-    pub(crate) fn is_current(&self, key: u64) -> bool {
-        self.by_key.get(&key).is_some_and(|watch| watch.is_active && !watch.gap)
+    /// Returns whether the watch `key` has queued all events that the responses so far reflect, and those of the
+    /// changes to its node up to the end of transaction `through`. That is not so while it is paused or being
+    /// re-registered, or once a one-shot watch has fired.
+    pub(crate) fn is_current(&self, key: u64, through: Zxid) -> bool {
+        through <= self.complete && self.by_key.get(&key).is_some_and(|watch| watch.is_active && !watch.gap)
     }
 
     /// Discards a watch's local state, without sending a request to the member.
@@ -157,6 +160,7 @@ impl Watches {
     /// Re-registers all watches on a new connection, each at its own position.
     pub(crate) fn reconnected(&mut self) {
         self.requests.clear();
+        self.complete = Zxid(0);
         let mut keys = Vec::with_capacity(self.by_key.len());
         for (key, watch) in &mut self.by_key {
             watch.is_active = false;
@@ -216,6 +220,9 @@ impl Watches {
     /// Passes an event to all listeners of its watches.
     pub(crate) fn event(&mut self, event: &WatchEvent) {
         let position = event.body.position;
+        if event.is_last_change {
+            self.complete = position.zxid;
+        }
         for wire_id in &event.watches {
             let Some(key) = self.keys.get(&wire_id.0).copied() else { continue };
             let watch = &self.by_key[&key];
@@ -364,7 +371,29 @@ mod tests {
             stat: Stat::default(),
             value: Value::NotKept,
         };
-        WatchEvent { body: Arc::new(body), with_value: false, watches: vec![WatchId(wire_id)] }
+        WatchEvent {
+            body: Arc::new(body),
+            with_value: false,
+            watches: vec![WatchId(wire_id)],
+            is_last_change: false,
+        }
+    }
+
+    #[test]
+    fn a_silent_watch_proves_nothing_about_an_incomplete_transaction() {
+        let mut watches = Watches::default();
+        let (queue, _listener) = mpsc::channel(2);
+        let (path, kind) = ("/b".to_owned(), WatchKind::Exists);
+        let sender = WatchSender { key: KEY, path, kind, since: None, with_value: false, queue };
+        let WatchId(wire_id) = watches.expect(sender);
+        watches.mark_registered(KEY, Zxid(5));
+        let of_another_watch = event(wire_id + 1, 6);
+        watches.event(&of_another_watch);
+        assert!(!watches.is_current(KEY, Zxid(6)));
+        watches.event(&WatchEvent { is_last_change: true, ..of_another_watch });
+        assert!(watches.is_current(KEY, Zxid(6)));
+        watches.reconnected();
+        assert!(!watches.is_current(KEY, Zxid(6)));
     }
 
     #[test]

@@ -189,8 +189,9 @@ async fn waiters_read_again_after_a_watch_gap() {
         let barrier = Barrier::new(&two, "/b");
         async move { barrier.wait().await }
     });
-    // Each of the three tasks holds one watch while it waits, and registers it again after a gap.
-    wait_until(|| fake.member.watches() == 3).await;
+    // Each of the three tasks holds one watch while it waits, and registers it again after a gap. Until the first
+    // gap, the lock's waiter also watches its own node.
+    wait_until(|| fake.member.watches() == 4).await;
     for _ in 0..3 {
         truncate_change_log(&fake).await;
         wait_until(|| fake.member.watches() == 3).await;
@@ -267,8 +268,6 @@ async fn a_waiter_that_was_taken_out_of_the_queue_does_not_get_the_lock() {
     let client = fake.client().await;
     let mut queue = client.list("/l").await.expect("list should succeed").children;
     client.delete(&format!("/l/{}", queue.remove(1).name)).await.expect("delete should succeed");
-    // Wait until the contender's last read of its own node is too old to rely on, so that it must read again.
-    assert_blocks(acquired.recv()).await;
     tasks[0].1.abort();
     let mut results = [
         with_timeout(acquired.recv()).await.expect("an update should arrive"),
@@ -299,7 +298,6 @@ async fn a_waiter_whose_whole_queue_is_deleted_gets_no_node() {
     let fake = Fake::start().await;
     let (_tasks, mut acquired) = contenders(&fake, 2).await;
     assert_eq!(with_timeout(acquired.recv()).await.expect("an update should arrive").0, 0);
-    // The waiter's last read of its own node must be too old to rely on.
     assert_blocks(acquired.recv()).await;
     fake.client().await.delete_recursive("/l").await.expect("delete should succeed");
     assert_eq!(with_timeout(acquired.recv()).await, Some((1, Err(ErrorKind::NoNode))));
@@ -353,11 +351,8 @@ async fn a_waiter_fails_if_its_queue_is_recreated() {
         let fake = Fake::start().await;
         let (holder, waiter, other) = (fake.client().await, fake.client().await, fake.client().await);
         let held = Lock::new(&holder, "/l").acquire().await.expect("acquire should succeed");
-        let mut waiting = tokio::spawn(acquire(waiter));
-        wait_until(|| fake.member.watches() == 1).await;
-        // Wait for `BLOCKED_FOR`, which is longer than the 50 ms for which a waiter assumes that its node
-        // still exists.
-        assert_blocks(&mut waiting).await;
+        let waiting = tokio::spawn(acquire(waiter));
+        wait_until(|| fake.member.watches() > 0).await;
         let recreated = recreate_queue(&other).await;
         // The waiter should fail. If it mistakes the recreated node for its own, it registers a watch
         // instead, so wait for either outcome.
@@ -367,6 +362,39 @@ async fn a_waiter_fails_if_its_queue_is_recreated() {
         assert_eq!(lost.map(|error| error.kind()), Some(ErrorKind::GuardFailed), "{kind}");
         drop(held);
     }
+}
+
+/// Returns a held lock at `/l`, and the task of another client that waits for it.
+async fn holder_and_waiter(fake: &Fake) -> (LockGuard, JoinHandle<Result<LockGuard, Error>>) {
+    let held = Lock::new(&fake.client().await, "/l").acquire().await.expect("acquire should succeed");
+    let lock = Lock::new(&fake.client().await, "/l");
+    let waiting = tokio::spawn(async move { lock.acquire().await });
+    wait_until(|| fake.member.watches() > 0).await;
+    (held, waiting)
+}
+
+#[tokio::test]
+async fn a_waiter_whose_node_was_deleted_never_gets_the_lock() {
+    let fake = Fake::start().await;
+    let (held, waiting) = holder_and_waiter(&fake).await;
+    for path in ["/l/lock-0000000001", held.path()] {
+        let deleted = fake.member.write(Operation::Delete { path: path.into(), version: -1 });
+        assert!(deleted.result.is_ok(), "{deleted:?}");
+    }
+    let acquired = with_timeout(waiting).await.expect("the task should not panic");
+    assert_eq!(acquired.err().map(|error| error.kind()), Some(ErrorKind::GuardFailed));
+}
+
+#[tokio::test]
+async fn the_next_waiter_takes_the_lock_without_a_request() {
+    let fake = Fake::start().await;
+    let (held, mut waiting) = holder_and_waiter(&fake).await;
+    assert_blocks(&mut waiting).await;
+    fake.member.faults.drop_responses.store(true, Ordering::SeqCst);
+    fake.member.write(Operation::Delete { path: held.path().into(), version: -1 });
+    let next =
+        with_timeout(waiting).await.expect("the task should not panic").expect("acquire should succeed");
+    assert!(next.token() > held.token());
 }
 
 /// Creates a node with data `x` whose ACL denies reading.
@@ -782,7 +810,7 @@ async fn an_election_survives_the_deletion_of_its_node() -> Result<(), Error> {
     let mut observer = election.observe().await?;
     let first = election.campaign("one").await?;
     let deletion = async {
-        wait_until(|| fake.member.watches() == 2).await;
+        wait_until(|| fake.member.watches() == 3).await;
         client.delete_recursive("/e").await
     };
     let (second, _) = with_timeout(async { tokio::try_join!(election.campaign("two"), deletion) }).await?;

@@ -91,4 +91,6 @@ pub struct WatchEvent {
     pub with_value: bool,
     /// The connection's watches that matched, sorted.
     pub watches: Vec<WatchId>,
+    /// Whether the change is known to be the last of its transaction.
+    pub is_last_change: bool,
 }

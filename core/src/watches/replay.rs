@@ -38,7 +38,10 @@ impl Watches {
             })
             .map(|trigger| {
                 let body = Arc::new(body(&trigger, change));
-                (WatchEvent { body, with_value, watches: vec![id] }, trigger.acl.clone())
+                (
+                    WatchEvent { body, with_value, watches: vec![id], is_last_change: false },
+                    trigger.acl.clone(),
+                )
             })
             .collect()
     }

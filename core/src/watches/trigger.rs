@@ -112,7 +112,7 @@ pub fn events_by_watcher(
         let mut watches: Vec<WatchId> = group.iter().map(|matched_watch| matched_watch.id).collect();
         watches.dedup();
         let with_value = group.iter().any(|matched_watch| matched_watch.with_value);
-        (group[0].watcher, WatchEvent { body: body.clone(), with_value, watches })
+        (group[0].watcher, WatchEvent { body: body.clone(), with_value, watches, is_last_change: false })
     })
 }
 

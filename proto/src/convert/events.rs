@@ -47,6 +47,7 @@ impl From<&WatchEvent> for v1::WatchEvent {
             stat: Some(body.stat.into()),
             value,
             watch_ids: event.watches.iter().map(|id| id.0).collect(),
+            last_change: event.is_last_change,
         }
     }
 }
@@ -71,6 +72,7 @@ impl TryFrom<v1::WatchEvent> for WatchEvent {
             body: Arc::new(body),
             with_value,
             watches: event.watch_ids.into_iter().map(WatchId).collect(),
+            is_last_change: event.last_change,
         })
     }
 }

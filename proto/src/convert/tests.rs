@@ -223,6 +223,7 @@ fn an_event_carries_its_value_only_if_requested() {
                 }),
                 with_value: true,
                 watches: vec![WatchId(1), WatchId(u64::MAX)],
+                is_last_change: true,
             };
             assert_eq!(WatchEvent::try_from(over_the_wire(v1::WatchEvent::from(&event))), Ok(event.clone()));
             let without_value = WatchEvent { with_value: false, ..event };

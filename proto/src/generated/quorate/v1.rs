@@ -196,6 +196,9 @@ pub struct WatchEvent {
     /// The ids of the caller's matching watches, in ascending order. Empty outside `Session`.
     #[prost(uint64, repeated, tag = "6")]
     pub watch_ids: ::prost::alloc::vec::Vec<u64>,
+    /// If set, the transaction changed no further node after this change. Unset means unknown.
+    #[prost(bool, tag = "7")]
+    pub last_change: bool,
 }
 /// An error. On `Session` it is part of a reply. Other RPCs return it in the details of google.rpc.Status
 /// (type.googleapis.com/quorate.v1.ErrorDetail), with the gRPC code listed in ErrorKind.

@@ -30,6 +30,8 @@ const BATCH_EVENTS_MAX: usize = 256;
 struct Batch<'a> {
     /// The change that caused the first event.
     change: &'a Change,
+    /// Whether `change` is the last of its transaction.
+    is_last_change: bool,
     matched: Vec<MatchedWatch>,
     acl: Arc<[AclEntry]>,
     bodies: Vec<Arc<EventBody>>,
@@ -50,7 +52,8 @@ impl Inner {
         };
         let mut withheld = Withheld::default();
         let mut current: Option<Batch<'_>> = None;
-        for change in changes {
+        for (index, change) in changes.iter().enumerate() {
+            let is_last_change = index + 1 == changes.len();
             watches.match_change(change, &mut |body, matched, acl| {
                 if let Some(batch) = &mut current
                     && batch.accepts(state, change, &body, matched, acl)
@@ -58,7 +61,13 @@ impl Inner {
                     batch.bodies.push(body);
                     return;
                 }
-                let next = Batch { change, matched: matched.to_vec(), acl: acl.clone(), bodies: vec![body] };
+                let next = Batch {
+                    change,
+                    is_last_change,
+                    matched: matched.to_vec(),
+                    acl: acl.clone(),
+                    bodies: vec![body],
+                };
                 if let Some(complete) = current.replace(next) {
                     complete.deliver(state, watchers, load, &mut withheld, &mut wake);
                 }
@@ -111,6 +120,7 @@ impl Batch<'_> {
                         Usage { events, bytes: events * weight_of_event(&first) as u64, ..Usage::default() };
                     load.count(identities, &first.body.path, usage);
                 }
+                let first = WatchEvent { is_last_change: self.is_last_change, ..first };
                 return Some((outbox, hide_child(state, self.change, first, identities)));
             }
             for id in first.watches.iter().filter(|_| denial.is_some()) {
@@ -297,7 +307,8 @@ mod tests {
         let body = Arc::new(EventBody { position, kind, path: "/n".into(), stat, value: Value::NotKept });
         let events = SharedEvents::new(vec![body.clone(); 100], outbox.backlog());
         // Each event lists 800 kB of ids.
-        let first = WatchEvent { body, with_value: false, watches: vec![WatchId(1); 100_000] };
+        let first =
+            WatchEvent { body, with_value: false, watches: vec![WatchId(1); 100_000], is_last_change: false };
         outbox.push_events_quietly(events.cursor(first));
         let error = reader.try_take(1).expect("the queue is not idle").expect_err("the queue has overflowed");
         assert_eq!(error.kind, ErrorKind::Overloaded);

@@ -210,6 +210,7 @@ impl LocalState {
                         body,
                         with_value: false,
                         watches: vec![REARMED],
+                        is_last_change: false,
                     }));
                 }
             }

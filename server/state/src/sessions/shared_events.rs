@@ -69,7 +69,12 @@ impl EventCursor {
     /// Returns the next event, and the cursor if more events remain.
     pub(super) fn split_first(mut self) -> (WatchEvent, Option<EventCursor>) {
         let body = self.events.bodies[self.next].clone();
-        let event = WatchEvent { body, with_value: self.with_value, watches: self.watches.clone() };
+        let event = WatchEvent {
+            body,
+            with_value: self.with_value,
+            watches: self.watches.clone(),
+            is_last_change: false,
+        };
         self.next += 1;
         (event, (self.next < self.count()).then_some(self))
     }
