@@ -44,7 +44,7 @@ pub struct Age {
     #[arg(long, default_value_t = 10)]
     rounds: u16,
     /// Duration of an idle period, in seconds. It should include a checkpoint.
-    #[arg(long, default_value_t = 65)]
+    #[arg(long, default_value_t = 65, value_parser = clap::value_parser!(u16).range(1..))]
     idle_seconds: u16,
 }
 

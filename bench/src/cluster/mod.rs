@@ -77,7 +77,7 @@ impl Programs {
     ///
     /// `quorated` is taken from `$QUORATED`, or else from the directory of this executable. If this
     /// executable is under `target/tuned/`, the default is `target/release/quorated` instead, because the
-    /// profile-guided builds in `target/tuned/` are not shipped. ZooKeeper and etcd are expected in
+    /// published figures are from the plain build. ZooKeeper and etcd are expected in
     /// `target/peers/`.
     pub fn find() -> Outcome<Programs> {
         let executable = std::env::current_exe()?;

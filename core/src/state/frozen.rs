@@ -61,7 +61,7 @@ pub(super) struct Frozen {
 /// The value that a storage record had when the current checkpoint started, or `None` if the record did not
 /// exist then.
 type Saved<Value> = Option<Value>;
-type SavedNode = Saved<Box<[u8]>>;
+type SavedNode = Saved<Bytes>;
 
 /// The sessions or cached replies that the current checkpoint has to write, with the old values of those that
 /// have changed since it started. A dirty flag ([`Mark`]) on each live record shows whether the checkpoint
@@ -281,7 +281,7 @@ impl State {
             frozen.emit(RecordId::Acl(id), parts, list.map(|list| encode_acl(&list).into()));
         } else if let Some((slot, saved)) = frozen.nodes.next() {
             let value = match saved {
-                Some(saved) => saved.map(Bytes::from),
+                Some(saved) => saved,
                 None => {
                     self.clean_node(slot);
                     let mut value = Vec::with_capacity(128);

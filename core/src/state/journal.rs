@@ -6,8 +6,12 @@
 //! the record dirty for the next checkpoint. [`State::finish_command`] adds the new hashes at the end of the
 //! command.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::ops::Range;
+
+use bytes::Bytes;
 
 use super::digest_scan::DigestScan;
 use super::frozen::Frozen;
@@ -72,6 +76,8 @@ pub(super) struct Dirty {
     /// The numbers of the change log blocks that are in storage as of the last checkpoint. The next
     /// checkpoint deletes those that have since been evicted from the log.
     pub blocks_stored: Range<u64>,
+    /// The size of the stored versions of the dirty nodes and their data.
+    pub superseded_bytes: u64,
 }
 
 impl Default for Journal {
@@ -127,11 +133,15 @@ impl State {
         Digest(self.journal.digest)
     }
 
+    /// Estimates how many bytes of stored records the next checkpoint will replace or delete.
+    pub fn superseded_bytes(&self) -> u64 {
+        self.journal.dirty.superseded_bytes
+    }
+
     /// Prepares for a change to a node: subtracts its hash from the state's checksum, marks it dirty, and
     /// saves its old value if a running checkpoint still needs it. Must be called before the node is created,
     /// modified or deleted.
     pub(super) fn touch_node(&mut self, slot: Slot) {
-        self.preserve(RecordId::Node(slot));
         let node = self.tree.node(slot);
         let mark = node.mark();
         let is_dirty = mark == self.journal.mark;
@@ -151,15 +161,22 @@ impl State {
                 self.journal.scan.correct(slot, hash.wrapping_neg());
             }
         }
+        // During a compaction, both views may need the old value. They share one copy.
+        let old = LazyCell::new(|| exists.then(|| Bytes::copy_from_slice(&scratch[prefix..])));
+        if let Some(view) = &mut self.journal.full_view {
+            view.save(RecordId::Node(slot), || old.clone());
+        }
         if !is_dirty {
             self.journal.dirty.nodes.insert(slot);
+            self.journal.dirty.superseded_bytes += if exists { scratch.len() as u64 } else { 0 };
             if mark != Mark::Clean
                 && let Some(frozen) = &mut self.journal.frozen
                 && !is_injected(InjectedBug::FrozenViewMoves)
             {
-                frozen.nodes.save(slot, || exists.then(|| scratch[prefix..].into()));
+                frozen.nodes.save(slot, || old.clone());
             }
         }
+        drop(old);
         self.journal.scratch = scratch;
         let mark = self.journal.mark;
         let node = self.tree.node_mut(slot);
@@ -179,7 +196,10 @@ impl State {
         self.preserve(RecordId::Data(slot));
         let old = self.tree.large(slot);
         let parts = old.map_or(0, |old| part_count(old.data.len()));
-        self.journal.dirty.data.entry(slot).or_insert(parts);
+        if let Entry::Vacant(entry) = self.journal.dirty.data.entry(slot) {
+            entry.insert(parts);
+            self.journal.dirty.superseded_bytes += old.map_or(0, |old| old.data.len() as u64);
+        }
         if let Some(frozen) = &mut self.journal.frozen {
             frozen.data.save(slot, || old.map(|old| old.data.clone()));
         }

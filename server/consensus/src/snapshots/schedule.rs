@@ -23,26 +23,32 @@ const SHORTFALL_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// import down.
 const IMPORT_FACTOR: u64 = 4;
 
+/// A log with more segments than this is long. That happens if much is written during a slow checkpoint.
+const LONG_LOG_SEGMENTS: usize = 4;
+
 /// Triggers checkpoints when they are due and purges the log after them, until shutdown.
 pub(crate) async fn run_checkpoints(snapshots: Arc<Snapshots>, node: Node, ticker: Ticker) {
     let mut written = (snapshots.log.stats().bytes_written, Instant::now());
     // Purge only up to the previous checkpoint, so that the latest checkpoint can be rebuilt from the log if
-    // it turns out to be corrupt. A nearly full disk overrides this.
+    // it turns out to be corrupt. A nearly full disk or a long log overrides this.
     let (mut before, mut last) = (snapshots.purged_index(), snapshots.durable_index());
-    let mut purged = before;
+    let (mut purged, mut appended_at_last) = (before, written.0);
     let mut warned_at = Duration::ZERO;
     let (mut files_removed_before, mut next_shortfall_warning) = (0, Instant::now());
     loop {
         ticker.next(POLL_INTERVAL).await;
         let durable = snapshots.durable_index();
         if durable > last {
-            (before, last) = (last, durable);
+            (before, last, appended_at_last) = (last, durable, written.0);
         }
         let (log, pressure) = (snapshots.log.stats(), snapshots.budget.pressure(snapshots.live_bytes()));
         let (appended, is_low_on_disk) = (log.bytes_written, pressure == Pressure::Severe);
         // A purge cannot free the active segment.
         let needs_space = is_low_on_disk && log.segments > 1;
-        let purgeable = if needs_space { last } else { before };
+        // Lagging peers get at least the usual amount of log between two checkpoints.
+        let is_long = log.segments > LONG_LOG_SEGMENTS
+            && appended.saturating_sub(appended_at_last) >= snapshots.policy.log_bytes;
+        let purgeable = if needs_space || is_long { last } else { before };
         let limit =
             snapshots.holds.limit(Log { purgeable, checkpoint: last, needs_space, matched: &node.matched() });
         // Raft defers a purge while it is sending the affected entries to a follower. So request a new purge
@@ -66,10 +72,10 @@ pub(crate) async fn run_checkpoints(snapshots: Arc<Snapshots>, node: Node, ticke
         let is_due = appended.saturating_sub(written.0) >= snapshots.policy.log_bytes.saturating_mul(factor)
             || snapshots.damage.is_found()
             || ((has_waited || frees_log) && applied > durable)
-            || ((has_waited || is_low_on_disk) && snapshots.should_compact());
+            || ((has_waited || is_low_on_disk) && snapshots.should_compact(0));
         if !is_in_flight {
             // A snapshot file is useless without the log that follows it, and gives way to a compaction.
-            let keeps_files = pressure == Pressure::None && !snapshots.should_compact();
+            let keeps_files = pressure == Pressure::None && !snapshots.should_compact(0);
             let obsolete = if keeps_files { snapshots.purged_index() } else { u64::MAX };
             if std::mem::replace(&mut files_removed_before, obsolete) != obsolete {
                 snapshots.remove_files_before(obsolete).await;
