@@ -37,7 +37,7 @@ use super::barrier::{LastPacket, ResponseBarrier};
 use super::pending::{PendingRequest, PendingRequests};
 use super::replies::{put_read, put_shared_read, put_write};
 use super::requests::{self, DecodedRequest, ReconfigRequest, ResponseType};
-use super::traffic::Traffic;
+use super::traffic::{Sent, Traffic};
 use super::{four_letter, read_only, reconfig};
 
 /// Timeout for receiving the connect request or a four-letter command.
@@ -69,7 +69,13 @@ pub async fn serve<R, W>(
 {
     let frame_bytes_max = frontend.settings.frame_bytes;
     let charge = frontend.coordinator.request_budget().charge(Some(address.ip()));
-    let mut frames = Frames { reader, buffer: BytesMut::with_capacity(4096), frame_bytes_max, charge };
+    let mut frames = Frames {
+        reader,
+        buffer: BytesMut::with_capacity(4096),
+        frame_bytes_max,
+        charge,
+        read_at: Instant::now(),
+    };
     match timeout(HANDSHAKE_TIMEOUT, frames.begin()).await {
         Ok(Some(FirstInput::Word(word))) => four_letter::respond(&frontend, word, &identities, writer).await,
         Ok(Some(FirstInput::Frame(frame))) => {
@@ -208,8 +214,17 @@ async fn serve_session<R, W>(
             reason = reading.run() => Error::new(ErrorKind::Unavailable, reason),
         });
     });
-    let writing =
-        ResponseWriter { writer, is_encrypted, outbox, barrier, pending, counters, responses, zxid: zxid.0 };
+    let writing = ResponseWriter {
+        writer,
+        is_encrypted,
+        outbox,
+        barrier,
+        pending,
+        counters,
+        responses,
+        zxid: zxid.0,
+        sent: Sent::begin(),
+    };
     writing.run().await;
     drop(reader);
     drop(guard);
@@ -232,6 +247,8 @@ pub(super) struct Frames<R> {
     /// The memory reserved for the most recent frame, which counts against the client's memory limit. Nothing
     /// is reserved for small frames.
     charge: Charge,
+    /// When the socket last delivered bytes.
+    read_at: Instant,
 }
 
 impl<R: AsyncRead + Unpin> Frames<R> {
@@ -281,10 +298,9 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         if self.buffer.capacity() == self.buffer.len() {
             self.buffer.reserve(READ_BYTES);
         }
-        match self.reader.read_buf(&mut self.buffer).await {
-            Ok(0) | Err(_) => None,
-            Ok(_) => Some(()),
-        }
+        self.reader.read_buf(&mut self.buffer).await.ok().filter(|bytes| *bytes > 0)?;
+        self.read_at = Instant::now();
+        Some(())
     }
 }
 
@@ -307,9 +323,12 @@ struct RequestReader<R> {
 impl<R: AsyncRead + Unpin> RequestReader<R> {
     /// Reads requests until the connection or the session ends, and returns the reason.
     async fn run(mut self) -> &'static str {
+        let mut recorded = None;
         while let Some(frame) = self.frames.next().await {
             self.counters.iter().for_each(|counter| counter.receive());
-            self.last_packet.record();
+            if recorded.replace(self.frames.read_at) != recorded {
+                self.last_packet.record();
+            }
             let mut jute = Jute::new(frame);
             let (Ok(xid), Ok(code)) = (jute.int(), jute.int()) else {
                 return "received a frame without a request header";
@@ -341,44 +360,28 @@ impl<R: AsyncRead + Unpin> RequestReader<R> {
 
     /// Forwards one request to the session's inbox. Returns false if the connection must close.
     async fn take(&mut self, xid: i32, decoded: DecodedRequest, response_type: ResponseType) -> bool {
+        let since = self.frames.read_at;
+        let pending =
+            |response_type, is_last, zxid| PendingRequest { xid, response_type, is_last, zxid, since };
         match decoded {
             DecodedRequest::Write(operation) => {
                 self.submitted = self.submitted.next();
                 let is_last = matches!(operation, Operation::CloseSession { .. });
-                self.push_pending(PendingRequest {
-                    xid,
-                    response_type,
-                    is_last,
-                    zxid: None,
-                    since: Instant::now(),
-                });
+                self.push_pending(pending(response_type, is_last, None));
                 let acknowledged = WriteNumber(self.submitted.0 - 1);
                 self.send(Incoming::Write { number: self.submitted, acknowledged, operation }).await
             }
             DecodedRequest::Read(request) => {
-                self.push_pending(PendingRequest {
-                    xid,
-                    response_type,
-                    is_last: false,
-                    zxid: None,
-                    since: Instant::now(),
-                });
+                self.push_pending(pending(response_type, false, None));
                 self.send(Incoming::Read { xid: 0, request, consistency: Consistency::Session }).await
             }
             DecodedRequest::Rearm { since, watches } => {
-                self.push_pending(PendingRequest {
-                    xid,
-                    response_type,
-                    is_last: false,
-                    zxid: None,
-                    since: Instant::now(),
-                });
+                self.push_pending(pending(response_type, false, None));
                 self.send(Incoming::Rearm { xid: 0, since, watches }).await
             }
             DecodedRequest::Reconfig(change) => {
-                let changed = self.reconfigure(&change).await;
-                let since = Instant::now();
-                self.push_pending(PendingRequest { xid, response_type, is_last: false, zxid: None, since });
+                let changed = Box::pin(self.reconfigure(&change)).await;
+                self.push_pending(pending(response_type, false, None));
                 match changed {
                     Ok(()) => {
                         let request = reconfig::configuration();
@@ -390,21 +393,13 @@ impl<R: AsyncRead + Unpin> RequestReader<R> {
             DecodedRequest::Ping => self.send(Incoming::Heartbeat { sequence: 0 }).await,
             DecodedRequest::Auth { scheme, credential } => self.authenticate(xid, &scheme, &credential).await,
             DecodedRequest::Sasl(token) => {
-                let since = Instant::now();
-                let (reply, identities) = self.frontend.sasl(&mut self.identities, token).await;
+                let (reply, identities) = Box::pin(self.frontend.sasl(&mut self.identities, token)).await;
                 let (is_last, response_type) = (reply.is_failure(), ResponseType::Sasl(reply));
-                self.push_pending(PendingRequest { xid, response_type, is_last, zxid: Some(0), since });
+                self.push_pending(pending(response_type, is_last, Some(0)));
                 self.send(Incoming::Identified { xid: 0, identities }).await
             }
             DecodedRequest::Rejected(error, is_last) => {
-                let zxid = is_last.then_some(-1);
-                self.push_pending(PendingRequest {
-                    xid,
-                    response_type,
-                    is_last,
-                    zxid,
-                    since: Instant::now(),
-                });
+                self.push_pending(pending(response_type, is_last, is_last.then_some(-1)));
                 self.send(Incoming::Rejected { xid: 0, error }).await
             }
         }
@@ -474,6 +469,8 @@ struct ResponseWriter<W> {
     responses: ResponseCounters,
     /// The highest zxid sent in a response so far. A client must never see it decrease.
     zxid: u64,
+    /// The statistics of the batch that is being encoded.
+    sent: Sent,
 }
 
 /// Splits encoded messages into socket writes. Without TLS, all messages form one write. With TLS, each
@@ -510,6 +507,7 @@ impl<W: AsyncWrite + Unpin> ResponseWriter<W> {
                 break;
             }
             let (mut keep_open, mut earlier) = (true, Vec::new());
+            self.sent = Sent::begin();
             for outgoing in taken {
                 keep_open = self.put(&mut earlier, &mut out, outgoing);
                 if !keep_open {
@@ -517,7 +515,8 @@ impl<W: AsyncWrite + Unpin> ResponseWriter<W> {
                 }
             }
             unsent.set(out.len() + earlier.iter().map(|(own, _)| own.len()).sum::<usize>());
-            self.counters[1].record_response(self.zxid);
+            self.counters.iter().for_each(|counter| counter.record_sent(&self.sent));
+            self.counters[1].record_response(self.zxid, &self.sent);
             let (writer, outbox) = (&mut self.writer, &self.outbox);
             let write = async {
                 // Write in chunks and report progress, so that a slow client is not mistaken for a stalled
@@ -558,7 +557,7 @@ impl<W: AsyncWrite + Unpin> ResponseWriter<W> {
     /// bytes encoded so far are moved from `out` to `earlier`, paired with the shared body. The caller must
     /// send all buffers in `earlier`, in order, and then `out`.
     fn put(&mut self, earlier: &mut Vec<(Bytes, Bytes)>, out: &mut BytesMut, outgoing: Outgoing) -> bool {
-        self.counters.iter().for_each(|counter| counter.send());
+        self.sent.count_frame();
         self.responses.record(&outgoing);
         match outgoing {
             Outgoing::Event(event) => {
@@ -604,9 +603,9 @@ impl<W: AsyncWrite + Unpin> ResponseWriter<W> {
 
     /// Pops the oldest pending request and records its latency. Returns `None` if no request is pending. The
     /// caller must then close the connection, because later responses would be matched to the wrong requests.
-    fn next_pending(&self) -> Option<PendingRequest> {
+    fn next_pending(&mut self) -> Option<PendingRequest> {
         let request = self.pending.take()?;
-        self.counters.iter().for_each(|counter| counter.record_latency(request.since.elapsed()));
+        self.sent.complete(request.since);
         Some(request)
     }
 }

@@ -27,6 +27,40 @@ pub struct Traffic {
     last_response_ms: AtomicU64,
 }
 
+/// A batch of frames that are sent together. Adding it to the shared counters at once saves a clock read and a
+/// dozen atomic operations for each response.
+pub struct Sent {
+    at: Instant,
+    frames: u64,
+    completed: u64,
+    micros: u64,
+    micros_min: u64,
+    micros_max: u64,
+    last_micros: u64,
+}
+
+impl Sent {
+    /// Begins a batch at the current time.
+    pub fn begin() -> Sent {
+        let at = Instant::now();
+        Sent { at, frames: 0, completed: 0, micros: 0, micros_min: u64::MAX, micros_max: 0, last_micros: 0 }
+    }
+
+    /// Counts a frame.
+    pub fn count_frame(&mut self) {
+        self.frames += 1;
+    }
+
+    /// Records the latency of a request that was received at `since`.
+    pub fn complete(&mut self, since: Instant) {
+        self.last_micros = self.at.saturating_duration_since(since).as_micros() as u64;
+        self.completed += 1;
+        self.micros += self.last_micros;
+        self.micros_min = self.micros_min.min(self.last_micros);
+        self.micros_max = self.micros_max.max(self.last_micros);
+    }
+}
+
 /// The last request and response of a connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Last {
@@ -93,10 +127,10 @@ impl Traffic {
         }
     }
 
-    /// Records the current time and `zxid` as those of the most recent response.
-    pub fn record_response(&self, zxid: u64) {
+    /// Records the end of `sent`, with `zxid`, as the most recent response.
+    pub fn record_response(&self, zxid: u64, sent: &Sent) {
         self.last_zxid.store(zxid, Ordering::Relaxed);
-        self.last_response_ms.store(self.created.elapsed().as_millis() as u64, Ordering::Relaxed);
+        self.last_response_ms.store((sent.at - self.created).as_millis() as u64, Ordering::Relaxed);
     }
 
     /// Returns the last request and response.
@@ -116,19 +150,16 @@ impl Traffic {
         self.received.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts a sent frame.
-    pub fn send(&self) {
-        self.sent.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// Records the latency of a completed request.
-    pub fn record_latency(&self, after: Duration) {
-        let micros = u64::try_from(after.as_micros()).unwrap_or(u64::MAX);
-        self.last_micros.store(micros, Ordering::Relaxed);
-        self.completed.fetch_add(1, Ordering::Relaxed);
-        self.micros.fetch_add(micros, Ordering::Relaxed);
-        self.micros_min.fetch_min(micros, Ordering::Relaxed);
-        self.micros_max.fetch_max(micros, Ordering::Relaxed);
+    /// Counts sent frames, and the latencies of the requests that they complete.
+    pub fn record_sent(&self, sent: &Sent) {
+        self.sent.fetch_add(sent.frames, Ordering::Relaxed);
+        if sent.completed > 0 {
+            self.last_micros.store(sent.last_micros, Ordering::Relaxed);
+            self.completed.fetch_add(sent.completed, Ordering::Relaxed);
+            self.micros.fetch_add(sent.micros, Ordering::Relaxed);
+            self.micros_min.fetch_min(sent.micros_min, Ordering::Relaxed);
+            self.micros_max.fetch_max(sent.micros_max, Ordering::Relaxed);
+        }
     }
 
     /// Resets the counters.
@@ -194,9 +225,12 @@ mod tests {
         let fresh = traffic.counts();
         assert_eq!((fresh.latency_min, fresh.latency_max), (0, 0));
         traffic.receive();
-        traffic.send();
-        traffic.record_latency(Duration::from_millis(2));
-        traffic.record_latency(Duration::from_millis(5));
+        let mut sent = Sent::begin();
+        sent.count_frame();
+        for millis in [2, 5] {
+            sent.complete(sent.at - Duration::from_millis(millis));
+        }
+        traffic.record_sent(&sent);
         let counts = traffic.counts();
         assert_eq!((counts.received, counts.sent), (1, 1));
         assert_eq!((counts.latency_min, counts.latency_mean, counts.latency_max), (2, 3.5, 5));
