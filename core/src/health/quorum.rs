@@ -32,7 +32,17 @@ impl Quorum {
         let critical =
             |what: String, remedy: &str| Finding::new(Severity::Critical, Cause::NoQuorum, what, remedy);
         let mut findings = Vec::new();
-        if up < needed {
+        if voters == 0 {
+            let id = view.reporter;
+            let what =
+                format!("member {id} has yet to receive the cluster's state, so it cannot check the cluster");
+            let remedy =
+                "run the health check against another member; this member's log says what it waits for";
+            findings.push(Finding {
+                member: Some(id),
+                ..Finding::new(Severity::Critical, Cause::Stale, what, remedy)
+            });
+        } else if up < needed {
             findings.push(critical(
                 format!("there is no quorum: {up} of {voters} voters respond, {needed} are required; writes are unavailable"),
                 "check the unreachable members on their own hosts, because they may be running behind a partition \

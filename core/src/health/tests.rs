@@ -128,6 +128,11 @@ fn an_isolated_reporter_is_reported_as_partitioned() {
 }
 
 #[test]
+fn a_member_that_knows_no_membership_reports_no_outage() {
+    assert_eq!(found(3, |view| view.members.clear()), [(Severity::Critical, Cause::Stale, Some(1))]);
+}
+
+#[test]
 fn waiting_writes_are_a_fault_of_the_member_only_if_the_leader_is_free() {
     let waiting = |of_leader: fn(&mut Diagnostics)| {
         found(3, |view| {
