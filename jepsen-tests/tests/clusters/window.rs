@@ -1,14 +1,19 @@
-//! The entries in flight follow the delay and the bandwidth of the quorum, in simulated time.
+//! Requests to a distant or slow cluster overlap instead of waiting for each other, in simulated time.
 
 use std::time::Duration;
 
 use jepsen_tests::simulation::link_faults::LinkChange;
 use jepsen_tests::simulation::workload::write_bytes;
 use quorate_consensus::leadership::Reason;
+use quorate_coordination::connection::Connect;
+use quorate_coordination::inbox::Incoming;
+use quorate_coordination::outbox::Outgoing;
+use quorate_core::id::{WriteNumber, Zxid};
+use quorate_core::operations::request::{Consistency, ReadRequest};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
-use crate::simulated::{Cluster, write_through};
+use crate::simulated::{Cluster, create, write_through};
 
 const ROUND_TRIP: Duration = Duration::from_millis(70);
 
@@ -75,4 +80,73 @@ async fn a_small_write_overtakes_large_ones_on_a_slow_link() {
     let small = write_through(cluster.leader()).await;
     let longest = large.join_all().await.into_iter().max().expect("there were writes");
     assert!(small < longest / 2, "{small:?} of simulated time, and {longest:?} for the large writes");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_with_a_slow_disk_keeps_up_with_many_small_entries() {
+    let cluster = distant_cluster().await;
+    let slow = cluster.hosts.iter().find(|host| !host.leads()).expect("a follower");
+    slow.set_sync_time(Duration::from_millis(500));
+    start_writes(&cluster, 600, 100, Duration::from_millis(10)).await.join_all().await;
+    let (began, zxid) = (Instant::now(), cluster.leader().coordinator().expect("it runs").view().last_zxid());
+    while slow.coordinator().expect("it runs").view().last_zxid() < zxid {
+        sleep(ROUND_TRIP).await;
+    }
+    assert!(began.elapsed() < Duration::from_secs(3), "{:?} of simulated time behind", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_does_not_wait_for_the_whole_round_before_it() {
+    let cluster = distant_cluster().await;
+    let (_, follower) = cluster.follower();
+    let leader = cluster.leader().coordinator().expect("the leader runs").replica().clone();
+    for (replica, round_trips) in [(leader, 1), (follower, 2)] {
+        let mut reads = JoinSet::new();
+        for _ in 0..200 {
+            let (replica, due) = (replica.clone(), Instant::now());
+            reads.spawn(async move {
+                replica.read_barrier().await.expect("there is a quorum");
+                due.elapsed()
+            });
+            sleep(Duration::from_millis(11)).await;
+        }
+        let median = median(reads).await;
+        assert!(median < ROUND_TRIP * round_trips * 3 / 2, "{median:?} of simulated time");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_new_write_saves_the_next_read_its_quorum_round() {
+    let cluster = distant_cluster().await;
+    let (follower, _) = cluster.follower();
+    let (acknowledged, identities) = (WriteNumber(0), Vec::new());
+    let connect =
+        Connect { resume: None, timeout_ms: 30_000, last_zxid_seen: Zxid(0), acknowledged, identities };
+    let mut connection = follower.sessions().connect(connect).await.expect("a session");
+    let send_pair = async |number: u64| {
+        let operation = create(&format!("/{number}"));
+        let write = Incoming::Write { number: WriteNumber(number), acknowledged, operation };
+        let request = ReadRequest::Sync { path: "/".into() };
+        for incoming in [write, Incoming::Read { xid: number, request, consistency: Consistency::Session }] {
+            connection.inbox.send(incoming).await.expect("the session is open");
+        }
+    };
+    let began = Instant::now();
+    for number in 1..=20 {
+        send_pair(number).await;
+    }
+    let mut reads = 0;
+    while reads < 20 {
+        let responses = connection.outbox.take(64).await.expect("the session is open");
+        reads += responses
+            .iter()
+            .filter(|one| matches!(one, Outgoing::Read { reply, .. } if reply.result.is_ok()))
+            .count();
+    }
+    assert!(began.elapsed() < 5 * ROUND_TRIP, "{:?} of simulated time", began.elapsed());
+
+    cluster.freeze_leader();
+    send_pair(20).await;
+    let response = timeout(ROUND_TRIP, connection.outbox.take(64)).await;
+    assert!(response.is_err(), "a resent write proves nothing: {response:?}");
 }

@@ -7,6 +7,8 @@
 //!   session's preceding and following writes. It does not block the pipeline.
 //! - Any other read waits until the session's earlier writes have been applied locally, and later writes wait
 //!   for the read. Consecutive reads share one wait and one read barrier.
+//! - A read that had arrived when an earlier write of its session was proposed needs no read barrier. That write
+//!   follows everything that was committed before, so session consistency makes the read linearizable.
 //! - Reads pause while the outbox is full of responses that the client has not consumed.
 //!
 //! As a result, pipelined requests take effect and get their responses in the order in which they were sent.
@@ -161,6 +163,7 @@ impl Sessions {
             outbox,
             progress,
             submitted: attachment.last_applied,
+            has_written: false,
         };
         let guard = ConnectionGuard {
             sessions: self.clone(),
@@ -272,6 +275,8 @@ struct SessionLoop {
     outbox: Outbox,
     progress: Arc<Notify>,
     submitted: WriteNumber,
+    /// Whether a write was proposed after the current batch of requests had arrived.
+    has_written: bool,
 }
 
 /// The error that ends a session's request loop when the session is no longer attached to its connection. The
@@ -318,6 +323,7 @@ impl SessionLoop {
     async fn serve_batch(&mut self, taken: &mut Vec<QueuedRequest>) -> Result<(), Detached> {
         let (session, epoch) = self.id;
         let mut reads = Vec::new();
+        self.has_written = false;
         for waiting in taken.drain(..) {
             match *waiting.incoming {
                 Incoming::Read { xid, request, consistency } => {
@@ -384,7 +390,7 @@ impl SessionLoop {
         let bytes =
             if self.outbox.backlog().is_full() { SHORT_QUEUE_BYTES } else { limits.session_write_bytes };
         self.wait_in_flight(limits.session_writes - 1, bytes).await?;
-        self.submitted = number;
+        (self.submitted, self.has_written) = (number, true);
         let accepted = self
             .sessions
             .writes
@@ -402,13 +408,13 @@ impl SessionLoop {
         if reads.is_empty() {
             return Ok(());
         }
-        if !reads.iter().all(|(_, request, consistency, _)| is_between_writes(request, *consistency)) {
+        if !reads.iter().all(|(_, request, consistency, _)| self.is_between_writes(request, *consistency)) {
             self.wait_in_flight(0, 0).await?;
         }
         let mut is_linearizable = false;
         let mut at_least = None;
         for (_, request, consistency, _) in reads.iter() {
-            match required_consistency(request, *consistency) {
+            match self.consistency_of(request, *consistency) {
                 Consistency::Linearizable => is_linearizable = true,
                 Consistency::AtLeast(zxid) => at_least = at_least.max(Some(zxid)),
                 Consistency::Session => {}
@@ -439,7 +445,7 @@ impl SessionLoop {
                 self.wait_outbox_capacity().await?;
             }
             let rejection = match &fresh {
-                Err(error) if required_consistency(&request, consistency) != Consistency::Session => {
+                Err(error) if self.consistency_of(&request, consistency) != Consistency::Session => {
                     Some(error.clone())
                 }
                 _ => check_paths(&self.sessions.limits, &request).err(),
@@ -466,6 +472,22 @@ impl SessionLoop {
             }
         }
         Ok(())
+    }
+
+    /// Returns the consistency for which a read must wait, besides the session's earlier writes.
+    fn consistency_of(&self, request: &ReadRequest, requested: Consistency) -> Consistency {
+        match required_consistency(request, requested) {
+            Consistency::Linearizable if self.has_written => Consistency::Session,
+            required => required,
+        }
+    }
+
+    /// Returns whether a read can be pipelined with its session's writes, instead of waiting for them all to be
+    /// applied. That holds for single-node reads that need only session consistency.
+    fn is_between_writes(&self, request: &ReadRequest, requested: Consistency) -> bool {
+        use ReadRequest::{Exists, Get, GetAcl, Sync};
+        matches!(request, Get { .. } | Exists { .. } | GetAcl { .. } | Sync { .. })
+            && self.consistency_of(request, requested) == Consistency::Session
     }
 
     /// Delays a read whose large response would be rejected, until other connections have drained the backlog
@@ -525,12 +547,4 @@ impl SessionLoop {
             }
         }
     }
-}
-
-/// Returns whether a read can be pipelined with its session's writes, instead of waiting for them all to be
-/// applied. That holds for single-node reads that need only session consistency.
-fn is_between_writes(request: &ReadRequest, consistency: Consistency) -> bool {
-    let is_of_one_node =
-        matches!(request, ReadRequest::Get { .. } | ReadRequest::Exists { .. } | ReadRequest::GetAcl { .. });
-    is_of_one_node && required_consistency(request, consistency) == Consistency::Session
 }

@@ -2,6 +2,7 @@
 //!
 //! [`network`] sends Raft's messages, [`service`] receives them, and [`state_machine`] applies committed entries.
 
+mod append_backlog;
 pub mod network;
 pub mod service;
 pub mod state_machine;

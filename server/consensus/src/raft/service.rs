@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::Node;
+use super::append_backlog::{Backlog, Expected};
 use crate::leadership::Reason;
 use crate::leadership::elector::Elector;
 use crate::leadership::machine::{Event, LeaderStatus, Machine, Transfer};
@@ -22,7 +23,7 @@ use crate::peers::streams::{Responses, serve};
 use crate::reads::serving::StaleReason;
 use crate::snapshots::Snapshots;
 
-/// The maximum number of requests from one append stream that are queued for Raft.
+/// The maximum number of an append stream's responses that are queued for the leader.
 const APPEND_DEPTH: usize = 64;
 
 /// Handles the Raft messages of other members.
@@ -129,14 +130,14 @@ impl RaftService {
 
     pub fn append_stream(self: Arc<Self>, input: Inbound) -> Inbound {
         serve("append stream", APPEND_DEPTH, |responses| async move {
-            let (requests, receiver) = mpsc::channel(APPEND_DEPTH);
-            let mut respond = std::pin::pin!(self.respond(receiver, responses));
+            let ((requests, receiver), expected) = (mpsc::channel(1), Expected::default());
+            let mut respond = std::pin::pin!(self.respond(receiver, &expected, responses));
             // If the leader closes its side of the stream, respond to the remaining requests. If the stream
             // ends in any other way, close both sides; the leader then opens a new stream.
             tokio::select! {
                 biased;
                 ended = &mut respond => return ended,
-                fed = self.feed(input, requests) => fed?,
+                fed = self.feed(input, &expected, requests) => fed?,
             }
             respond.await
         })
@@ -153,13 +154,30 @@ impl RaftService {
         })
     }
 
+    /// Passes the requests to Raft. Those that arrive while it takes no more are merged.
     async fn feed(
         &self,
         mut input: Inbound,
+        expected: &Expected,
         requests: mpsc::Sender<AppendEntriesRequest<TypeConfig>>,
     ) -> Result<(), PeerError> {
         let mut end = StreamEnd { elector: &self.elector, vote: None };
-        while let Some(bytes) = input.next().await.transpose()? {
+        let (mut backlog, mut is_open) = (Backlog::default(), true);
+        loop {
+            let bytes = tokio::select! {
+                biased;
+                permit = requests.reserve(), if !backlog.is_empty() => {
+                    let (Ok(permit), Some(request)) = (permit, backlog.pop()) else { break };
+                    permit.send(request);
+                    continue;
+                }
+                next = input.next(), if is_open && !backlog.is_full() => next.transpose()?,
+                else => break,
+            };
+            let Some(bytes) = bytes else {
+                is_open = false;
+                continue;
+            };
             let (envelope, request) = decode::<AppendEntriesRequest<TypeConfig>>(&bytes)?;
             self.peers.check_envelope(&envelope)?;
             if end.vote.is_none() {
@@ -168,9 +186,8 @@ impl RaftService {
             end.vote = Some(request.vote);
             self.elector.report(Event::Receiving(false));
             self.elector.report(Event::Observed(request.vote.into()));
-            if requests.send(request).await.is_err() {
-                break;
-            }
+            expected.push(request.last_log_id());
+            backlog.push(request, bytes.len());
         }
         // A leader that ends its stream in order has not crashed.
         end.vote = None;
@@ -180,21 +197,24 @@ impl RaftService {
     async fn respond(
         &self,
         requests: mpsc::Receiver<AppendEntriesRequest<TypeConfig>>,
+        expected: &Expected,
         responses: Responses,
     ) -> Result<(), PeerError> {
         let mut results = std::pin::pin!(self.node.raft.stream_append(ReceiverStream::new(requests)));
-        let (mut last_reported, is_repairing) = (None, self.elector.read(Machine::is_repairing));
+        let is_repairing = self.elector.read(Machine::is_repairing);
+        let send = async |result, hint| {
+            responses.send(Ok(encode_extended(&self.peers.envelope(0), &result, hint))).await.is_ok()
+        };
         while let Some(result) = results.next().await {
             let (result, hint) = split_hint(result.map_err(rejected)?, is_repairing);
-            // Skip the response if the matched log id is unchanged: the request only advanced the
-            // commit index, and the leader expects no response (see `network`).
-            if let Ok(matching) = result
-                && last_reported.replace(matching) == Some(matching)
-            {
-                continue;
-            }
-            if responses.send(Ok(encode_extended(&self.peers.envelope(0), &result, hint))).await.is_err() {
+            let Ok(matching) = result else {
+                send(result, hint).await;
                 break;
+            };
+            while let Some(last) = expected.pop_through(matching) {
+                if !send(Ok(last), None).await {
+                    return Ok(());
+                }
             }
         }
         Ok(())

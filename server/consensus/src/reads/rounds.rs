@@ -1,12 +1,19 @@
-//! The task that runs read index rounds for the waiting reads.
+//! The tasks that run read index rounds for the waiting reads.
+//!
+//! Each task runs one round at a time. With a nearby quorum only one round is in flight, so that it serves many
+//! reads. With a distant one, the tasks take turns at even intervals.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_core::id::MemberId;
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_runtime::backoff::Backoff;
-use tokio::time::{Instant, sleep, timeout};
+use quorate_runtime::tasks::TaskGuard;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::Reads;
 use super::leadership_check::LeadershipCheck;
@@ -16,22 +23,74 @@ use crate::peers::Peers;
 use crate::peers::messages::{PeerRequest, PeerResponse};
 use crate::proposals::Proposals;
 
-/// Runs read index rounds on demand until shutdown.
-pub(crate) async fn run(
+/// The maximum number of rounds in flight.
+const ROUNDS_MAX: u32 = 3;
+/// Rounds that overlap begin at least this far apart.
+const INTERVAL_MIN: Duration = Duration::from_millis(10);
+
+/// What the tasks share.
+struct Schedule {
+    in_flight: u32,
+    last_began: Instant,
+    /// The duration of the latest round that succeeded.
+    last_took: Duration,
+    /// Since when the leader has responded to rounds, but accepted no connection for writes.
+    read_only_since: Option<Instant>,
+}
+
+/// Runs read index rounds on demand until the result is dropped.
+pub(crate) fn spawn(
+    reads: &Arc<Reads>,
+    peers: &Arc<Peers>,
+    elector: &Arc<Elector>,
+    proposals: &Arc<Proposals>,
+) -> Vec<TaskGuard> {
+    let schedule = Schedule {
+        in_flight: 0,
+        last_began: Instant::now(),
+        last_took: Duration::ZERO,
+        read_only_since: None,
+    };
+    let schedule = Arc::new(Mutex::new(schedule));
+    let task = || run(reads.clone(), peers.clone(), elector.clone(), proposals.clone(), schedule.clone());
+    (0..ROUNDS_MAX).map(|_| TaskGuard::spawn("read barrier", task())).collect()
+}
+
+/// Waits until there are reads and a round may begin, and takes those reads.
+async fn begin(reads: &Reads, schedule: &Mutex<Schedule>) -> Vec<oneshot::Sender<u64>> {
+    loop {
+        if reads.waiting.lock().is_empty() {
+            reads.ready.notified().await;
+            continue;
+        }
+        let due = {
+            let (mut schedule, now) = (schedule.lock(), Instant::now());
+            let due = schedule.last_began + INTERVAL_MIN.max(schedule.last_took / ROUNDS_MAX);
+            if schedule.in_flight == 0 || due <= now {
+                (schedule.in_flight, schedule.last_began) = (schedule.in_flight + 1, now);
+                return reads.take();
+            }
+            due
+        };
+        // The task whose round ends meanwhile begins the next one itself.
+        sleep_until(due).await;
+    }
+}
+
+async fn run(
     reads: Arc<Reads>,
     peers: Arc<Peers>,
     elector: Arc<Elector>,
     proposals: Arc<Proposals>,
+    schedule: Arc<Mutex<Schedule>>,
 ) {
     let mut leadership = reads.node.leadership.clone();
     let mut confirmation =
         LeadershipCheck::new(peers.clone(), elector.clone(), proposals.earliest_deadline.subscribe());
-    let mut read_only_since = None;
     loop {
-        reads.ready.notified().await;
-        let (mut waiting, mut backoff) = (reads.take(), Backoff::default());
+        let (mut waiting, mut backoff) = (begin(&reads, &schedule).await, Backoff::default());
         while !waiting.is_empty() {
-            let leader = leadership.borrow_and_update().leader;
+            let (leader, began) = (leadership.borrow_and_update().leader, Instant::now());
             let index = tokio::select! {
                 biased;
                 // A deposed leader may never respond, so retry with the new one.
@@ -41,14 +100,18 @@ pub(crate) async fn run(
             // Rounds use pooled connections, which keep working if the leader accepts no new ones. A leader that
             // takes no writes must neither keep its lease nor keep this member serving.
             let is_read_only = index.is_some() && proposals.cannot_connect.load(Ordering::Relaxed);
-            read_only_since = is_read_only.then(|| read_only_since.unwrap_or_else(Instant::now));
+            let read_only_since = {
+                let since = &mut schedule.lock().read_only_since;
+                *since = is_read_only.then(|| since.unwrap_or_else(Instant::now));
+                *since
+            };
             let counts = |MemberId(leader): &MemberId| {
                 read_only_since
                     .is_none_or(|since| since.elapsed() < 2 * peers.timing.of_peer(*leader).quorum_round())
             };
             match index.zip(leader.filter(counts)) {
                 Some((index, MemberId(leader))) => {
-                    backoff.reset();
+                    schedule.lock().last_took = began.elapsed();
                     elector.report(Event::Confirmed { leader });
                     reads.is_removed.store(false, Ordering::Relaxed);
                     for reader in waiting.drain(..) {
@@ -64,10 +127,11 @@ pub(crate) async fn run(
                         }
                     }
                     waiting.retain(|reader| !reader.is_closed());
+                    waiting.extend(reads.take());
                 }
             }
-            waiting.extend(reads.take());
         }
+        schedule.lock().in_flight -= 1;
     }
 }
 
