@@ -30,7 +30,7 @@ use quorate_storage::log_store::{
     LogError, LogMaintenance, LogOptions, LogReader, LogStore, OpenMode, WriterMode,
 };
 use quorate_storage::snapshot_store::{OpenedCheckpoint, SnapshotStore, open_or_rebuild};
-use quorate_storage::types::{EntryPayload, LogId, StoredMembership, Vote};
+use quorate_storage::types::{EntryPayload, LogId, StoredMembership, Vote, share_all};
 use quorate_transport::peer::PeerTransport;
 
 use crate::bootstrap::{self, BootstrapError};
@@ -284,7 +284,7 @@ pub async fn start_raft(
         if initializes
             && !raft.is_initialized().await.map_err(|fatal| StorageError::Raft(fatal.to_string()))?
         {
-            raft.initialize(config.initial_members.clone())
+            raft.initialize(share_all(config.initial_members.clone()))
                 .await
                 .map_err(|error| StorageError::Raft(error.to_string()))?;
         }

@@ -7,7 +7,7 @@
 //! - [`data_dir_copy`]: a temporary copy of a data directory, for disaster recovery;
 //! - [`damaged_files`]: what a repair has set aside;
 //! - [`files`]: the file system interface, which the simulator replaces;
-//! - [`types`]: Quorate's openraft type configuration.
+//! - [`types`], [`raft_runtime`]: Quorate's openraft type configuration.
 
 pub mod boot_counter_file;
 pub mod bootstrap_file;
@@ -17,5 +17,6 @@ pub mod data_dir;
 pub mod data_dir_copy;
 pub mod files;
 pub mod log_store;
+pub mod raft_runtime;
 pub mod snapshot_store;
 pub mod types;

@@ -3,20 +3,24 @@
 //! [`crate::log_store`], [`crate::checkpoint`] and `quorate_consensus` share these aliases, so that the type
 //! parameters are spelled out only once.
 
+use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Deref;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use openraft::type_config::alias;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 openraft::declare_raft_types!(
-    /// Quorate's choice of types for openraft. All other types are openraft's defaults: `u64` terms, leader
-    /// ids that are ordered by (term, node), and the tokio runtime.
+    /// Quorate's choice of types for openraft. All other types are openraft's defaults: `u64` terms, and leader
+    /// ids that are ordered by (term, node).
     pub TypeConfig:
         D = Payload,
         R = (),
         NodeId = u64,
-        Node = MemberAddress,
+        Node = SharedAddress,
+        AsyncRuntime = crate::raft_runtime::RaftRuntime,
 );
 
 /// The payload of a log entry: an encoded batch of state machine commands, opaque to Raft and to the log.
@@ -77,6 +81,44 @@ impl fmt::Display for MemberAddress {
     }
 }
 
+/// A [`MemberAddress`] that is cheap to clone, and is stored in the same form. On a follower, openraft clones the
+/// leader's address several times for each entry.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(from = "MemberAddress")]
+pub struct SharedAddress(Arc<MemberAddress>);
+
+impl SharedAddress {
+    /// Returns a copy that can be changed.
+    pub fn unshared(&self) -> MemberAddress {
+        MemberAddress::clone(self)
+    }
+}
+
+/// Converts members' addresses to the form that Raft holds.
+pub fn share_all(members: BTreeMap<u64, MemberAddress>) -> BTreeMap<u64, SharedAddress> {
+    members.into_iter().map(|(member, address)| (member, address.into())).collect()
+}
+
+impl From<MemberAddress> for SharedAddress {
+    fn from(address: MemberAddress) -> SharedAddress {
+        SharedAddress(Arc::new(address))
+    }
+}
+
+impl Deref for SharedAddress {
+    type Target = MemberAddress;
+
+    fn deref(&self) -> &MemberAddress {
+        &self.0
+    }
+}
+
+impl Serialize for SharedAddress {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.0.serialize(serializer)
+    }
+}
+
 /// The term and member id of the leader that proposed an entry. Totally ordered.
 pub type LeaderId = alias::LeaderIdOf<TypeConfig>;
 /// The form of a [`LeaderId`] that is stored in log ids.
@@ -91,7 +133,7 @@ pub type EntryPayload = alias::PayloadOf<TypeConfig>;
 /// election.
 pub type Vote = alias::VoteOf<TypeConfig>;
 /// The voters and learners, with their addresses. During joint consensus there are two sets of voters.
-pub type Membership = openraft::Membership<u64, MemberAddress>;
+pub type Membership = openraft::Membership<u64, SharedAddress>;
 /// A membership, with the id of the log entry that introduced it.
 pub type StoredMembership = alias::StoredMembershipOf<TypeConfig>;
 /// A snapshot's last log id and membership.

@@ -81,7 +81,7 @@ impl Membership {
             ancestors: self.local.cluster().ancestors.clone(),
             incarnation_ids: self.incarnation_ids.clone(),
             index: stored.log_id().as_ref().map_or(0, |log_id| log_id.index()),
-            members: stored.membership().nodes().map(|(id, address)| (*id, address.clone())).collect(),
+            members: stored.membership().nodes().map(|(id, address)| (*id, address.unshared())).collect(),
             learners: stored.membership().non_write_voter_ids().collect(),
             removed,
         };

@@ -171,7 +171,7 @@ impl Membership {
         let voters: BTreeSet<u64> = stored.membership().voter_ids().collect();
         let members = stored.membership().nodes().map(|(id, address)| Member {
             id: MemberId(*id),
-            address: address.clone(),
+            address: address.unshared(),
             is_voter: voters.contains(id),
         });
         members
@@ -237,7 +237,7 @@ impl Membership {
         }
         let stored = self.node.membership();
         let known: BTreeMap<u64, MemberAddress> =
-            stored.membership().nodes().map(|(id, address)| (*id, address.clone())).collect();
+            stored.membership().nodes().map(|(id, address)| (*id, address.unshared())).collect();
         let voters: BTreeSet<u64> = stored.membership().voter_ids().collect();
         match change {
             MembershipChange::AddLearner { member, address } => {

@@ -17,7 +17,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_runtime::backoff::Backoff;
-use quorate_storage::types::MemberAddress;
+use quorate_storage::types::{MemberAddress, SharedAddress, share_all};
 use tokio::sync::{mpsc, oneshot};
 
 use super::quorum_check::check_new_voters;
@@ -134,7 +134,7 @@ async fn take(peers: &Peers, change: Option<Change>, expected: Option<u64>) -> R
     }
     match change {
         Some(Change::AddLearner { member, address }) => {
-            commit(node, ChangeMembers::AddNodes(BTreeMap::from([(member, address)]))).await
+            commit(node, ChangeMembers::AddNodes(BTreeMap::from([(member, address.into())]))).await
         }
         Some(Change::Members { promote, remove }) => change_members(peers, promote, remove).await,
         Some(Change::Addresses { term, mut moved }) => {
@@ -144,7 +144,7 @@ async fn take(peers: &Peers, change: Option<Change>, expected: Option<u64>) -> R
             if moved.is_empty() || node.leadership.borrow().term != term {
                 return Ok(());
             }
-            commit(node, ChangeMembers::SetNodes(moved)).await
+            commit(node, ChangeMembers::SetNodes(share_all(moved))).await
         }
         None => wait_committed(node).await,
     }
@@ -195,7 +195,7 @@ async fn settle(node: &Node) -> Result<(), Error> {
     commit(node, ChangeMembers::AddVoterIds(BTreeSet::new())).await
 }
 
-async fn commit(node: &Node, change: ChangeMembers<u64, MemberAddress>) -> Result<(), Error> {
+async fn commit(node: &Node, change: ChangeMembers<u64, SharedAddress>) -> Result<(), Error> {
     let changed = node.raft.change_membership(change, false).await;
     changed.map(|_| ()).map_err(|error| Error::new(ErrorKind::Unavailable, error.to_string()))
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use quorate_core::text::HostPort;
-use quorate_storage::types::MemberAddress;
+use quorate_storage::types::{MemberAddress, SharedAddress};
 
 use super::Peers;
 
@@ -22,7 +22,8 @@ impl Peers {
     /// membership has any.
     pub(crate) fn advertised_address(&self) -> Option<MemberAddress> {
         let announced = &self.table.own.address;
-        let stored = self.node.membership().membership().get_node(&self.node.member.0).cloned();
+        let stored =
+            self.node.membership().membership().get_node(&self.node.member.0).map(SharedAddress::unshared);
         match stored {
             // Prefer a host name in the membership to an IP address inferred from the listener.
             Some(stored) if announced.is_inferred && !is_ip_address(&stored.peer) => Some(stored),
@@ -89,7 +90,7 @@ impl Peers {
                 has_moved.then(|| {
                     (
                         member,
-                        MemberAddress { peer: announced.peer, client: announced.client, ..known.clone() },
+                        MemberAddress { peer: announced.peer, client: announced.client, ..known.unshared() },
                     )
                 })
             })

@@ -24,7 +24,7 @@ use openraft::raft::{
 };
 use openraft::{AnyError, OptionalSend};
 use quorate_runtime::log_throttle::LogThrottle;
-use quorate_storage::types::{MemberAddress, TypeConfig, Vote};
+use quorate_storage::types::{SharedAddress, TypeConfig, Vote};
 use quorate_transport::peer::{Inbound, PeerError, PeerTransport, StreamKind};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -81,7 +81,7 @@ pub(crate) struct PeerNetwork {
 impl RaftNetworkFactory<TypeConfig> for PeerNetworkFactory {
     type Network = PeerNetwork;
 
-    async fn new_client(&mut self, target: u64, node: &MemberAddress) -> PeerNetwork {
+    async fn new_client(&mut self, target: u64, node: &SharedAddress) -> PeerNetwork {
         let envelope = Envelope { cluster: self.cluster, from: self.member, to: target };
         PeerNetwork {
             shared: self.clone(),

@@ -129,7 +129,7 @@ impl Wiring {
             environment,
             metrics,
         };
-        let rounds = rounds::run(reads.clone(), peers.clone(), elector.clone(), proposals.clone());
+        let rounds = rounds::spawn(&reads, &peers, &elector, &proposals);
         let (wait, repair_wait) =
             watch::channel(elector.read(Machine::is_repairing).then_some(RepairWait::Quorum));
         let catch_up = CatchUp {
@@ -163,12 +163,11 @@ impl Wiring {
         let checkpoints = run_checkpoints(snapshots.clone(), node.clone(), ticker);
         let handshakes = handshaker::run(handshaker.clone(), ticker);
         let boot = record_boot(boots, peers.clone(), reads.clone(), queue);
-        let tasks = vec![
+        let mut tasks = vec![
             TaskGuard::spawn("leadership", driver.run()),
             TaskGuard::spawn("watchdog", watchdog.run()),
             TaskGuard::spawn("proposer", proposer.run()),
             workers.spawn("proposal handoff", handoff.run()),
-            TaskGuard::spawn("read barrier", rounds),
             TaskGuard::spawn("serving state", freshness),
             TaskGuard::spawn("reconfiguration", reconfiguration::run(peers.clone(), pending)),
             TaskGuard::spawn("addresses", addresses::run(peers.clone(), steps.clone(), ticker)),
@@ -178,6 +177,7 @@ impl Wiring {
             TaskGuard::spawn("repair", stop_on_error(repair, fatal.clone())),
             TaskGuard::spawn("log reverts", revert_requests.run(node.clone())),
         ];
+        tasks.extend(rounds);
 
         let parts = Parts {
             raft: Arc::new(RaftService {

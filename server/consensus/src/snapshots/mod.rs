@@ -5,8 +5,8 @@
 //! 1. The state machine freezes a point-in-time view of the state at one log index. Writes continue
 //!    meanwhile.
 //! 2. The checkpoint thread copies that view to the checkpoint store, one chunk at a time, and syncs it.
-//! 3. The log is purged up to the *previous* checkpoint, except for entries that a peer needs after receiving
-//!    a snapshot.
+//! 3. The log is purged up to the *previous* checkpoint, or up to this one if the log is very long. Entries that a
+//!    peer needs after receiving a snapshot stay.
 //!
 //! A checkpoint normally stores only the changed records. When the [`DiskBudget`] finds enough garbage, it stores
 //! all records instead and replaces the old files. This is a *compaction*.
@@ -157,7 +157,8 @@ impl Snapshots {
         if is_rewrite && !self.budget.can_compact(self.live_bytes()) {
             return false;
         }
-        let is_compaction = is_rewrite || self.should_compact();
+        // Count the garbage that this checkpoint would add. Under a heavy load, it is much of the limit.
+        let is_compaction = is_rewrite || self.should_compact(self.local.with_state(State::superseded_bytes));
         // Do not hold `frozen` while waiting for the state, because the consensus thread reads it.
         let frozen = self.local.with_state_mut(|state| {
             state.freeze();
@@ -355,10 +356,13 @@ impl Snapshots {
         self.local.summary().record_bytes
     }
 
-    fn should_compact(&self) -> bool {
+    /// Returns whether a compaction is due, if the checkpoint had `more_bytes` of garbage than it has.
+    fn should_compact(&self, more_bytes: u64) -> bool {
         // A snapshot file and a new checkpoint each take the size of the data, so they take turns.
         (!self.holds.is_sending() || self.is_short_of_space())
-            && self.budget.should_compact(self.live_bytes(), self.checkpointer.store().disk_bytes())
+            && self
+                .budget
+                .should_compact(self.live_bytes(), self.checkpointer.store().disk_bytes() + more_bytes)
     }
 
     /// Logs a warning and returns true if a compaction is due but does not fit on the disk.

@@ -92,7 +92,7 @@ fn write(
     let state = state()?.into_restored(cluster, old, environment.wall_clock());
     let restored = Restored { znodes: state.counts().znodes, zxid: state.zxid().0 };
     let member = config.member.0;
-    let nodes = BTreeMap::from([(member, config.advertise.clone())]);
+    let nodes = BTreeMap::from([(member, config.advertise.clone().into())]);
     let membership = Membership::new(vec![[member].into()], nodes)
         .map_err(|error| StorageError::RaftConfig(error.to_string()))?;
     let leader: CommittedLeaderId = quorate_storage::types::LeaderId::new(1, member).to_committed();
