@@ -49,9 +49,13 @@ impl FromArgMatches for Unparsed {
     }
 }
 
-/// Keys whose default can be invalid, each with the key whose value makes it so.
-const BOUNDS: [(&str, &str); 2] =
-    [("request_bytes", "znode_bytes"), ("session_timeout_min_ms", "session_timeout_max_ms")];
+/// Keys whose default can be invalid, each with a key whose value can make it so.
+const BOUNDS: [(&str, &str); 4] = [
+    ("request_bytes", "znode_bytes"),
+    ("session_timeout_min_ms", "session_timeout_max_ms"),
+    ("election_min_ms", "heartbeat_ms"),
+    ("election_min_ms", "election_max_ms"),
+];
 
 /// One configured value.
 struct Value {
@@ -169,7 +173,8 @@ fn blame<'a>(values: &[&'a Value], error: &ServerError) -> Option<&'a Value> {
     let of_key = |key: &str| values.iter().copied().find(|value| value.key == key);
     match error {
         ServerError::Config(ConfigError::Invalid { key, .. }) => {
-            of_key(key).or_else(|| of_key(BOUNDS.iter().find(|(bounded, _)| bounded == key)?.1))
+            let mut bounds = BOUNDS.iter().filter(|(bounded, _)| bounded == key);
+            of_key(key).or_else(|| bounds.find_map(|(_, bound)| of_key(bound)))
         }
         ServerError::Config(ConfigError::Unreadable { path, .. } | ConfigError::Malformed { path, .. })
         | ServerError::Tls(TlsError::File { path, .. } | TlsError::Mismatch { key: path, .. }) => {
