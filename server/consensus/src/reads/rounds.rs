@@ -98,11 +98,12 @@ async fn run(
                 index = round(&reads, &peers, &mut confirmation, leader) => index,
             };
             // Rounds use pooled connections, which keep working if the leader accepts no new ones. A leader that
-            // takes no writes must neither keep its lease nor keep this member serving.
-            let is_read_only = index.is_some() && proposals.cannot_connect.load(Ordering::Relaxed);
+            // takes no writes must neither keep its lease nor keep this member serving. Only a connection for writes
+            // resets the time: a round that finds the pool in use fails while the others succeed.
+            let cannot_connect = proposals.cannot_connect.load(Ordering::Relaxed);
             let read_only_since = {
                 let since = &mut schedule.lock().read_only_since;
-                *since = is_read_only.then(|| since.unwrap_or_else(Instant::now));
+                *since = since.or(index.map(|_| Instant::now())).filter(|_| cannot_connect);
                 *since
             };
             let counts = |MemberId(leader): &MemberId| {
