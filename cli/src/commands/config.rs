@@ -10,15 +10,13 @@ use serde::Serialize;
 use super::create::create_parents;
 use super::ls::below;
 use crate::api::Call;
+use crate::commands::ATTEMPTS_MAX;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::human::{block, excerpt};
 use crate::output::json::DataJson;
 use crate::output::table::{Cell, Table};
 use crate::values::DataArgument;
-
-/// The maximum number of attempts for a put that conflicts with concurrent writers.
-const ATTEMPTS_MAX: usize = 8;
 
 /// Manage versioned configuration values.
 ///

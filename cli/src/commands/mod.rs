@@ -42,3 +42,6 @@ pub mod txn;
 pub mod user;
 pub mod watch;
 pub mod xds;
+
+/// The maximum number of attempts for a change that conflicts with concurrent writers.
+const ATTEMPTS_MAX: usize = 8;

@@ -16,6 +16,7 @@ use super::create::{create, create_parents};
 use super::ls::children;
 use super::set::set;
 use crate::api::Call;
+use crate::commands::ATTEMPTS_MAX;
 use crate::context::Context;
 use crate::failure::{CONFLICT, Failure, NOT_FOUND, Outcome};
 use crate::output::style::Style;
@@ -25,9 +26,6 @@ use crate::values::Secret;
 const PERMISSION_HINT: &str = "listing roles requires the operator role, and changing roles requires the \
                                admin role; without them, use the admin socket on a member's host: \
                                quorate --endpoints unix:DATA_DIR/admin.sock role …";
-
-/// The maximum number of attempts for a change that conflicts with concurrent writers.
-const ATTEMPTS_MAX: usize = 8;
 
 /// Manage roles and their permissions.
 ///

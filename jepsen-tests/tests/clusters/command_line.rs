@@ -149,3 +149,32 @@ fn a_snapshot_may_start_later_than_the_request_timeout() -> Result<(), Failure> 
         Ok(())
     })
 }
+
+#[test]
+fn concurrent_changes_of_a_policy_all_apply() -> Result<(), Failure> {
+    run_local(async {
+        let cluster = Cluster::start(Options::members(1)).await?;
+        let policy = |options: &[&str]| {
+            command(&cluster, &[&["-o", "json", "service", "policy", "orders"], options].concat())
+        };
+        assert!(policy(&["--balancing=random"])?.output()?.status.success());
+        let settings = [
+            ("eject-after", "ejected_after_failures"),
+            ("ejected-max", "ejected_permille_max"),
+            ("panic-threshold", "panic_permille"),
+        ];
+        for value in 101..111 {
+            let mut running = Vec::new();
+            for (option, _) in settings {
+                running.push(policy(&[&format!("--{option}={value}")])?.stdout(Stdio::null()).spawn()?);
+            }
+            for mut change in running {
+                assert!(change.wait()?.success());
+            }
+            let shown: serde_json::Value =
+                serde_json::from_slice(&policy(&[])?.output()?.stdout).expect("JSON");
+            assert_eq!(settings.map(|(_, field)| shown[field].as_u64()), [Some(value); 3]);
+        }
+        Ok(())
+    })
+}

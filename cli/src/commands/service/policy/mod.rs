@@ -7,6 +7,7 @@ mod support;
 use std::time::Duration;
 
 use clap::Args;
+use quorate_core::error::ErrorKind;
 use quorate_core::registry::policy::{CircuitBreaker, RateLimit, RetryBudget, Split};
 use quorate_core::registry::routes::Route;
 use quorate_core::registry::{Balancing, KeyOptions, PointsPerWeight, Policy, ServiceIdentity, ServiceName};
@@ -19,6 +20,7 @@ use self::support::NotApplied;
 use super::parse_service;
 use super::warnings::{WarningJson, report};
 use crate::api::Call;
+use crate::commands::ATTEMPTS_MAX;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::table::{Cell, Table};
@@ -26,8 +28,8 @@ use crate::values::parse_duration;
 
 /// Show or change a service's load balancing and resilience policy.
 ///
-/// Without options, print the policy. Each option changes one setting. The update is atomic, and fails if
-/// another client changed the policy concurrently.
+/// Without options, print the policy. Each option changes one setting. The update is atomic. If another client
+/// changes the policy meanwhile, the options are applied to the new policy.
 #[derive(Args, Debug)]
 pub struct PolicyArguments {
     /// Service, as NAME or NAMESPACE/NAME.
@@ -318,6 +320,17 @@ impl PolicyArguments {
 }
 
 pub async fn run(arguments: PolicyArguments, context: &mut Context) -> Outcome {
+    // The leader writes policies too, when it fixes the points per weight.
+    for _ in 1..ATTEMPTS_MAX {
+        match attempt(&arguments, context).await {
+            Err(failure) if failure.is(ErrorKind::BadVersion) => {}
+            outcome => return outcome,
+        }
+    }
+    attempt(&arguments, context).await
+}
+
+async fn attempt(arguments: &PolicyArguments, context: &mut Context) -> Outcome {
     let service = arguments.service.clone();
     let subject = service.to_string();
     let Current {
