@@ -111,10 +111,16 @@ pub(crate) fn is_denial(error: &(dyn std::error::Error + 'static)) -> bool {
     chain(error).filter_map(alert).any(|alert| REJECTIONS.iter().any(|(name, _)| *name == alert))
 }
 
+/// Returns the error that an `io::Error` wraps, which its `source` skips.
+fn wrapped<'a>(
+    error: &'a (dyn std::error::Error + 'static),
+) -> Option<&'a (dyn std::error::Error + 'static)> {
+    Some(error.downcast_ref::<std::io::Error>()?.get_ref()?)
+}
+
 /// Returns the name of the TLS alert that `error` is or wraps. h2 preserves only the text of rustls's error.
 fn alert(error: &(dyn std::error::Error + 'static)) -> Option<String> {
-    let inner = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
-    let inner: Option<&(dyn std::error::Error + 'static)> = inner.map(|inner| inner as _);
+    let inner = wrapped(error);
     #[cfg(feature = "tls")]
     if let Some(rustls::Error::AlertReceived(alert)) = inner.unwrap_or(error).downcast_ref() {
         return Some(format!("{alert:?}"));
@@ -142,7 +148,6 @@ fn chain<'a>(
 #[cfg(feature = "tls")]
 mod files {
     use std::error::Error as StdError;
-    use std::io;
     use std::path::{Path, PathBuf};
 
     use quorate_core::text::pem::{CERTIFICATE, PRIVATE_KEY, diagnose};
@@ -261,9 +266,7 @@ mod files {
         if let Some(alert) = super::alert(error) {
             return Some(explain_alert(&alert));
         }
-        let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
-        let inner: Option<&(dyn StdError + 'static)> = inner.map(|inner| inner as _);
-        let error = inner.unwrap_or(error).downcast_ref::<TlsError>()?;
+        let error = super::wrapped(error).unwrap_or(error).downcast_ref::<TlsError>()?;
         Some(match error {
             TlsError::InvalidMessage(_) => {
                 "this port does not use TLS: prefix the address with http://".into()

@@ -30,7 +30,7 @@ use crate::error::{Error, Result};
 use crate::failover::Backoff;
 use crate::pending::Pending;
 use crate::session::OnDenial;
-use crate::watch::OneShot;
+use crate::watch::{NodeEvent, OneShot};
 
 /// A pending `exists` request with a one-shot watch.
 type Watched = Pending<(Option<Stat>, OneShot)>;
@@ -226,11 +226,10 @@ impl Contender {
             if stat.is_none_or(|stat| stat.czxid >= self.token()) {
                 return Ok(None);
             }
-            match changed.await {
-                Ok(event) if event.kind == EventKind::NodeDeleted => return Ok(Some(event.position.zxid)),
-                Err(error) if error.kind() != ErrorKind::WatchGap => return Err(error),
-                _ => watched = self.watched(name),
+            if let Some(event) = wait_for_event(changed).await?.filter(is_deletion) {
+                return Ok(Some(event.position.zxid));
             }
+            watched = self.watched(name);
         }
     }
 
@@ -258,7 +257,7 @@ impl Contender {
         loop {
             let (stat, changed) = self.watched(self.name()).await?;
             let is_own = stat.is_some_and(|stat| stat.czxid == self.token());
-            if !is_own || wait_for_event(changed).await? == Some(EventKind::NodeDeleted) {
+            if !is_own || wait_for_event(changed).await?.as_ref().is_some_and(is_deletion) {
                 return Ok(());
             }
         }
@@ -324,17 +323,21 @@ impl Drop for PendingCreate {
     }
 }
 
-/// Waits until a one-shot watch fires, and returns the kind of event. Returns `None` if the watch may have
+/// Waits until a one-shot watch fires, and returns the event. Returns `None` if the watch may have
 /// missed events (`WatchGap`), in which case the caller must read the node again.
 ///
 /// # Errors
 /// Fails if the session has ended.
-pub(super) async fn wait_for_event(change: OneShot) -> Result<Option<EventKind>> {
+pub(super) async fn wait_for_event(change: OneShot) -> Result<Option<NodeEvent>> {
     match change.await {
-        Ok(event) => Ok(Some(event.kind)),
+        Ok(event) => Ok(Some(event)),
         Err(error) if error.kind() == ErrorKind::WatchGap => Ok(None),
         Err(error) => Err(error),
     }
+}
+
+fn is_deletion(event: &NodeEvent) -> bool {
+    event.kind == EventKind::NodeDeleted
 }
 
 /// Unwraps the Stat that a list call returned for the child at `path`. Fails with `NoAuth` if it is `None`,
