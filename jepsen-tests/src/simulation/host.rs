@@ -156,6 +156,11 @@ impl Host {
         }
     }
 
+    /// Returns the number of checkpoints since the last compaction.
+    pub fn checkpoints_since_compaction(&self) -> u64 {
+        self.media.checkpoints.commits()
+    }
+
     /// Starts the member unless it is already running.
     pub fn start(&mut self) {
         if self.running.is_some() {

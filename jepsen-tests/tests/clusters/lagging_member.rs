@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::{Failure, lagging_member};
+use jepsen_tests::simulation::host::Host;
 use jepsen_tests::simulation::workload::spawn_writers;
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::simulated::{Cluster, write_through};
@@ -16,23 +18,56 @@ fn clients_of_a_member_that_installs_a_snapshot_lose_nothing() -> Result<(), Fai
     Ok(())
 }
 
-#[tokio::test(start_paused = true)]
-async fn one_snapshot_is_enough_although_checkpoints_overtake_it() {
+/// Returns a cluster under load, and the indexes of its leader and of a crashed member that needs a snapshot.
+async fn with_lagging_member() -> (Cluster, JoinSet<()>, [usize; 2]) {
     let mut cluster = Cluster::with(|setup| setup.checkpoint_bytes = 1).await;
     drop(cluster.settle().await);
     let leader = cluster.leader().node as usize - 1;
     let lagging = (leader + 1) % 3;
-    let _writer = spawn_writers(&cluster.hosts[leader..=leader], Duration::from_millis(100));
+    let writer = spawn_writers(&cluster.hosts[leader..=leader], Duration::from_millis(100));
     cluster.hosts[lagging].crash();
     sleep(Duration::from_secs(10)).await;
+    (cluster, writer, [leader, lagging])
+}
+
+/// Watches a host for 40 s, and returns the most checkpoints that it has written without a compaction.
+async fn most_checkpoints(host: &Host) -> u64 {
+    let mut most = 0;
+    for _ in 0..400 {
+        sleep(Duration::from_millis(100)).await;
+        most = most.max(host.checkpoints_since_compaction());
+    }
+    most
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_slow_snapshot_is_enough_and_leaves_no_garbage() {
+    let (mut cluster, _writer, [leader, lagging]) = with_lagging_member().await;
     cluster.network.add_delay(
         cluster.hosts[leader].node,
         cluster.hosts[lagging].node,
         Duration::from_secs(1),
     );
     cluster.hosts[lagging].start();
-    sleep(Duration::from_secs(40)).await;
+    // On the simulated disk, every third checkpoint is due to be a compaction.
+    assert_eq!(most_checkpoints(&cluster.hosts[leader]).await, 2);
     let coordinator = cluster.hosts[lagging].coordinator().expect("the member runs");
     assert_eq!(coordinator.metrics().snapshots_installed.get(), 1);
     write_through(&cluster.hosts[lagging]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_member_delays_neither_checkpoints_nor_compactions() {
+    let (mut cluster, _writer, [leader, lagging]) = with_lagging_member().await;
+    cluster.network.cut(cluster.hosts[lagging].node, cluster.hosts[leader].node);
+    cluster.hosts[lagging].start();
+    let leader = &cluster.hosts[leader];
+    let is_recent = async {
+        for _ in 0..20 {
+            let applied = leader.applied();
+            sleep(Duration::from_secs(2)).await;
+            assert!(leader.status().expect("the leader runs").checkpoint_index >= applied);
+        }
+    };
+    assert_eq!(tokio::join!(most_checkpoints(leader), is_recent).0, 2);
 }

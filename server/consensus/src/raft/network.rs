@@ -326,6 +326,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             if let Err(AppendError::HigherVote(vote)) = self.append_entries(heartbeat, option).await? {
                 return Ok(SnapshotResponse::new(vote));
             }
+            transfer.start();
             let began = Instant::now();
             let opened = self.shared.snapshots.open_for_peer().await.map_err(rejected);
             let pause = RETRY_FACTOR * began.elapsed();

@@ -34,6 +34,8 @@ struct Hold {
     /// in the order in which they begin.
     transfer: u64,
     index: u64,
+    /// Whether the peer has responded, so that the transfer has a file.
+    is_started: bool,
     /// When the snapshot arrived or the peer last advanced after that. `None` during the transfer.
     advanced_at: Option<Instant>,
 }
@@ -68,7 +70,7 @@ impl LogHolds {
         let mut holds = self.holds.lock();
         holds.last_transfer += 1;
         let number = holds.last_transfer;
-        holds.by_peer.insert(peer, Hold { transfer: number, index, advanced_at: None });
+        holds.by_peer.insert(peer, Hold { transfer: number, index, is_started: false, advanced_at: None });
         Transfer { holds: self.clone(), peer, number }
     }
 
@@ -104,11 +106,18 @@ impl LogHolds {
 
     /// Returns whether a snapshot is in flight.
     pub fn is_sending(&self) -> bool {
-        self.holds.lock().by_peer.values().any(|hold| hold.advanced_at.is_none())
+        self.holds.lock().by_peer.values().any(|hold| hold.is_started && hold.advanced_at.is_none())
     }
 }
 
 impl Transfer {
+    /// Records that the peer responds, and is about to be sent the snapshot.
+    pub fn start(&self) {
+        if let Some(hold) = self.own(&mut self.holds.holds.lock()) {
+            hold.is_started = true;
+        }
+    }
+
     /// Records that the peer has received the whole snapshot. The log remains retained while the peer catches
     /// up.
     pub fn arrived(self) {

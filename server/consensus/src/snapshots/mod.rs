@@ -121,6 +121,15 @@ impl std::fmt::Debug for Snapshots {
     }
 }
 
+/// Whether the next checkpoint is a compaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Compaction {
+    NotDue,
+    /// A snapshot is in flight. Its file and a new checkpoint each take the size of the data, so they take turns.
+    Deferred,
+    Due,
+}
+
 impl Snapshots {
     /// Creates the manager from the opened stores.
     pub fn new(
@@ -157,8 +166,7 @@ impl Snapshots {
         if is_rewrite && !self.budget.can_compact(self.live_bytes()) {
             return false;
         }
-        // Count the garbage that this checkpoint would add. Under a heavy load, it is much of the limit.
-        let is_compaction = is_rewrite || self.should_compact(self.local.with_state(State::superseded_bytes));
+        let is_compaction = is_rewrite || self.compaction() == Compaction::Due;
         // Do not hold `frozen` while waiting for the state, because the consensus thread reads it.
         let frozen = self.local.with_state_mut(|state| {
             state.freeze();
@@ -356,13 +364,16 @@ impl Snapshots {
         self.local.summary().record_bytes
     }
 
-    /// Returns whether a compaction is due, if the checkpoint had `more_bytes` of garbage than it has.
-    fn should_compact(&self, more_bytes: u64) -> bool {
-        // A snapshot file and a new checkpoint each take the size of the data, so they take turns.
-        (!self.holds.is_sending() || self.is_short_of_space())
-            && self
-                .budget
-                .should_compact(self.live_bytes(), self.checkpointer.store().disk_bytes() + more_bytes)
+    fn compaction(&self) -> Compaction {
+        // Count the garbage that the next checkpoint would add. Under a heavy load, it is much of the limit.
+        let stored = self.checkpointer.store().disk_bytes() + self.local.summary().superseded_bytes;
+        if !self.budget.should_compact(self.live_bytes(), stored) {
+            Compaction::NotDue
+        } else if self.holds.is_sending() && !self.is_short_of_space() {
+            Compaction::Deferred
+        } else {
+            Compaction::Due
+        }
     }
 
     /// Logs a warning and returns true if a compaction is due but does not fit on the disk.

@@ -7,8 +7,8 @@ use quorate_runtime::ticker::Ticker;
 use quorate_storage::checkpoint::Pressure;
 use tokio::time::{Duration, Instant};
 
-use super::Snapshots;
 use super::log_retention::Log;
+use super::{Compaction, Snapshots};
 use crate::raft::Node;
 
 /// How often to check whether a checkpoint is due.
@@ -69,13 +69,17 @@ pub(crate) async fn run_checkpoints(snapshots: Arc<Snapshots>, node: Node, ticke
         let frees_log = needs_space
             && log.purged.map_or(0, |id| id.index) >= last
             && snapshots.budget.free() > log.disk_bytes;
-        let is_due = appended.saturating_sub(written.0) >= snapshots.policy.log_bytes.saturating_mul(factor)
-            || snapshots.damage.is_found()
+        let compaction = snapshots.compaction();
+        let is_scheduled = appended.saturating_sub(written.0)
+            >= snapshots.policy.log_bytes.saturating_mul(factor)
             || ((has_waited || frees_log) && applied > durable)
-            || ((has_waited || is_low_on_disk) && snapshots.should_compact(0));
+            || ((has_waited || is_low_on_disk) && compaction == Compaction::Due);
+        // An ordinary checkpoint in place of a deferred compaction would add garbage, and free no log, because
+        // the snapshot's receiver needs that.
+        let is_due = (is_scheduled && compaction != Compaction::Deferred) || snapshots.damage.is_found();
         if !is_in_flight {
             // A snapshot file is useless without the log that follows it, and gives way to a compaction.
-            let keeps_files = pressure == Pressure::None && !snapshots.should_compact(0);
+            let keeps_files = pressure == Pressure::None && compaction != Compaction::Due;
             let obsolete = if keeps_files { snapshots.purged_index() } else { u64::MAX };
             if std::mem::replace(&mut files_removed_before, obsolete) != obsolete {
                 snapshots.remove_files_before(obsolete).await;

@@ -291,7 +291,10 @@ impl LocalState {
     /// Runs `change` with mutable access to the state. It must change nothing that is replicated. The
     /// checkpoint writer uses this to freeze and read a view, and expiry to take the nodes that have changed.
     pub fn with_state_mut<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
-        change(&mut self.state_mut())
+        let mut state = self.state_mut();
+        let result = change(&mut state);
+        self.published().update_unreplicated(&state);
+        result
     }
 
     /// Recomputes the state's digest (a hash of all its records) from scratch, and returns its difference

@@ -40,6 +40,8 @@ pub struct Summary {
     pub znodes: u64,
     /// The estimated size of the state in its stored form.
     pub record_bytes: u64,
+    /// The estimated size of the stored records that the next checkpoint will replace or delete.
+    pub superseded_bytes: u64,
     /// The hash seed of the in-memory index that looks up nodes by name.
     pub index_seed: u64,
     time: Timestamp,
@@ -64,6 +66,7 @@ impl Summary {
             digest: state.digest().0,
             znodes: state.counts().znodes,
             record_bytes: state.record_bytes(),
+            superseded_bytes: state.superseded_bytes(),
             index_seed: state.index_seed(),
             time: state.time(),
         }
@@ -91,6 +94,11 @@ impl Published {
         }
         self.summary = Summary::of(state, index);
         self.summary.progress
+    }
+
+    /// Refreshes what can change between two entries.
+    pub(super) fn update_unreplicated(&mut self, state: &State) {
+        self.summary.superseded_bytes = state.superseded_bytes();
     }
 
     pub(super) fn add_mark(&mut self, ticket: u64, digest: u128) {

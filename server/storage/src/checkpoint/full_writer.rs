@@ -13,17 +13,15 @@ use super::manifest::Manifest;
 use super::runs::{self, Merge, RunWriter};
 use super::{CheckpointError, CheckpointMeta};
 
-/// sled takes small records, such as nodes, until it holds this many bytes. Filling it takes about three times as
-/// much memory.
-const SLED_BYTES_MAX: u64 = 16 << 20;
-/// sled takes large records until it holds this many bytes, so that a small state needs no run.
-const SLED_LARGE_BYTES_MAX: u64 = 4 << 20;
-/// A record above this size is large.
-const SMALL_RECORD_BYTES: u64 = 2 << 10;
+/// sled takes records until it holds this many bytes, so that a small state needs no run. Filling it takes about
+/// three times as much memory.
+const SLED_BYTES_MAX: u64 = 4 << 20;
+/// The most disk space that sled takes beyond those records.
+const SLED_OVERHEAD_MAX: u64 = 16 << 20;
 
 /// Estimates the disk space for a full checkpoint with `record_bytes` of records.
 pub fn full_bytes(record_bytes: u64) -> u64 {
-    record_bytes + record_bytes.min(SLED_BYTES_MAX)
+    record_bytes + record_bytes.min(SLED_OVERHEAD_MAX)
 }
 
 /// A full checkpoint under construction. All its files are in its sled directory.
@@ -46,10 +44,8 @@ impl FullWriter {
     /// Adds a record. Keys must be in ascending order.
     pub fn add(&mut self, key: &[u8], value: &[u8]) -> Result<(), CheckpointError> {
         self.records += 1;
-        let bytes = (key.len() + value.len()) as u64;
-        let limit = if bytes > SMALL_RECORD_BYTES { SLED_LARGE_BYTES_MAX } else { SLED_BYTES_MAX };
-        if self.sled_bytes < limit {
-            self.sled_bytes += bytes;
+        if self.sled_bytes < SLED_BYTES_MAX {
+            self.sled_bytes += (key.len() + value.len()) as u64;
             return self.builder.push(key, value).map_or(Ok(()), |block| self.database.write(block));
         }
         let run = match &mut self.run {
