@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use jepsen_tests::simulation::link_faults::LinkChange;
+use jepsen_tests::simulation::network::Conditions;
 use jepsen_tests::simulation::workload::write_bytes;
 use quorate_consensus::leadership::Reason;
 use quorate_coordination::connection::Connect;
@@ -57,7 +58,10 @@ async fn median(writes: JoinSet<Duration>) -> Duration {
 async fn writes_to_a_distant_quorum_do_not_wait_for_each_other() {
     for (bytes, pause_ms) in [(100, 3), (100_000, 4)] {
         let cluster = distant_cluster().await;
-        let single = median(start_writes(&cluster, 11, bytes, 2 * ROUND_TRIP).await).await;
+        // A delayed message holds up those behind it, whatever the leader does.
+        let (delay_max, slow_max) = (Duration::ZERO, Duration::ZERO);
+        cluster.network.set_conditions(Conditions { delay_max, slow_max, ..Conditions::normal() });
+        let single = median(start_writes(&cluster, 81, bytes, 2 * ROUND_TRIP).await).await;
         let pause = Duration::from_millis(pause_ms);
         let _slow_start = start_writes(&cluster, 150, bytes, pause).await;
         let median = median(start_writes(&cluster, 100, bytes, pause).await).await;
