@@ -13,7 +13,7 @@ use bytes::Bytes;
 use clap::Args;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use quorate::Client;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::backups::run_timed;
 use crate::cluster::processes::{cpu_micros, dir_size_mib, disk_bytes, peak_resident_mib, resident_mib};
@@ -43,6 +43,9 @@ pub struct Age {
     /// How often the data is written again.
     #[arg(long, default_value_t = 10)]
     rounds: u16,
+    /// Megabytes of data that are written or deleted in a second. By default, as many as possible.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    rate: Option<u32>,
     /// Duration of an idle period, in seconds. It should include a checkpoint.
     #[arg(long, default_value_t = 65, value_parser = clap::value_parser!(u16).range(1..))]
     idle_seconds: u16,
@@ -60,6 +63,8 @@ struct Data {
     client: Client,
     nodes: usize,
     value: Bytes,
+    /// The time that each node adds to a pass, at least.
+    pace: Duration,
 }
 
 /// The peak size of the members' data directories, in MiB.
@@ -129,6 +134,9 @@ impl Age {
             client: tls::client(&[cluster.endpoint(leader).to_owned()]).connect().await?,
             nodes: bytes / (value_bytes + NODE_BYTES),
             value: std::iter::repeat_with(|| fastrand::u8(..)).take(value_bytes).collect(),
+            pace: self.rate.map_or(Duration::ZERO, |rate| {
+                Duration::from_micros((value_bytes + NODE_BYTES) as u64) / rate
+            }),
         };
         let (pid, home) = (cluster.pids()[leader], cluster.directory().to_owned());
         let (follower, disk) = ((leader + 1) % MEMBERS, DiskUsage::new(&home, leader));
@@ -214,7 +222,11 @@ impl Age {
 impl Data {
     async fn write(&self, pass: Pass) -> Outcome<()> {
         let step = TRANSACTION_BYTES.div_ceil(self.value.len() + NODE_BYTES);
+        let began = Instant::now();
         let commit = |first: usize| async move {
+            if !self.pace.is_zero() {
+                sleep_until(began + self.pace.mul_f64(first as f64)).await;
+            }
             let paths = (first..self.nodes.min(first + step)).map(|node| format!("/age/{node}"));
             let transaction = paths.fold(self.client.transaction(), |transaction, path| match pass {
                 Pass::Create => transaction.create(&path, self.value.clone()),
