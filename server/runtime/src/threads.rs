@@ -34,7 +34,12 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 /// onto the others.
 const RENDEZVOUS_TIMEOUT: Duration = Duration::from_millis(2);
 
+/// The number of calls of [`Threads::on_each`] so far, and the latest one's action.
+static LATEST_ACTION: Mutex<(u64, fn())> = Mutex::new((0, || {}));
+
 thread_local! {
+    /// The number in [`LATEST_ACTION`] when this thread last ran blocking I/O.
+    static SEEN_ACTION: Cell<Option<u64>> = const { Cell::new(None) };
     static IS_CONSENSUS_THREAD: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -97,7 +102,14 @@ pub struct Threads {
 impl Threads {
     /// Calls `action` once on the thread that applies log entries and on each worker thread, for example to
     /// free thread-local caches. This is best effort: a busy worker may be skipped.
+    ///
+    /// Each thread of [`blocking_io`] calls it after its next job. These threads take turns, so a few periodic jobs
+    /// keep all of them alive.
     pub async fn on_each(&self, action: fn()) {
+        {
+            let mut latest = LATEST_ACTION.lock();
+            *latest = (latest.0 + 1, action);
+        }
         self.state.run(async move { action() }).await;
         let count = self.workers.0.as_ref().map_or(0, |workers| workers.metrics().num_workers());
         let missing = Arc::new((Mutex::new(count), Condvar::new()));
@@ -202,7 +214,15 @@ pub async fn blocking_io<T: Send + 'static>(io: impl FnOnce() -> T + Send + 'sta
     if !IS_CONSENSUS_THREAD.get() && !Handle::try_current().is_ok_and(is_pooled) {
         return io();
     }
-    match tokio::task::spawn_blocking(io).await.map_err(tokio::task::JoinError::try_into_panic) {
+    let job = || {
+        let result = io();
+        let (number, action) = *LATEST_ACTION.lock();
+        if SEEN_ACTION.replace(Some(number)).is_some_and(|seen| seen != number) {
+            action();
+        }
+        result
+    };
+    match tokio::task::spawn_blocking(job).await.map_err(tokio::task::JoinError::try_into_panic) {
         Ok(result) => result,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
         // The runtime is shutting down, and is about to drop the caller too.
@@ -213,6 +233,23 @@ pub async fn blocking_io<T: Send + 'static>(io: impl FnOnce() -> T + Send + 'sta
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_thread_for_blocking_io_runs_the_action_for_each_thread_once() {
+        thread_local! {
+            static CALLS: Cell<u32> = const { Cell::new(0) };
+        }
+        let mut builder = Builder::new_current_thread();
+        let runtime = builder.max_blocking_threads(1).thread_keep_alive(Duration::from_secs(3600)).build();
+        IS_CONSENSUS_THREAD.set(true);
+        runtime.expect("a runtime").block_on(async {
+            blocking_io(|| ()).await;
+            Threads::default().on_each(|| CALLS.set(CALLS.get() + 1)).await;
+            for expected in [0, 1, 1] {
+                assert_eq!(blocking_io(|| CALLS.get()).await, expected);
+            }
+        });
+    }
 
     #[tokio::test]
     async fn long_work_leaves_the_only_worker_to_other_tasks() {
