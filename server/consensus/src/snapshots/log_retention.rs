@@ -34,10 +34,22 @@ struct Hold {
     /// in the order in which they begin.
     transfer: u64,
     index: u64,
-    /// Whether the peer has responded, so that the transfer has a file.
-    is_started: bool,
-    /// When the snapshot arrived or the peer last advanced after that. `None` during the transfer.
-    advanced_at: Option<Instant>,
+    phase: Phase,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Phase {
+    /// The peer has not responded yet, so the transfer has no file.
+    Connecting,
+    Sending,
+    /// Holds the time at which the snapshot arrived, or the peer last advanced after that.
+    CatchingUp(Instant),
+}
+
+impl Hold {
+    fn has_arrived(&self) -> bool {
+        matches!(self.phase, Phase::CatchingUp(_))
+    }
 }
 
 /// The state of the log and of replication at the time of a purge.
@@ -70,7 +82,7 @@ impl LogHolds {
         let mut holds = self.holds.lock();
         holds.last_transfer += 1;
         let number = holds.last_transfer;
-        holds.by_peer.insert(peer, Hold { transfer: number, index, is_started: false, advanced_at: None });
+        holds.by_peer.insert(peer, Hold { transfer: number, index, phase: Phase::Connecting });
         Transfer { holds: self.clone(), peer, number }
     }
 
@@ -85,15 +97,17 @@ impl LogHolds {
             let has = matched.unwrap_or(0);
             if has > hold.index {
                 hold.index = has;
-                hold.advanced_at = hold.advanced_at.map(|_| now);
+                if let Phase::CatchingUp(at) = &mut hold.phase {
+                    *at = now;
+                }
             }
             if hold.index >= log.purgeable {
                 // The hold costs nothing yet, and is needed until the peer is safe from the next purge too.
-                return hold.advanced_at.is_none() || has < log.checkpoint;
+                return !hold.has_arrived() || has < log.checkpoint;
             }
             let reason = if log.needs_space {
                 "this member is low on disk space; add space, speed up the link or reduce the writes"
-            } else if hold.advanced_at.is_some_and(|at| now >= at + CATCH_UP_TIMEOUT) {
+            } else if matches!(hold.phase, Phase::CatchingUp(at) if now >= at + CATCH_UP_TIMEOUT) {
                 "it has stopped acknowledging entries; check that member and its link"
             } else {
                 return true;
@@ -106,7 +120,7 @@ impl LogHolds {
 
     /// Returns whether a snapshot is in flight.
     pub fn is_sending(&self) -> bool {
-        self.holds.lock().by_peer.values().any(|hold| hold.is_started && hold.advanced_at.is_none())
+        self.holds.lock().by_peer.values().any(|hold| hold.phase == Phase::Sending)
     }
 }
 
@@ -114,7 +128,7 @@ impl Transfer {
     /// Records that the peer responds, and is about to be sent the snapshot.
     pub fn start(&self) {
         if let Some(hold) = self.own(&mut self.holds.holds.lock()) {
-            hold.is_started = true;
+            hold.phase = Phase::Sending;
         }
     }
 
@@ -122,7 +136,7 @@ impl Transfer {
     /// up.
     pub fn arrived(self) {
         if let Some(hold) = self.own(&mut self.holds.holds.lock()) {
-            hold.advanced_at = Some(Instant::now());
+            hold.phase = Phase::CatchingUp(Instant::now());
         }
     }
 
@@ -134,7 +148,7 @@ impl Transfer {
 impl Drop for Transfer {
     fn drop(&mut self) {
         let mut holds = self.holds.holds.lock();
-        if self.own(&mut holds).is_some_and(|hold| hold.advanced_at.is_none()) {
+        if self.own(&mut holds).is_some_and(|hold| !hold.has_arrived()) {
             holds.by_peer.remove(&self.peer);
         }
     }
