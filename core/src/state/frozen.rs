@@ -32,6 +32,8 @@ use crate::watches::change_log::Block;
 #[derive(Debug)]
 pub(super) struct Frozen {
     digest: u128,
+    /// Whether the old values of nodes and change log blocks are saved. A compaction has its own view of them.
+    pub keeps_values: bool,
     meta: Option<Bytes>,
     settings: Option<Bytes>,
     cluster: Option<Bytes>,
@@ -186,6 +188,7 @@ impl State {
         let last = self.changes.block(numbers.end.saturating_sub(1));
         self.journal.frozen = Some(Box::new(Frozen {
             digest: self.journal.digest,
+            keeps_values: true,
             meta: Some(meta.into()),
             settings: Some(settings.into()),
             cluster: self.cluster.encode().map(Bytes::from),
@@ -229,10 +232,11 @@ impl State {
         chunk
     }
 
-    /// Discards the point-in-time view that `freeze` created for a checkpoint. All of the view's records
-    /// become dirty again, even those already read, so that the next checkpoint writes them. Call this when a
-    /// checkpoint fails to become durable.
+    /// Discards the point-in-time views that were frozen for a checkpoint. The changed records become dirty
+    /// again, even those already read, so that the next checkpoint writes them. Call this when a checkpoint
+    /// fails to become durable.
     pub fn abandon_frozen(&mut self) {
+        self.journal.full_view = None;
         let Some(frozen) = self.journal.frozen.take() else { return };
         let mark = self.journal.mark;
         for slot in frozen.nodes.ids.iter() {
@@ -362,7 +366,7 @@ impl Frozen {
     /// Keeps a block that is being evicted from the change log, if the current checkpoint has yet to write
     /// it.
     pub fn save_block(&mut self, number: u64, block: Block) {
-        if self.blocks.contains(&number) {
+        if self.keeps_values && self.blocks.contains(&number) {
             self.blocks_saved.insert(number, block);
         }
     }

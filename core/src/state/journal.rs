@@ -6,7 +6,6 @@
 //! the record dirty for the next checkpoint. [`State::finish_command`] adds the new hashes at the end of the
 //! command.
 
-use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Range;
@@ -161,22 +160,21 @@ impl State {
                 self.journal.scan.correct(slot, hash.wrapping_neg());
             }
         }
-        // During a compaction, both views may need the old value. They share one copy.
-        let old = LazyCell::new(|| exists.then(|| Bytes::copy_from_slice(&scratch[prefix..])));
+        let old = || exists.then(|| Bytes::copy_from_slice(&scratch[prefix..]));
         if let Some(view) = &mut self.journal.full_view {
-            view.save(RecordId::Node(slot), || old.clone());
+            view.save(RecordId::Node(slot), old);
         }
         if !is_dirty {
             self.journal.dirty.nodes.insert(slot);
             self.journal.dirty.superseded_bytes += if exists { scratch.len() as u64 } else { 0 };
             if mark != Mark::Clean
                 && let Some(frozen) = &mut self.journal.frozen
+                && frozen.keeps_values
                 && !is_injected(InjectedBug::FrozenViewMoves)
             {
-                frozen.nodes.save(slot, || old.clone());
+                frozen.nodes.save(slot, old);
             }
         }
-        drop(old);
         self.journal.scratch = scratch;
         let mark = self.journal.mark;
         let node = self.tree.node_mut(slot);
@@ -200,7 +198,9 @@ impl State {
             entry.insert(parts);
             self.journal.dirty.superseded_bytes += old.map_or(0, |old| old.data.len() as u64);
         }
-        if let Some(frozen) = &mut self.journal.frozen {
+        if let Some(frozen) = &mut self.journal.frozen
+            && frozen.keeps_values
+        {
             frozen.data.save(slot, || old.map(|old| old.data.clone()));
         }
     }

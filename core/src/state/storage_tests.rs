@@ -349,7 +349,7 @@ fn a_frozen_view_is_unaffected_by_later_commands() {
 }
 
 #[test]
-fn a_full_view_is_sorted_and_unaffected_by_later_commands() {
+fn a_full_view_returns_each_record_once_and_is_unaffected_by_later_commands() {
     for seed in 40..46 {
         let mut world = World::new(seed);
         for round in 0..30 {
@@ -361,11 +361,42 @@ fn a_full_view_is_sorted_and_unaffected_by_later_commands() {
                     world.step();
                 }
             }
+            found.sort_by(|a, b| a.key.cmp(&b.key));
             assert!(found == expected, "seed {seed} round {round}");
         }
         let restored = world.state.into_restored(8, 7, Timestamp(0));
         assert_eq!(load(&all(&restored)).digest(), restored.digest());
     }
+}
+
+#[test]
+fn a_full_view_keeps_few_old_values_and_is_mostly_sorted() {
+    const NODES: usize = 400;
+    let apply = |state: &mut State, operation| {
+        let origin = Origin::Call { member: MemberId(1), ticket: 1, request: None };
+        state.apply(&EntryHeader::default(), &Command { origin, identities: Vec::new(), operation });
+    };
+    let mut state = State::new();
+    for node in 0..NODES {
+        let (path, data) = (format!("/{node}"), Some(vec![1; 100_000].into()));
+        let create = Create { path, data, acl: AclEntry::open(), mode: CreateMode::Persistent };
+        apply(&mut state, Operation::Create(create));
+    }
+    // Large values are reference-counted, so a clone shows whether the state still holds one.
+    let large = state.tree.large_slots().filter_map(|slot| state.tree.large(slot));
+    let values: Vec<Bytes> = large.map(|large| large.data.clone()).collect();
+    let held = |values: &[Bytes]| values.iter().filter(|value| !value.is_unique()).count();
+    assert_eq!(held(&values), NODES);
+    state.freeze_full_view();
+    let mut keys = Vec::new();
+    for node in (0..NODES).rev() {
+        apply(&mut state, Operation::SetData { path: format!("/{node}"), data: None, version: -1 });
+        let chunk = state.full_view_chunk(30_000).into_iter().flatten();
+        keys.extend(chunk.map(|record| record.key));
+        assert!(held(&values[node..]) <= NODES / 8, "{} old values at node {node}", held(&values[node..]));
+    }
+    let descents = keys.windows(2).filter(|pair| pair[0] > pair[1]).count();
+    assert!(descents <= 16, "{descents}");
 }
 
 #[test]

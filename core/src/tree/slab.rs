@@ -215,6 +215,11 @@ impl SlotSet {
         self.words[word] |= 1 << (slot % 64);
     }
 
+    /// Returns whether the set contains a slot.
+    pub fn contains(&self, slot: Slot) -> bool {
+        self.words.get(slot as usize / 64).is_some_and(|word| word & (1 << (slot % 64)) != 0)
+    }
+
     /// Returns the lowest slot in the set that is at least `from`.
     pub fn next(&self, from: Slot) -> Option<Slot> {
         let mut word = from as usize / 64;

@@ -161,6 +161,11 @@ impl Host {
         self.media.checkpoints.commits()
     }
 
+    /// Makes every compaction run out of space, although the disk reports enough.
+    pub fn limit_disk_by_quota(&self) {
+        self.media.checkpoints.limit_by_quota();
+    }
+
     /// Starts the member unless it is already running.
     pub fn start(&mut self) {
         if self.running.is_some() {

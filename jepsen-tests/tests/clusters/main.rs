@@ -13,6 +13,7 @@ mod command_line;
 mod crash_recovery;
 mod data_safety;
 mod dead_member;
+mod disk_quota;
 mod encryption;
 mod failover;
 mod faults;

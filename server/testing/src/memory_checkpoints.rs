@@ -27,6 +27,7 @@ struct Stored {
     staged: Vec<RecordWrite>,
     failures: u32,
     is_damaged: bool,
+    has_quota: bool,
     /// The number of commits since all records were replaced.
     commits: u64,
 }
@@ -49,6 +50,11 @@ impl MemoryCheckpoints {
     /// Makes reads and commits fail until all records are replaced.
     pub fn damage(&self) {
         self.lock().is_damaged = true;
+    }
+
+    /// Makes every full checkpoint fail, as if it exceeded a disk quota.
+    pub fn limit_by_quota(&self) {
+        self.lock().has_quota = true;
     }
 
     /// Returns the number of commits since all records were replaced.
@@ -175,6 +181,10 @@ impl Replacement for MemoryReplacement {
     }
 
     fn seal(&mut self, meta: &CheckpointMeta) -> Result<(), CheckpointError> {
+        if self.store.lock().has_quota {
+            let source = io::ErrorKind::QuotaExceeded.into();
+            return Err(CheckpointError::Io { action: "write", path: "memory".into(), source });
+        }
         self.meta = Some(meta.clone());
         Ok(())
     }

@@ -73,17 +73,32 @@ fn compactions_and_ordinary_checkpoints_can_alternate_while_writes_continue() {
     let store = sled_with(&tree, directory.path());
     let current = || std::fs::read(directory.path().join("CURRENT")).expect("readable");
     // With the largest reserve, the compaction finds no space.
-    for reserve in [Some(0), None, None, Some(u64::MAX), Some(0), Some(0), None] {
+    for reserve in [Some(0), None, Some(u64::MAX), None, Some(u64::MAX), Some(0), Some(0), None] {
         tree.change(100);
         let (expected, before) = (tree.records(), current());
         let done = match reserve {
             Some(reserve) => checkpoint(store.clone(), &Compacting::new(&tree, reserve)),
             None => checkpoint(store.clone(), &tree),
         };
+        assert_eq!(current() != before, reserve == Some(0));
+        if reserve == Some(u64::MAX) {
+            assert!(matches!(done, Err(CheckpointError::Postponed)), "{done:?}");
+            continue;
+        }
         assert_eq!(store.meta().expect("readable"), Some(done.expect("the write succeeds")));
         assert!(stored(store.as_ref()) == expected);
-        assert_eq!(current() != before, reserve == Some(0));
     }
+}
+
+#[test]
+fn a_compaction_that_writes_old_values_early_stores_the_frozen_state() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let tree = Arc::new(TestTree::new());
+    tree.grow(600, 40_000);
+    let (expected, store) = (tree.records(), SledCheckpoints::open(directory.path()).expect("opens"));
+    checkpoint(Arc::new(store), &Compacting::under_load(&tree, 0, 8)).expect("the write succeeds");
+    assert!(directory.path().join("checkpoint-run-0001.qrun").exists(), "no record was out of order");
+    assert!(stored(&SledCheckpoints::open(directory.path()).expect("opens")) == expected);
 }
 
 #[test]

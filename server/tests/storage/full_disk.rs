@@ -57,8 +57,11 @@ fn fill_disk_during_compaction(directory: &Path) {
         tree.grow(800, 30_000);
         checkpoint(store.clone(), &tree).expect("the changes fit");
     }
+    tree.change(100);
+    let compacted = checkpoint(store.clone(), &Compacting::under_load(&tree, 0, 0));
+    assert!(matches!(compacted, Err(CheckpointError::Postponed)), "{compacted:?}");
     let expected = tree.records();
-    checkpoint(store.clone(), &Compacting::new(&tree, 0)).expect("the commit succeeds without compaction");
+    checkpoint(store.clone(), &tree).expect("the commit succeeds without compaction");
     assert!(stored(store.as_ref()) == expected);
     assert!(directory.join("checkpoint-0000000001").exists());
     let left = std::fs::read_dir(directory).expect("a directory").count();

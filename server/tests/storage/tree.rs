@@ -125,34 +125,40 @@ impl FrozenSource for TestTree {
     }
 }
 
-/// Supplies a tree to a compaction.
-pub struct Compacting(Arc<TestTree>, DiskBudget);
+/// Supplies a tree to a compaction, and changes the tree before each chunk.
+pub struct Compacting {
+    tree: Arc<TestTree>,
+    budget: DiskBudget,
+    changes_per_chunk: u64,
+}
 
 impl Compacting {
     pub fn new(tree: &Arc<TestTree>, reserve_bytes: u64) -> Arc<Compacting> {
-        Arc::new(Compacting(
-            tree.clone(),
-            DiskBudget::new(Arc::new(DiskFiles), std::env::temp_dir(), reserve_bytes),
-        ))
+        Compacting::under_load(tree, reserve_bytes, 1)
+    }
+
+    pub fn under_load(tree: &Arc<TestTree>, reserve_bytes: u64, changes_per_chunk: u64) -> Arc<Compacting> {
+        let budget = DiskBudget::new(Arc::new(DiskFiles), std::env::temp_dir(), reserve_bytes);
+        Arc::new(Compacting { tree: tree.clone(), budget, changes_per_chunk })
     }
 
     fn state<T>(&self, access: impl FnOnce(&mut State) -> T) -> T {
-        access(&mut self.0.0.lock().state)
+        access(&mut self.tree.0.lock().state)
     }
 }
 
 impl FrozenSource for Compacting {
     fn begin(&self) -> Option<CheckpointMeta> {
         self.state(State::freeze_full_view);
-        self.0.begin()
+        Some(self.tree.meta())
     }
 
     fn chunk(&self, bytes_max: usize) -> Vec<RecordWrite> {
-        self.0.chunk(bytes_max)
+        self.tree.chunk(bytes_max)
     }
 
     fn abandon(&self) {
-        self.0.abandon();
+        self.tree.abandon();
     }
 
     fn full(&self) -> Option<&dyn FullSource> {
@@ -162,7 +168,7 @@ impl FrozenSource for Compacting {
 
 impl FullSource for Compacting {
     fn budget(&self) -> &DiskBudget {
-        &self.1
+        &self.budget
     }
 
     fn record_bytes(&self) -> u64 {
@@ -170,12 +176,8 @@ impl FullSource for Compacting {
     }
 
     fn records(&self, bytes_max: usize) -> Option<Vec<Record>> {
-        self.0.change(1);
+        self.tree.change(self.changes_per_chunk);
         self.state(|state| state.full_view_chunk(bytes_max))
-    }
-
-    fn discard(&self) {
-        self.state(State::discard_full_view);
     }
 }
 

@@ -169,11 +169,10 @@ impl Snapshots {
         let is_compaction = is_rewrite || self.compaction() == Compaction::Due;
         // Do not hold `frozen` while waiting for the state, because the consensus thread reads it.
         let frozen = self.local.with_state_mut(|state| {
-            state.freeze();
             if is_compaction {
                 state.freeze_full_view();
             } else {
-                state.discard_full_view();
+                state.freeze();
             }
             CheckpointMeta {
                 applied,
@@ -194,8 +193,10 @@ impl Snapshots {
             // A snapshot was installed meanwhile and has become the checkpoint.
             Err(CheckpointError::Superseded) => None,
             Err(error) => {
-                // The log is kept until the rewrite, because `durable` does not advance.
-                self.damage.record(error).map_err(io::Error::other)?;
+                // The log is kept until the next checkpoint, because `durable` does not advance.
+                if !matches!(error, CheckpointError::Postponed) {
+                    self.damage.record(error).map_err(io::Error::other)?;
+                }
                 *self.frozen.lock() = None;
                 None
             }
@@ -453,14 +454,6 @@ impl FullSource for Snapshots {
 
     fn records(&self, bytes_max: usize) -> Option<Vec<Record>> {
         self.local.with_state_mut(|state| state.full_view_chunk(bytes_max))
-    }
-
-    fn is_required(&self) -> bool {
-        self.damage.is_rewriting()
-    }
-
-    fn discard(&self) {
-        self.local.with_state_mut(State::discard_full_view);
     }
 }
 

@@ -70,9 +70,11 @@ pub(crate) async fn run_checkpoints(snapshots: Arc<Snapshots>, node: Node, ticke
             && log.purged.map_or(0, |id| id.index) >= last
             && snapshots.budget.free() > log.disk_bytes;
         let compaction = snapshots.compaction();
+        // An ordinary checkpoint takes the place of a failed compaction, before the next attempt is allowed.
+        let is_retry = snapshots.budget.has_failed_since(written.1);
         let is_scheduled = appended.saturating_sub(written.0)
             >= snapshots.policy.log_bytes.saturating_mul(factor)
-            || ((has_waited || frees_log) && applied > durable)
+            || ((has_waited || frees_log || is_retry) && applied > durable)
             || ((has_waited || is_low_on_disk) && compaction == Compaction::Due);
         // An ordinary checkpoint in place of a deferred compaction would add garbage, and free no log, because
         // the snapshot's receiver needs that.

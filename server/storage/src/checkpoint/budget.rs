@@ -97,6 +97,11 @@ impl DiskBudget {
         !is_delayed && self.missing(live) == 0
     }
 
+    /// Returns whether a compaction has run out of space since `time`.
+    pub fn has_failed_since(&self, time: Instant) -> bool {
+        self.usage().failed_at.is_some_and(|at| at >= time)
+    }
+
     /// Returns how many more free bytes a compaction needs, or `None` if it would reclaim too little.
     pub fn shortfall(&self, live: u64, stored: u64) -> Option<u64> {
         // Garbage in proportion to the live data keeps the bytes written in proportion to the changes. The old and

@@ -30,7 +30,7 @@ pub trait FrozenSource: Send + Sync + 'static {
     /// about `bytes_max` bytes. Returns an empty list once all of them have been returned.
     fn chunk(&self, bytes_max: usize) -> Vec<RecordWrite>;
 
-    /// Discards the frozen view of the state, which may be only partly read. Called when writing the
+    /// Discards the frozen views of the state, which may be only partly read. Called when writing the
     /// checkpoint fails, for example because a snapshot has replaced the state.
     fn abandon(&self);
 
@@ -103,7 +103,7 @@ impl Checkpointer {
     /// the member must stop, because the contents of the disk are unknown.
     ///
     /// A `Superseded` error is harmless. It means that a snapshot has replaced both the checkpoint and the
-    /// state.
+    /// state. After `Postponed`, the next checkpoint includes this one's changes.
     ///
     /// # Cancel safety
     ///
@@ -167,35 +167,22 @@ fn write_checkpoint(
     source: &dyn FrozenSource,
 ) -> Result<Option<CheckpointMeta>, CheckpointError> {
     let Some(meta) = source.begin() else { return Ok(None) };
-    let written = write(store, source, &meta);
-    if written.as_ref().is_err_and(|error| error.damage().is_none()) {
-        source.abandon();
-    } else if !matches!(written, Ok(Written::Changes)) {
-        // A full checkpoint includes the changed records, or will. Reading them marks them as clean.
-        while !source.chunk(CHUNK).is_empty() {
-            std::thread::yield_now();
-        }
-    }
-    written.map(|_| Some(meta))
-}
-
-enum Written {
-    Changes,
-    Everything,
+    write(store, source, &meta).inspect_err(|_| source.abandon())?;
+    Ok(Some(meta))
 }
 
 fn write(
     store: &dyn CheckpointStore,
     source: &dyn FrozenSource,
     meta: &CheckpointMeta,
-) -> Result<Written, CheckpointError> {
+) -> Result<(), CheckpointError> {
     if let Some(full) = source.full() {
-        if compact(store, full, meta)? {
-            return Ok(Written::Everything);
+        compact(store, full, meta)?;
+        // The full checkpoint includes the changed records. Reading them marks them as clean.
+        while !source.chunk(CHUNK).is_empty() {
+            std::thread::yield_now();
         }
-        if full.is_required() {
-            return Err(CheckpointError::damaged(full.budget().directory(), "no space to rewrite it"));
-        }
+        return Ok(());
     }
     let ticket = store.begin()?;
     loop {
@@ -205,5 +192,5 @@ fn write(
         }
         store.stage(ticket, writes)?;
     }
-    store.commit(ticket, meta).map(|()| Written::Changes)
+    store.commit(ticket, meta)
 }

@@ -21,39 +21,29 @@ pub trait FullSource {
     /// Returns the estimated size of the records. Called before the first chunk.
     fn record_bytes(&self) -> u64;
 
-    /// Returns about `bytes_max` bytes of the next records in key order, or `None` after the last.
+    /// Returns about `bytes_max` bytes of the next records, mostly in key order, or `None` after the last.
     fn records(&self, bytes_max: usize) -> Option<Vec<Record>>;
-
-    /// Returns whether the stored checkpoint is damaged, so that adding the changes to it is no alternative.
-    fn is_required(&self) -> bool {
-        false
-    }
-
-    /// Discards the view, which may be partly read.
-    fn discard(&self);
 }
 
-/// Makes `source` the durable checkpoint. Returns false, with the store unchanged, if the disk is too full.
+/// Makes `source` the durable checkpoint. Fails with `Postponed` if the disk is too full.
 pub(super) fn compact(
     store: &dyn CheckpointStore,
     source: &dyn FullSource,
     meta: &CheckpointMeta,
-) -> Result<bool, CheckpointError> {
+) -> Result<(), CheckpointError> {
     let (budget, live, before) = (source.budget(), source.record_bytes(), store.disk_bytes());
-    let written = write(store, source, meta);
-    source.discard();
-    match written {
+    match write(store, source, meta) {
         Err(error) if error.is_out_of_space() => {
             tracing::warn!(%error, "checkpoint compaction was postponed; delete data or free up disk space");
             budget.compaction_failed();
-            Ok(false)
+            Err(CheckpointError::Postponed)
         }
         written => {
             written?.finish()?;
             let after = store.disk_bytes();
             budget.compacted(live, after);
             tracing::info!(before_mb = before >> 20, after_mb = after >> 20, "compacted the checkpoint");
-            Ok(true)
+            Ok(())
         }
     }
 }

@@ -67,6 +67,9 @@ pub enum CheckpointError {
     /// A snapshot was installed while the checkpoint was being written or read.
     #[error("the checkpoint was superseded by an installed snapshot")]
     Superseded,
+    /// A compaction ran out of disk space, and has left the checkpoint unchanged.
+    #[error("checkpoint compaction was postponed")]
+    Postponed,
     /// A received snapshot has become the checkpoint, but its state is not in memory.
     #[error(
         "the received snapshot does not fit in memory beside the current tree, and is loaded at the next start"

@@ -1,7 +1,8 @@
 //! Writes a full checkpoint into a new sled directory, for a compaction, a received snapshot or a restore.
 //!
 //! Filling sled writes each byte four times, and takes nearly twice its size on disk. sled therefore gets a
-//! bounded amount, and the remaining records form the checkpoint's first run.
+//! bounded amount, and the remaining records form the checkpoint's first run. A record that breaks the key order
+//! begins another run.
 
 use std::io;
 use std::ops::Range;
@@ -30,34 +31,52 @@ pub struct FullWriter {
     database: Database,
     builder: BlockBuilder,
     sled_bytes: u64,
+    /// The last of `runs`.
     run: Option<RunWriter>,
+    runs: Range<u32>,
+    last_key: Vec<u8>,
     records: u64,
 }
 
 impl FullWriter {
     /// Creates the sled directory `path`.
     pub fn create(path: &Path) -> Result<FullWriter, CheckpointError> {
-        let (database, builder) = (Database::open(path)?, BlockBuilder::default());
-        Ok(FullWriter { path: path.into(), database, builder, sled_bytes: 0, run: None, records: 0 })
+        Ok(FullWriter {
+            path: path.into(),
+            database: Database::open(path)?,
+            builder: BlockBuilder::default(),
+            sled_bytes: 0,
+            run: None,
+            runs: 0..0,
+            last_key: Vec::new(),
+            records: 0,
+        })
     }
 
-    /// Adds a record. Keys must be in ascending order.
+    /// Adds a record. Each key must be added only once.
     pub fn add(&mut self, key: &[u8], value: &[u8]) -> Result<(), CheckpointError> {
         self.records += 1;
-        if self.sled_bytes < SLED_BYTES_MAX {
+        let is_in_order = *self.last_key < *key;
+        key.clone_into(&mut self.last_key);
+        if is_in_order && self.run.is_none() && self.sled_bytes < SLED_BYTES_MAX {
             self.sled_bytes += (key.len() + value.len()) as u64;
             return self.builder.push(key, value).map_or(Ok(()), |block| self.database.write(block));
         }
-        let run = match &mut self.run {
-            Some(run) => run,
-            None => self.run.insert(RunWriter::create(runs::path(&self.path, 0), 0)?),
+        let run = match self.run.take() {
+            Some(run) if is_in_order => run,
+            previous => {
+                previous.map_or(Ok(()), RunWriter::finish)?;
+                let number = self.runs.end;
+                self.runs.end += 1;
+                RunWriter::create(runs::path(&self.path, number), number)?
+            }
         };
-        run.push(key, Some(value))
+        self.run.insert(run).push(key, Some(value))
     }
 
     /// Makes checkpoint number `checkpoint` durable, verifies it, and returns its description.
     pub fn seal(mut self, checkpoint: u64, meta: &CheckpointMeta) -> Result<Manifest, CheckpointError> {
-        let manifest = Manifest { checkpoint, runs: 0..u32::from(self.run.is_some()), meta: meta.clone() };
+        let manifest = Manifest { checkpoint, runs: self.runs.clone(), meta: meta.clone() };
         self.database.commit(self.builder.finish().into_iter().collect(), meta)?;
         if let Some(run) = self.run.take() {
             run.finish()?;

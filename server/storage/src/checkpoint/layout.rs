@@ -80,19 +80,19 @@ pub(super) fn remove_others(directory: &Path, current: u64) -> Result<(), Checkp
     Ok(())
 }
 
-/// Moves the run and the manifest of a full checkpoint out of its sled directory, if they are still there. They
+/// Moves the runs and the manifest of a full checkpoint out of its sled directory, if they are still there. They
 /// overwrite files of the previous checkpoint, so call this only once CURRENT names checkpoint `number`.
-pub(super) fn publish_run(directory: &Path, number: u64) -> Result<(), CheckpointError> {
+pub(super) fn publish_runs(directory: &Path, number: u64) -> Result<(), CheckpointError> {
     let own = directory.join(name_of(number));
-    for name in [&runs::file_name(0), manifest::NAME] {
+    let names = DiskFiles.list(&own).map_err(CheckpointError::io("list", &own))?;
+    let runs = names.iter().filter(|name| name.ends_with(runs::ENDING));
+    for name in runs.chain(names.iter().filter(|name| *name == manifest::NAME)) {
         let (from, to) = (own.join(name), directory.join(name));
-        if from.try_exists().map_err(CheckpointError::io("read", &from))? {
-            // Dropping the handle frees the replaced file's space gradually.
-            let _replaced = DiskFiles.open(&to);
-            DiskFiles.rename(&from, &to).map_err(CheckpointError::io("rename", &from))?;
-            sync_directory(directory)?;
-            sync_directory(&own)?;
-        }
+        // Dropping the handle frees the replaced file's space gradually.
+        let _replaced = DiskFiles.open(&to);
+        DiskFiles.rename(&from, &to).map_err(CheckpointError::io("rename", &from))?;
+        sync_directory(directory)?;
+        sync_directory(&own)?;
     }
     Ok(())
 }

@@ -146,7 +146,7 @@ impl CheckpointBackend for Sled {
 /// A complete new checkpoint under construction. The current checkpoint is unaffected until
 /// [`Replacement::finish`]. Dropping an unfinished replacement removes its data.
 pub trait Replacement: Send + Sync {
-    /// Adds a record. Keys must be in ascending order.
+    /// Adds a record with a new key. Keys should ascend, because each exception can cost a file.
     fn add(&mut self, key: &[u8], value: &[u8]) -> Result<(), CheckpointError>;
 
     /// Makes all added records durable. Syncing is slow, and doing it here keeps [`Replacement::finish`]

@@ -32,12 +32,14 @@ pub const RUNS_MAX: usize = 32;
 /// A merge begins at a run only if the newer runs together are this many times as large. Small changes thus
 /// never cause a large, old run to be rewritten.
 const MERGE_RATIO: u64 = 8;
+/// The ending of a run's file name.
+pub const ENDING: &str = ".qrun";
 /// The name of a merged run until it is complete.
 const MERGING: &str = "checkpoint-merging.qrun";
 
 /// Returns the file name of run `number`.
 pub fn file_name(number: u32) -> String {
-    format!("checkpoint-run-{number:04}.qrun")
+    format!("checkpoint-run-{number:04}{ENDING}")
 }
 
 /// Returns the path of run `number`.
@@ -150,7 +152,7 @@ pub fn sizes(directory: &Path, runs: &Range<u32>) -> Result<Vec<u64>, Checkpoint
 pub fn remove_all_but(directory: &Path, kept: &Range<u32>) -> Result<(), CheckpointError> {
     let kept: Vec<String> = kept.clone().map(file_name).collect();
     let names = DiskFiles.list(directory).map_err(CheckpointError::io("list", directory))?;
-    for name in names.iter().filter(|name| name.ends_with(".qrun") && !kept.contains(name)) {
+    for name in names.iter().filter(|name| name.ends_with(ENDING) && !kept.contains(name)) {
         let path = directory.join(name);
         DiskFiles.remove(&path).map_err(CheckpointError::io("remove", &path))?;
     }

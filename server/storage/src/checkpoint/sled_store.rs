@@ -30,7 +30,7 @@ use super::database::{Database, collect_garbage, sync_directory};
 use super::error::CheckpointError;
 use super::full_writer::FullWriter;
 use super::layout::{
-    CURRENT, begin_first, checkpoints_in, make_directory, name_of, publish_run, read_current, remove_others,
+    CURRENT, begin_first, checkpoints_in, make_directory, name_of, publish_runs, read_current, remove_others,
     remove_unfinished, write_current,
 };
 use super::manifest::{self, Manifest};
@@ -115,7 +115,7 @@ impl SledCheckpoints {
             );
             return Err(CheckpointError::damaged(&path, what));
         }
-        publish_run(directory, number)?;
+        publish_runs(directory, number)?;
         let manifest = Manifest::read(directory)?.filter(|manifest| manifest.checkpoint == number);
         if manifest.is_none() {
             Manifest::remove(directory)?;
@@ -424,7 +424,7 @@ impl Replacement for SledReplacement {
         let staged = std::mem::take(&mut self.shared.current().staged);
         drop((database, staged));
         write_current(directory, self.number)?;
-        publish_run(directory, self.number)?;
+        publish_runs(directory, self.number)?;
         let old = {
             let mut current = self.shared.current();
             current.ticket += 1;
@@ -539,16 +539,16 @@ mod tests {
         assert!(runs_max <= RUNS_MAX && times_merged > 1, "at most {runs_max} runs, {times_merged} merges");
     }
 
-    /// Returns an unsealed replacement that is too large for sled alone.
+    /// Returns an unsealed replacement that is too large for sled alone, and has two runs.
     fn large_replacement(store: &SledCheckpoints) -> Box<dyn Replacement> {
         let mut replacement = store.begin_replacement().expect("the checkpoint begins");
-        (0..200).for_each(|key| replacement.add(&[1, key], &[9; 30_000]).expect("added"));
+        (50..200).chain(0..50).for_each(|key| replacement.add(&[1, key], &[9; 30_000]).expect("added"));
         replacement
     }
 
     #[test]
-    fn a_replacement_with_a_run_is_atomic_across_crashes() {
-        for steps in 0..4 {
+    fn a_replacement_with_runs_is_atomic_across_crashes() {
+        for steps in 0..5 {
             let directory = tempfile::tempdir().expect("a directory");
             let directory = directory.path();
             let store = SledCheckpoints::open_sized(directory, 1000, 1000).expect("opens");
@@ -561,7 +561,7 @@ mod tests {
             if steps > 0 {
                 write_current(directory, 2).expect("written");
                 expected = (Some(meta(9)), (0..200).map(|key| (key, 9)).collect());
-                for name in &[&runs::file_name(0), manifest::NAME][..steps - 1] {
+                for name in &[&runs::file_name(0), &runs::file_name(1), manifest::NAME][..steps - 1] {
                     std::fs::rename(directory.join(name_of(2)).join(name), directory.join(name))
                         .expect("moved");
                 }
