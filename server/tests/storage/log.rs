@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use futures_util::TryStreamExt;
 use quorate_storage::files::Files;
 use quorate_storage::log_store::{LogError, LogOptions, LogStore, OpenMode, WriterMode};
 use quorate_storage::types::{Entry, EntryPayload, Payload, Vote};
@@ -68,6 +69,27 @@ fn acknowledged_writes_survive_a_restart() {
         Some(Vote::new_committed(2, 3))
     );
     assert_eq!(block_on(log.read_committed()).expect("the read succeeds"), Some(id(2, 45)));
+}
+
+#[test]
+fn entries_that_wait_to_be_applied_hold_no_payloads() {
+    let mut log = create(&MemoryFiles::new(), 1 << 20);
+    let mut expected: Vec<Entry> = (0..30).map(|index| entry(1, index, 300_000 >> (index / 2))).collect();
+    expected[7].payload = EntryPayload::Blank;
+    append(&mut log, expected.clone()).expect("the write succeeds");
+    let mut reader = log.reader();
+    let waiting: Vec<Entry> =
+        block_on(async { reader.entries_stream(..).await.try_collect().await }).expect("readable");
+    let has_payload =
+        |entry: &Entry| matches!(&entry.payload, EntryPayload::Normal(data) if !data.0.is_empty());
+    assert!(!waiting.iter().any(has_payload));
+
+    let mut payloads = reader.payloads(30);
+    let restored = waiting.iter().map(|entry| block_on(payloads.restore(entry.clone())).expect("readable"));
+    assert!(restored.eq(expected));
+    block_on(log.truncate_after(Some(id(1, 28)))).expect("truncated");
+    append(&mut log, [entry(2, 29, 10)]).expect("the write succeeds");
+    block_on(reader.payloads(30).restore(waiting[29].clone())).expect_err("another entry has that index");
 }
 
 #[test]

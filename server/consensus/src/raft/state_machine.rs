@@ -9,7 +9,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::{FutureExt, Stream, StreamExt};
+use futures_util::{Stream, TryStreamExt};
 use openraft::entry::RaftEntry;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
@@ -167,17 +167,20 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut entries = entries.fuse();
-        while let Some(first) = entries.next().await {
-            let (mut next, mut batch, mut bytes) = (Some(first), Vec::new(), 0);
-            while let Some((entry, responder)) = next.transpose()? {
-                if let EntryPayload::Normal(payload) = &entry.payload {
-                    bytes += payload.0.len();
-                }
-                batch.push((entry, responder));
-                next = if bytes < BATCH_BYTES { entries.next().now_or_never().flatten() } else { None };
+        let entries: Vec<_> = entries.try_collect().await?;
+        let end = entries.last().map_or(0, |(entry, _)| entry.index() + 1);
+        let (mut payloads, mut batch, mut bytes) = (self.snapshots.log.payloads(end), Vec::new(), 0);
+        for (entry, responder) in entries {
+            let entry = payloads.restore(entry).await?;
+            if let EntryPayload::Normal(payload) = &entry.payload {
+                bytes += payload.0.len();
             }
-            self.apply_batch(batch).await?;
+            let is_last = entry.index() + 1 == end;
+            batch.push((entry, responder));
+            if is_last || bytes >= BATCH_BYTES {
+                self.apply_batch(std::mem::take(&mut batch)).await?;
+                bytes = 0;
+            }
         }
         Ok(())
     }

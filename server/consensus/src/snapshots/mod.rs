@@ -101,7 +101,7 @@ pub struct Export {
 pub struct Snapshots {
     checkpointer: Checkpointer,
     files: SnapshotStore,
-    log: LogReader,
+    pub(crate) log: LogReader,
     local: Arc<LocalState>,
     policy: Checkpoints,
     disk_reserve_bytes: u64,

@@ -18,6 +18,7 @@ pub mod error;
 pub mod format;
 mod locations;
 mod maintenance;
+mod payloads;
 mod reader;
 mod recovery;
 mod salvage;
@@ -45,6 +46,7 @@ use tokio::sync::{mpsc, oneshot};
 
 pub use error::LogError;
 pub use maintenance::{DamagedSegment, LogMaintenance};
+pub use payloads::Payloads;
 pub use reader::{LogReader, LogStats};
 pub use salvage::salvage;
 pub use side_files::{synced_end_path, vote_path};

@@ -14,8 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::Stream;
-use futures_util::stream;
+use futures_util::{Stream, TryStreamExt, stream};
 use openraft::errors::LeaderChanged;
 use openraft::storage::{LeaderBoundedStreamError, LeaderBoundedStreamResult, RaftLogReader};
 use parking_lot::Mutex;
@@ -25,13 +24,14 @@ use tokio::sync::watch;
 use super::error::LogError;
 use super::format::{self, Malformed};
 use super::locations::Location;
+use super::payloads;
 use super::segment::Segment;
 use super::view::{Found, View};
 use crate::files;
 use crate::types::{Entry, LeaderId, LogId, TypeConfig, Vote};
 
 /// Approximate number of bytes per read.
-const CHUNK: usize = 1 << 20;
+pub(super) const CHUNK: usize = 1 << 20;
 
 /// A reader of the log. Cheap to clone.
 #[derive(Clone)]
@@ -226,15 +226,13 @@ impl RaftLogReader<TypeConfig> for LogReader {
         })
     }
 
+    /// Reads entries for the state machine, without their [`payloads`].
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + Send
     where
         RB: RangeBounds<u64> + Clone + Debug + Send,
     {
-        chunks(
-            self.clone(),
-            half_open(&range),
-            |reader, range| async move { reader.fetch(range, CHUNK).await },
-        )
+        let read = |reader: LogReader, range| async move { reader.fetch(range, CHUNK).await };
+        chunks(self.clone(), half_open(&range), read).map_ok(payloads::strip)
     }
 }
 
