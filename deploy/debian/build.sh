@@ -7,6 +7,13 @@ set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
 target=${CARGO_TARGET_DIR:-$root/target}
+# Check first, because the build can take an hour.
+for tool in dpkg-deb help2man objdump strip; do
+  if ! command -v "$tool" >/dev/null; then
+    echo "$tool is missing: run 'apt-get install dpkg help2man binutils'" >&2
+    exit 1
+  fi
+done
 if [[ -z ${PROGRAMS:-} ]]; then
   PROGRAMS=$("$root/deploy/build.sh")
 fi
