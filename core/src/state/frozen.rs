@@ -23,6 +23,8 @@ use crate::operations::command::RequestId;
 use crate::record::meta::{encode_acl, encode_settings};
 use crate::record::node::encode_node;
 use crate::record::{RecordId, RecordWrite};
+use crate::sessions::Session;
+use crate::sessions::request_table::CachedRequest;
 use crate::tree::node::{Mark, Slot};
 use crate::tree::slab::SlotSet;
 use crate::watches::change_log::Block;
@@ -232,6 +234,25 @@ impl State {
         chunk
     }
 
+    /// Marks up to `count` records of the frozen view as clean, without reading them, because a compaction has stored
+    /// them. Returns false once none is left, and the view has been dropped.
+    pub fn mark_frozen_clean(&mut self, count: usize) -> bool {
+        let Some(mut frozen) = self.journal.frozen.take() else { return false };
+        for _ in 0..count {
+            if let Some((slot, _)) = frozen.nodes.next() {
+                self.clean_node(slot);
+            } else if let Some((id, ..)) = frozen.sessions.next() {
+                self.clean_session(id);
+            } else if let Some((id, ..)) = frozen.requests.next() {
+                self.clean_request(&id);
+            } else {
+                return false;
+            }
+        }
+        self.journal.frozen = Some(frozen);
+        true
+    }
+
     /// Discards the point-in-time views that were frozen for a checkpoint. The changed records become dirty
     /// again, even those already read, so that the next checkpoint writes them. Call this when a checkpoint
     /// fails to become durable.
@@ -297,10 +318,10 @@ impl State {
             let live = || self.tree.large(slot).map(|large| large.data.clone());
             frozen.emit(RecordId::Data(slot), parts, saved.unwrap_or_else(live));
         } else if let Some((id, parts, saved)) = frozen.sessions.next() {
-            let value = saved.unwrap_or_else(|| self.clean_session(id));
+            let value = saved.unwrap_or_else(|| self.clean_session(id).map(encode_session));
             frozen.emit(RecordId::Session(id), parts, value.map(Bytes::from));
         } else if let Some((id, parts, saved)) = frozen.requests.next() {
-            let value = saved.unwrap_or_else(|| self.clean_request(&id));
+            let value = saved.unwrap_or_else(|| self.clean_request(&id).map(|entry| entry.reply.clone()));
             frozen.emit(RecordId::Request(id), parts, value.map(Bytes::from));
         } else if let Some(number) = frozen.blocks_deleted.next() {
             frozen.emit(RecordId::Changes(number), 1, None);
@@ -330,25 +351,29 @@ impl State {
         }
     }
 
-    fn clean_session(&mut self, id: SessionId) -> Option<Box<[u8]>> {
+    fn clean_session(&mut self, id: SessionId) -> Option<&Session> {
         let generation = self.journal.mark;
         let session = self.sessions.get_mut(&id)?;
         if session.mark != generation {
             session.mark = Mark::Clean;
         }
-        let mut value = Vec::with_capacity(session.encoded_length_max());
-        session.encode(&mut value);
-        Some(value.into())
+        Some(session)
     }
 
-    fn clean_request(&mut self, id: &RequestId) -> Option<Box<[u8]>> {
+    fn clean_request(&mut self, id: &RequestId) -> Option<&CachedRequest> {
         let generation = self.journal.mark;
         let entry = self.requests.get_mut(id)?;
         if entry.mark != generation {
             entry.mark = Mark::Clean;
         }
-        Some(entry.reply.clone())
+        Some(entry)
     }
+}
+
+pub(super) fn encode_session(session: &Session) -> Box<[u8]> {
+    let mut value = Vec::with_capacity(session.encoded_length_max());
+    session.encode(&mut value);
+    value.into()
 }
 
 /// Adds the record ids in `again`, which an abandoned checkpoint did not store, to the list `dirty`. Removes

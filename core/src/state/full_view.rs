@@ -94,8 +94,8 @@ fn memory_bytes(saved: &Option<Bytes>) -> usize {
 impl State {
     /// Like [`State::freeze`], but freezes a view of all records, which [`State::full_view_chunk`] returns.
     ///
-    /// The view of the changed records then keeps no old values, so its chunks must not be stored. Once the full view
-    /// is durable, read and drop them, which marks the records as clean. Otherwise, call [`State::abandon_frozen`].
+    /// The view of the changed records then keeps no old values, so it must not be read. Once the full view is durable,
+    /// call [`State::mark_frozen_clean`]. Otherwise, call [`State::abandon_frozen`].
     pub fn freeze_full_view(&mut self) {
         self.freeze();
         if let Some(frozen) = &mut self.journal.frozen {

@@ -13,7 +13,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::digest_scan::DigestScan;
-use super::frozen::Frozen;
+use super::frozen::{Frozen, encode_session};
 use super::full_view::FullView;
 use super::{Digest, State};
 use crate::access::acl::AclEntry;
@@ -435,20 +435,15 @@ impl State {
         if session.mark == self.journal.mark {
             return;
         }
-        let encode = |session: &Session| {
-            let mut value = Vec::with_capacity(session.encoded_length_max());
-            session.encode(&mut value);
-            value
-        };
         let parts = match session.encoded_length_max() {
             length if part_count(length) == 1 => 1,
-            _ => part_count(encode(session).len()),
+            _ => part_count(encode_session(session).len()),
         };
         self.journal.dirty.sessions.push((id, parts));
         if session.mark != Mark::Clean
             && let Some(frozen) = &mut self.journal.frozen
         {
-            frozen.sessions.save(id, || Some(encode(session).into()));
+            frozen.sessions.save(id, || Some(encode_session(session)));
         }
         session.mark = self.journal.mark;
     }

@@ -354,15 +354,39 @@ fn a_full_view_returns_each_record_once_and_is_unaffected_by_later_commands() {
         let mut world = World::new(seed);
         for round in 0..30 {
             let (expected, mut found) = (Vec::from_iter(world.state.all_records()), Vec::new());
+            // Only small chunks cause sweeps in a state of this size.
+            let (mut disk, may_sweep) = (all(&world.state), round % 3 != 2);
+            let sizes: &[usize] = if may_sweep { &[0, 500, 50_000] } else { &[50_000] };
             world.state.freeze_full_view();
-            while let Some(chunk) = world.state.full_view_chunk(world.random.pick(&[0, 500, 50_000])) {
+            while let Some(chunk) = world.state.full_view_chunk(world.random.pick(sizes)) {
                 found.extend(chunk);
                 for _ in 0..world.random.below(8) {
                     world.step();
                 }
             }
-            found.sort_by(|a, b| a.key.cmp(&b.key));
+            if may_sweep {
+                found.sort_by(|a, b| a.key.cmp(&b.key));
+            }
             assert!(found == expected, "seed {seed} round {round}");
+
+            // The following checkpoints add what has changed since. Marks alternate, so it takes two to use both.
+            while world.state.mark_frozen_clean(3) {
+                world.step();
+            }
+            for _ in 0..2 {
+                for _ in 0..world.random.below(8) {
+                    world.step();
+                }
+                world.state.freeze();
+                for write in world.state.frozen_chunk(usize::MAX) {
+                    match write.value {
+                        Some(value) => disk.insert(write.key, value),
+                        None => disk.remove(&write.key),
+                    };
+                }
+                assert!(world.state.frozen_chunk(0).is_empty());
+                assert!(disk == all(&world.state), "seed {seed} round {round}");
+            }
         }
         let restored = world.state.into_restored(8, 7, Timestamp(0));
         assert_eq!(load(&all(&restored)).digest(), restored.digest());

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use jepsen_tests::simulation::workload::spawn_writers;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use crate::simulated::{Cluster, PROGRESS_TIMEOUT, write_through};
+use crate::simulated::{Cluster, write_through};
 
 #[tokio::test(start_paused = true)]
 async fn an_ordinary_checkpoint_follows_each_failed_compaction() {
@@ -27,12 +27,7 @@ async fn an_ordinary_checkpoint_follows_each_failed_compaction() {
     // The checkpoint must include the changes from before each failure, or it would not match its digest.
     cluster.hosts[1].crash();
     cluster.hosts[1].start();
-    let opened = async {
-        while !cluster.hosts[1].is_open() {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(PROGRESS_TIMEOUT, opened).await.expect("the member starts");
+    cluster.wait_ready().await;
     write_through(&cluster.hosts[1]).await;
     assert!(cluster.hosts[1].checkpoints_since_compaction() >= 4, "the member had to repair itself");
 }

@@ -64,13 +64,19 @@ impl Cluster {
         });
         let mut hosts: Vec<Host> = hosts.collect();
         hosts.iter_mut().for_each(Host::start);
+        let cluster = Cluster { hosts, network, clock };
+        cluster.wait_ready().await;
+        cluster
+    }
+
+    /// Waits until all members run, and one of them leads.
+    pub async fn wait_ready(&self) {
         let elected = async {
-            while !hosts.iter().all(Host::is_open) || !hosts.iter().any(Host::leads) {
+            while !self.hosts.iter().all(Host::is_open) || !self.hosts.iter().any(Host::leads) {
                 sleep(Duration::from_millis(10)).await;
             }
         };
-        timeout(PROGRESS_TIMEOUT, elected).await.expect("a leader is elected");
-        Cluster { hosts, network, clock }
+        timeout(PROGRESS_TIMEOUT, elected).await.expect("the members start and elect a leader");
     }
 
     pub fn set_round_trip(&self, round_trip: Duration) {

@@ -179,6 +179,11 @@ impl FullSource for Compacting {
         self.tree.change(self.changes_per_chunk);
         self.state(|state| state.full_view_chunk(bytes_max))
     }
+
+    fn mark_clean(&self, count: usize) -> bool {
+        self.tree.change(1);
+        self.state(|state| state.mark_frozen_clean(count))
+    }
 }
 
 /// Returns all records in a store.

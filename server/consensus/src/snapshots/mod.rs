@@ -455,6 +455,10 @@ impl FullSource for Snapshots {
     fn records(&self, bytes_max: usize) -> Option<Vec<Record>> {
         self.local.with_state_mut(|state| state.full_view_chunk(bytes_max))
     }
+
+    fn mark_clean(&self, count: usize) -> bool {
+        self.local.with_state_mut(|state| state.mark_frozen_clean(count))
+    }
 }
 
 async fn next_piece(input: &mut Inbound) -> Result<Option<Bytes>, String> {

@@ -177,12 +177,7 @@ fn write(
     meta: &CheckpointMeta,
 ) -> Result<(), CheckpointError> {
     if let Some(full) = source.full() {
-        compact(store, full, meta)?;
-        // The full checkpoint includes the changed records. Reading them marks them as clean.
-        while !source.chunk(CHUNK).is_empty() {
-            std::thread::yield_now();
-        }
-        return Ok(());
+        return compact(store, full, meta);
     }
     let ticket = store.begin()?;
     loop {

@@ -12,6 +12,8 @@ use super::{CheckpointError, CheckpointMeta, CheckpointStore, DiskBudget, Replac
 
 /// Free disk space is measured again whenever this many bytes have been written.
 const MEASURE_BYTES: u64 = 1 << 20;
+/// How many records are marked as stored at a time, which locks the state.
+const MARKS_PER_STEP: usize = 4096;
 
 /// A frozen view of all records that is read in chunks.
 pub trait FullSource {
@@ -23,6 +25,9 @@ pub trait FullSource {
 
     /// Returns about `bytes_max` bytes of the next records, mostly in key order, or `None` after the last.
     fn records(&self, bytes_max: usize) -> Option<Vec<Record>>;
+
+    /// Marks up to `count` of the changed records as stored. Returns false once none is left.
+    fn mark_clean(&self, count: usize) -> bool;
 }
 
 /// Makes `source` the durable checkpoint. Fails with `Postponed` if the disk is too full.
@@ -40,6 +45,9 @@ pub(super) fn compact(
         }
         written => {
             written?.finish()?;
+            while source.mark_clean(MARKS_PER_STEP) {
+                std::thread::yield_now();
+            }
             let after = store.disk_bytes();
             budget.compacted(live, after);
             tracing::info!(before_mb = before >> 20, after_mb = after >> 20, "compacted the checkpoint");

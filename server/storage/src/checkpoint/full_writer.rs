@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use super::blocks::BlockBuilder;
 use super::database::Database;
 use super::manifest::Manifest;
-use super::runs::{self, Merge, RunWriter};
+use super::runs::{Merge, RunSeries};
 use super::{CheckpointError, CheckpointMeta};
 
 /// sled takes records until it holds this many bytes, so that a small state needs no run. Filling it takes about
@@ -31,9 +31,8 @@ pub struct FullWriter {
     database: Database,
     builder: BlockBuilder,
     sled_bytes: u64,
-    /// The last of `runs`.
-    run: Option<RunWriter>,
-    runs: Range<u32>,
+    runs: RunSeries,
+    /// The last key in sled.
     last_key: Vec<u8>,
     records: u64,
 }
@@ -46,8 +45,7 @@ impl FullWriter {
             database: Database::open(path)?,
             builder: BlockBuilder::default(),
             sled_bytes: 0,
-            run: None,
-            runs: 0..0,
+            runs: RunSeries::default(),
             last_key: Vec::new(),
             records: 0,
         })
@@ -56,30 +54,20 @@ impl FullWriter {
     /// Adds a record. Each key must be added only once.
     pub fn add(&mut self, key: &[u8], value: &[u8]) -> Result<(), CheckpointError> {
         self.records += 1;
-        let is_in_order = *self.last_key < *key;
-        key.clone_into(&mut self.last_key);
-        if is_in_order && self.run.is_none() && self.sled_bytes < SLED_BYTES_MAX {
-            self.sled_bytes += (key.len() + value.len()) as u64;
-            return self.builder.push(key, value).map_or(Ok(()), |block| self.database.write(block));
+        if !self.runs.is_empty() || self.sled_bytes >= SLED_BYTES_MAX || *key <= *self.last_key {
+            return self.runs.push(&self.path, key, Some(value));
         }
-        let run = match self.run.take() {
-            Some(run) if is_in_order => run,
-            previous => {
-                previous.map_or(Ok(()), RunWriter::finish)?;
-                let number = self.runs.end;
-                self.runs.end += 1;
-                RunWriter::create(runs::path(&self.path, number), number)?
-            }
-        };
-        self.run.insert(run).push(key, Some(value))
+        key.clone_into(&mut self.last_key);
+        self.sled_bytes += (key.len() + value.len()) as u64;
+        self.builder.push(key, value).map_or(Ok(()), |block| self.database.write(block))
     }
 
     /// Makes checkpoint number `checkpoint` durable, verifies it, and returns its description.
     pub fn seal(mut self, checkpoint: u64, meta: &CheckpointMeta) -> Result<Manifest, CheckpointError> {
-        let manifest = Manifest { checkpoint, runs: self.runs.clone(), meta: meta.clone() };
         self.database.commit(self.builder.finish().into_iter().collect(), meta)?;
-        if let Some(run) = self.run.take() {
-            run.finish()?;
+        let runs = std::mem::take(&mut self.runs).finish()?;
+        let manifest = Manifest { checkpoint, runs, meta: meta.clone() };
+        if !manifest.runs.is_empty() {
             manifest.write(&self.path)?;
         }
         match self.read_back(&manifest.runs) {

@@ -75,8 +75,55 @@ pub fn count_to_merge(sizes: &[u64], bytes_max: u64) -> usize {
     count
 }
 
+/// Writes changes to consecutive runs. A change that breaks the key order begins the next run.
+#[derive(Default)]
+pub struct RunSeries {
+    numbers: Range<u32>,
+    /// The last of `numbers`.
+    run: Option<RunWriter>,
+    last_key: Vec<u8>,
+}
+
+impl RunSeries {
+    /// Creates a series whose first run will have the number `first`.
+    pub fn starting_at(first: u32) -> RunSeries {
+        RunSeries { numbers: first..first, ..RunSeries::default() }
+    }
+
+    /// Returns whether no change has been added.
+    pub fn is_empty(&self) -> bool {
+        self.numbers.is_empty()
+    }
+
+    /// Adds a change to the series, whose files are in `directory`.
+    pub fn push(
+        &mut self,
+        directory: &Path,
+        key: &[u8],
+        value: Option<&[u8]>,
+    ) -> Result<(), CheckpointError> {
+        let run = match self.run.take() {
+            Some(run) if *self.last_key < *key => run,
+            previous => {
+                previous.map_or(Ok(()), RunWriter::finish)?;
+                let number = self.numbers.end;
+                self.numbers.end += 1;
+                RunWriter::create(path(directory, number), number)?
+            }
+        };
+        key.clone_into(&mut self.last_key);
+        self.run.insert(run).push(key, value)
+    }
+
+    /// Completes and syncs the last run, and returns the numbers of all. The caller syncs the directory.
+    pub fn finish(self) -> Result<Range<u32>, CheckpointError> {
+        self.run.map_or(Ok(()), RunWriter::finish)?;
+        Ok(self.numbers)
+    }
+}
+
 /// Writes one run file. Dropping an unfinished writer removes the file.
-pub struct RunWriter {
+struct RunWriter {
     path: PathBuf,
     file: Arc<dyn File>,
     offset: u64,
@@ -98,7 +145,7 @@ impl Drop for RunWriter {
 
 impl RunWriter {
     /// Creates the file of run `number` at `path`, replacing any file left there by a crash.
-    pub fn create(path: PathBuf, number: u32) -> Result<RunWriter, CheckpointError> {
+    fn create(path: PathBuf, number: u32) -> Result<RunWriter, CheckpointError> {
         match DiskFiles.remove(&path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 return Err(CheckpointError::io("remove", &path)(error));
@@ -124,7 +171,7 @@ impl RunWriter {
     }
 
     /// Adds a change. Keys must be in ascending order.
-    pub fn push(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), CheckpointError> {
+    fn push(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), CheckpointError> {
         match self.writer.push(key, value) {
             Some(chunk) => self.put(&chunk),
             None => Ok(()),
@@ -132,7 +179,7 @@ impl RunWriter {
     }
 
     /// Completes and syncs the file. The caller syncs the directory.
-    pub fn finish(mut self) -> Result<(), CheckpointError> {
+    fn finish(mut self) -> Result<(), CheckpointError> {
         let (last, footer) = std::mem::replace(&mut self.writer, ChunkWriter::new(0)).finish();
         self.put(&last.unwrap_or_default())?;
         self.put(&footer)?;

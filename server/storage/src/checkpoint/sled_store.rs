@@ -21,7 +21,6 @@ use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 
-use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_core::record::RecordWrite;
 
@@ -34,7 +33,7 @@ use super::layout::{
     remove_unfinished, write_current,
 };
 use super::manifest::{self, Manifest};
-use super::runs::{self, RUNS_MAX, RunWriter};
+use super::runs::{self, RUNS_MAX, RunSeries};
 use super::{CheckpointMeta, CheckpointStore, RecordVisitor, Replacement, Ticket};
 use crate::files::{DiskFiles, Files};
 
@@ -84,10 +83,8 @@ struct Current {
 struct Staged {
     changes: Vec<RecordWrite>,
     bytes: usize,
-    /// The number of the next run file to write. Numbering continues from the runs of earlier checkpoints.
-    next_run: u32,
-    /// The unfinished run and its last key.
-    run: Option<(RunWriter, Bytes)>,
+    /// The changes that have been spilled. Their numbering continues from the runs of earlier checkpoints.
+    runs: RunSeries,
 }
 
 impl SledCheckpoints {
@@ -147,7 +144,7 @@ impl SledCheckpoints {
     fn write(&self, mut staged: Staged, meta: &CheckpointMeta) -> Result<(), CheckpointError> {
         let shared = &self.0;
         let before = self.current().runs.clone();
-        if before.is_empty() && staged.next_run == before.end {
+        if before.is_empty() && staged.runs.is_empty() {
             sort(&mut staged.changes);
             let database = shared.database()?;
             if let Some(writes) = plan(&database, &staged.changes, shared.batch_bytes)? {
@@ -158,9 +155,9 @@ impl SledCheckpoints {
             }
         }
         shared.spill(&mut staged)?;
-        staged.run.map_or(Ok(()), |(run, _)| run.finish())?;
+        let added = staged.runs.finish()?;
         sync_directory(&shared.directory)?;
-        shared.commit_runs(before.start..staged.next_run, meta)?;
+        shared.commit_runs(before.start..added.end, meta)?;
         self.merge_runs(meta)
     }
 
@@ -275,19 +272,9 @@ impl Shared {
         let mut changes = std::mem::take(&mut staged.changes);
         staged.bytes = 0;
         sort(&mut changes);
-        let (Some(first), Some(last)) = (changes.first(), changes.last()) else { return Ok(()) };
-        let mut run = match staged.run.take() {
-            Some((run, last_key)) if last_key < first.key => run,
-            previous => {
-                previous.map_or(Ok(()), |(run, _)| run.finish())?;
-                let number = staged.next_run;
-                staged.next_run += 1;
-                RunWriter::create(runs::path(&self.directory, number), number)?
-            }
-        };
-        changes.iter().try_for_each(|change| run.push(&change.key, change.value.as_deref()))?;
-        staged.run = Some((run, last.key.clone()));
-        Ok(())
+        changes
+            .iter()
+            .try_for_each(|change| staged.runs.push(&self.directory, &change.key, change.value.as_deref()))
     }
 }
 
@@ -299,7 +286,7 @@ impl CheckpointStore for SledCheckpoints {
     fn begin(&self) -> Result<Ticket, CheckpointError> {
         let mut current = self.current();
         current.ticket += 1;
-        current.staged = Staged { next_run: current.runs.end, ..Staged::default() };
+        current.staged = Staged { runs: RunSeries::starting_at(current.runs.end), ..Staged::default() };
         Ok(Ticket(current.ticket))
     }
 

@@ -39,14 +39,11 @@ impl Payloads {
             return Ok(entry);
         }
         let id = entry.log_id;
-        loop {
-            if let Some(whole) = self.read_ahead.find(|whole| whole.log_id == id) {
-                return Ok(whole);
-            }
-            self.read_ahead = self.log.fetch(id.index..self.end, CHUNK).await?.into_iter();
-            if self.read_ahead.as_slice().first().is_none_or(|first| first.log_id != id) {
-                return Err(io::Error::other(format!("committed entry {id} is missing from the log")));
-            }
+        if let Some(whole) = self.read_ahead.find(|whole| whole.log_id == id) {
+            return Ok(whole);
         }
+        self.read_ahead = self.log.fetch(id.index..self.end, CHUNK).await?.into_iter();
+        let whole = self.read_ahead.next().filter(|whole| whole.log_id == id);
+        whole.ok_or_else(|| io::Error::other(format!("committed entry {id} is missing from the log")))
     }
 }
