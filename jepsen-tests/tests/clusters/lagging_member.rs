@@ -5,11 +5,12 @@ use std::time::Duration;
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::{Failure, lagging_member};
 use jepsen_tests::simulation::host::Host;
+use jepsen_tests::simulation::link_faults::LinkChange;
 use jepsen_tests::simulation::workload::spawn_writers;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
-use crate::simulated::{Cluster, write_through};
+use crate::simulated::{Cluster, create, write_through};
 
 #[test]
 fn clients_of_a_member_that_installs_a_snapshot_lose_nothing() -> Result<(), Failure> {
@@ -70,4 +71,40 @@ async fn a_silent_member_delays_neither_checkpoints_nor_compactions() {
         }
     };
     assert_eq!(tokio::join!(most_checkpoints(leader), is_recent).0, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_writes_no_checkpoint_while_it_receives_a_snapshot() {
+    const INTERVAL: Duration = Duration::from_secs(20);
+    let mut cluster = Cluster::with(|setup| setup.checkpoint_interval = INTERVAL).await;
+    drop(cluster.settle().await);
+    let leader = cluster.leader().node as usize - 1;
+    let lagging = (leader + 1) % 3;
+    // The second write puts the first one's commit into the log.
+    write_through(&cluster.hosts[lagging]).await;
+    write_through(&cluster.hosts[lagging]).await;
+    cluster.hosts[lagging].crash();
+    let coordinator = cluster.hosts[leader].coordinator().expect("the leader runs");
+    for node in 0..10 {
+        let large = create(&format!("/{node}-{}", "x".repeat(4000)));
+        let written = coordinator.writes().write(Vec::new(), large, None).await;
+        written.expect("the write commits").result.expect("the path is unique");
+        sleep(Duration::from_secs(1)).await;
+    }
+    let link = (cluster.hosts[leader].node, cluster.hosts[lagging].node);
+    cluster.network.change_link(link, LinkChange::Bandwidth(Some(1_000)));
+    cluster.hosts[lagging].start();
+    cluster.wait_ready().await;
+
+    let (lagging, started) = (&cluster.hosts[lagging], Instant::now());
+    let checkpoint = || lagging.status().expect("the member runs").checkpoint_index;
+    let before = checkpoint();
+    while started.elapsed() < 2 * INTERVAL {
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(checkpoint(), before);
+    }
+    assert!(lagging.applied() > before, "no checkpoint was due");
+    cluster.network.change_link(link, LinkChange::Bandwidth(None));
+    write_through(lagging).await;
+    assert!(checkpoint() > before);
 }

@@ -107,6 +107,8 @@ pub struct Snapshots {
     disk_reserve_bytes: u64,
     pub(crate) budget: Arc<DiskBudget>,
     holds: Arc<LogHolds>,
+    /// Each snapshot that is being received holds a clone.
+    receiving: Arc<()>,
     /// The metadata of the checkpoint that is being written from a frozen view of the state, if there is one.
     frozen: Mutex<Option<CheckpointMeta>>,
     /// The metadata of the durable checkpoint.
@@ -150,6 +152,7 @@ impl Snapshots {
             policy,
             disk_reserve_bytes,
             holds: Arc::default(),
+            receiving: Arc::default(),
             frozen: Mutex::new(None),
             durable: Mutex::new(durable),
             unloaded: OnceLock::new(),
@@ -367,7 +370,10 @@ impl Snapshots {
 
     fn compaction(&self) -> Compaction {
         // Count the garbage that the next checkpoint would add. Under a heavy load, it is much of the limit.
-        let stored = self.checkpointer.store().disk_bytes() + self.local.summary().superseded_bytes;
+        let superseded = self.local.summary().superseded_bytes;
+        // Writes that have overrun the usual size of a checkpoint will add as much again while this one is written.
+        let overrun = superseded.saturating_sub(self.policy.log_bytes);
+        let stored = self.checkpointer.store().disk_bytes() + superseded + overrun;
         if !self.budget.should_compact(self.live_bytes(), stored) {
             Compaction::NotDue
         } else if self.holds.is_sending() && !self.is_short_of_space() {
@@ -375,6 +381,11 @@ impl Snapshots {
         } else {
             Compaction::Due
         }
+    }
+
+    /// Returns whether a checkpoint would only delay, and take space from, a snapshot that is about to replace it.
+    fn awaits_snapshot(&self) -> bool {
+        Arc::strong_count(&self.receiving) > 1 && !self.is_short_of_space()
     }
 
     /// Logs a warning and returns true if a compaction is due but does not fit on the disk.
@@ -393,6 +404,7 @@ impl Snapshots {
     /// that checkpoint only when it is installed. It is deleted if Raft ignores it, for example because it is
     /// outdated and comes from a former leader.
     pub async fn receive(&self, offered: SnapshotMeta, input: &mut Inbound) -> Result<Snapshot, String> {
+        let _receiving = self.receiving.clone();
         let header = next_piece(input).await?.ok_or("the snapshot stream ended before its header")?;
         let seed = self.local.summary().index_seed;
         let begin =

@@ -78,7 +78,8 @@ pub(crate) async fn run_checkpoints(snapshots: Arc<Snapshots>, node: Node, ticke
             || ((has_waited || is_low_on_disk) && compaction == Compaction::Due);
         // An ordinary checkpoint in place of a deferred compaction would add garbage, and free no log, because
         // the snapshot's receiver needs that.
-        let is_due = (is_scheduled && compaction != Compaction::Deferred) || snapshots.damage.is_found();
+        let is_deferred = compaction == Compaction::Deferred || snapshots.awaits_snapshot();
+        let is_due = (is_scheduled && !is_deferred) || snapshots.damage.is_found();
         if !is_in_flight {
             // A snapshot file is useless without the log that follows it, and gives way to a compaction.
             let keeps_files = pressure == Pressure::None && compaction != Compaction::Due;

@@ -107,7 +107,7 @@ impl DiskBudget {
         // Garbage in proportion to the live data keeps the bytes written in proportion to the changes. The old and
         // the new checkpoint and the log that grows meanwhile must fit into three times the live data.
         let garbage_min = match self.pressure(live) {
-            Pressure::None => (live / 4 * 3).max(64 << 20),
+            Pressure::None => (live / 3 * 2).max(64 << 20),
             Pressure::Moderate => (live / 2).max(32 << 20),
             Pressure::Severe => (live / 16).max(8 << 20),
         };
@@ -178,7 +178,7 @@ mod tests {
     #[test]
     fn a_compaction_needs_garbage_in_proportion_to_the_live_data_and_is_not_repeated() {
         let (live, ample) = (1000 * MIB, budget(1 << 40));
-        assert!(!ample.should_compact(live, 1700 * MIB) && ample.should_compact(live, 1800 * MIB));
+        assert!(!ample.should_compact(live, 1650 * MIB) && ample.should_compact(live, 1700 * MIB));
         assert!(budget(1100 * MIB).should_compact(live, 1100 * MIB));
         ample.compacted(live, 2100 * MIB);
         assert_eq!(ample.shortfall(live, 2100 * MIB), None);
