@@ -225,6 +225,25 @@ async fn a_leader_passes_over_successors_that_are_full_cut_off_or_hung() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_near_member_that_lacks_a_few_large_entries_is_not_the_best_successor() {
+    // With the smaller value, the log is purged and the member needs a snapshot.
+    for checkpoint_bytes in [1 << 30, 1] {
+        let cluster = Cluster::with(|setup| setup.checkpoint_bytes = checkpoint_bytes).await;
+        let [leader, near, distant] = roles(&cluster).await;
+        cluster.network.add_delay(leader.node, distant.node, SECOND / 10);
+        cluster.network.change_link((leader.node, near.node), LinkChange::Bandwidth(Some(20_000)));
+        sleep(10 * SECOND).await;
+        for _ in 0..10 {
+            assert!(write_bytes(&coordinator(leader), 200_000).await);
+            sleep(SECOND).await;
+        }
+        let best =
+            coordinator(leader).replica().membership().best_successor().await.expect("followers respond");
+        assert_eq!(best.0, distant.node, "with checkpoints after {checkpoint_bytes} bytes");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_slow_leader_hands_over_only_to_a_member_with_space_and_sheds_its_clients() {
     let cluster = Cluster::start().await;
     let [leader, first, second] = roles(&cluster).await;

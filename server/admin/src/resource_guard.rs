@@ -17,7 +17,8 @@ use quorate_consensus::Capacity;
 use quorate_consensus::leadership::Reason;
 use quorate_runtime::memory::{self, Memory};
 use quorate_runtime::threads::blocking_io;
-use tokio::time::Instant;
+use tokio::sync::Notify;
+use tokio::time::sleep;
 
 use crate::ClusterAdmin;
 
@@ -26,9 +27,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often free disk space and memory are checked while log entries are being applied. The interval is
 /// short because writes can use up the remaining space within a second.
 const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Minimum time between this member's attempts to transfer leadership, so that leadership does not flap when
-/// all members are low on space.
-const TRANSFER_INTERVAL: Duration = Duration::from_secs(60);
+/// Minimum time between this member's attempts to transfer leadership. It is short, because the leader rejects
+/// writes meanwhile, and a transfer goes only to a member with more resources.
+const TRANSFER_INTERVAL: Duration = Duration::from_secs(5);
 /// The leader rejects all writes when its free disk space falls below the `disk_reserve_mb` setting divided
 /// by this number.
 const CRITICAL_RESERVE_DIVISOR: u64 = 4;
@@ -38,8 +39,21 @@ impl ClusterAdmin {
     /// free disk space than its reserve, which is based on `reserve_bytes`, or is low on memory, it restricts writes
     /// and tries to transfer leadership.
     pub async fn run_resource_guard(self, directory: PathBuf, reserve_bytes: u64) {
+        let shortage = Notify::new();
+        // A transfer waits until the successor has caught up, and the measurements must go on meanwhile.
+        let transfer = async {
+            loop {
+                shortage.notified().await;
+                self.coordinator.replica().membership().hand_over(Reason::Shortage).await;
+                sleep(TRANSFER_INTERVAL).await;
+            }
+        };
+        tokio::join!(biased; transfer, self.measure_resources(directory, reserve_bytes, &shortage));
+    }
+
+    /// Keeps the member's [`Capacity`] current, and notifies `shortage` while it leads with too little.
+    async fn measure_resources(&self, directory: PathBuf, reserve_bytes: u64, shortage: &Notify) {
         let mut before = Capacity::Sufficient;
-        let mut handed_over: Option<Instant> = None;
         let [free_gauge, reserve_gauge] = &self.coordinator.metrics().gauges.disk;
         let (mut live_peak, mut was_measured) = (0, true);
         let mut applied = self.coordinator.local().progress();
@@ -85,12 +99,8 @@ impl ClusterAdmin {
             // earlier transfer may have failed.
             let leads =
                 self.coordinator.replica().leadership().borrow().leader == Some(self.coordinator.member());
-            if capacity != Capacity::Sufficient
-                && leads
-                && handed_over.is_none_or(|at| at.elapsed() >= TRANSFER_INTERVAL)
-            {
-                handed_over = Some(Instant::now());
-                self.coordinator.replica().membership().hand_over(Reason::Shortage).await;
+            if capacity != Capacity::Sufficient && leads {
+                shortage.notify_waiters();
             }
             before = capacity;
             let ticker = self.coordinator.replica().ticker();

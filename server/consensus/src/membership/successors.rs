@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use openraft::async_runtime::watch::WatchReceiver;
 use quorate_core::error::Error;
 use quorate_core::id::MemberId;
 use serde::{Deserialize, Serialize};
 
 use super::voters::Voters;
-use super::{Membership, PROMOTE_LAG_MAX, unavailable};
+use super::{Membership, unavailable};
 use crate::Capacity;
 use crate::peers::messages::{PeerRequest, PeerResponse};
 
@@ -50,8 +51,8 @@ impl Successor {
 }
 
 impl Membership {
-    /// Returns the best successor of the leader: of the voters that reach a quorum, have resources and are nearly
-    /// caught up, the one with the shortest round trip and sync time.
+    /// Returns the best successor of the leader: of the voters that reach a quorum, have resources and lag the
+    /// least, the one with the shortest round trip and sync time.
     ///
     /// # Errors
     /// `Unavailable` if no other voter responds.
@@ -73,21 +74,27 @@ impl Membership {
     pub(super) async fn successors(&self) -> Vec<Successor> {
         let voters = self.node.voters();
         let followers = voters.except(self.node.leader().map_or(0, |leader| leader.0));
+        // A member that keeps up has every entry that was committed before it is asked.
+        let [committed, purged] = {
+            let metrics = self.node.raft.data_metrics();
+            let metrics = metrics.borrow_watched();
+            [metrics.cluster_committed, metrics.purged].map(|id| id.map_or(0, |id| id.index))
+        };
         let described = join_all(followers.iter().map(|voter| self.describe(*voter))).await;
         let mut successors: Vec<_> = described.into_iter().flatten().collect();
-        let last = successors.iter().map(|successor| successor.last_index).max().unwrap_or(0);
         // A follower with a stalled disk reports its status, but acknowledges no heartbeats.
         let (responding, followers) = (self.peers.responding_followers(), Voters(vec![followers]));
         successors.sort_by_key(|successor| {
             let works = successor.can_lead(&voters, Some(self.node.member.0));
-            let (needs_leader, lags) =
-                (!successor.can_lead(&followers, None), successor.last_index + PROMOTE_LAG_MAX < last);
+            let (needs_snapshot, needs_leader) =
+                (successor.last_index < purged, !successor.can_lead(&followers, None));
             (
                 !works,
                 !responding.contains(&successor.member),
+                needs_snapshot,
                 successor.capacity(),
                 needs_leader,
-                lags,
+                committed.saturating_sub(successor.last_index),
                 successor.delay,
             )
         });
