@@ -77,6 +77,8 @@ async fn a_retry_succeeds_after_disk_space_is_freed_in_namespace() {
     let (mut wire, _) = member.session();
     wire.send_request(1, CREATE, &create("/lock", b"", 0));
     assert_eq!(wire.receive().expect("a response").error, 0);
+    member.wait_until("the warning is recorded", |member| member.log().contains("its disk has only"));
+    assert!(member.log().contains("member 1: its disk has only"), "{}", member.log());
     let ballast = disk.join("ballast");
     std::fs::write(&ballast, vec![0; 60 << 20]).expect("written");
     for xid in 2.. {
@@ -91,6 +93,9 @@ async fn a_retry_succeeds_after_disk_space_is_freed_in_namespace() {
     let call = AcquireRequest { path: "/lock".into(), ttl_ms: 40_000, request_id, ..Default::default() };
     let rejected = locks.clone().acquire(call.clone()).await.expect_err("the disk is below its reserve");
     assert!(rejected.message().contains("disk_reserve_mb"), "{rejected}");
+
+    member.wait_until("the shortage is recorded", |member| member.log().contains("member_problem"));
+    assert!(!member.log().contains("has recovered from `disk_space`"), "{}", member.log());
 
     std::fs::remove_file(&ballast).expect("removed");
     until("the retry succeeds", || async { locks.clone().acquire(call.clone()).await.is_ok() }).await;

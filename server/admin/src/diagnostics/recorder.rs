@@ -145,15 +145,16 @@ impl<'a> Recorder<'a> {
             let key = (cause.name(), member);
             if !self.findings.contains_key(&key) {
                 let began = before.remove(&key);
-                events.extend(began.is_none().then(|| self.event(key.0, member, what)));
+                events.extend(began.is_none().then(|| self.event(key.0, member, with_subject(member, what))));
                 self.findings.insert(key, began.unwrap_or(health.time_ms));
             }
         }
         for ((cause, member), began) in before {
-            // A member that was removed, or no longer responds, has not recovered.
-            if member.is_none_or(|id| health.members.iter().any(|known| known.id == id))
-                && !self.findings.contains_key(&(Cause::Unreachable.name(), member))
-            {
+            // A member that was removed, or whose finding has given way to a worse one, has not recovered.
+            let has = |worse: Cause| self.findings.contains_key(&(worse.name(), member));
+            let is_worse =
+                has(Cause::Unreachable) || (cause == Cause::DiskSpace.name() && has(Cause::MemberProblem));
+            if !is_worse && member.is_none_or(|id| health.members.iter().any(|known| known.id == id)) {
                 let subject = member.map_or("the cluster".into(), |id| format!("member {id}"));
                 let lasted = duration(health.time_ms.abs_diff(began));
                 let message = format!("{subject} has recovered from `{cause}` after {lasted}");
@@ -192,5 +193,13 @@ impl<'a> Recorder<'a> {
         {
             tracing::warn!(%error, "failed to store an event; it is kept until this member stops");
         }
+    }
+}
+
+/// Names the member in a finding's description, unless that already begins with it.
+fn with_subject(member: Option<u64>, what: String) -> String {
+    match member {
+        Some(id) if !what.starts_with(&format!("member {id} ")) => format!("member {id}: {what}"),
+        _ => what,
     }
 }
