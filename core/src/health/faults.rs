@@ -54,7 +54,8 @@ fn unreachable(view: &ClusterView, member: &MemberView) -> Option<Finding> {
     }
     let id = member.id;
     let likely_cause = match member.timed_out {
-        true => "the member is frozen, powered off or cut off from the network",
+        // A starting member binds its ports first, and responds only once it has loaded its files.
+        true => "the member is still loading its data, frozen, powered off or cut off from the network",
         false => "the member is down or cut off from the network",
     };
     let mut what =
