@@ -62,6 +62,17 @@ fn readiness_reports_a_full_disk_only_for_the_current_leader() {
     });
 }
 
+#[test]
+fn a_member_that_stops_responding_has_not_recovered_from_its_findings() {
+    // Members warn below twice the reserve.
+    let reserve = (free_mb() * 7 / 10).to_string();
+    let [first, second] = Member::start_pair(&[("--disk-reserve-mb", &reserve)]);
+    first.wait_until("the warning is recorded", |first| first.log().contains("member 2: its disk has only"));
+    second.signal("STOP");
+    first.wait_until("the silence is recorded", |first| first.log().contains("member 2 does not respond"));
+    assert!(!first.log().contains("member 2 has recovered from `disk_space`"), "{}", first.log());
+}
+
 #[tokio::test]
 #[ignore = "needs network namespaces"]
 async fn a_retry_succeeds_after_disk_space_is_freed_in_namespace() {

@@ -42,6 +42,13 @@ const INCIDENTS: [Cause; 19] = [
     Cause::DataDiffers,
     Cause::Repair,
 ];
+/// Findings, each with a worse one that the evaluation reports in its place.
+const SUPERSEDED: [(Cause, Cause); 4] = [
+    (Cause::DiskSpace, Cause::MemberProblem),
+    (Cause::ReplicationLag, Cause::Stale),
+    (Cause::ReplicationLag, Cause::ReplicationStalled),
+    (Cause::Stale, Cause::ReplicationStalled),
+];
 /// Members that start together would otherwise record each other as unreachable.
 const STARTUP_TIME: Duration = Duration::from_secs(4);
 
@@ -150,11 +157,18 @@ impl<'a> Recorder<'a> {
             }
         }
         for ((cause, member), began) in before {
-            // A member that was removed, or whose finding has given way to a worse one, has not recovered.
+            let known = health.members.iter().find(|known| Some(known.id) == member);
             let has = |worse: Cause| self.findings.contains_key(&(worse.name(), member));
-            let is_worse =
-                has(Cause::Unreachable) || (cause == Cause::DiskSpace.name() && has(Cause::MemberProblem));
-            if !is_worse && member.is_none_or(|id| health.members.iter().any(|known| known.id == id)) {
+            let is_worse = has(Cause::Unreachable)
+                || SUPERSEDED.iter().any(|(milder, worse)| cause == milder.name() && has(*worse));
+            // A member that was removed, or whose finding has given way to a worse one, has not recovered.
+            if is_worse || (member.is_some() && known.is_none()) {
+                continue;
+            }
+            // A silent member's report is gone some time before all peers find it unreachable.
+            if cause != Cause::Unreachable.name() && known.is_some_and(|known| known.status.is_none()) {
+                self.findings.insert((cause, member), began);
+            } else {
                 let subject = member.map_or("the cluster".into(), |id| format!("member {id}"));
                 let lasted = duration(health.time_ms.abs_diff(began));
                 let message = format!("{subject} has recovered from `{cause}` after {lasted}");
