@@ -80,7 +80,7 @@ fn read_with<T>(
 }
 
 /// Writes a snapshot of `state`, which was taken at the log index `applied_index`.
-pub(crate) fn write(state: &State, applied_index: u64, mut output: impl Write) -> std::io::Result<()> {
+pub fn write(state: &State, applied_index: u64, mut output: impl Write) -> std::io::Result<()> {
     output.write_all(&record_file::encode_header(Kind::Snapshot, &meta_of(state, applied_index)))?;
     let mut writer = ChunkWriter::new(1 << 20);
     for record in state.all_records() {

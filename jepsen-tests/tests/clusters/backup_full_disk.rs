@@ -52,12 +52,18 @@ fn a_failed_write_leaves_no_partial_file_and_the_command_can_be_repeated() -> Re
         let into_directory = format!("{restore} --data-dir {base}/data -- --member-id 1");
         fail_to_write(&cluster, 4, &format!("snapshot save {base}/saved"))?;
         fail_to_write(&cluster, 4, &format!("{restore} --snapshot {base}/restored"))?;
-        fail_to_write(&cluster, 4, &into_directory)?;
         assert_eq!(Vec::from_iter(names(directory.path())?), ["backup"]);
-        // The temporary snapshot fits within this limit, but the member's files do not.
-        fail_to_write(&cluster, 250, &into_directory)?;
-        assert_eq!(Vec::from_iter(names(&directory.path().join("data"))?), ["LOCK"]);
+        // The temporary snapshot fits within the second limit, but the member's files do not.
+        for kib in [4, 250] {
+            fail_to_write(&cluster, kib, &into_directory)?;
+            assert_eq!(Vec::from_iter(names(directory.path())?), ["backup", "data"]);
+            assert_eq!(Vec::from_iter(names(&directory.path().join("data"))?), ["LOCK"]);
+        }
+        // The parent of a mounted volume may be small or read-only, so no file is created there.
+        let modified = || directory.path().metadata()?.modified();
+        let before = modified()?;
         expect(&cluster, 0, &into_directory).await;
+        assert_eq!(modified()?, before);
         Ok(())
     })
 }

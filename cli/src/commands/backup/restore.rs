@@ -1,12 +1,13 @@
 //! `quorate backup restore`: restores a point in time into a new cluster, a snapshot file, or a subtree of a
 //! running cluster.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use quorate_backup::destination::Destination;
 use quorate_backup::replay::state_at;
 use quorate_backup::restore_point::RestorePoint;
+use quorate_backup::snapshot_file;
 use quorate_backup::store::LOST_AND_FOUND;
 
 use super::location::{self, PROGRESS_TEMPLATE};
@@ -77,27 +78,21 @@ pub async fn run(arguments: RestoreArguments, context: &mut Context) -> Outcome 
         return context.output.show_beside(is_stdout, &document, |_| format!("wrote {}", file.display()));
     }
     let Some(data_dir) = data_dir else { return Ok(()) };
-    let (file, destination) = temporary_snapshot(&data_dir)?;
-    destination.save(&state)?;
-    drop(state);
-    let restored = run_server(&file, &data_dir, &options, context);
-    // Ignore errors: a leftover temporary snapshot is harmless, and its `.qsnap` suffix identifies it.
-    let _ = std::fs::remove_file(&file);
-    restored
+    // The server stores a piped snapshot in the data directory, the only place that is known to have space for it.
+    let (input, mut output) =
+        std::io::pipe().map_err(|error| Failure::other(format!("cannot create a pipe: {error}")))?;
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            // The server reports why it has stopped reading, and rejects an incomplete snapshot.
+            let _ = snapshot_file::write(&state, 1, &mut output);
+            // The server loads its own copy once the pipe is closed.
+            drop(state);
+        });
+        run_server(Path::new("-"), input.into(), &data_dir, &options, context)
+    })
 }
 
-/// Creates a temporary file for the snapshot that is restored into `data_dir`. The file is placed next to
-/// that directory, where there is likely to be enough space. If the parent directory is missing or not
-/// writable, the file is placed in `TMPDIR`.
-fn temporary_snapshot(data_dir: &std::path::Path) -> Outcome<(PathBuf, Destination)> {
-    let create = |base: &std::path::Path| {
-        let file = base.with_extension(format!("{}.qsnap", std::process::id()));
-        Destination::file(file.clone()).map(|destination| (file, destination))
-    };
-    Ok(create(data_dir).or_else(|_| create(&std::env::temp_dir().join("quorate")))?)
-}
-
-fn is_non_empty(directory: &std::path::Path) -> bool {
+fn is_non_empty(directory: &Path) -> bool {
     let is_content = |entry: std::fs::DirEntry| IGNORED.iter().all(|name| entry.file_name() != *name);
     std::fs::read_dir(directory).is_ok_and(|entries| entries.flatten().any(is_content))
 }
@@ -143,13 +138,5 @@ mod tests {
         };
         assert!((before..=now_ms()).contains(&(time + 600_000)));
         assert_eq!(parse_restore_point("10").map(|at| at.point), Ok(RestorePoint::Zxid(10)));
-    }
-
-    #[test]
-    fn a_restore_needs_no_writable_parent_directory() {
-        let directory = tempfile::tempdir().expect("a directory");
-        let place = |data_dir: &str| temporary_snapshot(&directory.path().join(data_dir)).expect(data_dir).0;
-        assert!(place("data").starts_with(directory.path()));
-        assert!(!place("missing/data").starts_with(directory.path()));
     }
 }

@@ -30,17 +30,24 @@ pub fn run(arguments: RestoreArguments, context: &Context) -> Outcome {
         std::fs::metadata(&file)
             .map_err(|error| Failure::usage(format!("cannot read {}: {error}", file.display())))?;
     }
-    run_server(&file, &data_dir, &options, context)
+    run_server(&file, Stdio::inherit(), &data_dir, &options, context)
 }
 
-/// Runs `quorated restore` to create the data directory from `file`.
-pub fn run_server(file: &Path, data_dir: &Path, options: &[String], context: &Context) -> Outcome {
+/// Runs `quorated restore` to create the data directory from `file`, where `-` is `stdin`.
+pub fn run_server(
+    file: &Path,
+    stdin: Stdio,
+    data_dir: &Path,
+    options: &[String],
+    context: &Context,
+) -> Outcome {
     let program = server_program();
     let mut command = Command::new(&program);
     command.arg("restore").arg("--snapshot").arg(file).arg("--data-dir").arg(data_dir).args(options);
+    command.stdin(stdin);
     let is_json = context.output.format == Format::Json;
     let ended = match is_json {
-        true => command.arg("--json").stdin(Stdio::inherit()).output(),
+        true => command.arg("--json").output(),
         false => command.status().map(|status| Output { status, stdout: Vec::new(), stderr: Vec::new() }),
     };
     let ended = ended.map_err(|error| {
