@@ -191,7 +191,7 @@ fn write(directory: &Path, nodes: u64) {
     let files = SnapshotStore::open(Arc::new(DiskFiles), directory.join("snapshots"))
         .expect("the snapshot store opens");
     let begun = Instant::now();
-    let built = runtime.block_on(checkpointer.run(move |store| files.build(store, 0)));
+    let built = runtime.block_on(checkpointer.run(move |store| files.build(store, 0, 0)));
     let file = built.expect("the checkpoint thread is running").expect("the snapshot is built");
     let length = std::fs::metadata(&file.path).expect("the snapshot file exists").len() >> 20;
     println!("snapshot file: {:.2?}, {length} MiB, {}", begun.elapsed(), memory());

@@ -166,6 +166,11 @@ impl Host {
         self.media.checkpoints.limit_by_quota();
     }
 
+    /// Removes the quota, and returns how many compactions and received snapshots have exceeded it.
+    pub fn remove_disk_quota(&self) -> u64 {
+        self.media.checkpoints.remove_quota()
+    }
+
     /// Starts the member unless it is already running.
     pub fn start(&mut self) {
         if self.running.is_some() {

@@ -108,3 +108,15 @@ async fn a_member_writes_no_checkpoint_while_it_receives_a_snapshot() {
     write_through(lagging).await;
     assert!(checkpoint() > before);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_member_without_space_is_sent_few_snapshots_and_catches_up_once_it_has_space() {
+    let (mut cluster, writer, [_, lagging]) = with_lagging_member().await;
+    drop(writer);
+    cluster.hosts[lagging].limit_disk_by_quota();
+    cluster.hosts[lagging].start();
+    sleep(Duration::from_secs(60)).await;
+    let attempts = cluster.hosts[lagging].remove_disk_quota();
+    assert!((4..=12).contains(&attempts), "{attempts} attempts in a simulated minute");
+    write_through(&cluster.hosts[lagging]).await;
+}

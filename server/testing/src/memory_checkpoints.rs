@@ -28,6 +28,7 @@ struct Stored {
     failures: u32,
     is_damaged: bool,
     has_quota: bool,
+    quota_failures: u64,
     /// The number of commits since all records were replaced.
     commits: u64,
 }
@@ -55,6 +56,13 @@ impl MemoryCheckpoints {
     /// Makes every full checkpoint fail, as if it exceeded a disk quota.
     pub fn limit_by_quota(&self) {
         self.lock().has_quota = true;
+    }
+
+    /// Removes the quota, and returns how many full checkpoints have exceeded it.
+    pub fn remove_quota(&self) -> u64 {
+        let mut store = self.lock();
+        store.has_quota = false;
+        store.quota_failures
     }
 
     /// Returns the number of commits since all records were replaced.
@@ -182,6 +190,7 @@ impl Replacement for MemoryReplacement {
 
     fn seal(&mut self, meta: &CheckpointMeta) -> Result<(), CheckpointError> {
         if self.store.lock().has_quota {
+            self.store.lock().quota_failures += 1;
             let source = io::ErrorKind::QuotaExceeded.into();
             return Err(CheckpointError::Io { action: "write", path: "memory".into(), source });
         }

@@ -44,6 +44,7 @@ struct Disk {
     /// Pending faults, each with the number of matching operations left until it fires.
     faults: Vec<(u64, Fault)>,
     syncs: u64,
+    free_bytes: Option<u64>,
 }
 
 #[derive(Clone)]
@@ -113,6 +114,11 @@ impl MemoryFiles {
     /// only once.
     pub fn inject_at(&self, nth: u64, fault: Fault) {
         self.disk().faults.push((nth, fault));
+    }
+
+    /// Sets the free space that is reported. It does not limit writes.
+    pub fn set_free_bytes(&self, bytes: u64) {
+        self.disk().free_bytes = Some(bytes);
     }
 
     /// Returns the number of successful file syncs, which lets tests check that appends share a sync.
@@ -191,6 +197,10 @@ impl Disk {
 }
 
 impl Files for MemoryFiles {
+    fn free_bytes(&self, _directory: &Path) -> io::Result<u64> {
+        Ok(self.disk().free_bytes.unwrap_or(u64::MAX))
+    }
+
     fn create_directory(&self, path: &Path) -> io::Result<()> {
         let mut disk = self.disk();
         for ancestor in path.ancestors() {

@@ -175,7 +175,7 @@ fn pieces_of(tree: &Arc<TestTree>) -> Vec<Bytes> {
     let store = MemoryCheckpoints::new();
     checkpoint(Arc::new(store.clone()), tree).expect("the write succeeds");
     let files = SnapshotStore::open(Arc::new(MemoryFiles::new()), "/snapshots").expect("opened");
-    let file = files.build(&store, 0).expect("built");
+    let file = files.build(&store, 0, 0).expect("built");
     let mut reader = files.reader(&file.path).expect("the data is valid");
     std::iter::from_fn(|| reader.next_piece().expect("the data is valid")).collect()
 }
@@ -200,9 +200,9 @@ fn a_snapshot_brings_a_peer_to_the_same_state() {
     let expected = (tree.meta(), tree.records());
     let store = sled_with(&tree, ours.path());
     let files = snapshots(ours.path());
-    let file = files.build(store.as_ref(), 0).expect("built");
+    let file = files.build(store.as_ref(), 0, 0).expect("built");
     assert_eq!(file.meta, expected.0);
-    assert_eq!(files.build(store.as_ref(), 0).expect("the file is reused"), file);
+    assert_eq!(files.build(store.as_ref(), 0, 0).expect("the file is reused"), file);
     assert_eq!(files.newest().expect("readable"), Some(file.clone()));
 
     // The peer has a different state, which the snapshot replaces.
@@ -234,10 +234,10 @@ fn older_and_incomplete_snapshot_files_are_removed() {
     tree.change(100);
     let store = sled_with(&tree, directory.path());
     let files = snapshots(directory.path());
-    let first = files.build(store.as_ref(), 0).expect("built");
+    let first = files.build(store.as_ref(), 0, 0).expect("built");
     tree.change(100);
     checkpoint(store.clone(), &tree).expect("the write succeeds");
-    let second = files.build(store.as_ref(), 0).expect("built");
+    let second = files.build(store.as_ref(), 0, 0).expect("built");
     assert!(!first.path.exists() && second.path.exists());
 
     let leftover = directory.path().join("snapshots/snapshot-9.qsnap.tmp");
@@ -250,9 +250,24 @@ fn older_and_incomplete_snapshot_files_are_removed() {
         assert_eq!(second.path.exists(), is_kept);
     }
     std::fs::remove_dir(directory.path().join("snapshots")).expect("removed");
-    files.build(store.as_ref(), 0).expect("the directory is created again");
+    files.build(store.as_ref(), 0, 0).expect("the directory is created again");
     let empty = MemoryCheckpoints::new();
-    assert!(matches!(files.build(&empty, 0), Err(CheckpointError::Empty)));
+    assert!(matches!(files.build(&empty, 0, 0), Err(CheckpointError::Empty)));
+}
+
+#[test]
+fn a_snapshot_file_that_would_not_fit_is_not_begun_and_the_missing_space_is_named() {
+    let (files, store, tree) = (MemoryFiles::new(), MemoryCheckpoints::new(), Arc::new(TestTree::new()));
+    tree.change(100);
+    checkpoint(Arc::new(store.clone()), &tree).expect("the write succeeds");
+    let snapshots = SnapshotStore::open(Arc::new(files.clone()), "/snapshots").expect("opened");
+    files.set_free_bytes(100 << 20);
+    let error = snapshots.build(&store, 80 << 20, 32 << 20).expect_err("too large").to_string();
+    assert!(error.contains("free up at least 12 MiB"), "{error}");
+    files.set_free_bytes(112 << 20);
+    let built = snapshots.build(&store, 80 << 20, 32 << 20).expect("the remedy works");
+    files.set_free_bytes(0);
+    assert_eq!(snapshots.build(&store, 80 << 20, 32 << 20).expect("the file is reused"), built);
 }
 
 #[test]
@@ -262,17 +277,17 @@ fn a_failed_write_of_a_snapshot_file_leaves_the_old_one() {
     tree.change(100);
     checkpoint(Arc::new(store.clone()), &tree).expect("the write succeeds");
     let snapshots = SnapshotStore::open(Arc::new(files.clone()), "/snapshots").expect("opened");
-    let first = snapshots.build(&store, 0).expect("built");
+    let first = snapshots.build(&store, 0, 0).expect("built");
     tree.change(100);
     checkpoint(Arc::new(store.clone()), &tree).expect("the write succeeds");
     for fault in [Fault::WriteFails, Fault::SyncFails] {
         files.inject(fault);
-        assert!(snapshots.build(&store, 0).is_err(), "{fault:?}");
+        assert!(snapshots.build(&store, 0, 0).is_err(), "{fault:?}");
         assert_eq!(snapshots.newest().expect("readable"), Some(first.clone()));
         let again = SnapshotStore::open(Arc::new(files.clone()), "/snapshots").expect("opened");
         assert_eq!(again.newest().expect("readable"), Some(first.clone()));
     }
-    let second = snapshots.build(&store, 0).expect("built");
+    let second = snapshots.build(&store, 0, 0).expect("built");
     files.crash(|| false);
     let again = SnapshotStore::open(Arc::new(files), "/snapshots").expect("opened");
     assert_eq!(again.newest().expect("readable"), Some(second), "the new snapshot survives a crash");
@@ -287,7 +302,7 @@ fn every_truncation_and_flipped_bit_of_a_snapshot_is_rejected() {
     tree.grow(10, 20);
     checkpoint(Arc::new(store.clone()), &tree).expect("the write succeeds");
     let snapshots = SnapshotStore::open(Arc::new(files.clone()), "/snapshots").expect("opened");
-    let path = snapshots.build(&store, 0).expect("built").path;
+    let path = snapshots.build(&store, 0, 0).expect("built").path;
     let good = files.contents(&path).expect("a file");
     let read = |bytes: Vec<u8>, what: &str| {
         files.overwrite(&path, bytes);
@@ -531,7 +546,7 @@ fn a_damaged_checkpoint_is_rebuilt_only_if_nothing_is_lost() {
     let purged = Some(expected.0.applied);
     let beyond = Some(id(1, expected.0.applied.index + 1));
     let files = snapshots(directory.path());
-    files.build(store.as_ref(), 0).expect("built");
+    files.build(store.as_ref(), 0, 0).expect("built");
     drop(store);
     let none = snapshots(&directory.path().join("none"));
     let on_disk = Disk::real().checkpoints;
@@ -621,7 +636,8 @@ fn the_checkpoint_thread_writes_checkpoints_and_snapshots() {
     runtime.block_on(async {
         let done =
             checkpointer.checkpoint(tree.clone()).await.expect("the write succeeds").expect("something");
-        let file = checkpointer.run(move |store| files.build(store, 0)).await.expect("done").expect("built");
+        let file =
+            checkpointer.run(move |store| files.build(store, 0, 0)).await.expect("done").expect("built");
         assert_eq!(file.meta, done);
     });
     drop(checkpointer);

@@ -228,7 +228,7 @@ fn a_restored_member_whose_checkpoint_is_damaged_does_not_start_empty() {
     let checkpointer = Checkpointer::start(Arc::new(store.clone()), WorkMode::Inline).expect("no thread");
     block_on(checkpointer.checkpoint(tree.clone())).expect("the write succeeds");
     let files = SnapshotStore::open(Arc::new(DiskFiles), scratch.path().join("snapshots")).expect("opened");
-    let snapshot = files.build(&store, 0).expect("built").path;
+    let snapshot = files.build(&store, 0, 0).expect("built").path;
 
     let home = scratch.path().join("home");
     let restored =

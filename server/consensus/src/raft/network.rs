@@ -8,6 +8,7 @@
 //! openraft then backs off instead of retrying at once.
 
 use std::future::Future;
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -46,6 +47,8 @@ const CALL_BYTES_MAX: usize = 8 << 10;
 /// After a failed snapshot, the leader waits this many times as long as it took to build the file. A peer that can
 /// never install one thus costs a bounded share of the leader's disk time.
 const RETRY_FACTOR: u32 = 4;
+/// If either member fails to store a snapshot more than once, as on a full disk, the wait doubles within this range.
+const REJECTION_PAUSE: Range<Duration> = Duration::from_secs(1)..Duration::from_secs(15);
 
 /// Makes a [`PeerNetwork`] for each peer.
 #[derive(Clone)]
@@ -76,6 +79,8 @@ pub(crate) struct PeerNetwork {
     envelope: Envelope,
     stored_address: String,
     losses: LogThrottle,
+    /// The shortest wait if the next snapshot cannot be stored.
+    rejection_pause: Duration,
 }
 
 impl RaftNetworkFactory<TypeConfig> for PeerNetworkFactory {
@@ -88,6 +93,7 @@ impl RaftNetworkFactory<TypeConfig> for PeerNetworkFactory {
             envelope,
             stored_address: node.peer.clone(),
             losses: LogThrottle::default(),
+            rejection_pause: Duration::ZERO,
         }
     }
 }
@@ -328,24 +334,33 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             }
             transfer.start();
             let began = Instant::now();
-            let opened = self.shared.snapshots.open_for_peer().await.map_err(rejected);
-            let pause = RETRY_FACTOR * began.elapsed();
-            let sent = match opened {
-                Ok((meta, chunks)) => self.send_snapshot(SnapshotOffer { vote, meta }, chunks).await,
-                Err(error) => Err(error),
-            };
-            match sent {
-                Ok(vote) => {
-                    transfer.arrived();
-                    Ok(SnapshotResponse::new(vote))
-                }
+            let opened = self.shared.snapshots.open_for_peer().await;
+            let (mut pause, peer) = (RETRY_FACTOR * began.elapsed(), self.envelope.to);
+            let error = match opened {
+                Ok((meta, chunks)) => match self.send_snapshot(SnapshotOffer { vote, meta }, chunks).await {
+                    Ok(vote) => {
+                        transfer.arrived();
+                        self.rejection_pause = Duration::ZERO;
+                        return Ok(SnapshotResponse::new(vote));
+                    }
+                    Err(error) => {
+                        let data_mb = self.shared.snapshots.live_bytes().div_ceil(1 << 20);
+                        tracing::warn!(%error, peer, data_mb, "failed to send a snapshot");
+                        error
+                    }
+                },
                 Err(error) => {
-                    drop(transfer);
-                    tracing::warn!(%error, peer = self.envelope.to, "failed to send a snapshot");
-                    tokio::time::sleep(pause).await;
-                    Err(unreachable(error).into())
+                    tracing::warn!(%error, "member {peer} cannot catch up: this member failed to build a snapshot");
+                    rejected(error)
                 }
+            };
+            drop(transfer);
+            if matches!(error, PeerError::Rejected(_)) {
+                pause = pause.max(self.rejection_pause);
+                self.rejection_pause = (2 * pause).clamp(REJECTION_PAUSE.start, REJECTION_PAUSE.end);
             }
+            tokio::time::sleep(pause).await;
+            Err(unreachable(error).into())
         };
         tokio::select! {
             biased;

@@ -323,7 +323,7 @@ impl Snapshots {
         let (files, reserve) = (self.files.clone(), self.disk_reserve_bytes);
         let (budget, live) = (self.budget.clone(), self.live_bytes());
         let built = self.checkpointer.run(move |store| {
-            let file = files.build(store, reserve / divisor)?;
+            let file = files.build(store, live.min(store.disk_bytes()), reserve / divisor)?;
             let reader = files.reader(&file.path)?;
             // The file must not keep the member below its reserve after the transfer.
             if budget.measure().is_err() || budget.pressure(live) > Pressure::None {
@@ -410,7 +410,7 @@ impl Snapshots {
         let begin =
             move |store: &dyn CheckpointStore| SnapshotReceiver::begin(store, &header, &source(), seed);
         let begun = self.checkpointer.run(begin);
-        let mut receiver = begun.await.and_then(|begun| begun).map_err(|error| error.to_string())?;
+        let mut receiver = begun.await.and_then(|begun| begun).map_err(report_unstored)?;
         while let Some(piece) = next_piece(input).await? {
             let taken = self.checkpointer.run(move |_| {
                 if memory::available().is_some_and(Memory::is_low) {
@@ -418,10 +418,10 @@ impl Snapshots {
                 }
                 receiver.piece(piece).map(|()| receiver)
             });
-            receiver = taken.await.and_then(|taken| taken).map_err(|error| error.to_string())?;
+            receiver = taken.await.and_then(|taken| taken).map_err(report_unstored)?;
         }
         let finished = self.checkpointer.run(move |_| receiver.finish());
-        let received = finished.await.and_then(|received| received).map_err(|error| error.to_string())?;
+        let received = finished.await.and_then(|received| received).map_err(report_unstored)?;
         let meta = received.meta.snapshot_meta();
         if meta.last_log_id < offered.last_log_id {
             return Err(
@@ -475,6 +475,19 @@ impl FullSource for Snapshots {
 
 async fn next_piece(input: &mut Inbound) -> Result<Option<Bytes>, String> {
     input.next().await.transpose().map_err(|error| error.to_string())
+}
+
+/// Logs why a received snapshot was not stored, and returns the reason for the leader.
+fn report_unstored(error: CheckpointError) -> String {
+    let reason = if error.is_out_of_space() {
+        format!(
+            "{error}; the member that receives a snapshot needs free disk space for a whole copy of the data"
+        )
+    } else {
+        error.to_string()
+    };
+    tracing::warn!("failed to store a snapshot from the leader: {reason}");
+    reason
 }
 
 /// Returns the name that errors use for a received snapshot, in place of a file path.

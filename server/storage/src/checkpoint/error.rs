@@ -77,11 +77,14 @@ pub enum CheckpointError {
     NotLoaded,
     /// A snapshot file was abandoned, because it would use disk space that the log needs.
     #[error(
-        "not enough disk space on the member for a snapshot file: at least {} MiB must stay free (see \
-         disk_reserve_mb); free up disk space on that member",
-        free_min >> 20
+        "not enough disk space for a snapshot file, beside the {} MiB that must stay free (see disk_reserve_mb); \
+         free up at least {} MiB on the member that sends it, or delete that much data",
+        free_min >> 20,
+        missing.div_ceil(1 << 20)
     )]
     LowDisk {
+        /// The number of further bytes that the file needs, at least.
+        missing: u64,
         /// The number of bytes that must stay free.
         free_min: u64,
     },
@@ -117,7 +120,7 @@ impl CheckpointError {
 
     /// Returns whether a write failed for lack of disk space. Optional work, such as compaction, is postponed
     /// after such an error instead of stopping the member.
-    pub(super) fn is_out_of_space(&self) -> bool {
+    pub fn is_out_of_space(&self) -> bool {
         use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
         let CheckpointError::Io { source, .. } = self else { return false };
         matches!(source.kind(), StorageFull | QuotaExceeded | FileTooLarge)

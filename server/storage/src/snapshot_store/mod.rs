@@ -69,9 +69,9 @@ impl SnapshotStore {
     /// snapshot files once the new one is verified. Call this only on the thread that writes checkpoints,
     /// because the checkpoint must not change during the call.
     ///
-    /// Leaves at least `free_min` bytes of the disk free. Free space is measured again before each chunk,
-    /// because it is hard to predict: the log keeps growing, and a deleted snapshot occupies space while it
-    /// is still being sent.
+    /// Leaves at least `free_min` bytes of the disk free, and writes nothing unless `expected_bytes` fit. Free space
+    /// is measured again before each chunk, because it is hard to predict: the log keeps growing, and a deleted
+    /// snapshot occupies space while it is still being sent.
     ///
     /// # Errors
     /// Fails with [`CheckpointError::LowDisk`] if the file does not fit, even after older snapshot files are
@@ -79,6 +79,7 @@ impl SnapshotStore {
     pub fn build(
         &self,
         checkpoints: &dyn CheckpointStore,
+        expected_bytes: u64,
         free_min: u64,
     ) -> Result<SnapshotFile, CheckpointError> {
         let meta = checkpoints.meta()?.ok_or(CheckpointError::Empty)?;
@@ -88,9 +89,13 @@ impl SnapshotStore {
                 Ok(found) if found == meta => return Ok(SnapshotFile { path, meta }),
                 // The existing file is different or corrupt, so replace it.
                 Ok(_) => {}
-                Err(error) => _ = error.damage().ok_or(error)?,
+                Err(error) => {
+                    let damage = error.damage().ok_or(error)?;
+                    tracing::warn!("building a snapshot file again: {damage}");
+                }
             }
         }
+        self.ensure_free(free_min, expected_bytes)?;
         let temporary = files::temporary_name(&path);
         if let Err(error) = self.write_whole(checkpoints, &meta, &temporary, free_min) {
             // Remove the incomplete file now. The next attempt may use a different file name and would not
@@ -149,17 +154,17 @@ impl SnapshotStore {
 
     /// Ensures that `free_min` bytes of the disk remain free after `bytes` more are written. If space is
     /// short, removes all complete snapshot files, and fails if that is still not enough.
-    fn ensure_free(&self, free_min: u64, bytes: usize) -> Result<(), CheckpointError> {
-        let needed = free_min.saturating_add(bytes as u64);
-        if self.has_free(needed) {
+    fn ensure_free(&self, free_min: u64, bytes: u64) -> Result<(), CheckpointError> {
+        let needed = free_min.saturating_add(bytes);
+        let missing = || needed.saturating_sub(self.files.free_bytes(&self.directory).unwrap_or(0));
+        if missing() == 0 {
             return Ok(());
         }
         self.remove_complete(None)?;
-        if self.has_free(needed) { Ok(()) } else { Err(CheckpointError::LowDisk { free_min }) }
-    }
-
-    fn has_free(&self, bytes: u64) -> bool {
-        self.files.free_bytes(&self.directory).is_ok_and(|free| free >= bytes)
+        match missing() {
+            0 => Ok(()),
+            missing => Err(CheckpointError::LowDisk { missing, free_min }),
+        }
     }
 
     fn remove_complete(&self, except: Option<&Path>) -> Result<(), CheckpointError> {
@@ -208,7 +213,7 @@ impl SnapshotStore {
         let file = self.files.create(path).map_err(CheckpointError::io("create", path))?;
         let mut offset = 0;
         let mut put = |bytes: &[u8]| {
-            self.ensure_free(free_min, bytes.len())?;
+            self.ensure_free(free_min, bytes.len() as u64)?;
             // Syncing the whole file at once would delay syncs of the Raft log on the same disk.
             file.write_at(offset, bytes)
                 .and_then(|()| file.sync())
