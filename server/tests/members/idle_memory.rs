@@ -51,7 +51,9 @@ async fn a_full_member_sends_and_receives_snapshots_within_its_limit_in_namespac
     }
     // A rejection makes the leader send its newest snapshot, for which the learner would restart again.
     let log = leader.log();
-    assert!(!log.contains("failed to send a snapshot error=peer rejected"), "{log}");
+    for failure in ["failed to send a snapshot error=peer rejected", "failed to build a snapshot"] {
+        assert!(!log.contains(failure), "{log}");
+    }
 }
 
 /// Fills both members' memory, and then lets the learner fall behind the leader's log and catch up.

@@ -8,7 +8,6 @@
 //! openraft then backs off instead of retrying at once.
 
 use std::future::Future;
-use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -24,6 +23,7 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, OptionalSend};
+use quorate_runtime::backoff::Backoff;
 use quorate_runtime::log_throttle::LogThrottle;
 use quorate_storage::types::{SharedAddress, TypeConfig, Vote};
 use quorate_transport::peer::{Inbound, PeerError, PeerTransport, StreamKind};
@@ -47,8 +47,8 @@ const CALL_BYTES_MAX: usize = 8 << 10;
 /// After a failed snapshot, the leader waits this many times as long as it took to build the file. A peer that can
 /// never install one thus costs a bounded share of the leader's disk time.
 const RETRY_FACTOR: u32 = 4;
-/// If either member fails to store a snapshot more than once, as on a full disk, the wait doubles within this range.
-const REJECTION_PAUSE: Range<Duration> = Duration::from_secs(1)..Duration::from_secs(15);
+/// The shortest waits after either member has failed to store a snapshot, as on a full disk.
+const REJECTION_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(15));
 
 /// Makes a [`PeerNetwork`] for each peer.
 #[derive(Clone)]
@@ -79,8 +79,7 @@ pub(crate) struct PeerNetwork {
     envelope: Envelope,
     stored_address: String,
     losses: LogThrottle,
-    /// The shortest wait if the next snapshot cannot be stored.
-    rejection_pause: Duration,
+    rejections: Backoff,
 }
 
 impl RaftNetworkFactory<TypeConfig> for PeerNetworkFactory {
@@ -93,7 +92,7 @@ impl RaftNetworkFactory<TypeConfig> for PeerNetworkFactory {
             envelope,
             stored_address: node.peer.clone(),
             losses: LogThrottle::default(),
-            rejection_pause: Duration::ZERO,
+            rejections: REJECTION_BACKOFF,
         }
     }
 }
@@ -151,6 +150,23 @@ impl PeerNetwork {
             );
         }
         unreachable(PeerError::rejected("the follower has lost entries"))
+    }
+
+    /// Builds a snapshot file and sends it. Returns the peer's vote once it has installed the snapshot, or the error
+    /// and the time that building the file took.
+    async fn transfer_snapshot(&self, vote: Vote) -> Result<Vote, (PeerError, Duration)> {
+        let (snapshots, peer, began) = (&self.shared.snapshots, self.envelope.to, Instant::now());
+        let opened = snapshots.open_for_peer().await;
+        let build_time = began.elapsed();
+        let (meta, chunks) = opened.map_err(|error| {
+            tracing::warn!(%error, "member {peer} cannot catch up: this member failed to build a snapshot");
+            (rejected(error), build_time)
+        })?;
+        self.send_snapshot(SnapshotOffer { vote, meta }, chunks).await.map_err(|error| {
+            let data_mb = snapshots.live_bytes().div_ceil(1 << 20);
+            tracing::warn!(%error, peer, data_mb, "failed to send a snapshot");
+            (error, build_time)
+        })
     }
 
     /// Streams a snapshot to the peer, and returns the peer's vote once it has installed the snapshot.
@@ -333,31 +349,18 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
                 return Ok(SnapshotResponse::new(vote));
             }
             transfer.start();
-            let began = Instant::now();
-            let opened = self.shared.snapshots.open_for_peer().await;
-            let (mut pause, peer) = (RETRY_FACTOR * began.elapsed(), self.envelope.to);
-            let error = match opened {
-                Ok((meta, chunks)) => match self.send_snapshot(SnapshotOffer { vote, meta }, chunks).await {
-                    Ok(vote) => {
-                        transfer.arrived();
-                        self.rejection_pause = Duration::ZERO;
-                        return Ok(SnapshotResponse::new(vote));
-                    }
-                    Err(error) => {
-                        let data_mb = self.shared.snapshots.live_bytes().div_ceil(1 << 20);
-                        tracing::warn!(%error, peer, data_mb, "failed to send a snapshot");
-                        error
-                    }
-                },
-                Err(error) => {
-                    tracing::warn!(%error, "member {peer} cannot catch up: this member failed to build a snapshot");
-                    rejected(error)
+            let (error, build_time) = match self.transfer_snapshot(vote).await {
+                Ok(vote) => {
+                    transfer.arrived();
+                    self.rejections.reset();
+                    return Ok(SnapshotResponse::new(vote));
                 }
+                Err(failure) => failure,
             };
             drop(transfer);
+            let mut pause = RETRY_FACTOR * build_time;
             if matches!(error, PeerError::Rejected(_)) {
-                pause = pause.max(self.rejection_pause);
-                self.rejection_pause = (2 * pause).clamp(REJECTION_PAUSE.start, REJECTION_PAUSE.end);
+                pause = pause.max(self.rejections.next_delay());
             }
             tokio::time::sleep(pause).await;
             Err(unreachable(error).into())
