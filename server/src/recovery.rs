@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use quorate_consensus::snapshots::recover::{LogEnd, survivor};
-use quorate_consensus::snapshots::restore;
+use quorate_consensus::snapshots::restore::{self, Target};
 use quorate_core::id::MemberId;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::logging;
@@ -32,22 +32,16 @@ pub fn run(
     let old = Settings { member_id: Some(1), data_dir: Some(from.into()), ..Settings::default() };
     let old: Config = old.into_config()?;
     let new = if is_dry_run { None } else { Some(settings.into_config()?) };
-    // The new data directory must have space for the data anyway, while the temporary directory may be small.
-    let scratch = match &new {
-        Some(new) => {
-            restore::check_target(&new.replica)?;
-            new.replica.data_dir.clone()
-        }
-        None => std::env::temp_dir(),
-    };
-    let left = survivor(&old.replica, &scratch)?;
+    // The check comes first, so that a directory with other data gets no lock file.
+    new.iter().try_for_each(|new| restore::check_target(&new.replica))?;
+    let target = new.as_ref().map(|new| Target::open(&new.replica)).transpose()?;
+    let left = survivor(&old.replica, &target.as_ref().map_or_else(std::env::temp_dir, Target::scratch))?;
     let log_end = left.log_end;
-    let made = match &new {
+    let made = match new.as_ref().zip(target) {
         None => None,
-        Some(new) => {
-            let restored =
-                restore::begin(&new.replica, &Environment::system(), || Ok(left.state), log_end.cluster)?;
-            Some((new, restored.znodes))
+        Some((new, target)) => {
+            restore::warn_of_losses();
+            Some((new, target.write(&Environment::system(), left.state, log_end.cluster)?.znodes))
         }
     };
     match json {

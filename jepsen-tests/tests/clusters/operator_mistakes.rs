@@ -1,8 +1,9 @@
 //! Commands and settings that are easy to get wrong must do what the operator means, or say that they cannot.
 
 use std::collections::BTreeMap;
+use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::SystemTime;
 
 use jepsen_tests::cluster::admin::status;
@@ -141,6 +142,38 @@ fn a_restore_does_not_crash_whichever_sync_fails() -> Result<(), Failure> {
         // sled's syncs at close cover only data that is already durable.
         assert!(matches!(output.status.code(), Some(0 | 1)), "sync {nth}: {text}");
     }
+    Ok(())
+}
+
+#[test]
+fn a_killed_restore_can_be_repeated_and_no_other_file_is_deleted() -> Result<(), Failure> {
+    let snapshot = concat!(env!("CARGO_MANIFEST_DIR"), "/released/bee900d/snapshot");
+    let (directory, quorated) = (tempfile::tempdir()?, Binaries::find()?.quorated);
+    let data = directory.path().join("missing/data");
+    let restore = |snapshot: &str| {
+        let mut command = Command::new(&quorated);
+        command.args(["restore", "--snapshot", snapshot, "--member-id", "1", "--data-dir"]).arg(&data);
+        command
+    };
+    let mut killed = restore("-").stdin(Stdio::piped()).stderr(Stdio::null()).spawn()?;
+    // This exceeds the pipe's buffer, so the restore has begun its copy when the write returns.
+    killed.stdin.as_mut().expect("a pipe").write_all(&vec![0; 4 << 20])?;
+    killed.kill()?;
+    killed.wait()?;
+    // A later kill also leaves a part of the checkpoint.
+    std::fs::create_dir(data.join("checkpoint"))?;
+    std::fs::write(data.join("checkpoint/db"), "partial")?;
+
+    let is_rejected =
+        || restore(snapshot).output().map(|output| output_text(&output).contains("is not empty"));
+    std::fs::write(data.join("notes"), "")?;
+    assert!(is_rejected()? && data.join("checkpoint/db").exists());
+    std::fs::remove_file(data.join("notes"))?;
+    let output = restore(snapshot).output()?;
+    assert!(output.status.success(), "{}", output_text(&output));
+    assert!(is_rejected()?);
+    std::fs::remove_file(data.join("founding"))?;
+    assert!(is_rejected()?, "a member that has lost one file is not an unfinished restore");
     Ok(())
 }
 

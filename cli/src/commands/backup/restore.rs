@@ -22,6 +22,8 @@ use crate::values::parse_duration;
 /// The file names to ignore when checking that a data directory is empty. `LOCK` is included because a failed
 /// restore leaves that file behind.
 const IGNORED: [&str; 2] = [LOST_AND_FOUND, "LOCK"];
+/// The directory that marks the files of a killed restore, which the server removes.
+const UNFINISHED: &str = "unfinished-restore";
 
 /// Restore a backup to a point in time.
 ///
@@ -88,13 +90,16 @@ pub async fn run(arguments: RestoreArguments, context: &mut Context) -> Outcome 
             // The server loads its own copy once the pipe is closed.
             drop(state);
         });
-        run_server(Path::new("-"), input.into(), &data_dir, &options, context)
+        let hint = "write the restore point to a file with --snapshot FILE, and restore that with `quorated restore` \
+                    on a host where the server is installed";
+        run_server(Path::new("-"), input.into(), &data_dir, &options, hint, context)
     })
 }
 
 fn is_non_empty(directory: &Path) -> bool {
     let is_content = |entry: std::fs::DirEntry| IGNORED.iter().all(|name| entry.file_name() != *name);
-    std::fs::read_dir(directory).is_ok_and(|entries| entries.flatten().any(is_content))
+    !directory.join(UNFINISHED).is_dir()
+        && std::fs::read_dir(directory).is_ok_and(|entries| entries.flatten().any(is_content))
 }
 
 /// The value of `--at`.

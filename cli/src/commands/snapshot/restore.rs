@@ -30,15 +30,22 @@ pub fn run(arguments: RestoreArguments, context: &Context) -> Outcome {
         std::fs::metadata(&file)
             .map_err(|error| Failure::usage(format!("cannot read {}: {error}", file.display())))?;
     }
-    run_server(&file, Stdio::inherit(), &data_dir, &options, context)
+    let hint = format!(
+        "run this on a host where the server is installed: quorated restore --snapshot {} --data-dir {}",
+        file.display(),
+        data_dir.display()
+    );
+    run_server(&file, Stdio::inherit(), &data_dir, &options, &hint, context)
 }
 
-/// Runs `quorated restore` to create the data directory from `file`, where `-` is `stdin`.
+/// Runs `quorated restore` to create the data directory from `file`, where `-` is `stdin`. `hint` says what
+/// to do if that program is missing.
 pub fn run_server(
     file: &Path,
     stdin: Stdio,
     data_dir: &Path,
     options: &[String],
+    hint: &str,
     context: &Context,
 ) -> Outcome {
     let program = server_program();
@@ -51,11 +58,7 @@ pub fn run_server(
         false => command.status().map(|status| Output { status, stdout: Vec::new(), stderr: Vec::new() }),
     };
     let ended = ended.map_err(|error| {
-        Failure::other(format!("cannot run {}: {error}", program.display())).with_hint(format!(
-            "run this on a host where the server is installed: quorated restore --snapshot {} --data-dir {}",
-            file.display(),
-            data_dir.display()
-        ))
+        Failure::other(format!("cannot run {}: {error}", program.display())).with_hint(hint)
     })?;
     let stderr_text = String::from_utf8_lossy(&ended.stderr);
     if ended.status.success() {

@@ -247,12 +247,12 @@ fn check_owner(config: &ReplicaConfig, record: &BootstrapRecord) -> Result<(), B
 
 /// Returns whether the directory entry `name` is ignored when checking that a directory is empty: a temporary
 /// file, the lock file, `lost+found` or a removed member's data.
-fn is_ignorable(name: &str) -> bool {
+pub(crate) fn is_ignorable(name: &str) -> bool {
     name.ends_with(TEMPORARY_ENDING) || [LOCK, LOST_AND_FOUND, assignment::REMOVED].contains(&name)
 }
 
 /// Checks that a directory without a bootstrap file is empty.
-pub(super) fn check_empty(files: &dyn Files, directory: &Path) -> Result<(), BootstrapError> {
+fn check_empty(files: &dyn Files, directory: &Path) -> Result<(), BootstrapError> {
     match files.list(directory) {
         Ok(names) if names.iter().all(|name| is_ignorable(name)) => Ok(()),
         Ok(_) => Err(BootstrapError::Foreign { directory: directory.display().to_string() }),

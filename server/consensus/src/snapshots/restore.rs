@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use futures_util::FutureExt;
@@ -18,8 +19,8 @@ use quorate_storage::bootstrap_file::{self, BootstrapRecord};
 use quorate_storage::checkpoint::{
     CheckpointError, CheckpointMeta, SledCheckpoints, load_state, store_state,
 };
-use quorate_storage::data_dir::lock_data_dir;
-use quorate_storage::files::{DiskFiles, temporary_name};
+use quorate_storage::data_dir::{DataDirLock, lock_data_dir};
+use quorate_storage::files::{DiskFiles, Files, temporary_name};
 use quorate_storage::log_store::{LogError, LogOptions, LogStore, OpenMode, WriterMode, synced_end_path};
 use quorate_storage::snapshot_store::SnapshotReader;
 use quorate_storage::types::{CommittedLeaderId, LogId, Membership, StoredMembership};
@@ -28,6 +29,9 @@ use crate::bootstrap::cluster_id;
 use crate::bootstrap::{self, BootstrapError};
 use crate::config::ReplicaConfig;
 use crate::startup::StorageError;
+
+/// The directory for a restore's temporary files. It also marks the other files as those of an unfinished restore.
+const UNFINISHED: &str = "unfinished-restore";
 
 /// A summary of the restored state.
 #[derive(Clone, Copy, Debug)]
@@ -49,24 +53,14 @@ pub fn restore(
     snapshot: &Path,
     environment: &Environment,
 ) -> Result<Restored, StorageError> {
-    begin(config, environment, || read(config, snapshot), cluster_id::by_name(&config.cluster_name))
+    let target = Target::open(config)?;
+    warn_of_losses();
+    let state = read(snapshot, &target.scratch())?;
+    target.write(environment, state, cluster_id::by_name(&config.cluster_name))
 }
 
-/// Creates the data directory of a new cluster that starts with the data of an old cluster. The `state`
-/// callback loads that data. `old` is the old cluster's id, and is used only if the data does not include the
-/// id.
-///
-/// # Errors
-/// Fails if the data directory is not empty or cannot be written, or if the `state` callback fails. Any files
-/// already written are removed, so that the restore can be repeated.
-pub fn begin(
-    config: &ReplicaConfig,
-    environment: &Environment,
-    state: impl FnOnce() -> Result<State, StorageError>,
-    old: u128,
-) -> Result<Restored, StorageError> {
-    let _lock = lock_data_dir(&config.data_dir)?;
-    check_target(config)?;
+/// Logs what the new cluster does not inherit from the old one.
+pub fn warn_of_losses() {
     // Nothing records the locks that were taken after the state, so no restore can protect them.
     tracing::warn!(
         "the new cluster has no sessions, so it grants locks that clients of the old one may still believe in. \
@@ -76,20 +70,73 @@ pub fn begin(
     tracing::warn!(
         "roles, users and tokens return to the saved state, so access that was revoked since is valid again"
     );
-    write(config, environment, state, old).inspect_err(|_| remove_written(&config.data_dir))
+}
+
+/// The locked data directory of the new cluster's first member. Dropping it unfinished removes what was written.
+pub struct Target<'a> {
+    config: &'a ReplicaConfig,
+    is_finished: bool,
+    _lock: DataDirLock,
+}
+
+impl<'a> Target<'a> {
+    /// Locks the data directory, and removes the files of an earlier restore that was killed.
+    ///
+    /// # Errors
+    /// Fails if the directory has other files, is in use, or cannot be written.
+    pub fn open(config: &'a ReplicaConfig) -> Result<Target<'a>, StorageError> {
+        let lock = lock_data_dir(&config.data_dir)?;
+        check_target(config)?;
+        let target = Target { config, is_finished: false, _lock: lock };
+        remove_written(&config.data_dir)?;
+        let scratch = target.scratch();
+        std::fs::create_dir(&scratch).map_err(io_error("create", &scratch))?;
+        Ok(target)
+    }
+
+    /// Returns a directory for temporary files, on the disk that is known to have space for the data.
+    pub fn scratch(&self) -> PathBuf {
+        self.config.data_dir.join(UNFINISHED)
+    }
+
+    /// Stores `state` as the data of a new cluster. `old` is the old cluster's id, and is used only if the data does
+    /// not include the id.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be written.
+    pub fn write(
+        mut self,
+        environment: &Environment,
+        state: State,
+        old: u128,
+    ) -> Result<Restored, StorageError> {
+        let restored = write(self.config, environment, state, old)?;
+        self.is_finished = true;
+        Ok(restored)
+    }
+}
+
+impl Drop for Target<'_> {
+    fn drop(&mut self) {
+        if !self.is_finished
+            && let Err(error) = remove_written(&self.config.data_dir)
+        {
+            tracing::warn!(%error, "failed to remove a partly restored file");
+        }
+    }
 }
 
 /// Fills the empty, locked data directory.
 fn write(
     config: &ReplicaConfig,
     environment: &Environment,
-    state: impl FnOnce() -> Result<State, StorageError>,
+    state: State,
     old: u128,
 ) -> Result<Restored, StorageError> {
     let incarnation_id = u128::from_le_bytes(environment.entropy());
     let incarnation_ids = BTreeMap::from([(config.member.0, incarnation_id)]);
     let cluster = cluster_id::by_initial_members(&config.cluster_name, &incarnation_ids);
-    let state = state()?.into_restored(cluster, old, environment.wall_clock());
+    let state = state.into_restored(cluster, old, environment.wall_clock());
     let restored = Restored { znodes: state.counts().znodes, zxid: state.zxid().0 };
     let member = config.member.0;
     let nodes = BTreeMap::from([(member, config.advertise.clone().into())]);
@@ -111,6 +158,10 @@ fn write(
     drop(state);
     load_state(&store, &directory, 0)?;
     begin_log(config.data_dir.join("log"), applied)?;
+    // A member's directory must never look like an unfinished restore, which the next one would delete.
+    let scratch = config.data_dir.join(UNFINISHED);
+    let removed = std::fs::remove_dir_all(&scratch).and_then(|()| DiskFiles.sync_directory(&config.data_dir));
+    removed.map_err(io_error("remove", &scratch))?;
     // Write the bootstrap file last, because no member starts from a directory without it.
     let record = BootstrapRecord {
         cluster,
@@ -124,36 +175,48 @@ fn write(
     Ok(restored)
 }
 
-/// Removes the files left by a failed [`write()`]. The bootstrap file is removed first, so that no member can
-/// start from the incomplete directory.
-fn remove_written(directory: &Path) {
-    let bootstrap = directory.join(bootstrap_file::NAME);
-    let temporary = temporary_name(&bootstrap);
+/// Returns the files that a restore writes before the bootstrap file, with [`UNFINISHED`] last.
+fn partial_files(directory: &Path) -> [PathBuf; 6] {
     let log = directory.join("log");
     let synced_end = synced_end_path(&log);
-    for path in
-        [bootstrap, temporary, temporary_name(&synced_end), synced_end, log, directory.join("checkpoint")]
-    {
-        let removed =
-            if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) };
-        if let Err(error) = removed
-            && error.kind() != std::io::ErrorKind::NotFound
-        {
-            tracing::warn!(%error, path = %path.display(), "failed to remove a partly restored file");
-            return;
-        }
-    }
+    [
+        temporary_name(&directory.join(bootstrap_file::NAME)),
+        temporary_name(&synced_end),
+        synced_end,
+        log,
+        directory.join("checkpoint"),
+        directory.join(UNFINISHED),
+    ]
 }
 
-/// Checks that the new data directory is empty or does not exist.
+/// Removes the files of an unfinished restore. The bootstrap file is removed first, so that no member can start from
+/// the incomplete directory.
+fn remove_written(directory: &Path) -> Result<(), CheckpointError> {
+    for path in [directory.join(bootstrap_file::NAME)].into_iter().chain(partial_files(directory)) {
+        let removed =
+            if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) };
+        match removed {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            removed => removed.map_err(io_error("remove", &path))?,
+        }
+    }
+    Ok(())
+}
+
+/// Checks that the new data directory does not exist, is empty, or has only the files of an unfinished restore.
 ///
 /// # Errors
-/// The directory is not empty.
+/// The directory has other files.
 pub fn check_target(config: &ReplicaConfig) -> Result<(), BootstrapError> {
-    bootstrap::check_empty(&DiskFiles, &config.data_dir).map_err(|error| match error {
-        BootstrapError::Foreign { directory } => BootstrapError::NotEmpty { directory },
-        error => error,
-    })
+    let directory = &config.data_dir;
+    let is_unfinished = directory.join(UNFINISHED).is_dir();
+    let is_partial = |name: &str| is_unfinished && partial_files(directory).contains(&directory.join(name));
+    // A missing directory is created later, and any I/O error is reported then.
+    let names = DiskFiles.list(directory).unwrap_or_default();
+    match names.iter().all(|name| bootstrap::is_ignorable(name) || is_partial(name)) {
+        true => Ok(()),
+        false => Err(BootstrapError::NotEmpty { directory: directory.display().to_string() }),
+    }
 }
 
 /// Creates an empty log that is durably marked as purged up to the checkpoint. Without that marker, the empty
@@ -170,29 +233,31 @@ fn begin_log(directory: PathBuf, applied: LogId) -> Result<(), StorageError> {
 }
 
 /// Reads and verifies the snapshot.
-fn read(config: &ReplicaConfig, snapshot: &Path) -> Result<State, StorageError> {
-    let scratch = config.data_dir.join("restoring");
-    let outcome = std::fs::create_dir_all(&scratch)
-        .and_then(|()| spool(snapshot, &scratch))
-        .map_err(|source| CheckpointError::Io { action: "copy", path: snapshot.into(), source })
-        .and_then(|seekable| SnapshotReader::open(&DiskFiles, &seekable)?.load());
-    if let Err(error) = std::fs::remove_dir_all(&scratch) {
-        tracing::warn!(%error, directory = %scratch.display(), "failed to remove a temporary directory");
+fn read(snapshot: &Path, scratch: &Path) -> Result<State, CheckpointError> {
+    let seekable = spool(snapshot, scratch).map_err(io_error("copy", snapshot))?;
+    let state = SnapshotReader::open(&DiskFiles, &seekable)?.load()?;
+    // The checkpoint needs the space of the copy.
+    if seekable != snapshot {
+        std::fs::remove_file(&seekable).map_err(io_error("remove", &seekable))?;
     }
-    Ok(outcome?)
+    Ok(state)
+}
+
+fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> CheckpointError {
+    move |source| CheckpointError::Io { action, path: path.into(), source }
 }
 
 /// Returns a path at which the snapshot can be read by offset. Standard input (`-`) and pipes are first copied
 /// into `scratch`.
-fn spool(snapshot: &Path, scratch: &Path) -> std::io::Result<PathBuf> {
-    let mut input: Box<dyn std::io::Read> = match snapshot.metadata() {
-        _ if snapshot == Path::new("-") => Box::new(std::io::stdin()),
+fn spool(snapshot: &Path, scratch: &Path) -> io::Result<PathBuf> {
+    let mut input: Box<dyn io::Read> = match snapshot.metadata() {
+        _ if snapshot == Path::new("-") => Box::new(io::stdin()),
         Ok(found) if !found.is_file() && !found.is_dir() => Box::new(File::open(snapshot)?),
         _ => return Ok(snapshot.into()),
     };
     let (copy, mut options) = (scratch.join("piped-snapshot"), File::options());
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    std::io::copy(&mut input, &mut options.write(true).create(true).truncate(true).open(&copy)?)?;
+    io::copy(&mut input, &mut options.write(true).create(true).truncate(true).open(&copy)?)?;
     Ok(copy)
 }
