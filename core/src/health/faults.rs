@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 
 use super::finding::{Cause, Finding, Severity};
-use super::paths;
 use super::view::{ClusterView, MemberView};
-use crate::text::human::duration;
+use super::{Masked, paths};
+use crate::text::human::{duration, size};
 
 /// The time in milliseconds after which an unfinished log write is reported as a stalled disk.
 pub const DISK_STALL_MS: u64 = 2_000;
@@ -21,29 +21,49 @@ const LAG_MS_MAX: u64 = 5_000;
 /// The number of missing log entries above which a member is reported as lagging. Used only if the leader
 /// does not report the lag in milliseconds.
 const LAG_ENTRIES_MAX: u64 = 10_000;
+const SNAPSHOT_REMEDY: &str =
+    "wait until the whole data has arrived; if the transfer keeps starting over, check the member's log";
+/// The faults that can be checked only while there is a leader.
+const NEED_LEADER: [Cause; 5] = [
+    Cause::CommitStalled,
+    Cause::ReplicationStalled,
+    Cause::Stale,
+    Cause::WritesStalled,
+    Cause::ReplicationLag,
+];
 
 /// Diagnoses each member in `view`, and returns one fault for each faulty member, by member id. `leader` is
-/// the id of the current leader, or `None` if no leader has a quorum.
-pub(super) fn of_members(view: &ClusterView, leader: Option<u64>) -> BTreeMap<u64, Finding> {
+/// the id of the current leader, or `None` if no leader has a quorum. Adds a member's other faults to `masked`,
+/// with those that could not be checked.
+pub(super) fn of_members(
+    view: &ClusterView,
+    leader: Option<u64>,
+    masked: &mut Masked,
+) -> BTreeMap<u64, Finding> {
     let mut of_paths = paths::faults(view, leader);
     let leading = leader.and_then(|leader| view.member(leader));
     let mut faults = BTreeMap::new();
     for member in &view.members {
-        let fault = unreachable(view, member)
-            .or_else(|| disk(member))
-            .or_else(|| repair(member))
-            .or_else(|| of_paths.remove(&member.id))
-            .or_else(|| commits(member, leader))
-            .or_else(|| replication(member, leading?))
-            .or_else(|| stale(member, leader.is_some(), leading))
-            .or_else(|| writes(member, leading?))
-            .or_else(|| lag(view, member, leading));
-        if let Some(mut fault) = fault {
+        let checks = [
+            unreachable(view, member),
+            disk(member),
+            repair(member),
+            of_paths.remove(&member.id),
+            commits(member, leader),
+            leading.and_then(|leading| replication(member, leading)),
+            stale(member, leader.is_some(), leading),
+            leading.and_then(|leading| writes(member, leading)),
+            lag(view, member, leading),
+        ];
+        let mut found = checks.into_iter().flatten();
+        if let Some(mut fault) = found.next() {
             if member.is_stale() {
                 fault.severity = Severity::Critical;
             }
             faults.insert(member.id, fault);
         }
+        let unchecked = NEED_LEADER.into_iter().filter(|_| leader.is_none());
+        masked.extend(found.map(|symptom| symptom.cause).chain(unchecked).map(|cause| (member.id, cause)));
     }
     faults
 }
@@ -108,6 +128,9 @@ fn stale(member: &MemberView, has_quorum: bool, leader: Option<&MemberView>) -> 
     if !has_quorum || !member.is_stale() {
         return None;
     }
+    if let Some(what) = snapshot_progress(member) {
+        return Some(Finding::new(Severity::Critical, Cause::Stale, what, SNAPSHOT_REMEDY));
+    }
     let reason = member.diagnostics().map(|own| &own.stale_reason).filter(|reason| !reason.is_empty());
     let reason = reason.map_or(String::new(), |reason| format!(" ({reason})"));
     let what =
@@ -151,8 +174,16 @@ fn lag(view: &ClusterView, member: &MemberView, leader: Option<&MemberView>) -> 
         None if entries > LAG_ENTRIES_MAX => format!("{entries} log entries"),
         _ => return None,
     };
+    if let Some(what) = snapshot_progress(member) {
+        return Some(Finding::new(Severity::Warning, Cause::ReplicationLag, what, SNAPSHOT_REMEDY));
+    }
     let what = format!("member {} is {lag_amount} behind", member.id);
     let remedy =
         "check whether the member's disk, host or network is too slow; a new member needs time to catch up";
     Some(Finding::new(Severity::Warning, Cause::ReplicationLag, what, remedy))
+}
+
+fn snapshot_progress(member: &MemberView) -> Option<String> {
+    let received = size(member.diagnostics()?.snapshot_received_bytes?);
+    Some(format!("member {} is catching up from a snapshot, of which it has received {received}", member.id))
 }

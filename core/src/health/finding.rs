@@ -14,7 +14,7 @@ pub enum Severity {
 }
 
 /// The kind of problem that a health check found. docs/monitoring.md describes each kind.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cause {
     /// No leader has a quorum.
     NoQuorum,

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::Masked;
 use super::finding::{Cause, Finding, Severity, name_members};
 use super::view::{Backup, ClusterView, MemberView, Repairs, Report};
 use crate::id::Timestamp;
@@ -21,26 +22,28 @@ const FILES_PERCENT: u64 = 85;
 
 /// Checks one member for problems that do not affect the quorum, such as low disk space or clock skew, and
 /// appends them to `findings`. `fault` is the problem already diagnosed for the member, if any. This function
-/// does not report that problem again.
+/// does not report that problem again, but adds it to `masked`.
 pub(super) fn of_member(
     view: &ClusterView,
     member: &MemberView,
     fault: Option<&Finding>,
     findings: &mut Vec<Finding>,
+    masked: &mut Masked,
 ) {
     let id = member.id;
     if let Some(report) = &member.report {
-        // If the fault is a stalled disk, skip the problems that the member reports: they describe the same
-        // fault.
-        if fault.is_none_or(|fault| fault.cause != Cause::DiskStalled) {
-            findings.extend(report.problems.iter().map(|problem| {
-                Finding::new(
-                    Severity::Critical,
-                    Cause::MemberProblem,
-                    problem,
-                    "see docs/operations.md for the recovery steps",
-                )
-            }));
+        let mut add = |finding: Finding, is_masked: bool| match is_masked {
+            true => _ = masked.insert((id, finding.cause)),
+            false => findings.push(finding),
+        };
+        let remedy = "see docs/operations.md for the recovery steps";
+        // A member with a stalled disk reports that same fault as its problem.
+        let is_stalled = fault.is_some_and(|fault| fault.cause == Cause::DiskStalled);
+        for problem in &report.problems {
+            add(Finding::new(Severity::Critical, Cause::MemberProblem, problem, remedy), is_stalled);
+        }
+        if let Some(finding) = disk_space(report) {
+            add(finding, !report.problems.is_empty());
         }
         resources(report, view.now, findings);
     }
@@ -68,6 +71,8 @@ pub(super) fn of_member(
     if fault.is_none() {
         findings.extend(unknown(view, member));
         findings.extend(slow_disk(member));
+    } else {
+        masked.extend(slow_disk(member).map(|slow| (id, slow.cause)));
     }
     if let Some(ahead) = member.clock_ahead_ms.filter(|ahead| ahead.unsigned_abs() >= CLOCK_SKEW_MS) {
         let ahead_or_behind = if ahead > 0 { "ahead" } else { "behind" };
@@ -92,6 +97,17 @@ pub(super) fn of_member(
             remedy,
         ));
     }
+}
+
+fn disk_space(report: &Report) -> Option<Finding> {
+    let [free, reserve] = report.disk.filter(|[free, reserve]| *free < reserve.saturating_mul(2))?;
+    let what = format!(
+        "its disk has only {} free; writes that add data are rejected once less than {} is free",
+        size(free),
+        size(reserve)
+    );
+    let remedy = "free up space on the disk that holds data_dir, or enlarge the disk";
+    Some(Finding::new(Severity::Warning, Cause::DiskSpace, what, remedy))
 }
 
 fn slow_disk(member: &MemberView) -> Option<Finding> {
@@ -212,18 +228,6 @@ fn resources(report: &Report, now: Timestamp, findings: &mut Vec<Finding>) {
         let what = format!("its certificate {expired_or_expires} at {}", expiry.in_utc());
         let remedy = "replace the certificate's files; the member reloads them";
         findings.push(Finding::new(severity, Cause::Certificate, what, remedy));
-    }
-    if let Some([free, reserve]) = report.disk
-        && free < reserve.saturating_mul(2)
-        && report.problems.is_empty()
-    {
-        let what = format!(
-            "its disk has only {} free; writes that add data are rejected once less than {} is free",
-            size(free),
-            size(reserve)
-        );
-        let remedy = "free up space on the disk that holds data_dir, or enlarge the disk";
-        findings.push(Finding::new(Severity::Warning, Cause::DiskSpace, what, remedy));
     }
     if let Some([open, limit]) = report.files
         && open.saturating_mul(100) > limit.saturating_mul(FILES_PERCENT)

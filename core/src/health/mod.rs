@@ -21,7 +21,7 @@ pub mod view;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::faults::{DISK_STALL_MS, STALL_MS};
 pub use self::finding::{Cause, Finding, Severity};
@@ -41,7 +41,13 @@ pub struct Evaluation {
     pub spare_voters: i32,
     /// The state of each member that has been contacted.
     pub states: BTreeMap<u64, MemberState>,
+    /// The problems that are missing from `findings` although they may persist, because another finding explains
+    /// them or prevents their check.
+    pub masked: Masked,
 }
+
+/// Causes of findings, each with the id of its member.
+pub type Masked = BTreeSet<(u64, Cause)>;
 
 /// The state of one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,7 +90,8 @@ pub fn evaluate(view: &ClusterView) -> Evaluation {
         return at_removed_member(view);
     }
     let quorum = Quorum::of(view);
-    let faults = faults::of_members(view, quorum.leader);
+    let mut masked = Masked::new();
+    let faults = faults::of_members(view, quorum.leader, &mut masked);
     let is_working = |member: &&MemberView| view.is_up(member) && !faults.contains_key(&member.id);
     let working = view.voters().filter(is_working).count();
     let spare_voters = working as i32 - quorum.needed as i32;
@@ -96,7 +103,7 @@ pub fn evaluate(view: &ClusterView) -> Evaluation {
         states.extend(state(member, fault).map(|state| (member.id, state)));
         let first = findings.len();
         findings.extend(fault.map(|fault| escalate(fault.clone(), member, &quorum, spare_voters)));
-        maintenance::of_member(view, member, fault, &mut findings);
+        maintenance::of_member(view, member, fault, &mut findings, &mut masked);
         for finding in &mut findings[first..] {
             finding.member = Some(member.id);
             if !member.is_voter {
@@ -107,7 +114,7 @@ pub fn evaluate(view: &ClusterView) -> Evaluation {
     }
     maintenance::of_cluster(view, &mut findings);
     findings.sort_by_key(|finding| finding.severity);
-    Evaluation { findings, leader: quorum.leader, spare_voters, states }
+    Evaluation { findings, leader: quorum.leader, spare_voters, states, masked }
 }
 
 /// Raises the severity of a voter's fault to critical if the cluster cannot tolerate another voter failure.

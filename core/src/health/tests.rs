@@ -190,3 +190,44 @@ fn an_unfinished_move_is_a_note_about_its_member() {
     assert_eq!(Vec::from_iter(reminders.map(|finding| finding.member)), [Some(2)]);
     assert!(evaluation.is_healthy());
 }
+
+#[test]
+fn a_problem_that_gives_way_to_another_finding_is_masked_until_it_ends() {
+    let stale: Change = |view| report(view, 3).reaches_leader = Some(false);
+    let lag: Change = |view| peer(view, 1, 3).replication_lag_ms = 9_000;
+    let stalled_disk: Change = |view| diagnostics(view, 3).disk_stalled_ms = 9_000;
+    let problem: Change = |view| report(view, 3).problems.push("the disk is full".into());
+    let cases: [(Cause, Change, Change); 6] = [
+        (Cause::ReplicationLag, lag, stale),
+        (Cause::Stale, stale, stalled_disk),
+        (Cause::Stale, stale, |view| [1, 2].into_iter().for_each(|id| kill(view, id))),
+        (Cause::MemberProblem, problem, stalled_disk),
+        (Cause::DiskSpace, |view| report(view, 3).disk = Some([3, 2]), problem),
+        (Cause::SlowDisk, |view| diagnostics(view, 3).sync_ms = 500, lag),
+    ];
+    for (cause, first, second) in cases {
+        let reported_and_masked = |changes: &[Change]| {
+            let mut view = cluster(3);
+            changes.iter().for_each(|change| change(&mut view));
+            let Evaluation { findings, masked, .. } = evaluate(&view);
+            (findings.iter().any(|finding| finding.cause == cause), masked.contains(&(3, cause)))
+        };
+        assert_eq!(reported_and_masked(&[first]), (true, false), "{cause:?}");
+        assert_eq!(reported_and_masked(&[first, second]), (false, true), "{cause:?}");
+        assert_eq!(reported_and_masked(&[]), (false, false), "{cause:?}");
+    }
+}
+
+#[test]
+fn a_snapshot_in_flight_is_reported_with_its_progress_and_not_as_a_network_fault() {
+    let mut view = cluster(3);
+    diagnostics(&mut view, 3).snapshot_received_bytes = Some(5 << 20);
+    peer(&mut view, 1, 3).replication_lag_ms = 9_000;
+    for (cause, is_current) in [(Cause::ReplicationLag, true), (Cause::Stale, false)] {
+        report(&mut view, 3).reaches_leader = Some(is_current);
+        let finding = evaluate(&view).findings.remove(0);
+        assert_eq!(finding.cause, cause);
+        assert!(finding.what.contains(&crate::text::human::size(5 << 20)), "{finding:?}");
+        assert!(finding.remedy.starts_with("wait"), "{finding:?}");
+    }
+}

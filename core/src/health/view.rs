@@ -117,6 +117,8 @@ pub struct Diagnostics {
     pub repairs: Repairs,
     /// Whether the member still runs from a ZooKeeper server's configuration and directory.
     pub has_unfinished_move: bool,
+    /// How much of a snapshot has arrived from the leader; `None` unless the member is receiving one.
+    pub snapshot_received_bytes: Option<u64>,
 }
 
 /// A member's repairs within the last week.

@@ -174,6 +174,10 @@ impl CrashableFiles {
 }
 
 impl Files for CrashableFiles {
+    fn free_bytes(&self, directory: &Path) -> io::Result<u64> {
+        self.files.free_bytes(directory)
+    }
+
     fn create_directory(&self, path: &Path) -> io::Result<()> {
         self.wire.pass_io(|| self.files.create_directory(path))
     }

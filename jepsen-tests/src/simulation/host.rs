@@ -166,6 +166,11 @@ impl Host {
         self.media.checkpoints.limit_by_quota();
     }
 
+    /// Sets the free space that the disk reports.
+    pub fn set_free_bytes(&self, bytes: u64) {
+        self.media.files.set_free_bytes(bytes);
+    }
+
     /// Removes the quota, and returns how many compactions and received snapshots have exceeded it.
     pub fn remove_disk_quota(&self) -> u64 {
         self.media.checkpoints.remove_quota()

@@ -104,6 +104,8 @@ async fn a_member_writes_no_checkpoint_while_it_receives_a_snapshot() {
         assert_eq!(checkpoint(), before);
     }
     assert!(lagging.applied() > before, "no checkpoint was due");
+    let error = lagging.coordinator().expect("the member runs").availability().ensure_serving().await;
+    assert!(error.expect_err("the member is stale").detail.contains("receiving a snapshot"));
     cluster.network.change_link(link, LinkChange::Bandwidth(None));
     write_through(lagging).await;
     assert!(checkpoint() > before);
@@ -119,4 +121,18 @@ async fn a_member_without_space_is_sent_few_snapshots_and_catches_up_once_it_has
     let attempts = cluster.hosts[lagging].remove_disk_quota();
     assert!((4..=12).contains(&attempts), "{attempts} attempts in a simulated minute");
     write_through(&cluster.hosts[lagging]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_stops_receiving_a_snapshot_before_its_disk_is_full() {
+    let (mut cluster, writer, [_, lagging]) = with_lagging_member().await;
+    drop(writer);
+    cluster.hosts[lagging].set_free_bytes(100);
+    cluster.hosts[lagging].start();
+    sleep(Duration::from_secs(20)).await;
+    let lagging = &cluster.hosts[lagging];
+    assert_eq!(lagging.coordinator().expect("the member runs").metrics().snapshots_installed.get(), 0);
+    // This is less than the log's reserve, but a snapshot that fits frees the old checkpoint.
+    lagging.set_free_bytes(1 << 20);
+    write_through(lagging).await;
 }

@@ -156,6 +156,7 @@ fn diagnostics(wire: &v1::Diagnostics) -> Diagnostics {
     Diagnostics {
         repairs: Repairs { count, last, waits_for },
         has_unfinished_move: wire.has_unfinished_move,
+        snapshot_received_bytes: wire.snapshot_received_bytes,
         stale_reason: wire.stale_reason.clone(),
         disk_stalled_ms: wire.disk_stalled_ms,
         sync_ms: wire.sync_us.unwrap_or(0) / 1000,

@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+pub use quorate_consensus::snapshots::export::{Export, ExportError};
 use quorate_core::access::acl::{AclEntry, Identity, Permissions};
 use quorate_core::cluster::version::ClusterVersion;
 use quorate_core::error::{Error, ErrorKind};
@@ -125,7 +126,7 @@ impl Backups {
     /// # Errors
     /// Fails with `Unavailable` if the member cannot write its current state to disk in time, or has no disk
     /// space for the snapshot file.
-    pub async fn snapshot(&self) -> Result<quorate_consensus::snapshots::Export, Error> {
+    pub async fn snapshot(&self) -> Result<Export, Error> {
         self.coordinator.replica().exporter().snapshot().await
     }
 

@@ -4,7 +4,7 @@ use std::pin::Pin;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
-use quorate_admin::backup::{BackupProgress, ClusterIds, LogPart};
+use quorate_admin::backup::{BackupProgress, ClusterIds, ExportError, LogPart};
 use quorate_admin::digests::{self, MemberDigest};
 use quorate_admin::membership::MemberAddress;
 use quorate_admin::membership::MembershipChange;
@@ -229,7 +229,8 @@ impl v1::cluster_server::Cluster for ClusterService {
         let last = part(Bytes::new(), digest_bytes(snapshot.digest));
         let parts = snapshot.chunks.map(move |data| match data {
             Ok(data) => Ok(part(data, Bytes::new())),
-            Err(error) => Err(Status::data_loss(error.to_string())),
+            Err(error @ ExportError::Read(_)) => Err(Status::data_loss(error.to_string())),
+            Err(error @ ExportError::Stalled) => Err(Status::unavailable(error.to_string())),
         });
         // The final chunk carries the digest and marks the snapshot as complete. It is never sent after an
         // error, because gRPC ends the stream at the first error.

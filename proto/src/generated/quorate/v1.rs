@@ -2212,6 +2212,9 @@ pub struct Diagnostics {
     /// Whether the member still runs from a ZooKeeper server's configuration and directory.
     #[prost(bool, tag = "14")]
     pub has_unfinished_move: bool,
+    /// How much of a snapshot has arrived from the leader. Absent unless the member is receiving one.
+    #[prost(uint64, optional, tag = "15")]
+    pub snapshot_received_bytes: ::core::option::Option<u64>,
 }
 /// A member's repairs within the last week.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5131,6 +5134,10 @@ pub struct SetPolicyRequest {
     /// version.
     #[prost(int32, optional, tag = "4")]
     pub version: ::core::option::Option<i32>,
+    /// Whether the service must have no policy yet. If it has one, the call fails with ERROR_KIND_BAD_VERSION. Needs
+    /// `policy`, and excludes `version`. Members before 0.5.0 ignore this field.
+    #[prost(bool, tag = "5")]
+    pub is_first: bool,
     /// Credentials of the caller.
     #[prost(message, repeated, tag = "15")]
     pub credentials: ::prost::alloc::vec::Vec<Credential>,

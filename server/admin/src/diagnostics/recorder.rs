@@ -42,13 +42,6 @@ const INCIDENTS: [Cause; 19] = [
     Cause::DataDiffers,
     Cause::Repair,
 ];
-/// Findings, each with a worse one that the evaluation reports in its place.
-const SUPERSEDED: [(Cause, Cause); 4] = [
-    (Cause::DiskSpace, Cause::MemberProblem),
-    (Cause::ReplicationLag, Cause::Stale),
-    (Cause::ReplicationLag, Cause::ReplicationStalled),
-    (Cause::Stale, Cause::ReplicationStalled),
-];
 /// Members that start together would otherwise record each other as unreachable.
 const STARTUP_TIME: Duration = Duration::from_secs(4);
 
@@ -60,7 +53,7 @@ pub(super) struct Recorder<'a> {
     /// Whether each member was a voter at the last poll. `None` unless this member was current then.
     members: Option<BTreeMap<u64, bool>>,
     /// When each current finding began, by its cause and member.
-    findings: BTreeMap<(&'static str, Option<u64>), i64>,
+    findings: BTreeMap<(Cause, Option<u64>), i64>,
 }
 
 impl<'a> Recorder<'a> {
@@ -149,26 +142,28 @@ impl<'a> Recorder<'a> {
         let incidents = evaluation.findings.into_iter().filter(|finding| INCIDENTS.contains(&finding.cause));
         let (mut before, mut events) = (std::mem::take(&mut self.findings), Vec::new());
         for Finding { cause, member, what, .. } in incidents {
-            let key = (cause.name(), member);
+            let key = (cause, member);
             if !self.findings.contains_key(&key) {
                 let began = before.remove(&key);
-                events.extend(began.is_none().then(|| self.event(key.0, member, with_subject(member, what))));
+                events.extend(
+                    began.is_none().then(|| self.event(cause.name(), member, with_subject(member, what))),
+                );
                 self.findings.insert(key, began.unwrap_or(health.time_ms));
             }
         }
         for ((cause, member), began) in before {
             let known = health.members.iter().find(|known| Some(known.id) == member);
-            let has = |worse: Cause| self.findings.contains_key(&(worse.name(), member));
-            let is_worse = has(Cause::Unreachable)
-                || SUPERSEDED.iter().any(|(milder, worse)| cause == milder.name() && has(*worse));
-            // A member that was removed, or whose finding has given way to a worse one, has not recovered.
-            if is_worse || (member.is_some() && known.is_none()) {
+            // A member that was removed has not recovered.
+            if member.is_some() && known.is_none() {
                 continue;
             }
+            let is_masked = member.is_some_and(|id| evaluation.masked.contains(&(id, cause)));
             // A silent member's report is gone some time before all peers find it unreachable.
-            if cause != Cause::Unreachable.name() && known.is_some_and(|known| known.status.is_none()) {
+            let is_unknown = cause != Cause::Unreachable && known.is_some_and(|known| known.status.is_none());
+            if is_masked || is_unknown {
                 self.findings.insert((cause, member), began);
             } else {
+                let cause = cause.name();
                 let subject = member.map_or("the cluster".into(), |id| format!("member {id}"));
                 let lasted = duration(health.time_ms.abs_diff(began));
                 let message = format!("{subject} has recovered from `{cause}` after {lasted}");

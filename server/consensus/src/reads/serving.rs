@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use super::Reads;
 use crate::leadership::timing::TimingModel;
 use crate::repair::RepairWait;
+use crate::snapshots::Snapshots;
 
 /// The interval between the read index rounds that check whether this member is up to date.
 const ROUND_PERIOD: Duration = Duration::from_millis(500);
@@ -52,6 +53,9 @@ pub enum StaleReason {
     /// Read index rounds complete, but the member does not apply their index in time.
     #[error("the member lags behind the leader; check its network link and its load")]
     Behind,
+    /// The leader has purged entries that the member lacks, and is sending it a snapshot instead.
+    #[error("the member is receiving a snapshot from the leader")]
+    ReceivingSnapshot,
     /// A write to the log does not complete.
     #[error("the member's disk has stalled")]
     DiskStalled,
@@ -160,6 +164,7 @@ pub(crate) async fn run(
     serving: ServingState,
     reads: Arc<Reads>,
     timing: Arc<TimingModel>,
+    snapshots: Arc<Snapshots>,
     mut suspension: watch::Receiver<Option<StaleReason>>,
     mut repair: watch::Receiver<Option<RepairWait>>,
     ticker: Ticker,
@@ -211,6 +216,11 @@ pub(crate) async fn run(
             None => match rounds.state(previous, now - started, timing.of_quorum().stale()) {
                 Serving::Stale(_) if timing.disk_stall().is_some() => {
                     Serving::Stale(StaleReason::DiskStalled)
+                }
+                Serving::Stale(StaleReason::Behind | StaleReason::NoQuorum)
+                    if snapshots.received_bytes().is_some() =>
+                {
+                    Serving::Stale(StaleReason::ReceivingSnapshot)
                 }
                 state => state,
             },

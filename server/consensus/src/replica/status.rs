@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use quorate_core::id::MemberId;
+use quorate_core::text::human::size;
 use quorate_storage::checkpoint::DiskBudget;
 use tokio::sync::watch;
 
@@ -70,15 +71,21 @@ impl Replica {
 
     /// Returns descriptions of this member's current problems, for the operator.
     pub fn problems(&self) -> Vec<String> {
-        let capacity = match *self.parts.proposals.capacity.borrow() {
+        let low_disk = |limit: &str| {
+            let budget = self.disk_budget();
+            let (free, reserve) =
+                (size(budget.free()), size(budget.reserve(self.parts.snapshots.live_bytes())));
+            format!(
+                "free disk space is below {limit} (disk_reserve_mb): {free} is free, and writes need {reserve}; \
+                 free up disk space"
+            )
+        };
+        let capacity = *self.parts.proposals.capacity.borrow();
+        let capacity = match capacity {
             Capacity::Sufficient => None,
-            Capacity::LowMemory => Some("memory is almost exhausted; delete data or add memory"),
-            Capacity::LowDisk => {
-                Some("free disk space is below the reserve (disk_reserve_mb); free up disk space")
-            }
-            Capacity::DiskFull => Some(
-                "free disk space is below a quarter of the reserve (disk_reserve_mb); free up disk space",
-            ),
+            Capacity::LowMemory => Some("memory is almost exhausted; delete data or add memory".into()),
+            Capacity::LowDisk => Some(low_disk("the reserve")),
+            Capacity::DiskFull => Some(low_disk("a quarter of the reserve")),
         };
         let disk = self.timing().disk_stall().map(|duration| {
             format!("this member's disk has not completed a write for {} s", duration.as_secs())
@@ -87,13 +94,17 @@ impl Replica {
         let suspended =
             suspended.map(|reason| format!("this member will not lead until it recovers: {reason}"));
         capacity
-            .map(str::to_owned)
             .into_iter()
             .chain(self.write_rejection())
             .chain(disk)
             .chain(suspended)
             .chain(self.parts.snapshots.unrepaired_damage())
             .collect()
+    }
+
+    /// Returns how many bytes of a snapshot have arrived from the leader, or `None` unless one is being received.
+    pub fn snapshot_received_bytes(&self) -> Option<u64> {
+        self.parts.snapshots.received_bytes()
     }
 
     /// Subscribes to what this member's repair waits for. The value is `None` unless it is under repair.

@@ -156,6 +156,7 @@ impl Wiring {
             serving.clone(),
             reads.clone(),
             timing,
+            snapshots.clone(),
             elector.suspension(),
             repair_wait.clone(),
             ticker,

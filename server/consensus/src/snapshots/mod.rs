@@ -19,36 +19,36 @@
 mod damage;
 pub mod export;
 mod log_retention;
+mod receipt;
 pub mod recover;
 pub mod restore;
 pub(crate) mod schedule;
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt};
+use futures_util::Stream;
 use parking_lot::Mutex;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::record::{Record, RecordWrite};
 use quorate_core::state::State;
-use quorate_runtime::memory::{self, Memory};
 use quorate_runtime::threads::blocking_io;
 use quorate_state::local_state::LocalState;
 use quorate_storage::checkpoint::{
-    CheckpointError, CheckpointMeta, CheckpointStore, Checkpointer, DiskBudget, FrozenSource, FullSource,
-    Pressure,
+    CheckpointError, CheckpointMeta, Checkpointer, DiskBudget, FrozenSource, FullSource, Pressure,
 };
 use quorate_storage::log_store::LogReader;
-use quorate_storage::snapshot_store::{ReceivedSnapshot, SnapshotReceiver, SnapshotStore};
+use quorate_storage::snapshot_store::{ReceivedSnapshot, SnapshotStore};
 use quorate_storage::types::{Entry, LogId, SnapshotMeta, TypeConfig};
 use quorate_transport::peer::Inbound;
 use tokio::time::Duration;
 
 use self::damage::Damage;
 use self::log_retention::{LogHolds, Transfer};
+use self::receipt::Receipts;
 use crate::config::Checkpoints;
 
 /// The approximate number of log bytes read at once.
@@ -85,18 +85,6 @@ pub type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, Snapsho
 /// The chunks of a snapshot file, in order. An error ends the stream.
 pub type Chunks = Pin<Box<dyn Stream<Item = Result<Bytes, CheckpointError>> + Send>>;
 
-/// A snapshot file that is being exported.
-pub struct Export {
-    /// The last log index included in the snapshot.
-    pub applied_index: u64,
-    /// The zxid of the last transaction in the snapshot.
-    pub zxid: u64,
-    /// The digest of the snapshot's state.
-    pub digest: u128,
-    /// The file's contents.
-    pub chunks: Chunks,
-}
-
 /// Manages one member's checkpoints and snapshot transfers.
 pub struct Snapshots {
     checkpointer: Checkpointer,
@@ -107,8 +95,7 @@ pub struct Snapshots {
     disk_reserve_bytes: u64,
     pub(crate) budget: Arc<DiskBudget>,
     holds: Arc<LogHolds>,
-    /// Each snapshot that is being received holds a clone.
-    receiving: Arc<()>,
+    receipts: Receipts,
     /// The metadata of the checkpoint that is being written from a frozen view of the state, if there is one.
     frozen: Mutex<Option<CheckpointMeta>>,
     /// The metadata of the durable checkpoint.
@@ -152,7 +139,7 @@ impl Snapshots {
             policy,
             disk_reserve_bytes,
             holds: Arc::default(),
-            receiving: Arc::default(),
+            receipts: Receipts::default(),
             frozen: Mutex::new(None),
             durable: Mutex::new(durable),
             unloaded: OnceLock::new(),
@@ -302,10 +289,8 @@ impl Snapshots {
     }
 
     /// Opens the durable checkpoint as a stream of chunks for an export.
-    pub async fn export(&self) -> Result<Export, String> {
-        let (meta, chunks) =
-            self.open_file(EXPORT_RESERVE_DIVISOR).await.map_err(|error| error.to_string())?;
-        Ok(Export { applied_index: meta.applied.index, zxid: meta.zxid.0, digest: meta.digest.0, chunks })
+    async fn open_for_export(&self) -> Result<(CheckpointMeta, Chunks), CheckpointError> {
+        self.open_file(EXPORT_RESERVE_DIVISOR).await
     }
 
     /// Builds a snapshot file from the durable checkpoint, and opens it as a stream of chunks. Fails if that
@@ -385,7 +370,7 @@ impl Snapshots {
 
     /// Returns whether a checkpoint would only delay, and take space from, a snapshot that is about to replace it.
     fn awaits_snapshot(&self) -> bool {
-        Arc::strong_count(&self.receiving) > 1 && !self.is_short_of_space()
+        self.received_bytes().is_some() && !self.is_short_of_space()
     }
 
     /// Logs a warning and returns true if a compaction is due but does not fit on the disk.
@@ -404,24 +389,8 @@ impl Snapshots {
     /// that checkpoint only when it is installed. It is deleted if Raft ignores it, for example because it is
     /// outdated and comes from a former leader.
     pub async fn receive(&self, offered: SnapshotMeta, input: &mut Inbound) -> Result<Snapshot, String> {
-        let _receiving = self.receiving.clone();
-        let header = next_piece(input).await?.ok_or("the snapshot stream ended before its header")?;
         let seed = self.local.summary().index_seed;
-        let begin =
-            move |store: &dyn CheckpointStore| SnapshotReceiver::begin(store, &header, &source(), seed);
-        let begun = self.checkpointer.run(begin);
-        let mut receiver = begun.await.and_then(|begun| begun).map_err(report_unstored)?;
-        while let Some(piece) = next_piece(input).await? {
-            let taken = self.checkpointer.run(move |_| {
-                if memory::available().is_some_and(Memory::is_low) {
-                    receiver.discard_state();
-                }
-                receiver.piece(piece).map(|()| receiver)
-            });
-            receiver = taken.await.and_then(|taken| taken).map_err(report_unstored)?;
-        }
-        let finished = self.checkpointer.run(move |_| receiver.finish());
-        let received = finished.await.and_then(|received| received).map_err(report_unstored)?;
+        let received = self.receipts.store(&self.checkpointer, &self.budget, seed, input).await?;
         let meta = received.meta.snapshot_meta();
         if meta.last_log_id < offered.last_log_id {
             return Err(
@@ -431,6 +400,11 @@ impl Snapshots {
         }
         tracing::info!(index = received.meta.applied.index, "received a snapshot from the leader");
         Ok(Snapshot { meta, snapshot: SnapshotHandle::ReceivedSnapshot(Box::new(received)) })
+    }
+
+    /// Returns how many bytes of a snapshot have arrived, or `None` unless one is being received.
+    pub(crate) fn received_bytes(&self) -> Option<u64> {
+        self.receipts.progress()
     }
 }
 
@@ -471,26 +445,4 @@ impl FullSource for Snapshots {
     fn mark_clean(&self, count: usize) -> bool {
         self.local.with_state_mut(|state| state.mark_frozen_clean(count))
     }
-}
-
-async fn next_piece(input: &mut Inbound) -> Result<Option<Bytes>, String> {
-    input.next().await.transpose().map_err(|error| error.to_string())
-}
-
-/// Logs why a received snapshot was not stored, and returns the reason for the leader.
-fn report_unstored(error: CheckpointError) -> String {
-    let reason = if error.is_out_of_space() {
-        format!(
-            "{error}; the member that receives a snapshot needs free disk space for a whole copy of the data"
-        )
-    } else {
-        error.to_string()
-    };
-    tracing::warn!("failed to store a snapshot from the leader: {reason}");
-    reason
-}
-
-/// Returns the name that errors use for a received snapshot, in place of a file path.
-fn source() -> PathBuf {
-    Path::new("snapshot from the leader").into()
 }

@@ -76,6 +76,11 @@ impl DiskBudget {
         if self.configured == 0 { 0 } else { self.required(live) }
     }
 
+    /// Returns the free bytes that a compaction or a received snapshot leaves to the log.
+    pub fn log_reserve(&self) -> u64 {
+        self.configured / LOG_RESERVE_DIVISOR
+    }
+
     /// Returns how scarce space was at the latest measurement.
     pub fn pressure(&self, live: u64) -> Pressure {
         let required = self.required(live);
@@ -117,7 +122,7 @@ impl DiskBudget {
 
     /// Returns how many more free bytes a compaction needs.
     pub fn missing(&self, live: u64) -> u64 {
-        (full_bytes(live) + self.configured / LOG_RESERVE_DIVISOR).saturating_sub(self.free())
+        (full_bytes(live) + self.log_reserve()).saturating_sub(self.free())
     }
 
     pub(super) fn directory(&self) -> &Path {
@@ -127,7 +132,7 @@ impl DiskBudget {
     /// Records that the running compaction has `written` bytes, and returns whether there is space for more.
     pub(super) fn may_continue(&self, written: u64) -> bool {
         self.usage().written = full_bytes(written);
-        self.measure().is_ok_and(|free| free > self.configured / LOG_RESERVE_DIVISOR)
+        self.measure().is_ok_and(|free| free > self.log_reserve())
     }
 
     pub(super) fn compacted(&self, live: u64, stored: u64) {
