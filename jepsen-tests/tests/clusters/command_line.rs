@@ -157,13 +157,16 @@ fn concurrent_changes_of_a_policy_all_apply() -> Result<(), Failure> {
         let policy = |options: &[&str]| {
             command(&cluster, &[&["-o", "json", "service", "policy", "orders"], options].concat())
         };
-        assert!(policy(&["--balancing=random"])?.output()?.status.success());
         let settings = [
             ("eject-after", "ejected_after_failures"),
             ("ejected-max", "ejected_permille_max"),
             ("panic-threshold", "panic_permille"),
         ];
-        for value in 101..111 {
+        for value in 101..121 {
+            // In every other round, the changes race to create the policy.
+            if value % 2 == 0 {
+                assert!(policy(&["--remove"])?.output()?.status.success());
+            }
             let mut running = Vec::new();
             for (option, _) in settings {
                 running.push(policy(&[&format!("--{option}={value}")])?.stdout(Stdio::null()).spawn()?);

@@ -12,6 +12,7 @@ use quorate_core::registry::names::to_label;
 use quorate_core::registry::policy::{Balancing, Policy, Split};
 use quorate_core::registry::{ParsedEntry, PolicyEntry, ServiceName};
 use quorate_discovery::checks::CheckResult;
+use quorate_discovery::policies::PolicyParts;
 use serde::{Deserialize, Serialize};
 
 use crate::request::{JsonResult, Principal, WriteJson};
@@ -204,7 +205,12 @@ pub async fn set_policy(principal: Principal, query: PolicyQuery, changed: Bytes
         is_zone_aware: changed.is_zone_aware,
         ..current.policy()
     };
-    let changed = discovery.set_policy(&name, Some(&policy), changed.version, &principal.identities).await?;
+    let changed = match changed.version {
+        None => {
+            discovery.create_policy(&name, &policy, PolicyParts::default(), &principal.identities).await?
+        }
+        version => discovery.set_policy(&name, Some(&policy), version, &principal.identities).await?,
+    };
     Ok(Json(WriteJson { zxid: changed.0 }))
 }
 

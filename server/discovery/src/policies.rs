@@ -7,7 +7,7 @@ use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::operations::command::{MultiOperation, Operation};
 use quorate_core::operations::request::Consistency;
-use quorate_core::registry::routes::{self, Route};
+use quorate_core::registry::routes::{self, PolicyChild, Route};
 use quorate_core::registry::{
     KeyOptions, PointsPerWeight, Policy, Service, ServiceIdentity, ServiceName, identity,
 };
@@ -50,6 +50,56 @@ impl Discovery {
         version: Option<i32>,
         identities: &[Identity],
     ) -> Result<Zxid, Error> {
+        let children = self.encode_parts(service, policy, parts).await?;
+        for _ in 0..ATTEMPTS_MAX {
+            for operations in routes::transactions(service, policy.encode(), &children, version) {
+                match self.write_multi(operations, identities).await {
+                    Err(error) if matches!(error.kind, ErrorKind::NoNode | ErrorKind::NodeExists) => {}
+                    written => return written,
+                }
+            }
+            if version.is_some() {
+                return Err(policy_error(ErrorKind::NoNode.into(), service));
+            }
+            self.create_parents(service.parents(), identities).await?;
+        }
+        Err(contended(service))
+    }
+
+    /// Stores the first policy of a service, with those of its `parts` that are given.
+    ///
+    /// # Errors
+    /// As [`Discovery::set_whole_policy`], with `BadVersion` if the service already has a policy.
+    pub async fn create_policy(
+        &self,
+        service: &ServiceName,
+        policy: &Policy,
+        parts: PolicyParts,
+        identities: &[Identity],
+    ) -> Result<Zxid, Error> {
+        let children = self.encode_parts(service, policy, parts).await?;
+        for _ in 0..ATTEMPTS_MAX {
+            match self.write_multi(routes::creation(service, policy.encode(), &children), identities).await {
+                Err(error) if error.kind == ErrorKind::NoNode => {}
+                Err(error) if error.kind == ErrorKind::NodeExists => {
+                    let detail =
+                        format!("the expected version does not match: {service} already has a policy");
+                    return Err(Error::new(ErrorKind::BadVersion, detail));
+                }
+                written => return written,
+            }
+            self.create_parents(service.parents(), identities).await?;
+        }
+        Err(contended(service))
+    }
+
+    /// Validates a policy and its `parts`, and returns the znodes that store the parts.
+    async fn encode_parts(
+        &self,
+        service: &ServiceName,
+        policy: &Policy,
+        parts: PolicyParts,
+    ) -> Result<Vec<PolicyChild>, Error> {
         let (routes, keys) = (parts.routes.as_deref(), parts.keys);
         policy.validate()?;
         routes::validate(routes.unwrap_or_default())?;
@@ -71,22 +121,7 @@ impl Discovery {
             }
             children.push((service.keys_path(), keys.encode()));
         }
-        for _ in 0..ATTEMPTS_MAX {
-            for operations in routes::transactions(service, policy.encode(), &children, version) {
-                match self.write_multi(operations, identities).await {
-                    Err(error) if matches!(error.kind, ErrorKind::NoNode | ErrorKind::NodeExists) => {}
-                    written => return written,
-                }
-            }
-            if version.is_some() {
-                return Err(policy_error(ErrorKind::NoNode.into(), service));
-            }
-            self.create_parents(service.parents(), identities).await?;
-        }
-        Err(Error::new(
-            ErrorKind::Overloaded,
-            format!("cannot update the policy of {service}: other clients keep changing it; retry"),
-        ))
+        Ok(children)
     }
 
     /// Replaces [`PointsPerWeight::Current`] with a number once a service has instances. Runs on the leader.
@@ -143,6 +178,11 @@ impl Discovery {
         // The caller did not send a multi, so the operation's index would mean nothing to it.
         reply.result.map(|_| reply.zxid).map_err(|error| Error::new(error.kind, error.detail))
     }
+}
+
+fn contended(service: &ServiceName) -> Error {
+    let detail = format!("cannot update the policy of {service}: other clients keep changing it; retry");
+    Error::new(ErrorKind::Overloaded, detail)
 }
 
 /// Returns `keys` with the current points per weight fixed, if they ask for that and the ring has members.

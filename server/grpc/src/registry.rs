@@ -335,11 +335,17 @@ impl v1::registry_server::Registry for RegistryService {
         };
         let policy = message.policy.map(TryInto::try_into).transpose().map_err(to_status)?;
         let discovery = &self.context.discovery;
-        let zxid = match policy.as_ref().filter(|_| parts != PolicyParts::default()) {
-            Some(policy) => {
+        let zxid = match &policy {
+            Some(policy) if message.is_first && message.version.is_none() => {
+                discovery.create_policy(&name, policy, parts, &identities).await
+            }
+            _ if message.is_first => {
+                Err(Error::bad_arguments("is_first: needs a policy, and excludes a version"))
+            }
+            Some(policy) if parts != PolicyParts::default() => {
                 discovery.set_whole_policy(&name, policy, parts, message.version, &identities).await
             }
-            None => discovery.set_policy(&name, policy.as_ref(), message.version, &identities).await,
+            _ => discovery.set_policy(&name, policy.as_ref(), message.version, &identities).await,
         };
         Ok(Response::new(v1::SetPolicyResponse { zxid: zxid.map_err(to_status)?.0 }))
     }

@@ -240,3 +240,24 @@ async fn a_versioned_update_of_a_missing_policy_fails() {
         assert_eq!(error_from_status(&rejected).kind, ErrorKind::BadVersion);
     }
 }
+
+#[tokio::test]
+async fn a_first_policy_does_not_overwrite_another() {
+    let member = Member::start(&[]);
+    let mut registry = RegistryClient::new(connect(&member).await);
+    let mut create = async |policy, version| {
+        let request = v1::SetPolicyRequest {
+            service: "orders".into(),
+            policy,
+            version,
+            is_first: true,
+            ..Default::default()
+        };
+        registry.set_policy(request).await.map(drop).map_err(|status| error_from_status(&status).kind)
+    };
+    let policy = || Some(v1::Policy::default());
+    assert_eq!(create(None, None).await, Err(ErrorKind::BadArguments));
+    assert_eq!(create(policy(), Some(0)).await, Err(ErrorKind::BadArguments));
+    assert_eq!(create(policy(), None).await, Ok(()));
+    assert_eq!(create(policy(), None).await, Err(ErrorKind::BadVersion));
+}

@@ -595,6 +595,7 @@ async fn write(
     let request = v1::SetPolicyRequest {
         namespace: service.namespace().into(),
         service: service.service().into(),
+        is_first: !is_removed && version.is_none(),
         policy,
         version,
         credentials: context.api.credentials(),
