@@ -23,8 +23,8 @@ const LAG_MS_MAX: u64 = 5_000;
 const LAG_ENTRIES_MAX: u64 = 10_000;
 const SNAPSHOT_REMEDY: &str =
     "wait until the whole data has arrived; if the transfer keeps starting over, check the member's log";
-/// The faults that can be checked only while there is a leader.
-const NEED_LEADER: [Cause; 5] = [
+/// The faults that take turns as long as their root cause lasts. Without a leader, they cannot be checked.
+const SYMPTOMS: [Cause; 5] = [
     Cause::CommitStalled,
     Cause::ReplicationStalled,
     Cause::Stale,
@@ -56,14 +56,17 @@ pub(super) fn of_members(
             lag(view, member, leading),
         ];
         let mut found = checks.into_iter().flatten();
-        if let Some(mut fault) = found.next() {
+        let fault = found.next();
+        let uncertain = SYMPTOMS.into_iter().filter(|_| fault.is_some() || leader.is_none());
+        let others = found.map(|other| other.cause).chain(uncertain);
+        let is_unreported = |cause: &Cause| fault.as_ref().is_none_or(|fault| fault.cause != *cause);
+        masked.extend(others.filter(is_unreported).map(|cause| (member.id, cause)));
+        if let Some(mut fault) = fault {
             if member.is_stale() {
                 fault.severity = Severity::Critical;
             }
             faults.insert(member.id, fault);
         }
-        let unchecked = NEED_LEADER.into_iter().filter(|_| leader.is_none());
-        masked.extend(found.map(|symptom| symptom.cause).chain(unchecked).map(|cause| (member.id, cause)));
     }
     faults
 }
@@ -94,15 +97,17 @@ fn disk(member: &MemberView) -> Option<Finding> {
     let stalled = Some(member.diagnostics()?.disk_stalled_ms).filter(|stalled| *stalled >= DISK_STALL_MS)?;
     let what =
         format!("the disk of member {} has not completed a write for {}", member.id, duration(stalled));
-    let remedy =
-        "check the member's disk and kernel log; if the disk has failed, run: quorate cluster replace";
+    let remedy = "check the member's disk and kernel log; if the disk has failed, run: quorate cluster replace, \
+                  or with peers: quorate cluster reconcile";
     Some(Finding::new(Severity::Warning, Cause::DiskStalled, what, remedy))
 }
 
 fn repair(member: &MemberView) -> Option<Finding> {
     let waits_for = Some(&member.diagnostics()?.repairs.waits_for).filter(|wait| !wait.is_empty())?;
     let what = format!("member {} is repairing damaged files, and does not vote meanwhile", member.id);
-    Some(Finding::new(Severity::Warning, Cause::Repair, what, format!("it waits for {waits_for}")))
+    let received = member.diagnostics()?.snapshot_received_bytes;
+    let progress = received.map_or(String::new(), |bytes| format!(", and has received {}", size(bytes)));
+    Some(Finding::new(Severity::Warning, Cause::Repair, what, format!("it waits for {waits_for}{progress}")))
 }
 
 fn commits(member: &MemberView, leader: Option<u64>) -> Option<Finding> {

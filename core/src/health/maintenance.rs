@@ -256,7 +256,7 @@ fn different_data(view: &ClusterView) -> Option<Finding> {
         _ => format!("{} hold data that differs from the majority", name_members(minority)),
     };
     let remedy = "the member's memory or disk is corrupt: stop it, keep its data directory, \
-                  and run: quorate cluster replace";
+                  and run: quorate cluster replace, or with peers: quorate cluster reconcile";
     Some(Finding::new(Severity::Critical, Cause::DataDiffers, what, remedy))
 }
 

@@ -231,3 +231,10 @@ fn a_snapshot_in_flight_is_reported_with_its_progress_and_not_as_a_network_fault
         assert!(finding.remedy.starts_with("wait"), "{finding:?}");
     }
 }
+
+#[test]
+fn replication_has_not_recovered_while_the_member_is_still_stale() {
+    let mut view = cluster(3);
+    report(&mut view, 3).reaches_leader = Some(false);
+    assert!(evaluate(&view).masked.contains(&(3, Cause::ReplicationStalled)));
+}

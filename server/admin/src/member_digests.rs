@@ -94,7 +94,8 @@ impl ClusterAdmin {
         {
             self.coordinator.replica().fail(format!(
                 "this member's state differs from the majority's (digest {own:032x}, theirs {majority:032x}): its memory or disk \
-                 is damaged. Its data cannot be trusted; replace it under a new id: quorate cluster replace"
+                 is damaged. Its data cannot be trusted; replace it under a new id: quorate cluster replace, or \
+                 with peers: quorate cluster reconcile"
             ));
         }
     }

@@ -5,6 +5,7 @@
 //! - `top` sums up the members' samples of their load.
 
 mod event_file;
+mod incidents;
 mod recorder;
 mod top;
 

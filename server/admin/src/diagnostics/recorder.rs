@@ -3,47 +3,21 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_consensus::leadership::Election;
 use quorate_consensus::reads::serving::Serving;
-use quorate_core::health::{Cause, Finding};
-use quorate_core::text::human::duration;
 use quorate_proto::v1;
 use quorate_runtime::log_throttle::LogThrottle;
 use quorate_runtime::threads::blocking_io;
 
 use super::Diagnostics;
 use super::event_file::{EVENTS_MAX, EventFile};
+use super::incidents::{Change, Incidents, STARTUP_TIME};
 use crate::health::POLL_INTERVAL;
 
 /// A longer description is truncated.
 const MESSAGE_BYTES_MAX: usize = 500;
-/// The findings that come and go. Others describe a configuration, or name a path that not every operator may read.
-const INCIDENTS: [Cause; 19] = [
-    Cause::NoQuorum,
-    Cause::CommitStalled,
-    Cause::Unreachable,
-    Cause::Partitioned,
-    Cause::LargePacketsDropped,
-    Cause::LowBandwidth,
-    Cause::DiskStalled,
-    Cause::SlowDisk,
-    Cause::ReplicationStalled,
-    Cause::ReplicationLag,
-    Cause::WritesStalled,
-    Cause::Stale,
-    Cause::MemberProblem,
-    Cause::DiskSpace,
-    Cause::OpenFiles,
-    Cause::Certificate,
-    Cause::Clock,
-    Cause::DataDiffers,
-    Cause::Repair,
-];
-/// Members that start together would otherwise record each other as unreachable.
-const STARTUP_TIME: Duration = Duration::from_secs(4);
 
 /// The task that records one member's events.
 pub(super) struct Recorder<'a> {
@@ -52,8 +26,7 @@ pub(super) struct Recorder<'a> {
     failures: LogThrottle,
     /// Whether each member was a voter at the last poll. `None` unless this member was current then.
     members: Option<BTreeMap<u64, bool>>,
-    /// When each current finding began, by its cause and member.
-    findings: BTreeMap<(Cause, Option<u64>), i64>,
+    incidents: Incidents,
 }
 
 impl<'a> Recorder<'a> {
@@ -62,7 +35,7 @@ impl<'a> Recorder<'a> {
         let (file, events) = blocking_io(move || EventFile::open(&data_dir)).await;
         *diagnostics.events.lock() = events;
         let (file, failures) = (Arc::new(Mutex::new(file)), LogThrottle::default());
-        Recorder { diagnostics, file, failures, members: None, findings: BTreeMap::new() }
+        Recorder { diagnostics, file, failures, members: None, incidents: Incidents::default() }
     }
 
     /// Runs until shutdown.
@@ -105,7 +78,7 @@ impl<'a> Recorder<'a> {
             events.push(self.event(
                 "restored",
                 Some(id),
-                format!("this cluster was restored from cluster {ancestor:032x}"),
+                format!("this cluster was restored from the one whose unique_id is {ancestor:032x}"),
             ));
         }
         events
@@ -139,38 +112,12 @@ impl<'a> Recorder<'a> {
 
     fn finding_changes(&mut self) -> Vec<v1::ClusterEvent> {
         let (health, evaluation) = self.diagnostics.monitor.last_health();
-        let incidents = evaluation.findings.into_iter().filter(|finding| INCIDENTS.contains(&finding.cause));
-        let (mut before, mut events) = (std::mem::take(&mut self.findings), Vec::new());
-        for Finding { cause, member, what, .. } in incidents {
-            let key = (cause, member);
-            if !self.findings.contains_key(&key) {
-                let began = before.remove(&key);
-                events.extend(
-                    began.is_none().then(|| self.event(cause.name(), member, with_subject(member, what))),
-                );
-                self.findings.insert(key, began.unwrap_or(health.time_ms));
-            }
-        }
-        for ((cause, member), began) in before {
-            let known = health.members.iter().find(|known| Some(known.id) == member);
-            // A member that was removed has not recovered.
-            if member.is_some() && known.is_none() {
-                continue;
-            }
-            let is_masked = member.is_some_and(|id| evaluation.masked.contains(&(id, cause)));
-            // A silent member's report is gone some time before all peers find it unreachable.
-            let is_unknown = cause != Cause::Unreachable && known.is_some_and(|known| known.status.is_none());
-            if is_masked || is_unknown {
-                self.findings.insert((cause, member), began);
-            } else {
-                let cause = cause.name();
-                let subject = member.map_or("the cluster".into(), |id| format!("member {id}"));
-                let lasted = duration(health.time_ms.abs_diff(began));
-                let message = format!("{subject} has recovered from `{cause}` after {lasted}");
-                events.push(v1::ClusterEvent { is_resolved: true, ..self.event(cause, member, message) });
-            }
-        }
-        events
+        let changes = self.incidents.update(&health, evaluation);
+        let event = |Change { cause, member, message, is_resolved }| v1::ClusterEvent {
+            is_resolved,
+            ..self.event(cause.name(), member, message)
+        };
+        changes.into_iter().map(event).collect()
     }
 
     fn event(&self, kind: &str, member_id: Option<u64>, mut message: String) -> v1::ClusterEvent {
@@ -202,13 +149,5 @@ impl<'a> Recorder<'a> {
         {
             tracing::warn!(%error, "failed to store an event; it is kept until this member stops");
         }
-    }
-}
-
-/// Names the member in a finding's description, unless that already begins with it.
-fn with_subject(member: Option<u64>, what: String) -> String {
-    match member {
-        Some(id) if !what.starts_with(&format!("member {id} ")) => format!("member {id}: {what}"),
-        _ => what,
     }
 }
