@@ -131,8 +131,14 @@ async fn a_member_stops_receiving_a_snapshot_before_its_disk_is_full() {
     cluster.hosts[lagging].start();
     sleep(Duration::from_secs(20)).await;
     let lagging = &cluster.hosts[lagging];
-    assert_eq!(lagging.coordinator().expect("the member runs").metrics().snapshots_installed.get(), 0);
+    let coordinator = lagging.coordinator().expect("the member runs");
+    assert_eq!(coordinator.metrics().snapshots_installed.get(), 0);
+    let error = coordinator.availability().ensure_serving().await.expect_err("the member is stale");
+    assert!(error.detail.contains("no disk space for the leader's snapshot"), "{error}");
+    let has_problem = || coordinator.replica().problems().iter().any(|problem| problem.contains("snapshot"));
+    assert!(has_problem());
     // This is less than the log's reserve, but a snapshot that fits frees the old checkpoint.
     lagging.set_free_bytes(1 << 20);
     write_through(lagging).await;
+    assert!(!has_problem());
 }

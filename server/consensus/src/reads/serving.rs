@@ -56,6 +56,9 @@ pub enum StaleReason {
     /// The leader has purged entries that the member lacks, and is sending it a snapshot instead.
     #[error("the member is receiving a snapshot from the leader")]
     ReceivingSnapshot,
+    /// The leader's latest snapshot did not fit on the member's disk.
+    #[error("the member has no disk space for the leader's snapshot; free up disk space")]
+    NoSpaceForSnapshot,
     /// A write to the log does not complete.
     #[error("the member's disk has stalled")]
     DiskStalled,
@@ -217,18 +220,26 @@ pub(crate) async fn run(
                 Serving::Stale(_) if timing.disk_stall().is_some() => {
                     Serving::Stale(StaleReason::DiskStalled)
                 }
-                Serving::Stale(StaleReason::Behind | StaleReason::NoQuorum)
-                    if snapshots.received_bytes().is_some() =>
-                {
-                    Serving::Stale(StaleReason::ReceivingSnapshot)
+                Serving::Stale(reason @ (StaleReason::Behind | StaleReason::NoQuorum)) => {
+                    Serving::Stale(awaited_snapshot(&snapshots).unwrap_or(reason))
                 }
                 state => state,
             },
         };
+        // A member can also catch up from the log of another leader.
+        if state == Serving::Current {
+            snapshots.forget_receipt_shortage();
+        }
         if state == Serving::Current || now >= paused_until {
             serving.publish(state);
         }
     }
+}
+
+/// Returns the snapshot's part in why this member is not current, if it has any.
+fn awaited_snapshot(snapshots: &Snapshots) -> Option<StaleReason> {
+    let shortage = snapshots.receipt_shortage().map(|_| StaleReason::NoSpaceForSnapshot);
+    shortage.or(snapshots.received_bytes().map(|_| StaleReason::ReceivingSnapshot))
 }
 
 /// Returns whether this member has been removed. A joining member replays memberships from before it was added, so

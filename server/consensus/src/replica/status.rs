@@ -99,6 +99,7 @@ impl Replica {
             .chain(disk)
             .chain(suspended)
             .chain(self.parts.snapshots.unrepaired_damage())
+            .chain(self.parts.snapshots.receipt_shortage())
             .collect()
     }
 

@@ -406,6 +406,16 @@ impl Snapshots {
     pub(crate) fn received_bytes(&self) -> Option<u64> {
         self.receipts.progress()
     }
+
+    /// Describes the lack of disk space, if the latest snapshot from the leader failed for that reason.
+    pub(crate) fn receipt_shortage(&self) -> Option<String> {
+        self.receipts.shortage()
+    }
+
+    /// Records that this member no longer needs the snapshot that did not fit.
+    pub(crate) fn forget_receipt_shortage(&self) {
+        self.receipts.forget_shortage();
+    }
 }
 
 /// Lets the checkpoint thread read the point-in-time view of the state that it is to write. The state is

@@ -8,6 +8,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use parking_lot::Mutex;
+use quorate_core::text::human::size;
 use quorate_runtime::memory::{self, Memory};
 use quorate_storage::checkpoint::{CheckpointError, Checkpointer, DiskBudget};
 use quorate_storage::snapshot_store::{ReceivedSnapshot, SnapshotReceiver};
@@ -18,6 +19,8 @@ use quorate_transport::peer::Inbound;
 pub(super) struct Receipts {
     /// The bytes that have arrived of each, oldest first. A counter lives as long as its transfer.
     counters: Mutex<Vec<Weak<AtomicU64>>>,
+    /// What the latest snapshot lacked, if it did not fit on the disk.
+    shortage: Mutex<Option<String>>,
 }
 
 impl Receipts {
@@ -25,6 +28,15 @@ impl Receipts {
     pub fn progress(&self) -> Option<u64> {
         let latest = self.counters.lock().iter().rev().find_map(Weak::upgrade)?;
         Some(latest.load(Ordering::Relaxed))
+    }
+
+    /// Describes the lack of disk space, if the latest snapshot failed for that reason.
+    pub fn shortage(&self) -> Option<String> {
+        self.shortage.lock().clone()
+    }
+
+    pub fn forget_shortage(&self) {
+        *self.shortage.lock() = None;
     }
 
     /// Reads a whole snapshot from `input` into a new checkpoint. An error is the reason for the leader.
@@ -36,6 +48,7 @@ impl Receipts {
         input: &mut Inbound,
     ) -> Result<ReceivedSnapshot, String> {
         let received = self.new_counter();
+        let report_unstored = |error| self.report_unstored(error, received.load(Ordering::Relaxed), budget);
         let header = next_piece(input).await?.ok_or("the snapshot stream ended before its header")?;
         let disk = budget.clone();
         let begun = checkpointer.run(move |store| {
@@ -56,7 +69,25 @@ impl Receipts {
             });
             receiver = taken.await.flatten().map_err(report_unstored)?;
         }
-        checkpointer.run(move |_| receiver.finish()).await.flatten().map_err(report_unstored)
+        let stored = checkpointer.run(move |_| receiver.finish()).await.flatten().map_err(report_unstored)?;
+        self.forget_shortage();
+        Ok(stored)
+    }
+
+    /// Logs why a snapshot was not stored after `received` bytes, and returns the reason for the leader.
+    fn report_unstored(&self, error: CheckpointError, received: u64, budget: &DiskBudget) -> String {
+        let shortage = error.is_out_of_space().then(|| {
+            format!(
+                "its disk had no space for the leader's snapshot after {}; free up space for a whole copy of the \
+                 data, and {} more",
+                size(received),
+                size(budget.log_reserve())
+            )
+        });
+        let reason = shortage.as_ref().map_or(error.to_string(), |shortage| format!("{error}; {shortage}"));
+        tracing::warn!("failed to store a snapshot from the leader: {reason}");
+        *self.shortage.lock() = shortage;
+        reason
     }
 
     fn new_counter(&self) -> Arc<AtomicU64> {
@@ -79,19 +110,6 @@ fn ensure_free(budget: &DiskBudget, bytes: u64) -> Result<(), CheckpointError> {
         path: source(),
         source: error,
     })
-}
-
-/// Logs why a received snapshot was not stored, and returns the reason for the leader.
-fn report_unstored(error: CheckpointError) -> String {
-    let reason = if error.is_out_of_space() {
-        format!(
-            "{error}; the member that receives a snapshot needs free disk space for a whole copy of the data"
-        )
-    } else {
-        error.to_string()
-    };
-    tracing::warn!("failed to store a snapshot from the leader: {reason}");
-    reason
 }
 
 /// Returns the name that errors use for a received snapshot, in place of a file path.
