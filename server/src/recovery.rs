@@ -33,8 +33,8 @@ pub fn run(
     let old: Config = old.into_config()?;
     let new = if is_dry_run { None } else { Some(settings.into_config()?) };
     // The check comes first, so that a directory with other data gets no lock file.
-    new.iter().try_for_each(|new| restore::check_target(&new.replica))?;
-    let target = new.as_ref().map(|new| Target::open(&new.replica)).transpose()?;
+    new.iter().try_for_each(|new| restore::check_target(&new.replica, from))?;
+    let target = new.as_ref().map(|new| Target::open(&new.replica, from)).transpose()?;
     let left = survivor(&old.replica, &target.as_ref().map_or_else(std::env::temp_dir, Target::scratch))?;
     let log_end = left.log_end;
     let made = match new.as_ref().zip(target) {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate_admin::audit::Audit;
 use quorate_consensus::Replica;
 use quorate_consensus::bootstrap::{Bootstrapped, assignment, predecessor};
+use quorate_consensus::snapshots::restore;
 use quorate_consensus::startup::{Disk, StorageError};
 use quorate_core::cluster::version as cluster_version;
 use quorate_core::error::{Error, ErrorKind};
@@ -74,6 +75,7 @@ async fn run(
     check_audit_log(&config)?;
     config.check_admin_password()?;
     let lock = Arc::new(lock_data_dir(&config.replica.data_dir).map_err(StorageError::from)?);
+    restore::remove_marker(&config.replica.data_dir)?;
     let _renewal = workers.enter(|| acceptors.renewal());
     let transport = Arc::new(FrameTransport::new(acceptors.dialer(config.tls.members)));
     let mut platform = Platform {
@@ -257,7 +259,7 @@ async fn until_files_are_lost(replica: &Replica, config: &Config, lock: &Arc<Dat
             Err(error) if previous.as_ref() == Some(&error) => {
                 return format!(
                     "its data directory has lost files: {error}. If they were moved or unmounted, put them back. Then \
-                     start the member: it repairs itself, or says that it needs a new id (`quorate cluster replace`)"
+                     start the member: it repairs itself, or says how to replace it"
                 );
             }
             outcome => previous = outcome.err(),

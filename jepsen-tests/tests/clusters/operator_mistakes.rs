@@ -169,6 +169,12 @@ fn a_killed_restore_can_be_repeated_and_no_other_file_is_deleted() -> Result<(),
     std::fs::write(data.join("notes"), "")?;
     assert!(is_rejected()? && data.join("checkpoint/db").exists());
     std::fs::remove_file(data.join("notes"))?;
+    let inside = data.join("checkpoint/snapshot");
+    std::fs::copy(snapshot, &inside)?;
+    assert!(!restore(&inside.to_string_lossy()).output()?.status.success() && inside.exists());
+    let checked =
+        Command::new(&quorated).args(["check", "--member-id", "1", "--data-dir"]).arg(&data).output()?;
+    assert!(output_text(&checked).contains("run it again"), "{}", output_text(&checked));
     let output = restore(snapshot).output()?;
     assert!(output.status.success(), "{}", output_text(&output));
     assert!(is_rejected()?);

@@ -45,7 +45,8 @@ pub enum BootCounterFileError {
     /// The file is corrupt.
     #[error(
         "{} is damaged. Without this boot counter, the other members cannot verify that the data directory is up \
-         to date. Replace the member with `quorate cluster replace`", path.display()
+         to date. Replace the member with `quorate cluster replace`, or with peers `quorate cluster reconcile`",
+        path.display()
     )]
     Damaged {
         /// The path of the file.

@@ -60,7 +60,8 @@ pub enum BootstrapFileError {
     /// The file is corrupt.
     #[error(
         "{path}: line {line} is damaged. This file records whether the member may vote. Replace the member (quorate \
-         cluster replace), or restore a copy of the whole data directory taken after the member last stopped"
+         cluster replace, or with peers: quorate cluster reconcile), or restore a copy of the whole data directory \
+         taken after the member last stopped"
     )]
     Damaged {
         /// The path of the file.

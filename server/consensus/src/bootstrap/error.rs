@@ -33,12 +33,18 @@ pub enum BootstrapError {
         /// The data directory.
         directory: String,
     },
+    /// A restore or recovery into the data directory was killed.
+    #[error("{directory}: a restore or recovery into this directory has not finished; run it again")]
+    UnfinishedRestore {
+        /// The data directory.
+        directory: String,
+    },
     /// The data directory is not empty, but lacks the file that records which member and cluster it belongs
     /// to.
     #[error(
         "{directory}: the directory is not empty, and its file \"founding\" is missing, so it is not a \
          valid data directory. Choose an empty directory, or, if this one belonged to a member, replace \
-         that member: quorate cluster replace"
+         that member: quorate cluster replace, or with peers: quorate cluster reconcile"
     )]
     Foreign {
         /// The data directory.
@@ -71,7 +77,8 @@ pub enum BootstrapError {
          that the member acknowledged since, so it must not take part. Replace the member:\n  \
          1. empty the directory, and set a member_id never used before and join = true on this machine;\n  \
          2. start this member: it waits for the next step;\n  \
-         3. run: quorate cluster replace {member} <NEW ID> --peer <HOST:PORT> --client <HOST:PORT>"
+         3. run: quorate cluster replace {member} <NEW ID> --peer <HOST:PORT> --client <HOST:PORT>\n\
+         With the setting peers, only empty the directory, start this member, and run: quorate cluster reconcile"
     )]
     RolledBack {
         /// This member's id.
@@ -88,7 +95,8 @@ pub enum BootstrapError {
          {restored:032x}, while this member ({member}) still belongs to cluster {cluster:032x}. Each \
          cluster would accept writes that the other never sees. Choose:\n  \
          to continue with the restored cluster, empty this member's directory, set a member_id never used \
-         there and join = true, start it, and run: quorate cluster add;\n  \
+         there and join = true, start it, and run: quorate cluster add. With peers, set neither, and run: quorate \
+         cluster reconcile;\n  \
          to continue with this one, stop the restored member, then start this one again"
     )]
     ClusterRestored {

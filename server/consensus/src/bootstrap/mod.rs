@@ -51,6 +51,7 @@ pub use hello::Hello;
 use crate::MemberVersion;
 use crate::config::ReplicaConfig;
 use crate::peers::occupant::Occupant;
+use crate::snapshots::restore::UNFINISHED;
 use hello::Bootstrap;
 
 /// The result of a successful bootstrap or join: what the member needs to start Raft.
@@ -255,6 +256,9 @@ pub(crate) fn is_ignorable(name: &str) -> bool {
 fn check_empty(files: &dyn Files, directory: &Path) -> Result<(), BootstrapError> {
     match files.list(directory) {
         Ok(names) if names.iter().all(|name| is_ignorable(name)) => Ok(()),
+        Ok(names) if names.iter().any(|name| name == UNFINISHED) => {
+            Err(BootstrapError::UnfinishedRestore { directory: directory.display().to_string() })
+        }
         Ok(_) => Err(BootstrapError::Foreign { directory: directory.display().to_string() }),
         Err(_) => Ok(()), // a missing directory is created later, and any I/O error is reported then
     }

@@ -146,7 +146,7 @@ impl PeerNetwork {
                 peer = self.envelope.to,
                 index,
                 "a member lacks a log entry that it has acknowledged, and has not begun a repair; replace it with \
-                 `quorate cluster replace`"
+                 `quorate cluster replace`, or with peers `quorate cluster reconcile`"
             );
         }
         unreachable(PeerError::rejected("the follower has lost entries"))

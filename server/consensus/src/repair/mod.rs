@@ -59,8 +59,8 @@ pub enum RepairError {
     /// The disk has damaged files too often.
     #[error(
         "the disk of {} has damaged files {count} times within a week, so this member does not repair itself again \
-         (the last time: {damage}). Replace the disk, and the member with `quorate cluster replace`. If the disk is \
-         not the cause, delete {} and start the member",
+         (the last time: {damage}). Replace the disk, and the member with `quorate cluster replace`, or with \
+         peers `quorate cluster reconcile`. If the disk is not the cause, delete {} and start the member",
         directory.display(), directory.join(history::NAME).display()
     )]
     Repeated {

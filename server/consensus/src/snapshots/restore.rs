@@ -31,7 +31,7 @@ use crate::config::ReplicaConfig;
 use crate::startup::StorageError;
 
 /// The directory for a restore's temporary files. It also marks the other files as those of an unfinished restore.
-const UNFINISHED: &str = "unfinished-restore";
+pub(crate) const UNFINISHED: &str = "unfinished-restore";
 
 /// A summary of the restored state.
 #[derive(Clone, Copy, Debug)]
@@ -53,7 +53,7 @@ pub fn restore(
     snapshot: &Path,
     environment: &Environment,
 ) -> Result<Restored, StorageError> {
-    let target = Target::open(config)?;
+    let target = Target::open(config, snapshot)?;
     warn_of_losses();
     let state = read(snapshot, &target.scratch())?;
     target.write(environment, state, cluster_id::by_name(&config.cluster_name))
@@ -83,10 +83,10 @@ impl<'a> Target<'a> {
     /// Locks the data directory, and removes the files of an earlier restore that was killed.
     ///
     /// # Errors
-    /// Fails if the directory has other files, is in use, or cannot be written.
-    pub fn open(config: &'a ReplicaConfig) -> Result<Target<'a>, StorageError> {
+    /// Fails if the directory has other files or the restore's `source`, is in use, or cannot be written.
+    pub fn open(config: &'a ReplicaConfig, source: &Path) -> Result<Target<'a>, StorageError> {
         let lock = lock_data_dir(&config.data_dir)?;
-        check_target(config)?;
+        check_target(config, source)?;
         let target = Target { config, is_finished: false, _lock: lock };
         remove_written(&config.data_dir)?;
         let scratch = target.scratch();
@@ -111,6 +111,7 @@ impl<'a> Target<'a> {
         old: u128,
     ) -> Result<Restored, StorageError> {
         let restored = write(self.config, environment, state, old)?;
+        remove_marker(&self.config.data_dir)?;
         self.is_finished = true;
         Ok(restored)
     }
@@ -158,10 +159,6 @@ fn write(
     drop(state);
     load_state(&store, &directory, 0)?;
     begin_log(config.data_dir.join("log"), applied)?;
-    // A member's directory must never look like an unfinished restore, which the next one would delete.
-    let scratch = config.data_dir.join(UNFINISHED);
-    let removed = std::fs::remove_dir_all(&scratch).and_then(|()| DiskFiles.sync_directory(&config.data_dir));
-    removed.map_err(io_error("remove", &scratch))?;
     // Write the bootstrap file last, because no member starts from a directory without it.
     let record = BootstrapRecord {
         cluster,
@@ -203,13 +200,33 @@ fn remove_written(directory: &Path) -> Result<(), CheckpointError> {
     Ok(())
 }
 
+/// Removes the mark of an unfinished restore from a locked directory that has its bootstrap file. A member calls this
+/// too, in case the restore was killed before this last step: the next restore would delete the member's files if it
+/// ever lost its bootstrap file.
+///
+/// # Errors
+/// The directory cannot be written.
+pub fn remove_marker(directory: &Path) -> Result<(), StorageError> {
+    let marker = directory.join(UNFINISHED);
+    if marker.is_dir() && directory.join(bootstrap_file::NAME).exists() {
+        let removed = std::fs::remove_dir_all(&marker).and_then(|()| DiskFiles.sync_directory(directory));
+        removed.map_err(io_error("remove", &marker))?;
+    }
+    Ok(())
+}
+
 /// Checks that the new data directory does not exist, is empty, or has only the files of an unfinished restore.
 ///
 /// # Errors
-/// The directory has other files.
-pub fn check_target(config: &ReplicaConfig) -> Result<(), BootstrapError> {
+/// The directory has other files, or `source` lies among those of the unfinished restore.
+pub fn check_target(config: &ReplicaConfig, source: &Path) -> Result<(), BootstrapError> {
     let directory = &config.data_dir;
-    let is_unfinished = directory.join(UNFINISHED).is_dir();
+    let contains_source = |path: &PathBuf| match (path.canonicalize(), source.canonicalize()) {
+        (Ok(path), Ok(source)) => source.starts_with(path),
+        _ => false,
+    };
+    let is_unfinished =
+        directory.join(UNFINISHED).is_dir() && !partial_files(directory).iter().any(contains_source);
     let is_partial = |name: &str| is_unfinished && partial_files(directory).contains(&directory.join(name));
     // A missing directory is created later, and any I/O error is reported then.
     let names = DiskFiles.list(directory).unwrap_or_default();
