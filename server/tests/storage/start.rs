@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use quorate_consensus::snapshots::recover::survivor;
-use quorate_consensus::snapshots::restore::{begin, restore};
+use quorate_consensus::snapshots::restore::{Target, restore};
 use quorate_consensus::startup::{self, Disk, Opened, SegmentSizes, StorageError};
 use quorate_core::state::State;
 use quorate_runtime::environment::Environment;
@@ -192,7 +192,8 @@ fn a_member_with_a_shortened_log_does_not_start_but_can_be_recovered() {
     let scratch = tempfile::tempdir().expect("the directory is created");
     let home = scratch.path().join("home");
     let replica = config(&home).replica;
-    begin(&replica, &Environment::system(), || Ok(State::new()), 7).expect("the directory is created");
+    let target = Target::open(&replica, scratch.path()).expect("the directory is created");
+    target.write(&Environment::system(), State::new(), 7).expect("the write succeeds");
     let options = LogOptions { writer: WriterMode::Inline, ..LogOptions::new(home.join("log")) };
     let (mut log, _) = LogStore::open(options, OpenMode::Existing).expect("the log is valid");
     append(&mut log, [entry(1, 2, 10_000)]).expect("the write succeeds");
@@ -210,13 +211,13 @@ fn a_restore_that_fails_after_its_checkpoint_can_be_repeated() {
     let scratch = tempfile::tempdir().expect("the directory is created");
     let home = scratch.path().join("home");
     let (replica, environment) = (config(&home).replica, Environment::system());
+    let open = || Target::open(&replica, scratch.path()).expect("the directory is empty");
+    let obstructed = open();
     // A file takes the place of the log's directory, which is created after the checkpoint.
-    let obstructed = || {
-        std::fs::write(home.join("log"), "").expect("written");
-        Ok(State::new())
-    };
-    begin(&replica, &environment, obstructed, 7).expect_err("the log cannot be created");
-    begin(&replica, &environment, || Ok(State::new()), 7).expect("the failed restore has left nothing");
+    std::fs::write(home.join("log"), "").expect("written");
+    obstructed.write(&environment, State::new(), 7).expect_err("the log cannot be created");
+    assert!(!home.join("checkpoint").exists(), "the failed restore has left its files");
+    open().write(&environment, State::new(), 7).expect("the write succeeds");
 }
 
 #[test]
