@@ -22,7 +22,8 @@ done
 slowest_tests=(members_move_to_tls_and_back below_the_reserve_backups_and_repairs distant_members_with_slow_disks
   a_misconfigured_link_reports a_leader_whose_disk_hangs_exits a_restore_does_not_crash a_subtree_too_large
   a_member_cut_off_from_its_peers calls_prefer_the_local_cluster a_diverged_member_is_reported a_member_with_a_hung_fsync
-  a_dropped_connection_is_replaced a_link_between_clusters_with_slow_disks on_a_slow_link_a_removal_overtakes)
+  a_dropped_connection_is_replaced a_link_between_clusters_with_slow_disks on_a_slow_link_a_removal_overtakes
+  earlier_releases_upgrade)
 
 steps=() name="" began=$SECONDS lints="" cluster=""
 finish_step() { if [[ -n $name ]]; then steps+=("$(printf '%5d s  %s' $((SECONDS - began)) "$name")"); fi; }

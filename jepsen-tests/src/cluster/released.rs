@@ -49,23 +49,32 @@ pub struct Release {
 
 impl Release {
     /// All releases, oldest first.
-    pub const ALL: [Release; 4] = [
+    pub const ALL: [Release; 5] = [
         Release { version: "0.1.0", commit: "b77a135", cluster_version: 1 },
         Release { version: "0.2.0", commit: "1ebe57d", cluster_version: 2 },
         Release { version: "0.3.0", commit: "bee900d", cluster_version: 3 },
         Release { version: "0.4.0", commit: "98435e0", cluster_version: 4 },
+        Release { version: "0.5.0", commit: "e53208e", cluster_version: 5 },
     ];
+
+    /// Returns the release with this version number, such as 0.1.0.
+    ///
+    /// # Panics
+    /// If there is no such release.
+    pub fn numbered(version: &str) -> Release {
+        let found = Release::ALL.into_iter().find(|release| release.version == version);
+        found.unwrap_or_else(|| panic!("{version} is not a known release"))
+    }
 
     /// Returns the release that QUORATE_UPGRADE_FROM names, or the latest release if it is unset.
     ///
     /// # Panics
     /// If the variable names no release.
     pub fn selected() -> Release {
-        let Ok(version) = std::env::var(UPGRADE_FROM_VARIABLE) else {
-            return Release::ALL[Release::ALL.len() - 1];
-        };
-        let found = Release::ALL.into_iter().find(|release| release.version == version);
-        found.unwrap_or_else(|| panic!("{UPGRADE_FROM_VARIABLE}={version} is not a known release"))
+        match std::env::var(UPGRADE_FROM_VARIABLE) {
+            Ok(version) => Release::numbered(&version),
+            Err(_) => Release::ALL[Release::ALL.len() - 1],
+        }
     }
 }
 

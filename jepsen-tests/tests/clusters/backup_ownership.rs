@@ -167,7 +167,7 @@ fn the_clusters_record_of_a_backup_reveals_the_loss_of_its_newest_files() -> Res
 
 #[test]
 fn released_backups_verify_and_restore() -> Result<(), Failure> {
-    ["1ebe57d", "bee900d", "98435e0"].into_iter().try_for_each(verify_and_restore)
+    ["1ebe57d", "bee900d", "98435e0", "e53208e"].into_iter().try_for_each(verify_and_restore)
 }
 
 fn verify_and_restore(release: &str) -> Result<(), Failure> {

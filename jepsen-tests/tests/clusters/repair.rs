@@ -140,7 +140,7 @@ fn a_member_whose_intact_log_lacks_acknowledged_entries_is_repaired() -> Result<
 
 #[test]
 #[ignore = "needs the released binaries in QUORATE_RELEASED"]
-fn the_last_release_refuses_a_directory_that_is_under_repair() -> Result<(), Failure> {
+fn a_release_without_repairs_refuses_a_directory_that_is_under_repair() -> Result<(), Failure> {
     run_local(async {
         let mut cluster = start(Options::members(3)).await?;
         cluster.ids().into_iter().try_for_each(|id| cluster.kill(id))?;
@@ -148,7 +148,7 @@ fn the_last_release_refuses_a_directory_that_is_under_repair() -> Result<(), Fai
         cluster.launch(3)?;
         wait_until("the log is set aside", async || file(&cluster, 3, "log/damaged-1").exists()).await;
         cluster.kill(3)?;
-        cluster.install(3, Build::Released(Release::selected()));
+        cluster.install(3, Build::Released(Release::numbered("0.4.0")));
         let refusal = refusal(&mut cluster, 3).await?;
         assert!(refusal.contains("founding"), "{refusal}");
         Ok(())

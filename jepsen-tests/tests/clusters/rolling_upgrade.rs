@@ -11,16 +11,24 @@ use quorate::registry::{KeyOptions, PointsPerWeight};
 
 use crate::links::{run_json, wait};
 
-/// Returns the releases that can form a cluster with this build. Release 0.1.0 has another peer protocol.
-fn peers() -> impl Iterator<Item = Release> {
-    Release::ALL.into_iter().skip(1)
+/// Returns the other releases that can form a cluster with this build. Release 0.1.0 has another peer protocol.
+fn earlier_releases() -> impl Iterator<Item = Release> {
+    Release::ALL.into_iter().skip(1).filter(|release| *release != Release::selected())
 }
 
 #[test]
 #[ignore = "needs the released binaries in QUORATE_RELEASED"]
 fn an_upgrade_is_reversible_until_the_cluster_version_is_raised() -> Result<(), Failure> {
-    for release in peers() {
+    println!("{}", run_local(rolling_upgrade::run(Release::selected(), 1))?);
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs the released binaries in QUORATE_RELEASED"]
+fn earlier_releases_upgrade_and_exchange_snapshots_too() -> Result<(), Failure> {
+    for release in earlier_releases() {
         println!("{}", run_local(rolling_upgrade::run(release, 1))?);
+        println!("{}", run_local(mixed_snapshots::run(release))?);
     }
     Ok(())
 }
@@ -35,9 +43,7 @@ fn leadership_moves_between_the_last_release_and_this_build() -> Result<(), Fail
 #[test]
 #[ignore = "needs the released binaries in QUORATE_RELEASED"]
 fn snapshots_go_from_either_release_to_the_other() -> Result<(), Failure> {
-    for release in peers() {
-        println!("{}", run_local(mixed_snapshots::run(release))?);
-    }
+    println!("{}", run_local(mixed_snapshots::run(Release::selected()))?);
     Ok(())
 }
 
@@ -65,7 +71,7 @@ fn a_run_whose_members_change_their_build_is_valid() -> Result<(), RunError> {
 #[ignore = "needs the released binaries in QUORATE_RELEASED"]
 fn a_ring_keeps_the_points_of_older_members_until_the_cluster_version_is_raised() -> Result<(), Failure> {
     run_local(async {
-        let release = peers().find(|release| release.cluster_version == 3).expect("release 0.3.0");
+        let release = Release::numbered("0.3.0");
         let mut cluster = Cluster::start(Options::members(1).build(Build::Released(release))).await?;
         wait(&cluster, "cluster upgrade --dry-run", |upgrade| upgrade["rules_now"] == 3).await?;
         cluster.kill(1)?;

@@ -13,7 +13,7 @@ mod stored;
 use std::path::{Path, PathBuf};
 
 /// The commits of the releases that this build must stay compatible with.
-const RELEASES: [&str; 4] = ["b77a135", "1ebe57d", "bee900d", "98435e0"];
+const RELEASES: [&str; 5] = ["b77a135", "1ebe57d", "bee900d", "98435e0", "e53208e"];
 
 /// Returns the path of one of a release's fixtures.
 fn released(release: &str, file: &str) -> PathBuf {

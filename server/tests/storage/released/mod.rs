@@ -11,7 +11,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-const RELEASES: [&str; 4] = ["b77a135", "1ebe57d", "bee900d", "98435e0"];
+const RELEASES: [&str; 5] = ["b77a135", "1ebe57d", "bee900d", "98435e0", "e53208e"];
 
 /// Returns the path of a release's fixture file.
 fn released(release: &str, file: &str) -> PathBuf {

@@ -1,7 +1,7 @@
 //! Tests that peer messages recorded from released builds decode to the same values and re-encode unchanged.
 //!
 //! Each recorded message is stored with its expected decoded value, as JSON. To generate these values for a
-//! release, run the ignored test `record_decoded_messages` once on that release's commit.
+//! release, run the ignored test `write_down_what_messages_mean` once on that release's commit.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -50,7 +50,9 @@ fn read(message: &Message) -> (String, Vec<u8>) {
         ("Call", _) => read_as::<PeerResponse>(bytes),
         ("Append", "request") => read_as::<AppendEntriesRequest<TypeConfig>>(bytes),
         ("Append", _) => read_as::<StreamAppendResult<TypeConfig>>(bytes),
-        ("Propose", _) => read_as::<Vec<bytes::Bytes>>(bytes),
+        ("Propose", "request") => read_as::<Vec<bytes::Bytes>>(bytes),
+        // A reading of the leader's clock. Releases before 0.5.0 send nothing in this direction.
+        ("Propose", _) => read_as::<u64>(bytes),
         ("Snapshot", "request") => read_as::<SnapshotOffer>(bytes),
         ("Snapshot", _) => read_as::<Vote>(bytes),
         (method, way) => panic!("unknown message type: {method} {way}"),
@@ -59,8 +61,14 @@ fn read(message: &Message) -> (String, Vec<u8>) {
 
 fn read_as<M: Serialize + DeserializeOwned>(bytes: &[u8]) -> (String, Vec<u8>) {
     let (envelope, message) = decode::<M>(bytes).expect("a message of a release is readable");
-    let means = serde_json::to_string(&(&envelope, &message)).expect("a message is plain data");
-    (means, encode(&envelope, &message).to_vec())
+    let mut means = serde_json::to_string(&(&envelope, &message)).expect("a message is plain data");
+    let mut encoded = encode(&envelope, &message).to_vec();
+    // The types of extensions are private, so only their position is checked here. Mixed clusters exchange them.
+    if let Some(extension) = bytes.get(encoded.len()..).filter(|rest| !rest.is_empty()) {
+        write!(means, " with extension {extension:?}").expect("writing to a String cannot fail");
+        encoded.extend(extension);
+    }
+    (means, encoded)
 }
 
 fn from_hex(text: &str) -> Vec<u8> {
@@ -86,6 +94,7 @@ fn released_peer_messages_round_trip() {
             assert!(bytes == from_hex(&message.bytes), "{release}: re-encodes to different bytes: {means}");
             kinds.insert((message.method, message.way));
         }
+        kinds.remove(&("Propose".to_owned(), "answer".to_owned()));
         assert_eq!(kinds.len(), 7, "the fixture covers all message types: {kinds:?}");
     }
 }
