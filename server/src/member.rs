@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use quorate_consensus::bootstrap::{self, Bootstrapped, cluster_id};
 use quorate_consensus::peers::table::{LocalMember, PeerTable};
-use quorate_consensus::repair::{self, RepairHistory};
-use quorate_consensus::startup::{self, Disk};
+use quorate_consensus::repair::{self, DataDirectory, RepairHistory};
+use quorate_consensus::startup::{self, Disk, Opened};
 use quorate_consensus::{MemberVersion, Replica, Wiring};
 use quorate_coordination::Coordinator;
 use quorate_coordination::deadlines::Deadlines;
@@ -18,7 +18,7 @@ use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;
 use quorate_runtime::threads::{Threads, blocking_io};
 use quorate_state::local_state::{ApplyObserver, LocalState};
-use quorate_storage::boot_counter_file::BootCounterFile;
+use quorate_storage::boot_counter_file::{BootCounter, BootCounterFile};
 use quorate_transport::peer::{PeerSwitch, PeerTransport};
 use tokio::time::timeout;
 
@@ -56,6 +56,14 @@ pub struct Member {
     pub tasks: Vec<TaskGuard>,
 }
 
+/// A member's open data directory.
+pub struct Storage {
+    opened: Opened,
+    repairs: Arc<RepairHistory>,
+    boot_counter_file: BootCounterFile,
+    boot_counter: BootCounter,
+}
+
 /// Waits until this member may participate in Raft. A member that already has data may do so at once. A new
 /// member must first bootstrap the cluster with the other initial members, or be accepted by a running
 /// cluster.
@@ -65,6 +73,39 @@ pub async fn bootstrap(config: &Config, platform: &Platform) -> Result<Bootstrap
     Ok(bootstrap::bootstrap_or_join(&config.replica, environment, transport.clone(), switch, files).await?)
 }
 
+/// Creates a new member's files, or opens an existing member's. Waits while those are damaged or missing.
+pub async fn open(
+    config: &Config,
+    platform: &Platform,
+    bootstrapped: &Bootstrapped,
+    metrics: &Metrics,
+) -> Result<Storage, ServerError> {
+    let Platform { environment, transport, switch, disk, .. } = platform;
+    let config = &config.replica;
+    let repairs = Arc::new(RepairHistory::load(
+        disk.files.clone(),
+        config.data_dir.clone(),
+        environment.clone(),
+        metrics,
+    ));
+    let boot_counter_file = BootCounterFile::new(disk.files.clone(), &config.data_dir);
+    let read_boot_counter =
+        || bootstrap::read_boot_counter(&boot_counter_file, config.member.0, bootstrapped);
+    let index_seed = environment.random_u64();
+    if bootstrapped.is_new {
+        let boot_counter = read_boot_counter()?;
+        // Creating the files takes many syncs, while the other initial members still need responses.
+        let (config, disk, metrics) = (config.clone(), disk.clone(), metrics.clone());
+        let opened = blocking_io(move || startup::open(&config, &disk, true, &metrics, index_seed)).await?;
+        return Ok(Storage { opened, repairs, boot_counter_file, boot_counter });
+    }
+    let directory =
+        DataDirectory { disk: disk.clone(), history: repairs.clone(), metrics: metrics.clone(), index_seed };
+    let opened = repair::open(directory, config, bootstrapped.cluster, transport.clone(), switch).await?;
+    let boot_counter = read_boot_counter()?;
+    Ok(Storage { opened, repairs, boot_counter_file, boot_counter })
+}
+
 /// Waits for the end of a repair, and reports what it waits for. The member must serve no client until then, not
 /// even stale data, because its tree and its access policy may be empty.
 pub async fn until_repaired(replica: &Replica, switch: &PeerSwitch) {
@@ -72,7 +113,7 @@ pub async fn until_repaired(replica: &Replica, switch: &PeerSwitch) {
     while let Some(wait) = { *waits.borrow_and_update() } {
         let status = format!("this member is repairing damaged files, and waits for {wait}");
         tracing::warn!("{status}");
-        switch.set_waits_for(&status);
+        switch.set_repair_status(&status);
         if let Ok(Err(_)) = timeout(REPAIR_LOG_INTERVAL, waits.changed()).await {
             // The repair has failed, which stops the member.
             std::future::pending::<()>().await;
@@ -81,18 +122,18 @@ pub async fn until_repaired(replica: &Replica, switch: &PeerSwitch) {
 }
 
 impl Member {
-    /// Opens the data directory, starts Raft and the background tasks, and begins to serve peers.
+    /// Starts Raft and the background tasks, and begins to serve peers.
     pub async fn start(
         config: &Config,
         platform: &Platform,
         bootstrapped: Bootstrapped,
+        storage: Storage,
         metrics: Metrics,
     ) -> Result<Member, ServerError> {
         let has_unfinished_move = crate::in_place::is_unfinished(config);
         let Config { replica: config, limits, resources, .. } = config;
-        let Platform { environment, threads, transport, switch, disk, observer } = platform;
-        let boot_counter_file = BootCounterFile::new(disk.files.clone(), &config.data_dir);
-        let boot_counter = bootstrap::read_boot_counter(&boot_counter_file, config.member.0, &bootstrapped)?;
+        let Platform { environment, threads, transport, switch, observer, .. } = platform;
+        let Storage { opened, repairs, boot_counter_file, boot_counter } = storage;
         let peer_table = Arc::new(PeerTable::new(LocalMember {
             member: config.member.0,
             cluster: bootstrapped.cluster,
@@ -102,16 +143,6 @@ impl Member {
             address: config.announced.clone(),
             initial_members: config.initial_members.clone(),
         }));
-        let repairs =
-            RepairHistory::load(disk.files.clone(), config.data_dir.clone(), environment.clone(), &metrics);
-        let seed = environment.random_u64();
-        let opened = if bootstrapped.is_new {
-            // Creating the files takes many syncs, while the other initial members still need responses.
-            let (config, disk, metrics) = (config.clone(), disk.clone(), metrics.clone());
-            blocking_io(move || startup::open(&config, &disk, true, &metrics, seed)).await?
-        } else {
-            repair::open(config, disk, &repairs, &metrics, seed)?
-        };
         let local = LocalState::new(config.member, opened.state, opened.applied_index);
         let local = local.written_by(threads.state.clone()).with_client_memory(resources.client_memory_bytes);
         let local = Arc::new(local.observed_by(observer.clone()));
@@ -137,7 +168,7 @@ impl Member {
             incarnation_ids: bootstrapped.incarnation_ids,
             name_id: cluster_id::by_name(&config.cluster_name),
             boot_counter_file,
-            repairs: Arc::new(repairs),
+            repairs,
             environment: environment.clone(),
             metrics: metrics.clone(),
         };

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_admin::audit::Audit;
-use quorate_consensus::Replica;
-use quorate_consensus::bootstrap::{Bootstrapped, assignment, predecessor};
+use quorate_consensus::bootstrap::{Bootstrapped, assignment, check_directory, predecessor};
 use quorate_consensus::snapshots::restore;
-use quorate_consensus::startup::{Disk, StorageError};
+use quorate_consensus::startup::{CHECKPOINT, Disk, LOG, StorageError};
+use quorate_consensus::{Replica, repair};
 use quorate_core::cluster::version as cluster_version;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_frontends::Backend;
@@ -19,8 +19,7 @@ use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;
 use quorate_runtime::threads::{ThreadPool, Threads, blocking_io};
 use quorate_state::local_state::{ApplyObserver, LocalState};
-use quorate_storage::bootstrap_file;
-use quorate_storage::data_dir::{DataDirLock, lock_data_dir};
+use quorate_storage::data_dir::{DataDirLock, LOCK, lock_data_dir};
 use quorate_transport::frames::client::FrameTransport;
 use quorate_transport::peer::PeerSwitch;
 use quorate_transport::pinned::PinnedTransport;
@@ -74,8 +73,11 @@ async fn run(
     let probes_max = listeners.limits.health_checks;
     check_audit_log(&config)?;
     config.check_admin_password()?;
+    // Locking would create a file in a directory that no member has used.
+    if !config.replica.data_dir.join(LOCK).exists() {
+        check_directory(&config.replica)?;
+    }
     let lock = Arc::new(lock_data_dir(&config.replica.data_dir).map_err(StorageError::from)?);
-    restore::remove_marker(&config.replica.data_dir)?;
     let _renewal = workers.enter(|| acceptors.renewal());
     let transport = Arc::new(FrameTransport::new(acceptors.dialer(config.tls.members)));
     let mut platform = Platform {
@@ -93,8 +95,12 @@ async fn run(
     let (stopping, is_stopping) = watch::channel(false);
     let frontends =
         workers.enter(|| Frontends::open(&config, listeners, &platform, &metrics, is_stopping))?;
+    let preparing = async {
+        repair::wait_for_identity(&config.replica, &platform.disk.files, &platform.switch).await;
+        Move::prepare(&config, &platform).await
+    };
     let in_place = tokio::select! {
-        prepared = Move::prepare(&config, &platform) => prepared?,
+        prepared = preparing => prepared?,
         () = &mut shutdown => return Ok(()),
     };
     let bootstrapped = tokio::select! {
@@ -106,7 +112,14 @@ async fn run(
     let audit = open_audit_log(&config, bootstrapped.cluster, &metrics, &environment)?;
     platform.observer = audit.clone().map(|audit| Arc::new(audit) as Arc<dyn ApplyObserver>);
     let xds = Clients::new(&metrics, environment.clone());
-    let mut member = Member::start(&config, &platform, bootstrapped, metrics).await?;
+    let storage = tokio::select! {
+        storage = member::open(&config, &platform, &bootstrapped, &metrics) => storage?,
+        () = &mut shutdown => return Ok(()),
+    };
+    let data_dir = &config.replica.data_dir;
+    lock.watch(&[LOG, CHECKPOINT].map(|name| data_dir.join(name))).map_err(StorageError::from)?;
+    restore::remove_marker(data_dir)?;
+    let mut member = Member::start(&config, &platform, bootstrapped, storage, metrics).await?;
     let replica = member.replica.clone();
     // The other members learn of a repair from this member's monitor.
     let is_repairing = replica.repair_wait().borrow().is_some();
@@ -240,7 +253,7 @@ async fn release_memory(local: Arc<LocalState>, threads: Threads) {
 async fn failure(replica: &Replica, config: &Config, lock: &Arc<DataDirLock>) -> ServerError {
     let reason = tokio::select! {
         reason = replica.failed() => reason,
-        reason = until_files_are_lost(replica, config, lock) => reason,
+        reason = until_files_are_lost(replica, lock) => reason,
         () = assignment::until_obsolete(replica, &config.replica), if !config.replica.peers.is_empty() => return ServerError::Removed,
     };
     replica.restart_purpose().map_or(ServerError::Stopped(reason), ServerError::NeedsRestart)
@@ -248,18 +261,18 @@ async fn failure(replica: &Replica, config: &Config, lock: &Arc<DataDirLock>) ->
 
 /// Waits until a file is lost that the next start would need, and returns the reason to stop. Writes to a deleted
 /// file succeed, so the member would otherwise acknowledge entries that it does not store.
-async fn until_files_are_lost(replica: &Replica, config: &Config, lock: &Arc<DataDirLock>) -> String {
+async fn until_files_are_lost(replica: &Replica, lock: &Arc<DataDirLock>) -> String {
     let mut previous = None;
     loop {
         replica.ticker().next(FILE_CHECK_INTERVAL).await;
-        let (lock, mut files) = (lock.clone(), replica.stored_files());
-        files.push(config.replica.data_dir.join(bootstrap_file::NAME));
+        let lock = lock.clone();
+        let files = replica.stored_files();
         match blocking_io(move || lock.verify(&files)).await.map_err(|error| error.to_string()) {
             // One failure proves nothing, because the member may have removed the file after listing it.
             Err(error) if previous.as_ref() == Some(&error) => {
                 return format!(
-                    "its data directory has lost files: {error}. If they were moved or unmounted, put them back. Then \
-                     start the member: it repairs itself, or says how to replace it"
+                    "its data directory has lost files: {error}. Start the member again: it waits for the files, \
+                     repairs itself from its peers, or says how to replace it"
                 );
             }
             outcome => previous = outcome.err(),

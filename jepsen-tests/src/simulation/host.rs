@@ -17,7 +17,7 @@ use quorate_runtime::tasks::TaskGuard;
 use quorate_runtime::threads::Threads;
 use quorate_server::config::{Config, Settings};
 use quorate_server::error::ServerError;
-use quorate_server::member::{Member, Platform, bootstrap, until_repaired};
+use quorate_server::member::{Member, Platform, bootstrap, open, until_repaired};
 use quorate_transport::frames::client::FrameTransport;
 use quorate_transport::peer::PeerSwitch;
 use quorate_transport::peer::PeerTransport;
@@ -375,7 +375,9 @@ impl Boot {
         let is_lost = lost.is_lost.load(Ordering::Relaxed);
         let opened = async {
             let bootstrapped = bootstrap(&config, &platform).await?;
-            Member::start(&config, &platform, bootstrapped, Metrics::new()).await
+            let metrics = Metrics::new();
+            let storage = open(&config, &platform, &bootstrapped, &metrics).await?;
+            Member::start(&config, &platform, bootstrapped, storage, metrics).await
         };
         let mut components = match opened.await {
             _ if !incarnation.is_alive() => return,

@@ -11,6 +11,7 @@ use jepsen_tests::scenarios::Failure;
 use quorate::{Client, CreateMode};
 use tokio::time::{sleep, timeout};
 
+use crate::refused_starts::{assert_unchanged, contents};
 use crate::stale_member::eventually;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -126,8 +127,10 @@ fn members_of_the_old_cluster_do_not_serve_beside_a_restored_one() -> Result<(),
         .await;
         let status = admin::status(&cluster.member(1).client).await.map_err(Failure::Broken)?;
         for id in [2, 3] {
+            let before = contents(&cluster.member(id).data_dir);
             cluster.launch(id)?;
             expect_startup_failure(&mut cluster, id, &["restored from a backup", &status.cluster_id]).await?;
+            assert_unchanged(&cluster.member(id).data_dir, &before, "a member of the old cluster");
         }
         Ok(())
     })
@@ -145,8 +148,10 @@ fn a_restored_member_does_not_serve_beside_a_quorum_and_stops_no_healthy_member(
         let directory = cluster.member(3).data_dir.display().to_string();
         let restore = ["snapshot", "restore", "--data-dir", &directory, &backup, "--", "--member-id", "3"];
         assert!(cluster.quorate(&restore).await?.status.success());
+        let before = contents(Path::new(&directory));
         cluster.launch(3)?;
         expect_startup_failure(&mut cluster, 3, &["still runs with a quorum"]).await?;
+        assert_unchanged(Path::new(&directory), &before, "a restored member");
 
         cluster.kill(2)?;
         eventually("member 1 has lost its quorum", async || {

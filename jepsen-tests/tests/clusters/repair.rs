@@ -9,12 +9,14 @@ use jepsen_tests::cluster::admin::{http_get, metric, status};
 use jepsen_tests::cluster::{Binaries, Build, Cluster, Options, Release};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
+use quorate_storage::bootstrap_file::{self, BootstrapRecord};
+use quorate_storage::files::DiskFiles;
 use tokio::time::{sleep, timeout};
 
 use crate::fencing::copy_directory;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
-const SEGMENT: &str = "log/log-0000000000000001.seg";
+pub const TIMEOUT: Duration = Duration::from_secs(60);
+pub const SEGMENT: &str = "log/log-0000000000000001.seg";
 
 pub async fn wait_until(what: &str, mut is_done: impl AsyncFnMut() -> bool) {
     let done = async {
@@ -25,19 +27,20 @@ pub async fn wait_until(what: &str, mut is_done: impl AsyncFnMut() -> bool) {
     timeout(TIMEOUT, done).await.unwrap_or_else(|_| panic!("timed out until {what}"));
 }
 
-async fn start(options: Options) -> Result<Cluster, Failure> {
+pub async fn start(options: Options) -> Result<Cluster, Failure> {
     let cluster = Cluster::start(options).await?;
-    let has_vote_file = |id| file(&cluster, id, "log.vote").exists();
-    wait_until("repairs are enabled", async || cluster.ids().into_iter().all(has_vote_file)).await;
+    let has_generation =
+        |id| fs::read_to_string(file(&cluster, id, "founding")).is_ok_and(|text| text.contains("generation"));
+    wait_until("repairs are enabled", async || cluster.ids().into_iter().all(has_generation)).await;
     Ok(cluster)
 }
 
-fn file(cluster: &Cluster, id: u64, name: &str) -> PathBuf {
+pub fn file(cluster: &Cluster, id: u64, name: &str) -> PathBuf {
     cluster.member(id).data_dir.join(name)
 }
 
 /// Overwrites the start of a file, which a member may have open.
-fn corrupt(path: &Path) -> std::io::Result<()> {
+pub fn corrupt(path: &Path) -> std::io::Result<()> {
     fs::File::options().write(true).open(path)?.write_all_at(b"garbage", 8)
 }
 
@@ -55,7 +58,7 @@ pub async fn output(cluster: &Cluster, arguments: &[&str]) -> String {
 }
 
 /// Writes until member `id` cannot rebuild its checkpoint from its log.
-async fn write_until_purged(cluster: &Cluster, id: u64) {
+pub async fn write_until_purged(cluster: &Cluster, id: u64) {
     wait_until("the log is purged", async || {
         output(cluster, &["set", "/", "value"]).await;
         status(&cluster.member(id).client).await.is_ok_and(|status| status.purged_index > 0)
@@ -63,8 +66,17 @@ async fn write_until_purged(cluster: &Cluster, id: u64) {
     .await;
 }
 
+/// Waits until a member's readiness probe fails with a reason that is about a repair, and contains `text`.
+pub async fn wait_for_status(cluster: &Cluster, id: u64, text: &str) {
+    wait_until(&format!("member {id} reports {text:?}"), async || {
+        let response = http_get(&cluster.member(id).http, "/readyz").await;
+        response.is_ok_and(|(code, reason)| code == 503 && reason.contains("repair") && reason.contains(text))
+    })
+    .await;
+}
+
 /// Starts a member that must refuse to run, and returns its last words.
-async fn refusal(cluster: &mut Cluster, id: u64) -> Result<String, Failure> {
+pub async fn refusal(cluster: &mut Cluster, id: u64) -> Result<String, Failure> {
     cluster.launch(id)?;
     assert_eq!(cluster.reap(id, TIMEOUT).await?.code(), Some(1));
     Ok(cluster.member(id).log_tail(2))
@@ -94,10 +106,11 @@ fn a_member_with_a_shortened_log_waits_for_the_one_that_has_its_writes() -> Resu
             .await;
             let (code, reason) = http_get(&cluster.member(3).http, "/readyz").await.expect("it responds");
             assert!(code == 503 && reason.contains("waits for a leader"), "{reason}");
+            assert!(!reason.contains("not part of its cluster"), "{reason}");
             cluster.kill(3)?;
         }
 
-        // The remedy for a lost quorum reads the log that was set aside.
+        // The remedy for a lost quorum reads the damaged log.
         let mut recover = std::process::Command::new(Binaries::find()?.quorated);
         let recovered =
             recover.args(["recover", "--dry-run", "--from"]).arg(file(&cluster, 3, "")).output()?;
@@ -144,10 +157,10 @@ fn a_release_without_repairs_refuses_a_directory_that_is_under_repair() -> Resul
     run_local(async {
         let mut cluster = start(Options::members(3)).await?;
         cluster.ids().into_iter().try_for_each(|id| cluster.kill(id))?;
-        corrupt(&file(&cluster, 3, SEGMENT))?;
-        cluster.launch(3)?;
-        wait_until("the log is set aside", async || file(&cluster, 3, "log/damaged-1").exists()).await;
-        cluster.kill(3)?;
+        let directory = file(&cluster, 3, "");
+        let record = bootstrap_file::read(&DiskFiles, &directory).expect("it is intact").expect("it exists");
+        bootstrap_file::write(&DiskFiles, &directory, &BootstrapRecord { is_repairing: true, ..record })
+            .expect("written");
         cluster.install(3, Build::Released(Release::numbered("0.4.0")));
         let refusal = refusal(&mut cluster, 3).await?;
         assert!(refusal.contains("founding"), "{refusal}");
@@ -169,7 +182,7 @@ fn a_member_repairs_itself_three_times_and_only_with_its_vote() -> Result<(), Fa
         }
         assert!(file(&cluster, 3, "checkpoint/damaged-1/CURRENT").exists());
         cluster.kill(3)?;
-        fs::remove_dir_all(file(&cluster, 3, "log"))?;
+        corrupt(&file(&cluster, 3, SEGMENT))?;
         assert!(refusal(&mut cluster, 3).await?.contains("has damaged files 4 times"));
         fs::remove_file(file(&cluster, 3, "repairs"))?;
         cluster.restart(3).await?;

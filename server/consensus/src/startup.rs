@@ -9,7 +9,7 @@
 //! ```
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use openraft::storage::{RaftLogReader, RaftLogStorage};
@@ -25,11 +25,11 @@ use quorate_storage::checkpoint::{
     CheckpointBackend, CheckpointError, CheckpointMeta, Checkpointer, Sled, WorkMode,
 };
 use quorate_storage::data_dir::DataDirError;
-use quorate_storage::files::{DiskFiles, Files, TEMPORARY_ENDING};
+use quorate_storage::files::{DiskFiles, Files};
 use quorate_storage::log_store::{
-    LogError, LogMaintenance, LogOptions, LogReader, LogStore, OpenMode, WriterMode,
+    LogError, LogMaintenance, LogOpened, LogOptions, LogReader, LogStore, OpenMode, WriterMode,
 };
-use quorate_storage::snapshot_store::{OpenedCheckpoint, SnapshotStore, open_or_rebuild};
+use quorate_storage::snapshot_store::{OpenedCheckpoint, SnapshotStore, UsableCheckpoint};
 use quorate_storage::types::{EntryPayload, LogId, StoredMembership, Vote, share_all};
 use quorate_transport::peer::PeerTransport;
 
@@ -43,13 +43,14 @@ use crate::raft::QuorateRaft;
 use crate::raft::network::PeerNetworkFactory;
 use crate::raft::state_machine::StateMachine;
 use crate::repair::RepairError;
+use crate::repair::identity::Identity;
 use crate::repair::reverts::{self, RevertRequests};
 use crate::snapshots::Snapshots;
 
 /// The log's directory in the data directory.
-pub(crate) const LOG: &str = "log";
+pub const LOG: &str = "log";
 /// The checkpoint's directory in the data directory.
-pub(crate) const CHECKPOINT: &str = "checkpoint";
+pub const CHECKPOINT: &str = "checkpoint";
 /// The directory of the snapshot files in the data directory.
 pub(crate) const SNAPSHOTS: &str = "snapshots";
 
@@ -137,8 +138,6 @@ pub struct Opened {
     pub applied_index: u64,
     /// The stores to pass to [`start_raft`].
     pub stores: Stores,
-    /// The damage that was repaired from the member's other files, if any.
-    pub(crate) repaired: Option<String>,
 }
 
 /// The open log, checkpoint and snapshot stores.
@@ -148,7 +147,9 @@ pub struct Stores {
     files: SnapshotStore,
     pub(super) durable: Option<CheckpointMeta>,
     disk: Arc<dyn Files>,
-    is_repairing: bool,
+    pub(crate) is_repairing: bool,
+    /// Whether this member has its original log back during an [inherited](crate::repair::inherited) repair.
+    pub(crate) may_resume: bool,
 }
 
 /// The result of [`start_raft`].
@@ -162,9 +163,12 @@ pub struct Started {
     pub(crate) maintenance: LogMaintenance,
     pub(crate) revert_requests: RevertRequests,
     pub(crate) ticker: Ticker,
+    pub(crate) identity: Identity,
+    pub(crate) may_resume: bool,
 }
 
-/// Opens the log and loads the checkpoint.
+/// Opens the log and loads the checkpoint. An existing member starts through [`crate::repair::open`] instead, which
+/// also checks whose files they are.
 pub fn open(
     config: &ReplicaConfig,
     disk: &Disk,
@@ -173,23 +177,17 @@ pub fn open(
     index_seed: u64,
 ) -> Result<Opened, StorageError> {
     let directory = config.data_dir.join(LOG);
-    // An interrupted bootstrap may already have created the log and stored a vote in it. A crash before the
-    // first segment is durable leaves only a temporary file.
-    let is_complete = |name: &String| !name.ends_with(TEMPORARY_ENDING);
-    let has_begun = disk.files.list(&directory).is_ok_and(|names| names.iter().any(is_complete));
+    // An interrupted bootstrap may already have created the log and stored a vote in it.
+    let has_begun = LogStore::exists(disk.files.as_ref(), &directory);
     let begin = if is_new && !has_begun { OpenMode::New } else { OpenMode::Existing };
-    open_as(config, disk, begin, metrics, index_seed)
+    let log = LogStore::open(log_options(&directory, disk, metrics), begin)?;
+    let checkpoint = inspect_checkpoint(&config.data_dir, disk, log.0.reader().stats().purged, index_seed)?;
+    open_inspected(&config.data_dir, disk, log, checkpoint, index_seed)
 }
 
-/// Like [`open`], with a given mode for the log.
-pub(crate) fn open_as(
-    config: &ReplicaConfig,
-    disk: &Disk,
-    begin: OpenMode,
-    metrics: &Metrics,
-    index_seed: u64,
-) -> Result<Opened, StorageError> {
-    let mut options = LogOptions::new(config.data_dir.join(LOG));
+/// Returns the options for the log in `directory`.
+pub(crate) fn log_options(directory: &Path, disk: &Disk, metrics: &Metrics) -> LogOptions {
+    let mut options = LogOptions::new(directory);
     options.files = disk.files.clone();
     options.writer = disk.writer.clone();
     options.sync_histogram = Some(metrics.fsync.clone());
@@ -197,15 +195,39 @@ pub(crate) fn open_as(
         options.segment_bytes = sizes.segment_bytes;
         options.growth_bytes = sizes.growth_bytes;
     }
-    let (log, opened) = LogStore::open(options, begin)?;
+    options
+}
+
+/// Loads the checkpoint of a data directory whose log is purged up to `purged`, and changes no file.
+pub(crate) fn inspect_checkpoint(
+    data_dir: &Path,
+    disk: &Disk,
+    purged: Option<LogId>,
+    index_seed: u64,
+) -> Result<UsableCheckpoint, CheckpointError> {
+    let snapshots = SnapshotStore::new(disk.files.clone(), data_dir.join(SNAPSHOTS));
+    UsableCheckpoint::inspect(
+        disk.checkpoints.as_ref(),
+        &data_dir.join(CHECKPOINT),
+        &snapshots,
+        purged,
+        index_seed,
+    )
+}
+
+/// Opens the checkpoint and the snapshot files beside an open log.
+pub(crate) fn open_inspected(
+    data_dir: &Path,
+    disk: &Disk,
+    (log, opened): (LogStore, LogOpened),
+    checkpoint: UsableCheckpoint,
+    index_seed: u64,
+) -> Result<Opened, StorageError> {
     if let Some((file, offset)) = opened.cut {
         tracing::info!(file = %file.display(), offset, "truncated a torn tail of the log that was never acknowledged");
     }
-    let path = config.data_dir.join(CHECKPOINT);
-    let files = SnapshotStore::open(disk.files.clone(), config.data_dir.join(SNAPSHOTS))?;
-    let purged = log.reader().stats().purged;
-    let OpenedCheckpoint { store, loaded, repaired } =
-        open_or_rebuild(disk.checkpoints.as_ref(), &path, &files, purged, index_seed)?;
+    let files = SnapshotStore::open(disk.files.clone(), data_dir.join(SNAPSHOTS))?;
+    let OpenedCheckpoint { store, loaded } = checkpoint.open(disk.checkpoints.as_ref(), &files)?;
     let (state, durable) = match loaded {
         Some((state, meta)) => (state, Some(meta)),
         None => (State::with_index_seed(index_seed), None),
@@ -218,9 +240,10 @@ pub(crate) fn open_as(
         files,
         durable,
         disk: disk.files.clone(),
-        is_repairing: begin == OpenMode::Repair,
+        is_repairing: false,
+        may_resume: false,
     };
-    Ok(Opened { state, applied_index, stores, repaired: repaired.or(opened.repaired) })
+    Ok(Opened { state, applied_index, stores })
 }
 
 /// Starts Raft. On a new cluster, the initial member with the lowest id initializes the membership.
@@ -234,7 +257,7 @@ pub async fn start_raft(
     metrics: &Metrics,
 ) -> Result<Started, StorageError> {
     let raft_config = raft_config(config)?;
-    let Stores { mut log, checkpointer, files, durable, disk, is_repairing } = stores;
+    let Stores { mut log, checkpointer, files, durable, disk, is_repairing, may_resume } = stores;
     if let Some(meta) = &durable {
         log.reconcile_with_checkpoint(meta.applied)
             .await
@@ -291,10 +314,22 @@ pub async fn start_raft(
         bootstrap::mark_as_member(disk.as_ref(), &config.data_dir, bootstrapped)?;
     }
     let boots_in_log = read_boots(&mut tail, local.progress_now().index).await?;
-    Ok(Started { raft, network, boots_in_log, log: tail, maintenance, revert_requests, ticker })
+    let identity = Identity::load(disk, &config.data_dir)?;
+    Ok(Started {
+        raft,
+        network,
+        boots_in_log,
+        log: tail,
+        maintenance,
+        revert_requests,
+        ticker,
+        identity,
+        may_resume,
+    })
 }
 
-/// Returns the stored vote. A restored data directory has a checkpoint at `applied` but no vote, so one is stored
+/// Returns the stored vote. A directory that a release up to 0.5.0 has restored has a checkpoint at `applied`
+/// but no vote, so one is stored
 /// for the checkpoint's term: Raft requires that a new leader's term is above that of every entry.
 async fn restore_vote(log: &mut LogStore, applied: Option<LogId>) -> std::io::Result<Option<Vote>> {
     match (log.reader().read_vote().await?, applied) {

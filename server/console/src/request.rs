@@ -221,8 +221,7 @@ async fn authenticate_and_run(frontend: ConsoleFrontend, head: Parts, run: Handl
 impl Principal {
     async fn of(frontend: &ConsoleFrontend, head: &Parts) -> Result<Principal, Error> {
         let Some(components) = frontend.components.get().cloned() else {
-            let message =
-                format!("this member is not part of its cluster yet: {}", frontend.switch.waits_for());
+            let message = frontend.switch.unready_reason();
             return Err(Error::new(ErrorKind::Unavailable, message));
         };
         let connection = head.extensions.get::<ConnectInfo<ConnectionInfo>>();

@@ -154,7 +154,7 @@ async fn handle(
         _ => failure,
     };
     let Some(components) = shared.components.get() else {
-        let message = format!("this member is not part of its cluster yet: {}", shared.switch.waits_for());
+        let message = shared.switch.unready_reason();
         return for_endpoint(Failure::new(StatusCode::SERVICE_UNAVAILABLE, message)).into_response();
     };
     let (route, result) = match matched {

@@ -93,7 +93,7 @@ impl HttpFrontend {
             Some(backend) => {
                 backend.coordinator.availability().check_ready().map_err(|error| error.to_string())
             }
-            None => Err(format!("this member is not part of its cluster yet: {}", self.switch.waits_for())),
+            None => Err(self.switch.unready_reason()),
         }
     }
 }

@@ -50,7 +50,7 @@ pub async fn targets(
         .backend
         .get()
         .map(|backend| &backend.discovery)
-        .ok_or_else(|| unavailable("this member is not part of its cluster yet".into()))?;
+        .ok_or_else(|| unavailable(frontend.switch.unready_reason()))?;
     discovery
         .wait_directory(Consistency::Linearizable)
         .await

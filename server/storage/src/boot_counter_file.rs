@@ -74,14 +74,25 @@ impl BootCounterFile {
         self.path.parent().unwrap_or(&self.path)
     }
 
+    /// Returns the file's path.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
     /// Reads the boot counter. A missing file means that no boot has been counted yet.
     pub fn read(&self) -> Result<BootCounter, BootCounterFileError> {
+        Ok(self.read_if_exists()?.unwrap_or(BootCounter::Latest(Boot::default())))
+    }
+
+    /// Reads the boot counter. Returns `None` if the file is missing.
+    pub fn read_if_exists(&self) -> Result<Option<BootCounter>, BootCounterFileError> {
         match files::read_whole(self.files.as_ref(), &self.path) {
             Ok(bytes) => std::str::from_utf8(&bytes)
                 .ok()
                 .and_then(parse)
+                .map(Some)
                 .ok_or_else(|| BootCounterFileError::Damaged { path: self.path.clone() }),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BootCounter::Latest(Boot::default())),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(source) => Err(BootCounterFileError::Io { path: self.path.clone(), source }),
         }
     }

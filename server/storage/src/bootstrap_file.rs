@@ -16,6 +16,7 @@ pub type IncarnationId = u128;
 /// The bootstrap file's name.
 pub const NAME: &str = "founding";
 const FORMAT: &str = "quorate founding 1";
+const GENERATION: &str = "generation=";
 
 /// The contents of the bootstrap file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,16 +35,10 @@ pub struct BootstrapRecord {
     pub is_member: bool,
     /// Set while this member may lack entries that it has acknowledged. The marker is in this file so that it
     /// cannot be lost without the member's identity, and so that releases without repairs reject the directory.
-    pub repair: Option<RepairStage>,
-}
-
-/// How far a repair from the peers has come.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RepairStage {
-    /// The log is being moved to the [subdirectory](crate::damaged_files) with this number.
-    Moving(u32),
-    /// The member is fetching the leader's log.
-    Fetching,
+    pub is_repairing: bool,
+    /// The generation of the member's files, which their [owner files](crate::owner_file) repeat. It is 0 until the
+    /// member has both those and a vote file, and 1 from then on. Each repair from the peers raises it.
+    pub generation: u64,
 }
 
 /// An error while reading or writing the bootstrap file.
@@ -92,29 +87,26 @@ pub fn write(
     record: &BootstrapRecord,
 ) -> Result<(), BootstrapFileError> {
     let path = directory.join(NAME);
-    let written = files.create_directory(directory).and_then(|()| {
-        files::replace_whole(files, &path, show(record).as_bytes())?;
-        // The data directory may be new too, so sync its parent.
-        match directory.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-            Some(parent) => files.sync_directory(parent),
-            None => Ok(()),
-        }
-    });
+    let written = files::create_durable_directory(files, directory)
+        .and_then(|()| files::replace_whole(files, &path, show(record).as_bytes()));
     written.map_err(|source| BootstrapFileError::Io { path, source })
 }
 
 fn show(record: &BootstrapRecord) -> String {
     let mut text = format!(
-        "{FORMAT}\ncluster {:032x}\nid {}\nmember {}\nbirth {:032x}\n",
+        "{FORMAT}\ncluster {:032x}\nid {}\nmember {}\nbirth {:032x}",
         record.cluster, record.id, record.is_member, record.incarnation_id
     );
+    // Release 0.5.0 rejects unknown lines, but ignores further words on a line.
+    if record.generation > 0 {
+        text.push_str(&format!(" {GENERATION}{}", record.generation));
+    }
+    text.push('\n');
     for (member, incarnation_id) in &record.incarnation_ids {
         text.push_str(&format!("founder {member} {incarnation_id:032x}\n"));
     }
-    match record.repair {
-        Some(RepairStage::Moving(number)) => text.push_str(&format!("repair-moving {number}\n")),
-        Some(RepairStage::Fetching) => text.push_str("repair-fetching\n"),
-        None => {}
+    if record.is_repairing {
+        text.push_str("repair-fetching\n");
     }
     let sum = crc32fast::hash(text.as_bytes());
     text.push_str(&format!("sum {sum:08x}\n"));
@@ -136,7 +128,8 @@ pub fn parse(text: &str) -> Result<BootstrapRecord, usize> {
         incarnation_id: 0,
         incarnation_ids: BTreeMap::new(),
         is_member: false,
-        repair: None,
+        is_repairing: false,
+        generation: 0,
     };
     for (index, line) in body.lines().enumerate() {
         let mut words = line.split(' ');
@@ -146,15 +139,18 @@ pub fn parse(text: &str) -> Result<BootstrapRecord, usize> {
             (Some("cluster"), 1) => record.cluster = hex(word()?).ok_or(index + 1)?,
             (Some("id"), 2) => record.id = word()?.parse().map_err(|_| index + 1)?,
             (Some("member"), 3) => record.is_member = word()?.parse().map_err(|_| index + 1)?,
-            (Some("birth"), 4) => record.incarnation_id = hex(word()?).ok_or(index + 1)?,
+            (Some("birth"), 4) => {
+                record.incarnation_id = hex(word()?).ok_or(index + 1)?;
+                if let Some(number) = word().ok().and_then(|word| word.strip_prefix(GENERATION)) {
+                    record.generation = number.parse().map_err(|_| index + 1)?;
+                }
+            }
             (Some("founder"), 5..) => {
                 let member = word()?.parse().map_err(|_| index + 1)?;
                 record.incarnation_ids.insert(member, hex(word()?).ok_or(index + 1)?);
             }
-            (Some("repair-moving"), 5..) => {
-                record.repair = Some(RepairStage::Moving(word()?.parse().map_err(|_| index + 1)?));
-            }
-            (Some("repair-fetching"), 5..) => record.repair = Some(RepairStage::Fetching),
+            // Release 0.5.0 writes `repair-moving` while it sets the log aside.
+            (Some("repair-fetching" | "repair-moving"), 5..) => record.is_repairing = true,
             _ => return Err(index + 1),
         }
     }
@@ -177,7 +173,8 @@ mod tests {
             incarnation_id: 7,
             incarnation_ids,
             is_member: true,
-            repair: Some(RepairStage::Moving(2)),
+            is_repairing: true,
+            generation: 2,
         }
     }
 

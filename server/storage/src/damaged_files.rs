@@ -36,8 +36,8 @@ pub fn remove_all(files: &dyn Files, directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Durably moves the selected entries of `directory` to its subdirectory `target`.
-pub(crate) fn set_aside(
+/// Durably moves the selected entries of `directory` to `target`, which is created if necessary.
+pub fn move_files(
     files: &dyn Files,
     directory: &Path,
     target: &Path,

@@ -4,9 +4,10 @@
 //! `quorate_consensus::startup` opens its contents.
 
 use std::fs::{self, TryLockError};
-use std::io::{self, Read, Write};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 /// The lock file's name.
 pub const LOCK: &str = "LOCK";
@@ -34,17 +35,14 @@ pub enum DataDirError {
     Locked {
         /// The directory.
         path: PathBuf,
-        /// The process that holds the lock, as recorded in the lock file.
+        /// The process that holds the lock.
         holder: String,
     },
 }
 
 impl DataDirError {
-    pub(crate) fn locked(path: &Path, mut lock: &fs::File) -> DataDirError {
-        let mut holder = String::new();
-        // The file's contents are only used in the error message. The kernel enforces the lock.
-        let known = lock.read_to_string(&mut holder).is_ok() && !holder.trim().is_empty();
-        let holder = if known { holder.trim().to_string() } else { "another process".to_string() };
+    pub(crate) fn locked(path: &Path, lock: &fs::File) -> DataDirError {
+        let holder = holder_of(lock).map_or("another process".into(), |id| format!("process {id}"));
         DataDirError::Locked { path: path.to_path_buf(), holder }
     }
 
@@ -54,36 +52,71 @@ impl DataDirError {
     }
 }
 
+/// Returns the id of the process that has locked `file`, if the kernel shows it.
+fn holder_of(file: &fs::File) -> Option<u32> {
+    let inode = format!(":{}", file.metadata().ok()?.ino());
+    // A line reads "1: FLOCK ADVISORY WRITE <process> <major>:<minor>:<inode> 0 EOF"; see proc_locks(5).
+    fs::read_to_string("/proc/locks").ok()?.lines().find_map(|line| {
+        match line.split_whitespace().collect::<Vec<_>>()[..] {
+            [_, "FLOCK", _, _, process, file, ..] if file.ends_with(&inode) => {
+                process.parse().ok().filter(|id| *id > 0)
+            }
+            _ => None,
+        }
+    })
+}
+
+/// A file's device and inode number.
+type FileId = (u64, u64);
+
+fn file_id(metadata: io::Result<fs::Metadata>, path: &Path) -> Result<FileId, DataDirError> {
+    metadata.map(|file| (file.dev(), file.ino())).map_err(DataDirError::io("access", path))
+}
+
 /// Keeps other processes out of a data directory until dropped, or until the process ends.
 #[derive(Debug)]
 pub struct DataDirLock {
     path: PathBuf,
     file: fs::File,
+    subdirectories: OnceLock<Vec<(PathBuf, FileId)>>,
 }
 
 impl DataDirLock {
+    /// Has [`DataDirLock::verify`] check that these open subdirectories stay the same. A volume that is mounted over one
+    /// hides the files that the member writes, and may have others of the same names.
+    ///
+    /// # Errors
+    /// A directory is inaccessible.
+    pub fn watch(&self, subdirectories: &[PathBuf]) -> Result<(), DataDirError> {
+        let identify = |path: &PathBuf| Ok((path.clone(), file_id(path.metadata(), path)?));
+        let identified = subdirectories.iter().map(identify).collect::<Result<_, DataDirError>>()?;
+        self.subdirectories.get_or_init(|| identified);
+        Ok(())
+    }
+
     /// Checks that the data directory is still the one that was locked, and that all `files` exist.
     ///
     /// # Errors
     /// Names the first file that is missing, replaced or inaccessible.
     pub fn verify(&self, files: &[PathBuf]) -> Result<(), DataDirError> {
-        let identity = |file: io::Result<fs::Metadata>| {
-            file.map(|file| (file.dev(), file.ino())).map_err(DataDirError::io("access", &self.path))
-        };
-        if identity(self.path.metadata())? != identity(self.file.metadata())? {
-            return Err(DataDirError::io("access", &self.path)(io::Error::other(
-                "another file has replaced it",
-            )));
+        let lock = (self.path.clone(), file_id(self.file.metadata(), &self.path)?);
+        for (path, id) in [&lock].into_iter().chain(self.subdirectories.get().into_iter().flatten()) {
+            if file_id(path.metadata(), path)? != *id {
+                return Err(DataDirError::io("access", path)(io::Error::other(
+                    "another file has replaced it",
+                )));
+            }
         }
         files.iter().try_for_each(|path| path.metadata().map(drop).map_err(DataDirError::io("access", path)))
     }
 }
 
-/// Locks the data directory for this process. Creates it with mode 0700 if it does not exist.
+/// Locks the data directory for this process. Creates it with mode 0700 if it does not exist. An existing lock
+/// file is not written to.
 pub fn lock_data_dir(path: &Path) -> Result<DataDirLock, DataDirError> {
     make(path).map_err(DataDirError::io("create", path))?;
     let lock = path.join(LOCK);
-    let mut file = fs::OpenOptions::new()
+    let file = fs::OpenOptions::new()
         .read(true)
         .write(true)
         .create(true)
@@ -95,10 +128,7 @@ pub fn lock_data_dir(path: &Path) -> Result<DataDirLock, DataDirError> {
         Err(TryLockError::WouldBlock) => return Err(DataDirError::locked(path, &file)),
         Err(TryLockError::Error(source)) => return Err(DataDirError::io("lock", &lock)(source)),
     }
-    file.set_len(0)
-        .and_then(|()| write!(file, "process {}", std::process::id()))
-        .map_err(DataDirError::io("write", &lock))?;
-    Ok(DataDirLock { path: lock, file })
+    Ok(DataDirLock { path: lock, file, subdirectories: OnceLock::new() })
 }
 
 /// Creates the directory with mode 0700, because it will hold session passwords and ACL-protected data. An
@@ -140,6 +170,19 @@ mod tests {
         held.verify(&[]).expect("nothing has changed");
         fs::rename(&path, directory.path().join("moved")).expect("renamed");
         drop(lock_data_dir(&path).expect("the new directory is not locked"));
+        held.verify(&[]).expect_err("it is another directory");
+    }
+
+    #[test]
+    fn a_subdirectory_that_was_replaced_fails_verification() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let held = lock_data_dir(directory.path()).expect("the directory is not locked");
+        let log = directory.path().join("log");
+        fs::create_dir(&log).expect("created");
+        held.watch(std::slice::from_ref(&log)).expect("it exists");
+        held.verify(&[]).expect("nothing has changed");
+        fs::rename(&log, directory.path().join("hidden")).expect("renamed");
+        fs::create_dir(&log).expect("created");
         held.verify(&[]).expect_err("it is another directory");
     }
 

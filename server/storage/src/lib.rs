@@ -4,6 +4,8 @@
 //! - [`checkpoint`]: the state as of one log index, in sled;
 //! - [`snapshot_store`]: a checkpoint as a single file that can be sent to a peer;
 //! - [`data_dir`], [`bootstrap_file`], [`boot_counter_file`]: the data directory's lock and identity;
+//! - [`owner_file`]: which member and generation the log and the checkpoint belong to;
+//! - [`scratch`]: temporary directories;
 //! - [`data_dir_copy`]: a temporary copy of a data directory, for disaster recovery;
 //! - [`damaged_files`]: what a repair has set aside;
 //! - [`files`]: the file system interface, which the simulator replaces;
@@ -17,6 +19,8 @@ pub mod data_dir;
 pub mod data_dir_copy;
 pub mod files;
 pub mod log_store;
+pub mod owner_file;
 pub mod raft_runtime;
+pub mod scratch;
 pub mod snapshot_store;
 pub mod types;

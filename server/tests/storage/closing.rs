@@ -68,7 +68,7 @@ impl Files for Slow {
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        self.files.open(path)
+        Ok(Arc::new(SlowFile { file: self.files.open(path)?, path: path.into(), slow: self.clone() }))
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<String>> {

@@ -114,9 +114,17 @@ pub trait PeerHandler: Send + Sync + fmt::Debug + 'static {
 #[derive(Clone, Debug, Default)]
 pub struct PeerSwitch {
     handler: Arc<RwLock<Option<Arc<dyn PeerHandler>>>>,
-    waits_for: Arc<RwLock<String>>,
+    waits_for: Arc<RwLock<WaitsFor>>,
     /// A request that bypasses the handler, and its response.
     published: Arc<RwLock<Option<(Bytes, Bytes)>>>,
+}
+
+/// What a member's startup is waiting for.
+#[derive(Debug, Default)]
+struct WaitsFor {
+    text: String,
+    /// Whether the member belongs to its cluster already, and waits because of its files.
+    is_repair: bool,
 }
 
 impl PeerSwitch {
@@ -138,13 +146,27 @@ impl PeerSwitch {
 
     /// Sets the status text that explains what this member's startup is waiting for.
     pub fn set_waits_for(&self, whom: &str) {
-        whom.clone_into(&mut self.waits_for.write());
+        *self.waits_for.write() = WaitsFor { text: whom.into(), is_repair: false };
     }
 
-    /// Returns why this member has not joined its cluster yet.
+    /// Like [`PeerSwitch::set_waits_for`], for a member of a cluster whose files are damaged or missing.
+    pub fn set_repair_status(&self, status: &str) {
+        *self.waits_for.write() = WaitsFor { text: status.into(), is_repair: true };
+    }
+
+    /// Returns what this member's startup is waiting for.
     pub fn waits_for(&self) -> String {
-        let whom = self.waits_for.read();
+        let whom = &self.waits_for.read().text;
         if whom.is_empty() { "this member is starting".into() } else { whom.clone() }
+    }
+
+    /// Returns why this member does not serve clients yet.
+    pub fn unready_reason(&self) -> String {
+        let is_repair = self.waits_for.read().is_repair;
+        match is_repair {
+            true => self.waits_for(),
+            false => format!("this member is not part of its cluster yet: {}", self.waits_for()),
+        }
     }
 
     /// Removes the handler, so that further peer requests fail.

@@ -23,7 +23,7 @@ use quorate_runtime::backoff::Backoff;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::log_throttle::LogThrottle;
 use quorate_storage::bootstrap_file::{self, BootstrapFileError, BootstrapRecord};
-use quorate_storage::files::{DiskFiles, temporary_name};
+use quorate_storage::files::{DiskFiles, Files, temporary_name};
 use quorate_storage::types::MemberAddress;
 use quorate_transport::peer::{PeerError, PeerSwitch, PeerTransport};
 
@@ -51,7 +51,7 @@ pub async fn assign(
     let directory = &config.data_dir;
     let stored = || bootstrap_file::read(&DiskFiles, directory);
     let mut peers = Peers::new(config, transport.as_ref());
-    let mut is_removed = temporary_name(&directory.join(REMOVED)).exists();
+    let mut is_removed = is_moving_aside(&DiskFiles, directory);
     if !is_removed && let Some(record) = stored()?.filter(|record| record.is_member) {
         let survey = peers.survey().await;
         is_removed = is_obsolete(&survey, record.cluster, record.id);
@@ -249,6 +249,11 @@ fn is_obsolete(survey: &Survey, cluster: u128, member: u64) -> bool {
     let is_successor = |known: &&KnownCluster| known.ancestors.contains(&cluster) && known.members.len() > 1;
     clusters(survey).any(|known| known.id == cluster && known.removed.contains(&member))
         || clusters(survey).filter(is_successor).count() > 1
+}
+
+/// Returns whether [`move_aside`] was interrupted.
+pub(crate) fn is_moving_aside(files: &dyn Files, directory: &Path) -> bool {
+    files.list(&temporary_name(&directory.join(REMOVED))).is_ok()
 }
 
 /// Moves a member's files to [`REMOVED`]. The temporary directory shows the next start that a move was interrupted.

@@ -181,7 +181,8 @@ fn create_record(
         incarnation_id,
         incarnation_ids: BTreeMap::new(),
         is_member: false,
-        repair: None,
+        is_repairing: false,
+        generation: 0,
     };
     bootstrap_file::write(files, &config.data_dir, &record)?;
     Ok(record)

@@ -1,11 +1,11 @@
 //! Receives Raft's messages, and reports them to the leadership state machine.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures_util::StreamExt;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteResponse};
 use quorate_storage::log_store::{LogMaintenance, LogReader};
-use quorate_storage::types::{TypeConfig, Vote};
+use quorate_storage::types::{LogId, TypeConfig, Vote};
 use quorate_transport::peer::{Inbound, PeerError};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, timeout};
@@ -21,6 +21,7 @@ use crate::peers::messages::{PeerResponse, SnapshotOffer, decode, encode, encode
 use crate::peers::raft_messages::{AppendResponse, Hint, VoteRequest, split_hint};
 use crate::peers::streams::{Responses, serve};
 use crate::reads::serving::StaleReason;
+use crate::repair::lost_writes::CommitGuard;
 use crate::snapshots::Snapshots;
 
 /// The maximum number of an append stream's responses that are queued for the leader.
@@ -36,6 +37,9 @@ pub(crate) struct RaftService {
     pub maintenance: LogMaintenance,
     /// Begins a repair, unless one is in progress.
     pub entries_lost: Arc<Notify>,
+    pub commit_guard: CommitGuard,
+    /// The log that a candidate needs for this member's vote, after an [inherited](crate::repair::inherited) repair.
+    pub required_log: Arc<OnceLock<Option<LogId>>>,
 }
 
 impl RaftService {
@@ -45,6 +49,7 @@ impl RaftService {
         request: AppendEntriesRequest<TypeConfig>,
         status: LeaderStatus,
     ) -> Result<(PeerResponse, Option<Hint>), PeerError> {
+        self.check_committed(&request).await?;
         let (leader, arrived) = (request.vote.into(), Instant::now());
         let _handling =
             self.elector.report_span(Event::Heartbeat(leader, status), Event::HeartbeatHandled(leader));
@@ -66,13 +71,13 @@ impl RaftService {
         Ok(PeerResponse::Vote(VoteResponse::new(
             vote,
             last_log_id,
-            self.elector.pre_vote(&self.node, request),
+            self.has_required_log(&request) && self.elector.pre_vote(&self.node, request),
         )))
     }
 
     /// Passes a request for a vote to Raft. The candidate has won a pre-vote, or was chosen by the leader.
     pub async fn vote(&self, request: VoteRequest) -> Result<PeerResponse, PeerError> {
-        if !self.elector.read(Machine::may_vote) {
+        if !self.elector.read(Machine::may_vote) || !self.has_required_log(&request) {
             return Err(rejected(StaleReason::Repairing));
         }
         let _voting = self.elector.report_span(Event::VoteStarted, Event::VoteFinished);
@@ -154,6 +159,16 @@ impl RaftService {
         })
     }
 
+    fn has_required_log(&self, candidate: &VoteRequest) -> bool {
+        self.required_log.get().is_none_or(|required| candidate.last_log_id >= *required)
+    }
+
+    async fn check_committed(&self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), PeerError> {
+        let entries = request.entries.iter().map(|entry| entry.log_id);
+        let known = request.prev_log_id.into_iter().chain(request.leader_commit).chain(entries);
+        self.commit_guard.check(request.vote, known).await
+    }
+
     /// Passes the requests to Raft. Those that arrive while it takes no more are merged.
     async fn feed(
         &self,
@@ -183,6 +198,7 @@ impl RaftService {
             if end.vote.is_none() {
                 self.peers.check_sender(envelope.from).await?;
             }
+            self.check_committed(&request).await?;
             end.vote = Some(request.vote);
             self.elector.report(Event::Receiving(false));
             self.elector.report(Event::Observed(request.vote.into()));
@@ -227,6 +243,7 @@ impl RaftService {
         let (envelope, offer) = decode::<SnapshotOffer>(&first)?;
         self.peers.check_envelope(&envelope)?;
         self.peers.check_sender(envelope.from).await?;
+        self.commit_guard.check(offer.vote, offer.meta.last_log_id.into_iter()).await?;
         let snapshot = self.snapshots.receive(offer.meta, &mut input).await.map_err(rejected)?;
         self.elector.report(Event::Observed(offer.vote.into()));
         let last = snapshot.meta.last_log_id;

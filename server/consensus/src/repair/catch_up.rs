@@ -4,19 +4,20 @@
 //! acknowledgement from before the damage. The target is the leader's last index, and a quorum must confirm that
 //! leader. Members under repair confirm no leader.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::MemberId;
 use quorate_runtime::backoff::Backoff;
 use quorate_runtime::threads::blocking_io;
 use quorate_state::local_state::LocalState;
-use quorate_storage::bootstrap_file::RepairStage;
 use quorate_storage::log_store::LogMaintenance;
+use quorate_storage::types::LogId;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::{RepairError, RepairHistory, opening};
+use super::identity::Identity;
+use super::{RepairError, RepairHistory, inherited, opening};
 use crate::leadership::elector::Elector;
 use crate::leadership::machine::Event;
 use crate::peers::Peers;
@@ -47,6 +48,11 @@ pub(crate) struct CatchUp {
     pub snapshots: Arc<Snapshots>,
     pub log: LogMaintenance,
     pub history: Arc<RepairHistory>,
+    pub identity: Arc<Identity>,
+    /// Whether this member has its original log back during an [inherited] repair.
+    pub may_resume: bool,
+    /// The log that a candidate needs for the vote of such a member.
+    pub required_log: Arc<OnceLock<Option<LogId>>>,
     /// `None` unless this member is under repair.
     pub wait: watch::Sender<Option<RepairWait>>,
 }
@@ -63,14 +69,14 @@ impl CatchUp {
             tokio::select! {
                 biased;
                 Ok(()) = leadership.changed() => {}
-                index = self.follow(leader) => match index {
+                index = self.follow_or_resume(leader) => match index {
                     Some(index) => break index,
                     None => backoff.wait().await,
                 }
             }
         };
-        let history = self.history.clone();
-        blocking_io(move || opening::set_stage(&history, None)).await?;
+        let identity = self.identity.clone();
+        blocking_io(move || identity.end_repair()).await?;
         tracing::info!(index, "the repair is complete, and this member votes again");
         self.elector.report(Event::Repairing(false));
         self.wait.send_replace(None);
@@ -83,13 +89,29 @@ impl CatchUp {
                               older copy of its disk, it may have lost votes too, so replace it";
         tracing::error!("repairing this member from its peers: {DAMAGE}");
         let history = self.history.clone();
-        blocking_io(move || {
-            opening::set_stage(&history, Some(RepairStage::Fetching)).and_then(|()| history.record(DAMAGE))
-        })
-        .await?;
+        let identity = self.identity.clone();
+        blocking_io(move || identity.begin_repair(|_| Ok(())).and_then(|()| history.record(DAMAGE))).await?;
         self.elector.report(Event::Repairing(true));
         self.set_wait(RepairWait::Quorum);
         Ok(())
+    }
+
+    /// Returns the last index, once this member has every entry that it may have acknowledged.
+    async fn follow_or_resume(&self, leader: Option<MemberId>) -> Option<u64> {
+        if let Some(index) = self.follow(leader).await {
+            return Some(index);
+        }
+        if !self.may_resume || self.required_log.get().is_some() {
+            return None;
+        }
+        let required = inherited::most_complete_log(&self.peers).await?;
+        self.required_log.get_or_init(|| required);
+        self.elector.report(Event::Resuming);
+        let own = self.peers.node.last_log_id();
+        if own < required {
+            return None;
+        }
+        self.peers.node.flush(&self.log).await.ok().and(own.map(|own| own.index))
     }
 
     /// Returns the leader's last index, once this member has applied and synced it.

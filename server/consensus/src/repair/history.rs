@@ -37,7 +37,7 @@ impl RepairHistory {
     ) -> Self {
         let read =
             |file: Arc<dyn files::File>| files::read_exactly(file.as_ref(), 0, file.length()? as usize);
-        let bytes = files.open(&directory.join(NAME)).and_then(read).unwrap_or_default();
+        let bytes = files.open_for_reading(&directory.join(NAME)).and_then(read).unwrap_or_default();
         let parse = |line: &str| {
             let (time, damage) = line.split_once(' ')?;
             Some((time.parse().ok()?, damage.to_owned()))
@@ -56,6 +56,16 @@ impl RepairHistory {
     /// Returns whether another repair would be one too many.
     pub(super) fn is_full(&self) -> bool {
         self.recent().len() >= REPAIRS_MAX
+    }
+
+    /// Returns the damage of every recorded repair, however old it is.
+    pub(super) fn causes(&self) -> Vec<String> {
+        self.repairs.lock().iter().map(|(_, damage)| damage.clone()).collect()
+    }
+
+    /// Returns the error for `damage` that is not repaired, because the history [is full](Self::is_full).
+    pub(super) fn too_many(&self, damage: String) -> RepairError {
+        RepairError::Repeated { directory: self.directory.clone(), count: self.recent().len() + 1, damage }
     }
 
     /// Fails if there were too many repairs.

@@ -1,40 +1,51 @@
 //! Finds damaged files, and replaces them.
 //!
 //! A running member has its whole state in memory, so `verifier` rewrites what is damaged from there. A member that
-//! starts with damage may have lost entries that it has acknowledged, and its vote could then undo them:
+//! starts with damage may have lost entries that it has acknowledged, and its vote could then undo them. But its files
+//! may also come back, so it changes nothing until its peers are known to have the data:
 //!
 //! ```text
-//!   damage at startup ─▶ mark the bootstrap file, ─▶ follow the leader ─▶ remove the marker
-//!                        set the log aside           without a vote
-//!                        (`opening`)                 (`catch_up`; `reverts` on the leader)
+//!   read all files ──fault──▶ wait, and ──a quorum of intact──▶ raise the generation, ─▶ follow the leader
+//!   (`inspection`)            read again  members has a leader  set the log aside        without a vote
+//!         ▲                   (`waiting`)                       (`opening`, `identity`)  (`catch_up`, `reverts`)
+//!         └────────────────────────┘
 //! ```
 //!
-//! A loss that leaves no damage, such as a power loss with a disk that ignores syncs, is noticed by the leader. Its
-//! report sets the marker too.
+//! A member that waits or is under repair confirms no leader. A repair therefore never begins unless a majority stays
+//! intact, and that majority can end it.
 //!
-//! The `history` counts all kinds of repair, and stops a member whose disk keeps failing.
-//! docs/decisions/0033-repair.md gives the reasons.
+//! A loss that leaves no damage, such as a power loss with a disk that ignores syncs, is noticed by the leader. Its
+//! report begins a repair too. If the leader itself lacks committed entries, `lost_writes` stops the member that has
+//! them.
+//!
+//! The `history` counts all kinds of repair, and stops a member whose disk keeps failing. `inherited` handles repairs
+//! that release 0.5.0 has begun. docs/decisions/0033-repair.md gives the reasons.
 
 pub(crate) mod catch_up;
+mod error;
 mod history;
+pub(crate) mod identity;
+pub(crate) mod inherited;
+mod inspection;
+mod leader_search;
+pub(crate) mod lost_writes;
 mod opening;
 pub(crate) mod reverts;
 pub(crate) mod verifier;
+mod waiting;
 
-use std::io;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quorate_storage::boot_counter_file::BootCounterFileError;
-use quorate_storage::bootstrap_file::BootstrapFileError;
-use quorate_storage::log_store::LogError;
 use tokio::sync::Notify;
 
 use self::catch_up::CatchUp;
 pub use self::catch_up::RepairWait;
+pub use self::error::RepairError;
 pub use self::history::RepairHistory;
-pub use self::opening::open;
+pub use self::inspection::{Fault, FaultKind, Inspection};
+pub use self::opening::DataDirectory;
 use self::verifier::Verifier;
+pub use self::waiting::{open, wait_for_identity};
 
 /// Alternates between repairing this member and verifying its files. Returns only if the member must stop.
 pub(crate) async fn run(
@@ -50,48 +61,5 @@ pub(crate) async fn run(
             () = entries_lost.notified() => catch_up.begin().await?,
             stopped = verifier.run() => return stopped,
         }
-    }
-}
-
-/// Why a member cannot repair itself.
-#[derive(Debug, thiserror::Error)]
-pub enum RepairError {
-    /// The disk has damaged files too often.
-    #[error(
-        "the disk of {} has damaged files {count} times within a week, so this member does not repair itself again \
-         (the last time: {damage}). Replace the disk, and the member with `quorate cluster replace`, or with \
-         peers `quorate cluster reconcile`. If the disk is not the cause, delete {} and start the member",
-        directory.display(), directory.join(history::NAME).display()
-    )]
-    Repeated {
-        /// The data directory.
-        directory: PathBuf,
-        /// How often damage was found.
-        count: usize,
-        /// The latest damage.
-        damage: String,
-    },
-    /// A file or directory cannot be accessed.
-    #[error("{}: {source}", path.display())]
-    Io {
-        /// The file or directory.
-        path: PathBuf,
-        /// The underlying error.
-        source: io::Error,
-    },
-    /// The bootstrap file cannot be accessed.
-    #[error(transparent)]
-    BootstrapFile(#[from] BootstrapFileError),
-    /// The boot counter cannot be accessed.
-    #[error(transparent)]
-    BootCounter(#[from] BootCounterFileError),
-    /// The log cannot be accessed.
-    #[error(transparent)]
-    Log(#[from] LogError),
-}
-
-impl RepairError {
-    pub(crate) fn io(path: &Path) -> impl FnOnce(io::Error) -> RepairError {
-        move |source| RepairError::Io { path: path.into(), source }
     }
 }

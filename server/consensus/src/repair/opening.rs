@@ -1,75 +1,177 @@
-//! Opens a data directory, and begins or resumes a repair if it is damaged.
+//! One attempt to open an existing member's data directory, which begins a repair if a leader is there for it.
 //!
-//! The log is replaced by an empty one that has the same vote. An intact checkpoint stays, because it holds only
+//! A repair replaces the log by an empty one that has the same vote. An intact checkpoint stays, because it holds only
 //! committed entries. A damaged one is set aside too, since an empty log does not depend on it.
 
-use quorate_runtime::metrics::Metrics;
-use quorate_storage::bootstrap_file::{self, BootstrapRecord, RepairStage};
-use quorate_storage::damaged_files;
-use quorate_storage::log_store::{LogStore, OpenMode};
+use std::sync::Arc;
 
-use super::{RepairError, RepairHistory};
-use crate::config::ReplicaConfig;
+use quorate_core::id::MemberId;
+use quorate_runtime::metrics::Metrics;
+use quorate_storage::damaged_files;
+use quorate_storage::log_store::LogStore;
+use quorate_storage::owner_file::Owner;
+use quorate_storage::types::Vote;
+
+use super::identity::{self, Identity};
+use super::inherited::{self, Inherited};
+use super::inspection::check_generation;
+use super::{Fault, FaultKind, Inspection, RepairError, RepairHistory};
 use crate::startup::{self, CHECKPOINT, Disk, LOG, Opened, StorageError};
 
-/// Like [`startup::open`] for an existing member, but replaces damaged files if the member's vote is intact.
-///
-/// # Errors
-/// The files are inaccessible, are damaged without an intact vote file, or were damaged too often.
-pub fn open(
-    config: &ReplicaConfig,
-    disk: &Disk,
-    history: &RepairHistory,
-    metrics: &Metrics,
-    index_seed: u64,
-) -> Result<Opened, StorageError> {
-    history.check()?;
-    let log = config.data_dir.join(LOG);
-    let open = |mode| startup::open_as(config, disk, mode, metrics, index_seed);
-    let mode = match read_record(history)?.repair {
-        None => OpenMode::Existing,
-        Some(RepairStage::Moving(number)) => set_log_aside(history, number).map(|()| OpenMode::Repair)?,
-        Some(RepairStage::Fetching) => OpenMode::Repair,
-    };
-    let error = match open(mode) {
-        Ok(opened) => {
-            if let Some(damage) = opened.repaired.as_ref().filter(|_| mode == OpenMode::Existing) {
-                tracing::warn!("repaired damage from this member's other files: {damage}");
-                history.record(damage)?;
+/// The data directory of an existing member, before it is open.
+#[derive(Clone)]
+pub struct DataDirectory {
+    /// The storage backend.
+    pub disk: Disk,
+    /// The recent repairs. This also has the directory's path.
+    pub history: Arc<RepairHistory>,
+    /// The member's metrics.
+    pub metrics: Metrics,
+    /// See [`quorate_core::state::State::with_index_seed`].
+    pub index_seed: u64,
+}
+
+/// What earlier attempts have established.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Evidence {
+    /// No attempt has found a fault. A single failed read proves nothing.
+    None,
+    /// The previous attempt has found a fault.
+    Fault,
+    /// Since that attempt, a quorum without this member has confirmed this leader.
+    Leader(MemberId),
+}
+
+/// The outcome of an attempt that does not end the start.
+pub(super) enum Attempt {
+    Opened(Box<Opened>),
+    /// The files have changed, and must be read again.
+    Changed,
+    /// The files are unchanged.
+    Waiting(Wait),
+}
+
+/// A fault, and what ends it if the files do not come back.
+pub(super) struct Wait {
+    pub fault: Fault,
+    pub remedy: Remedy,
+}
+
+/// What ends a fault if the files do not come back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Remedy {
+    /// The member's other files suffice.
+    Local,
+    /// The peers replace the log. The member keeps this vote.
+    Peers(Vote),
+    /// The member has no vote file, or has lost its identity.
+    Operator,
+    /// The member has had too many repairs.
+    NewDisk,
+}
+
+impl DataDirectory {
+    /// Reads the directory, and changes it only if it is valid or if `evidence` suffices for a repair.
+    pub(super) fn attempt(&self, evidence: Evidence) -> Result<Attempt, StorageError> {
+        self.history.check()?;
+        let inspected = Inspection::read(&self.history.directory, &self.disk, &self.metrics, self.index_seed);
+        let error = match inspected.and_then(|inspection| self.open(inspection, evidence)) {
+            Ok(attempt) => return Ok(attempt),
+            Err(error) => error,
+        };
+        let Some(fault) = Fault::of(&error) else { return Err(error) };
+        let is_continued = self.is_interrupted_repair(&error);
+        let remedy = self.remedy(&fault, is_continued);
+        // Wrong bytes do not come back, so there is nothing to wait for.
+        let is_final = fault.kind == FaultKind::Corrupt && evidence != Evidence::None;
+        match (remedy, evidence) {
+            (Remedy::Peers(vote), Evidence::Leader(leader)) => {
+                self.begin_repair(&fault, vote, leader, is_continued)?;
+                Ok(Attempt::Changed)
             }
-            return Ok(opened);
+            (Remedy::Operator, _) if is_final => Err(error),
+            (Remedy::NewDisk, _) if is_final => Err(self.history.too_many(fault.what).into()),
+            _ => Ok(Attempt::Waiting(Wait { fault, remedy })),
         }
-        Err(error) => error,
-    };
-    let damage = match &error {
-        _ if !LogStore::has_vote_file(&disk.files, &log) => None,
-        StorageError::Log(error) => error.damage(),
-        StorageError::Checkpoint(error) => error.damage(),
-        _ => None,
-    };
-    begin(history, &damage.ok_or(error)?)?;
-    open(OpenMode::Repair)
-}
-
-fn begin(history: &RepairHistory, damage: &str) -> Result<(), RepairError> {
-    let log = history.directory.join(LOG);
-    let number = damaged_files::next_number(history.files.as_ref(), &log).map_err(RepairError::io(&log))?;
-    if history.is_full() {
-        // This fails, and leaves the files as they are.
-        history.record(damage)?;
     }
-    // The marker comes first, so that a crash does not count the same damage again.
-    set_stage(history, Some(RepairStage::Moving(number)))?;
-    history.record(damage)?;
-    let kept = damaged_files::path(&log, number);
-    tracing::error!(kept = %kept.display(), "repairing this member from its peers: {damage}");
-    set_log_aside(history, number)
-}
 
-fn set_log_aside(history: &RepairHistory, number: u32) -> Result<(), RepairError> {
-    let log = history.directory.join(LOG);
-    LogStore::set_aside(&history.files, &log, &damaged_files::path(&log, number))?;
-    set_stage(history, Some(RepairStage::Fetching))
+    fn open(&self, inspection: Inspection, evidence: Evidence) -> Result<Attempt, StorageError> {
+        let inherited = inherited::examine(self, &inspection)?;
+        if inherited == Inherited::MovedBack {
+            return Ok(Attempt::Changed);
+        }
+        let mut damage = inspection.damage();
+        if let Some(what) = damage.clone().filter(|_| evidence == Evidence::None) {
+            return Ok(Attempt::Waiting(Wait {
+                fault: Fault { what, kind: FaultKind::Unavailable },
+                remedy: Remedy::Local,
+            }));
+        }
+        // A repair from the peers has been counted already.
+        damage.take_if(|_| inspection.record.is_repairing);
+        if let Some(damage) = damage.take_if(|_| self.history.is_full()) {
+            return Err(self.history.too_many(damage).into());
+        }
+        let mut opened = inspection.open(&self.history.directory, &self.disk, self.index_seed)?;
+        opened.stores.may_resume = inherited == Inherited::OriginalLog;
+        if let Some(damage) = damage {
+            tracing::warn!("repaired damage from this member's other files: {damage}");
+            self.history.record(&damage)?;
+        }
+        Ok(Attempt::Opened(Box::new(opened)))
+    }
+
+    fn remedy(&self, fault: &Fault, is_continued: bool) -> Remedy {
+        if matches!(fault.kind, FaultKind::NoIdentity | FaultKind::Foreign) {
+            return Remedy::Operator;
+        }
+        match LogStore::copied_vote(&self.disk.files, &self.history.directory.join(LOG)) {
+            None => Remedy::Operator,
+            Some(_) if self.history.is_full() && !is_continued => Remedy::NewDisk,
+            Some(vote) => Remedy::Peers(vote),
+        }
+    }
+
+    /// Returns whether `error` is what a crash at the beginning of a repair leaves. That is not new damage.
+    fn is_interrupted_repair(&self, error: &StorageError) -> bool {
+        matches!(error, StorageError::Repair(RepairError::Generation { .. }))
+            && identity::read_record(self.disk.files.as_ref(), &self.history.directory)
+                .is_ok_and(|record| record.is_repairing)
+    }
+
+    fn begin_repair(
+        &self,
+        fault: &Fault,
+        vote: Vote,
+        leader: MemberId,
+        is_continued: bool,
+    ) -> Result<(), StorageError> {
+        let directory = &self.history.directory;
+        let files = self.disk.files.as_ref();
+        let log = directory.join(LOG);
+        let checkpoint = directory.join(CHECKPOINT);
+        let record = identity::read_record(files, directory)?;
+        let is_checkpoint_current = Owner::read(files, &checkpoint).is_ok_and(|owner| {
+            check_generation(&checkpoint, owner.map(|owner| owner.generation), &record).is_ok()
+        });
+        let number = damaged_files::next_number(files, &log).map_err(RepairError::io(&log))?;
+        let kept = damaged_files::path(&log, number);
+        tracing::error!(kept = %kept.display(), %leader, "repairing this member from its peers: {}", fault.what);
+        Identity::load(self.disk.files.clone(), directory)?.begin_repair(|generation| {
+            if !is_continued {
+                self.history.record(&fault.what)?;
+            }
+            if !is_checkpoint_current {
+                self.disk.checkpoints.set_aside(&checkpoint)?;
+            }
+            Ok(LogStore::replace(
+                &startup::log_options(&log, &self.disk, &self.metrics),
+                &kept,
+                generation,
+                vote,
+            )?)
+        })
+    }
 }
 
 /// Removes what repairs have set aside. Call this only if this member or a quorum has the data.
@@ -79,16 +181,4 @@ pub(super) fn remove_damaged_files(history: &RepairHistory) {
             tracing::warn!(%error, directory = %directory.display(), "failed to remove damaged files");
         }
     }
-}
-
-/// Durably sets or removes the marker.
-pub(super) fn set_stage(history: &RepairHistory, repair: Option<RepairStage>) -> Result<(), RepairError> {
-    let record = BootstrapRecord { repair, ..read_record(history)? };
-    Ok(bootstrap_file::write(history.files.as_ref(), &history.directory, &record)?)
-}
-
-pub(super) fn read_record(history: &RepairHistory) -> Result<BootstrapRecord, RepairError> {
-    let record = bootstrap_file::read(history.files.as_ref(), &history.directory)?;
-    let path = history.directory.join(bootstrap_file::NAME);
-    record.ok_or(RepairError::Io { path, source: std::io::ErrorKind::NotFound.into() })
 }

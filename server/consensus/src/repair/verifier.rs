@@ -7,11 +7,11 @@ use quorate_runtime::backoff::Backoff;
 use quorate_runtime::threads::blocking_io;
 use quorate_state::local_state::LocalState;
 use quorate_storage::boot_counter_file::BootCounterFile;
-use quorate_storage::bootstrap_file::{self, BootstrapFileError, BootstrapRecord};
 use quorate_storage::log_store::{DamagedSegment, LogMaintenance};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use super::identity::Identity;
 use super::{RepairError, RepairHistory, opening};
 use crate::raft::Node;
 use crate::snapshots::Snapshots;
@@ -33,12 +33,25 @@ pub(crate) struct Verifier {
     pub unreadable_from: watch::Receiver<Option<u64>>,
     pub boot_counter: BootCounterFile,
     pub history: Arc<RepairHistory>,
+    pub identity: Arc<Identity>,
 }
 
 impl Verifier {
     /// Returns only if this member must stop.
     pub async fn run(self: &Arc<Self>) -> Result<(), RepairError> {
-        tokio::try_join!(biased; self.create_vote_file(), self.run_passes()).map(drop)
+        self.blocking(|verifier| verifier.identity.create_owner_files()).await?;
+        tokio::try_join!(biased; self.enable_repairs(), self.run_passes()).map(drop)
+    }
+
+    /// Creates the files that a repair from the peers needs, and then records that they must exist.
+    async fn enable_repairs(self: &Arc<Self>) -> Result<(), RepairError> {
+        self.create_vote_file().await?;
+        let mut backoff = Backoff::BACKGROUND;
+        // A directory from release 0.1.0 or from a restore gets its boot counter only once the peers have responded.
+        while !self.blocking(|verifier| matches!(verifier.boot_counter.read_if_exists(), Ok(Some(_)))).await {
+            backoff.wait().await;
+        }
+        self.blocking(|verifier| verifier.identity.begin_first_generation()).await
     }
 
     /// Creates the vote file, and thereby permits repairs, once the cluster supports them and has another voter.
@@ -55,14 +68,14 @@ impl Verifier {
             }
             sleep(VERSION_POLL_DELAY).await;
             if progress.changed().await.is_err() {
-                break;
+                // The member is stopping.
+                std::future::pending::<()>().await;
             }
         }
         Ok(())
     }
 
     async fn run_passes(self: &Arc<Self>) -> Result<(), RepairError> {
-        let record = self.blocking(|verifier| opening::read_record(&verifier.history)).await?;
         let (mut verified_at, mut rewrites) = (Instant::now(), self.snapshots.rewritten());
         let mut unreadable_from = self.unreadable_from.clone();
         loop {
@@ -79,7 +92,7 @@ impl Verifier {
             };
             if is_due {
                 verified_at = Instant::now();
-                match self.verify(record.clone()).await {
+                match self.verify().await {
                     Ok(damage) => repaired = damage,
                     Err(error) => tracing::warn!(%error, "failed to verify this member's files"),
                 }
@@ -99,22 +112,18 @@ impl Verifier {
     }
 
     /// Returns the damage that was repaired. [`Snapshots`] rewrites a damaged checkpoint by itself.
-    async fn verify(self: &Arc<Self>, record: BootstrapRecord) -> Result<Option<String>, RepairError> {
+    async fn verify(self: &Arc<Self>) -> Result<Option<String>, RepairError> {
         self.snapshots.verify().await;
-        let small = self.blocking(move |verifier| verifier.repair_small_files(&record)).await?;
+        let small = self.blocking(|verifier| verifier.repair_small_files()).await?;
         let Some(segment) = self.blocking(|verifier| verifier.log.verify()).await? else { return Ok(small) };
         tracing::error!("replacing a log file with a checkpoint: {}", segment.damage);
         self.purge(&segment).await?;
         Ok(Some(segment.damage))
     }
 
-    fn repair_small_files(&self, record: &BootstrapRecord) -> Result<Option<String>, RepairError> {
-        let (files, directory) = (self.history.files.as_ref(), &self.history.directory);
-        let mut repaired = self.log.repair_side_files()?.or(self.boot_counter.repair()?);
-        if let Err(BootstrapFileError::Damaged { path, .. }) = bootstrap_file::read(files, directory) {
-            bootstrap_file::write(files, directory, record)?;
-            repaired = Some(path);
-        }
+    fn repair_small_files(&self) -> Result<Option<String>, RepairError> {
+        let repaired =
+            self.log.repair_side_files()?.or(self.boot_counter.repair()?).or(self.identity.repair()?);
         Ok(repaired.map(|path| format!("{} is damaged or missing", path.display())))
     }
 

@@ -43,6 +43,7 @@ use crate::raft::service::RaftService;
 use crate::reads::Reads;
 use crate::reads::serving::{Serving, ServingState, StaleReason};
 use crate::reads::session_touches::Touches;
+use crate::repair::identity::Identity;
 use crate::repair::{RepairHistory, RepairWait};
 use crate::snapshots::Snapshots;
 use crate::snapshots::export::Exporter;
@@ -69,6 +70,7 @@ struct Parts {
     membership: Membership,
     snapshots: Arc<Snapshots>,
     repairs: Arc<RepairHistory>,
+    identity: Arc<Identity>,
     repair_wait: watch::Receiver<Option<RepairWait>>,
     elections: watch::Receiver<Option<crate::leadership::Election>>,
     local: Arc<LocalState>,

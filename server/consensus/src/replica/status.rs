@@ -128,9 +128,9 @@ impl Replica {
         self.parts.snapshots.budget.clone()
     }
 
-    /// Returns the current files of this member's log and checkpoint.
+    /// Returns the current files of this member's identity, log and checkpoint.
     pub fn stored_files(&self) -> Vec<PathBuf> {
-        self.parts.snapshots.paths()
+        [self.parts.identity.paths(), self.parts.snapshots.paths()].concat()
     }
 
     /// Returns the highest committed index that this member knows of.

@@ -1,7 +1,7 @@
 //! Builds the parts of a [`Replica`], and spawns their tasks.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use quorate_core::id::MemberId;
 use quorate_runtime::environment::Environment;
@@ -37,6 +37,7 @@ use crate::reads::serving::{self, ServingState};
 use crate::reads::session_touches::{SessionTouches, Touches};
 use crate::reads::{Reads, rounds};
 use crate::repair::catch_up::CatchUp;
+use crate::repair::lost_writes::CommitGuard;
 use crate::repair::verifier::Verifier;
 use crate::repair::{self, RepairHistory, RepairWait};
 use crate::snapshots::schedule::run_checkpoints;
@@ -72,8 +73,18 @@ impl Wiring {
     /// Builds the replica and spawns its background tasks. Dropping the guards stops them.
     pub fn start(self) -> (Replica, Vec<TaskGuard>) {
         let Wiring { local, workers, environment, metrics, incarnation_ids, name_id, .. } = self;
-        let Started { raft, network, boots_in_log: in_log, log, maintenance, revert_requests, ticker } =
-            self.started;
+        let Started {
+            raft,
+            network,
+            boots_in_log: in_log,
+            log,
+            maintenance,
+            revert_requests,
+            ticker,
+            identity,
+            may_resume,
+        } = self.started;
+        let identity = Arc::new(identity);
         let PeerNetworkFactory {
             transport,
             snapshots,
@@ -132,6 +143,7 @@ impl Wiring {
         let rounds = rounds::spawn(&reads, &peers, &elector, &proposals);
         let (wait, repair_wait) =
             watch::channel(elector.read(Machine::is_repairing).then_some(RepairWait::Quorum));
+        let required_log = Arc::new(OnceLock::new());
         let catch_up = CatchUp {
             peers: peers.clone(),
             elector: elector.clone(),
@@ -139,6 +151,9 @@ impl Wiring {
             log: maintenance.clone(),
             history: self.repairs.clone(),
             snapshots: snapshots.clone(),
+            identity: identity.clone(),
+            may_resume,
+            required_log: required_log.clone(),
             wait,
         };
         let verifier = Verifier {
@@ -149,6 +164,7 @@ impl Wiring {
             unreadable_from: log.unreadable_from(),
             boot_counter: boots.file.clone(),
             history: self.repairs.clone(),
+            identity: identity.clone(),
         };
         let entries_lost = Arc::new(Notify::new());
         let repair = repair::run(catch_up, verifier, entries_lost.clone());
@@ -186,6 +202,8 @@ impl Wiring {
                 peers: peers.clone(),
                 elector: elector.clone(),
                 snapshots: snapshots.clone(),
+                commit_guard: CommitGuard::new(node.clone(), log.clone(), &self.repairs, fatal.clone()),
+                required_log,
                 log,
                 maintenance,
                 entries_lost,
@@ -205,6 +223,7 @@ impl Wiring {
             touches: Touches { peers: peers.clone(), reads: reads.clone(), receiver: self.touches },
             routes: Routes::default(),
             repairs: self.repairs,
+            identity,
             repair_wait,
             elections,
             node,

@@ -89,13 +89,13 @@ fn read(config: &ReplicaConfig, directory: &Path) -> Result<Survivor, StorageErr
     let log = config.data_dir.join(LOG);
     let disk = Disk { writer: WriterMode::Inline, ..Disk::real() };
     match startup::open(config, &disk, false, &Metrics::new(), 0) {
-        Ok(opened) if record.repair.is_none() => return replay(opened, &record, directory),
+        Ok(opened) if !record.is_repairing => return replay(opened, &record, directory),
         Ok(opened) => drop(opened),
         Err(StorageError::Log(error)) if error.damage().is_some() => {}
         Err(error) => return Err(error),
     }
     let mut logs = vec![log.clone()];
-    if record.repair.is_some() {
+    if record.is_repairing {
         // An unfinished repair may have fetched less than it has set aside.
         let numbers = damaged_files::numbers(&DiskFiles, &log).map_err(RepairError::io(&log))?;
         logs.extend(numbers.into_iter().map(|number| damaged_files::path(&log, number)));

@@ -23,12 +23,12 @@ use quorate_storage::data_dir::{DataDirLock, lock_data_dir};
 use quorate_storage::files::{DiskFiles, Files, temporary_name};
 use quorate_storage::log_store::{LogError, LogOptions, LogStore, OpenMode, WriterMode, synced_end_path};
 use quorate_storage::snapshot_store::SnapshotReader;
-use quorate_storage::types::{CommittedLeaderId, LogId, Membership, StoredMembership};
+use quorate_storage::types::{CommittedLeaderId, LogId, Membership, StoredMembership, Vote};
 
 use crate::bootstrap::cluster_id;
 use crate::bootstrap::{self, BootstrapError};
 use crate::config::ReplicaConfig;
-use crate::startup::StorageError;
+use crate::startup::{SNAPSHOTS, StorageError};
 
 /// The directory for a restore's temporary files. It also marks the other files as those of an unfinished restore.
 pub(crate) const UNFINISHED: &str = "unfinished-restore";
@@ -158,6 +158,9 @@ fn write(
     // Check that a member can load the checkpoint, without holding two trees in memory.
     drop(state);
     load_state(&store, &directory, 0)?;
+    // Create all that a start would, which may yet be refused because the old cluster still runs.
+    let snapshots = config.data_dir.join(SNAPSHOTS);
+    std::fs::create_dir(&snapshots).map_err(io_error("create", &snapshots))?;
     begin_log(config.data_dir.join("log"), applied)?;
     // Write the bootstrap file last, because no member starts from a directory without it.
     let record = BootstrapRecord {
@@ -166,14 +169,15 @@ fn write(
         incarnation_id,
         incarnation_ids,
         is_member: true,
-        repair: None,
+        is_repairing: false,
+        generation: 0,
     };
     bootstrap_file::write(&DiskFiles, &config.data_dir, &record).map_err(BootstrapError::from)?;
     Ok(restored)
 }
 
 /// Returns the files that a restore writes before the bootstrap file, with [`UNFINISHED`] last.
-fn partial_files(directory: &Path) -> [PathBuf; 6] {
+fn partial_files(directory: &Path) -> [PathBuf; 7] {
     let log = directory.join("log");
     let synced_end = synced_end_path(&log);
     [
@@ -182,6 +186,7 @@ fn partial_files(directory: &Path) -> [PathBuf; 6] {
         synced_end,
         log,
         directory.join("checkpoint"),
+        directory.join(SNAPSHOTS),
         directory.join(UNFINISHED),
     ]
 }
@@ -242,6 +247,7 @@ fn begin_log(directory: PathBuf, applied: LogId) -> Result<(), StorageError> {
     let options = LogOptions { writer: WriterMode::Inline, ..LogOptions::new(&directory) };
     let (mut log, _) = LogStore::open(options, OpenMode::New)?;
     let purged = async {
+        log.save_vote(&Vote::new(applied.leader_id.term, applied.leader_id.node_id)).await?;
         log.purge(applied).await?;
         log.flush().await
     };

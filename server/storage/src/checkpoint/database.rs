@@ -139,7 +139,7 @@ impl Database {
         remove_half_written(path)?;
         let is_new = !Database::exists(path);
         if !is_new {
-            sync_file(&path.join("db")).inspect_err(|_| evict_page_cache(path))?;
+            sync_closed(path)?;
         }
         let config =
             sled::Config::new().path(path).cache_capacity(CACHE).segment_size(SEGMENT).flush_every_ms(None);
@@ -419,6 +419,11 @@ fn sled_error(path: &Path, error: sled::Error) -> CheckpointError {
         }
         other => CheckpointError::damaged(path, other.to_string()),
     }
+}
+
+/// Makes the data of the closed database at `path` durable.
+pub fn sync_closed(path: &Path) -> Result<(), CheckpointError> {
+    sync_file(&Database::data_file(path)).inspect_err(|_| evict_page_cache(path))
 }
 
 fn sync_file(path: &Path) -> Result<(), CheckpointError> {

@@ -32,6 +32,22 @@ pub enum CheckpointError {
         /// A description of the corruption.
         what: String,
     },
+    /// Files of the checkpoint are missing, or are older than the log needs.
+    #[error("the checkpoint in {} is incomplete: {what}. {ADVICE}", directory.display())]
+    Missing {
+        /// The checkpoint's directory.
+        directory: PathBuf,
+        /// What is missing.
+        what: String,
+    },
+    /// The temporary copy on which a checkpoint is validated cannot be written.
+    #[error("cannot write a temporary copy of the checkpoint to {}: {source}; set TMPDIR to another directory", path.display())]
+    NoScratch {
+        /// The temporary file or directory.
+        path: PathBuf,
+        /// The underlying error.
+        source: io::Error,
+    },
     /// A checkpoint file outside sled is corrupt, such as a snapshot or a file of sorted changes.
     #[error("{} is damaged at offset {offset}: {what}. The file was not loaded", path.display())]
     DamagedFile {
@@ -103,11 +119,14 @@ impl CheckpointError {
             CheckpointError::Damaged { directory, what } => {
                 Some(format!("the checkpoint in {} is damaged: {what}", directory.display()))
             }
+            CheckpointError::Missing { directory, what } => {
+                Some(format!("the checkpoint in {} is incomplete: {what}", directory.display()))
+            }
             CheckpointError::DamagedFile { path, offset, what } => {
                 Some(format!("{} is damaged at offset {offset}: {what}", path.display()))
             }
             CheckpointError::Io { source, .. } => {
-                crate::files::is_data_lost(source).then(|| self.to_string())
+                crate::files::is_unavailable(source).then(|| self.to_string())
             }
             _ => None,
         }
@@ -130,6 +149,26 @@ impl CheckpointError {
         CheckpointError::Damaged { directory: directory.to_path_buf(), what: what.into() }
     }
 
+    pub(crate) fn missing(directory: &Path, what: impl Into<String>) -> CheckpointError {
+        CheckpointError::Missing { directory: directory.to_path_buf(), what: what.into() }
+    }
+
+    /// Returns the error with the directory `from` replaced by `to` in its path.
+    pub(super) fn moved(mut self, from: &Path, to: &Path) -> CheckpointError {
+        use CheckpointError::{Damaged, DamagedFile, Io, Missing, Newer, UnknownFormat};
+        if let Io { path, .. }
+        | Damaged { directory: path, .. }
+        | Missing { directory: path, .. }
+        | DamagedFile { path, .. }
+        | UnknownFormat { path, .. }
+        | Newer { path, .. } = &mut self
+            && let Ok(rest) = path.strip_prefix(from)
+        {
+            *path = to.components().chain(rest.components()).collect();
+        }
+        self
+    }
+
     pub(crate) fn damaged_file(path: &Path, offset: u64, what: impl Into<String>) -> CheckpointError {
         CheckpointError::DamagedFile { path: path.to_path_buf(), offset, what: what.into() }
     }
@@ -140,9 +179,9 @@ impl From<CheckpointError> for io::Error {
     fn from(error: CheckpointError) -> io::Error {
         let kind = match &error {
             CheckpointError::Io { source, .. } => source.kind(),
-            CheckpointError::Damaged { .. } | CheckpointError::DamagedFile { .. } => {
-                io::ErrorKind::InvalidData
-            }
+            CheckpointError::Damaged { .. }
+            | CheckpointError::Missing { .. }
+            | CheckpointError::DamagedFile { .. } => io::ErrorKind::InvalidData,
             _ => io::ErrorKind::Other,
         };
         io::Error::new(kind, error)

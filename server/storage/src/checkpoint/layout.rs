@@ -30,14 +30,14 @@ pub(super) fn remove_unfinished(path: &Path) {
 pub(super) fn set_aside(directory: &Path) -> io::Result<PathBuf> {
     let is_ours = |name: &str| name == CURRENT || name == manifest::NAME || name.starts_with("checkpoint-");
     let target = damaged_files::path(directory, damaged_files::next_number(&DiskFiles, directory)?);
-    damaged_files::set_aside(&DiskFiles, directory, &target, is_ours).map(|()| target)
+    damaged_files::move_files(&DiskFiles, directory, &target, is_ours).map(|()| target)
 }
 
 pub(super) fn name_of(number: u64) -> String {
     format!("checkpoint-{number:010}")
 }
 
-fn parse_name(name: &str) -> Option<u64> {
+pub(super) fn parse_name(name: &str) -> Option<u64> {
     name.strip_prefix("checkpoint-").filter(|digits| digits.len() == 10)?.parse().ok()
 }
 
@@ -48,8 +48,7 @@ pub(super) fn checkpoints_in(directory: &Path) -> Result<BTreeMap<u64, PathBuf>,
 }
 
 pub(super) fn make_directory(directory: &Path) -> Result<(), CheckpointError> {
-    DiskFiles.create_directory(directory).map_err(CheckpointError::io("create", directory))?;
-    directory.parent().map_or(Ok(()), sync_directory)
+    files::create_durable_directory(&DiskFiles, directory).map_err(CheckpointError::io("create", directory))
 }
 
 /// Initializes a directory that has no CURRENT file, the file that names the checkpoint database in use.
@@ -61,7 +60,7 @@ pub(super) fn begin_first(directory: &Path) -> Result<u64, CheckpointError> {
         // startup that crashed before writing the CURRENT file.
         if Database::exists(path) && Database::open(path)?.meta()?.is_some() {
             let what = format!("a checkpoint exists, but the {CURRENT} file is missing");
-            return Err(CheckpointError::damaged(path, what));
+            return Err(CheckpointError::missing(path, what));
         }
         DiskFiles.remove_directory(path).map_err(CheckpointError::io("remove", path))?;
     }

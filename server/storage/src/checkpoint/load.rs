@@ -74,7 +74,7 @@ pub fn check_covers_purged(
                 format!("the checkpoint is at entry {index}")
             });
             let what = format!("the log was purged up to entry {}, but {checkpoint_position}", purged.index);
-            Err(CheckpointError::damaged(label, what))
+            Err(CheckpointError::missing(label, what))
         }
         _ => Ok(()),
     }

@@ -21,6 +21,7 @@ mod compaction;
 mod database;
 mod error;
 mod full_writer;
+mod inspection;
 mod layout;
 mod load;
 mod manifest;
@@ -39,6 +40,7 @@ pub use budget::{DiskBudget, Pressure};
 pub use checkpointer::{Checkpointer, FrozenSource, WorkMode};
 pub use compaction::FullSource;
 pub use error::CheckpointError;
+pub use inspection::{InspectedCheckpoint, OpenStore, inspect};
 pub(crate) use load::check_state;
 pub use load::{check_covers_purged, load_state, store_state};
 pub use manifest::Manifest;
@@ -125,6 +127,12 @@ pub trait CheckpointBackend: Send + Sync {
     /// Opens or creates the store in `directory`.
     fn open(&self, directory: &Path) -> Result<Arc<dyn CheckpointStore>, CheckpointError>;
 
+    /// Loads and validates the checkpoint in `directory`, and changes no file. The default suits a store whose
+    /// opening only reads.
+    fn inspect(&self, directory: &Path, index_seed: u64) -> Result<InspectedCheckpoint, CheckpointError> {
+        InspectedCheckpoint::of_open_store(self.open(directory)?, directory, index_seed)
+    }
+
     /// Empties the closed store in `directory`, and returns where its files are kept.
     fn set_aside(&self, directory: &Path) -> Result<PathBuf, CheckpointError>;
 }
@@ -136,6 +144,10 @@ pub struct Sled;
 impl CheckpointBackend for Sled {
     fn open(&self, directory: &Path) -> Result<Arc<dyn CheckpointStore>, CheckpointError> {
         Ok(Arc::new(SledCheckpoints::open(directory)?))
+    }
+
+    fn inspect(&self, directory: &Path, index_seed: u64) -> Result<InspectedCheckpoint, CheckpointError> {
+        inspection::inspect_at_start(directory, index_seed)
     }
 
     fn set_aside(&self, directory: &Path) -> Result<PathBuf, CheckpointError> {

@@ -220,7 +220,7 @@ struct Run {
 impl Run {
     fn open(directory: &Path, number: u32) -> Result<Run, CheckpointError> {
         let path = directory.join(file_name(number));
-        let file = DiskFiles.open(&path).map_err(CheckpointError::io("open", &path))?;
+        let file = DiskFiles.open_for_reading(&path).map_err(CheckpointError::io("open", &path))?;
         let read = |length| {
             files::read_exactly(file.as_ref(), 0, length).map_err(CheckpointError::io("read", &path))
         };

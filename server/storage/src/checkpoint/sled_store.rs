@@ -25,7 +25,7 @@ use parking_lot::{Mutex, MutexGuard};
 use quorate_core::record::RecordWrite;
 
 use super::apply::{Overlay, cost, plan, sort};
-use super::database::{Database, collect_garbage, sync_directory};
+use super::database::{Database, collect_garbage, sync_closed, sync_directory};
 use super::error::CheckpointError;
 use super::full_writer::FullWriter;
 use super::layout::{
@@ -99,6 +99,36 @@ impl SledCheckpoints {
         buffer_bytes: usize,
         batch_bytes: usize,
     ) -> Result<SledCheckpoints, CheckpointError> {
+        SledCheckpoints::open_with(directory, buffer_bytes, batch_bytes, |path| {
+            let database = Database::open(path)?;
+            Ok((database.meta()?, Some(Arc::new(database))))
+        })
+    }
+
+    /// Like [`SledCheckpoints::open`], for a store in whose database an [inspection](super::inspection) has found
+    /// `sled_meta`. sled stays closed until it is needed.
+    pub(super) fn open_inspected(
+        directory: &Path,
+        sled_meta: Option<CheckpointMeta>,
+    ) -> Result<SledCheckpoints, CheckpointError> {
+        SledCheckpoints::open_with(directory, BUFFER_BYTES, BATCH_BYTES, |path| {
+            // What a killed process has written may be only in the page cache.
+            sync_closed(path)?;
+            Ok((sled_meta, None))
+        })
+    }
+
+    /// Returns the metadata in sled.
+    pub(super) fn sled_meta(&self) -> Option<CheckpointMeta> {
+        self.current().sled_meta.clone()
+    }
+
+    fn open_with(
+        directory: &Path,
+        buffer_bytes: usize,
+        batch_bytes: usize,
+        open_sled: impl FnOnce(&Path) -> Result<(Option<CheckpointMeta>, Option<Arc<Database>>), CheckpointError>,
+    ) -> Result<SledCheckpoints, CheckpointError> {
         make_directory(directory)?;
         let number = match read_current(directory)? {
             Some(number) => number,
@@ -110,7 +140,7 @@ impl SledCheckpoints {
                 "the {CURRENT} file points to this checkpoint directory, but the database files in it are \
                  missing"
             );
-            return Err(CheckpointError::damaged(&path, what));
+            return Err(CheckpointError::missing(&path, what));
         }
         publish_runs(directory, number)?;
         let manifest = Manifest::read(directory)?.filter(|manifest| manifest.checkpoint == number);
@@ -121,14 +151,13 @@ impl SledCheckpoints {
         let runs = manifest.as_ref().map_or(0..0, |manifest| manifest.runs.clone());
         runs::remove_all_but(directory, &runs)?;
         remove_others(directory, number)?;
-        let database = Database::open(&path)?;
-        let sled_meta = database.meta()?;
+        let (sled_meta, database) = open_sled(&path)?;
         let meta = manifest.map(|manifest| manifest.meta).or_else(|| sled_meta.clone());
         let current =
             Current { number, meta, sled_meta, runs, disk_bytes: 0, ticket: 0, staged: Staged::default() };
         let shared = Shared {
             directory: directory.to_path_buf(),
-            open: Mutex::new(Some(Arc::new(database))),
+            open: Mutex::new(database),
             current: Mutex::new(current),
             buffer_bytes,
             batch_bytes,

@@ -31,9 +31,9 @@ impl Files for DiskFiles {
 
     fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in fs::read_dir(directory)? {
+        for entry in fs::read_dir(directory).map_err(unreadable)? {
             // Skip names that are not UTF-8. Quorate never creates such files.
-            if let Ok(name) = entry?.file_name().into_string() {
+            if let Ok(name) = entry.map_err(unreadable)?.file_name().into_string() {
                 names.push(name);
             }
         }
@@ -47,8 +47,12 @@ impl Files for DiskFiles {
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        let file = fs::OpenOptions::new().read(true).write(true).open(path)?;
+        let file = fs::OpenOptions::new().read(true).write(true).open(path).map_err(unreadable)?;
         Ok(Arc::new(DiskFile::new(file)))
+    }
+
+    fn open_for_reading(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        Ok(Arc::new(DiskFile::new(fs::File::open(path).map_err(unreadable)?)))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -72,7 +76,15 @@ impl Files for DiskFiles {
     }
 
     fn sync_directory(&self, path: &Path) -> io::Result<()> {
-        fs::File::open(path)?.sync_all()
+        fs::File::open(path).map_err(unreadable)?.sync_all()
+    }
+}
+
+/// Gives EIO the kind `InvalidData`. Use this only for reads: after a failed write or sync, the member must stop.
+fn unreadable(error: io::Error) -> io::Error {
+    match Errno::from_io_error(&error) {
+        Some(Errno::IO) => io::Error::new(io::ErrorKind::InvalidData, error),
+        _ => error,
     }
 }
 
@@ -107,7 +119,7 @@ impl Drop for DiskFile {
 
 impl File for DiskFile {
     fn length(&self) -> io::Result<u64> {
-        Ok(self.0.metadata()?.len())
+        Ok(self.0.metadata().map_err(unreadable)?.len())
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
@@ -117,10 +129,7 @@ impl File for DiskFile {
                 Ok(0) => break,
                 Ok(count) => read += count,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) if Errno::from_io_error(&error) == Some(Errno::IO) => {
-                    return Err(io::Error::new(io::ErrorKind::InvalidData, error));
-                }
-                Err(error) => return Err(error),
+                Err(error) => return Err(unreadable(error)),
             }
         }
         Ok(read)

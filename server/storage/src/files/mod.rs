@@ -31,6 +31,10 @@ pub trait Files: Send + Sync + 'static {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>>;
     /// Opens an existing file for reading and writing.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>>;
+    /// Opens an existing file, which may be read-only.
+    fn open_for_reading(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        self.open(path)
+    }
     /// Renames a file, replacing any existing file at `to`.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Removes a file.
@@ -60,8 +64,9 @@ pub trait File: Send + Sync {
     fn evict_cache(&self) {}
 }
 
-/// Returns whether `error` means that stored data is gone: its file is missing, too short or unreadable.
-pub fn is_data_lost(error: &io::Error) -> bool {
+/// Returns whether `error` means that stored data cannot be read now: its file is missing, too short or unreadable.
+/// That may pass, as when a volume is mounted late.
+pub fn is_unavailable(error: &io::Error) -> bool {
     use io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
     matches!(error.kind(), NotFound | UnexpectedEof | InvalidData)
 }
@@ -86,9 +91,26 @@ pub fn read_exactly(file: &dyn File, offset: u64, length: usize) -> io::Result<V
 /// to a `NotFound` result.
 pub fn read_whole(files: &dyn Files, path: &Path) -> io::Result<Vec<u8>> {
     files.sync_directory(&parent(path)?)?;
-    let file = files.open(path)?;
-    let length = usize::try_from(file.length()?).map_err(|_| io::Error::from(io::ErrorKind::FileTooLarge))?;
-    read_exactly(file.as_ref(), 0, length)
+    let read = || {
+        let file = files.open_for_reading(path)?;
+        let length =
+            usize::try_from(file.length()?).map_err(|_| io::Error::from(io::ErrorKind::FileTooLarge))?;
+        read_exactly(file.as_ref(), 0, length)
+    };
+    match read() {
+        // A single failed read does not show that a file is damaged.
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => read(),
+        result => result,
+    }
+}
+
+/// Creates a directory unless it exists, and makes its name durable.
+pub fn create_durable_directory(files: &dyn Files, directory: &Path) -> io::Result<()> {
+    files.create_directory(directory)?;
+    match directory.parent().filter(|parent| !parent.as_os_str().is_empty()) {
+        Some(parent) => files.sync_directory(parent),
+        None => Ok(()),
+    }
 }
 
 /// Replaces a small file atomically and durably: writes and syncs a temporary file, renames it over `path`,

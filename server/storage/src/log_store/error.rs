@@ -91,7 +91,7 @@ impl LogError {
                 Some(format!("{} is damaged at offset {offset}: the log has lost its end", path.display()))
             }
             LogError::Missing { path, .. } => Some(format!("{} is missing", path.display())),
-            LogError::Io { source, .. } => crate::files::is_data_lost(source).then(|| self.to_string()),
+            LogError::Io { source, .. } => crate::files::is_unavailable(source).then(|| self.to_string()),
             LogError::UnknownFormat { .. } | LogError::NotEmpty { .. } => None,
         }
     }

@@ -42,7 +42,7 @@ impl LogMaintenance {
         self.submit(|done| Job::Rotate { done }).await
     }
 
-    /// Keeps a copy of the vote outside the log from now on, which [`super::OpenMode::Repair`] needs.
+    /// Keeps a copy of the vote outside the log from now on, which [`super::LogStore::replace`] needs.
     pub fn create_vote_file(&self) -> Result<(), LogError> {
         if self.has_vote_file() { Ok(()) } else { self.side_files.vote.create() }
     }
@@ -63,7 +63,8 @@ impl LogMaintenance {
     pub fn verify(&self) -> Result<Option<DamagedSegment>, LogError> {
         let segments = self.view.lock().segments.clone();
         for mut segment in segments.into_iter().rev() {
-            if let Err(error) = recovery::verify(&mut segment) {
+            // A single failed read does not show that a segment is damaged.
+            if let Err(error) = recovery::verify(&mut segment).or_else(|_| recovery::verify(&mut segment)) {
                 return Ok(Some(DamagedSegment { damage: error.damage().ok_or(error)?, path: segment.path }));
             }
         }

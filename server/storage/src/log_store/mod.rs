@@ -2,8 +2,9 @@
 //!
 //! A single [`writer`] persists votes, entries, truncations and purges in order. Writes that are queued
 //! during one sync form the next group commit. Readers see appended entries immediately, even before they are
-//! on disk ([`view`]). Opening the log verifies every byte ([`recovery`]): a torn tail is truncated, and
-//! corruption is an error. [`format`](mod@format) and docs/formats.md describe the encoding. Entry payloads
+//! on disk ([`view`]). [`opening`] verifies every byte before it writes any ([`recovery`]): a torn tail is
+//! truncated, and corruption is an error.
+//! [`format`](mod@format) and docs/formats.md describe the encoding. Entry payloads
 //! are opaque here. Entries can be purged once a [`crate::checkpoint`] covers them.
 //!
 //! # Invariants
@@ -11,6 +12,7 @@
 //! - Nothing is reported as durable before it has been synced. A vote is not even readable until then.
 //! - After a failed write or sync, nothing more is written and every later write returns that error.
 //! - A log that ends before its recorded [synced end](side_files) does not open.
+//! - An entry that is known to be committed is never truncated.
 //! - Indexes are contiguous. An append that would leave a gap or overwrite an entry is rejected.
 //! - The disk holds only the segments that contain unpurged entries, plus at most one other segment.
 
@@ -18,6 +20,7 @@ pub mod error;
 pub mod format;
 mod locations;
 mod maintenance;
+mod opening;
 mod payloads;
 mod reader;
 mod recovery;
@@ -33,7 +36,7 @@ mod window;
 mod writer;
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -46,22 +49,17 @@ use tokio::sync::{mpsc, oneshot};
 
 pub use error::LogError;
 pub use maintenance::{DamagedSegment, LogMaintenance};
+pub use opening::{InspectedLog, LogOpened, OpenMode};
 pub use payloads::Payloads;
 pub use reader::{LogReader, LogStats};
 pub use salvage::salvage;
 pub use side_files::{synced_end_path, vote_path};
 
-use self::format::SegmentHeader;
 use self::side_files::SideFiles;
-use self::state::State;
 use self::view::View;
-use self::writer::{Job, Writer, begin_segment};
-use crate::damaged_files;
+use self::writer::{Job, Writer};
 use crate::files::{DiskFiles, Files};
 use crate::types::{Entry, IoFlushed, LogId, LogState, TypeConfig, Vote};
-
-/// Capacity of the writer's job queue. When it is full, `append` waits.
-const QUEUE: usize = 4096;
 
 /// Options for opening a log.
 #[derive(Clone)]
@@ -111,18 +109,6 @@ impl std::fmt::Debug for TaskHooks {
     }
 }
 
-/// Whether to create a new log or open an existing one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OpenMode {
-    /// Create a log for a new member. Fails if one exists.
-    New,
-    /// Open an existing member's log. Fails if the log is missing or empty, because that means that the
-    /// member has lost its vote and entries.
-    Existing,
-    /// Open the log of a member under repair. If there is none, create one with the vote from the vote file.
-    Repair,
-}
-
 impl LogOptions {
     /// Returns the default options, which use the real file system.
     pub fn new(directory: impl Into<PathBuf>) -> LogOptions {
@@ -136,16 +122,6 @@ impl LogOptions {
             sync_histogram: None,
         }
     }
-}
-
-/// A report from opening a log.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LogOpened {
-    /// The file and offset at which a torn batch was truncated, if any. That batch was never reported as
-    /// durable.
-    pub cut: Option<(PathBuf, u64)>,
-    /// The damage to the vote file, if it was rewritten from the log.
-    pub repaired: Option<String>,
 }
 
 /// A member's log. Implements openraft's [`RaftLogStorage`].
@@ -163,78 +139,6 @@ enum Worker {
 }
 
 impl LogStore {
-    /// Opens an existing log or creates a new one, as selected by `begin`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the log is corrupt, missing or inaccessible, or if it exists although `begin` is `New`. The
-    /// [`LogError`] names the file and, where possible, the offset and the remedy.
-    pub fn open(options: LogOptions, begin: OpenMode) -> Result<(LogStore, LogOpened), LogError> {
-        let files = options.files.clone();
-        let directory = options.directory.clone();
-        let side_files = Arc::new(SideFiles::new(&files, &directory));
-        let synced = side_files.read_synced_end()?;
-        let recovered = recovery::recover(files.as_ref(), &directory, options.growth_bytes, synced)?;
-        let (copied_vote, repaired) = match side_files.read_vote() {
-            Ok(vote) => (vote, None),
-            Err(error) => (None, Some(error.damage().ok_or(error)?)),
-        };
-        let mut opened = LogOpened { cut: None, repaired };
-        let (state, locations, mut segments, active, next_sequence) = match (recovered, begin, copied_vote) {
-            (Some(_), OpenMode::New, _) => return Err(LogError::NotEmpty { path: directory }),
-            (None, OpenMode::Existing, _) | (None, OpenMode::Repair, None) => {
-                let what =
-                    "this member is already initialised, so it must have a log with its votes and entries"
-                        .into();
-                return Err(LogError::Missing { path: directory, what });
-            }
-            (Some(found), ..) => {
-                opened.cut = found.cut;
-                (found.state, found.locations, found.sealed, found.active, found.next_sequence)
-            }
-            (None, _, vote) => {
-                make_directory(files.as_ref(), &directory)?;
-                let state = State { vote, ..State::default() };
-                let active = begin_segment(&options, SegmentHeader { number: 1, first_sequence: 1 }, &state)?;
-                (state, Default::default(), Default::default(), active, 2)
-            }
-        };
-        segments.push_back(active.segment.clone());
-        let view = View::new(state.clone(), locations, segments, options.cache_bytes);
-        let view = Arc::new(Mutex::new(view));
-        let mode = options.writer.clone();
-        // A crash can leave either copy of the vote behind the other.
-        let newer_vote = copied_vote.filter(|_| copied_vote > state.vote);
-        side_files.synced_end.set([next_sequence - 1])?;
-        side_files.synced_end.create()?;
-        side_files.set_vote(newer_vote.or(state.vote))?;
-        if copied_vote.is_some() || opened.repaired.is_some() {
-            side_files.vote.create()?;
-        }
-        let mut writer = Writer::new(options, view.clone(), active, state, next_sequence, side_files.clone());
-        if let Some(vote) = newer_vote {
-            writer.process(&mut vec![Job::Vote { vote, done: oneshot::channel().0 }]);
-            view.lock().check().map_err(LogError::io("store the vote in", &directory))?;
-        }
-        let worker = match mode {
-            WriterMode::Inline => Worker::Inline(Box::new(Mutex::new(writer))),
-            WriterMode::Task(TaskHooks { spawn, pause }) => {
-                let (sender, receiver) = mpsc::channel(QUEUE);
-                spawn(Box::pin(writer.run_paced(receiver, pause)));
-                Worker::Task(sender)
-            }
-            WriterMode::Thread => {
-                let (sender, receiver) = mpsc::channel(QUEUE);
-                let thread = std::thread::Builder::new()
-                    .name("quorate-log".into())
-                    .spawn(move || writer.run(receiver))
-                    .map_err(LogError::io("start the writer thread for", &directory))?;
-                Worker::Thread { queue: Some(sender), thread: Some(thread) }
-            }
-        };
-        Ok((LogStore { view, side_files, worker }, opened))
-    }
-
     /// Returns a reader for the log's entries and statistics.
     pub fn reader(&self) -> LogReader {
         LogReader { view: self.view.clone() }
@@ -244,19 +148,6 @@ impl LogStore {
     pub fn maintenance(&self) -> LogMaintenance {
         let queue = self.queue().map(mpsc::Sender::downgrade);
         LogMaintenance { view: self.view.clone(), side_files: self.side_files.clone(), queue }
-    }
-
-    /// Returns whether the closed log in `directory` has an intact vote file.
-    pub fn has_vote_file(files: &Arc<dyn Files>, directory: &Path) -> bool {
-        matches!(SideFiles::new(files, directory).read_vote(), Ok(Some(_)))
-    }
-
-    /// Moves the segments of the closed log in `directory` to `target`. Repeat this after a crash.
-    pub fn set_aside(files: &Arc<dyn Files>, directory: &Path, target: &Path) -> Result<(), LogError> {
-        let is_segment = |name: &str| segment::parse_file_name(name).is_some();
-        damaged_files::set_aside(files.as_ref(), directory, target, is_segment)
-            .map_err(LogError::io("move the log to", target))?;
-        SideFiles::new(files, directory).synced_end.create()
     }
 
     /// Persists the commit index now, instead of with the next append. Call this on graceful shutdown: at the
@@ -276,7 +167,15 @@ impl LogStore {
     /// - The log ends before `applied.index`, but with a later term than `applied`. The whole log is purged.
     ///   openraft compares log ids by term first, so it would consider this log ahead of the checkpoint and
     ///   append at the wrong index.
+    ///
+    /// Afterwards, the log knows that `applied` is committed.
     pub async fn reconcile_with_checkpoint(&mut self, applied: LogId) -> io::Result<()> {
+        self.remove_conflicts(applied).await?;
+        self.view.lock().checkpointed = Some(applied);
+        Ok(())
+    }
+
+    async fn remove_conflicts(&mut self, applied: LogId) -> io::Result<()> {
         let state = self.view.lock().state.clone();
         if applied.index < state.first_index() {
             return Ok(());
@@ -420,12 +319,6 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         };
         self.send(Job::Purge { upto }, purge).await
     }
-}
-
-fn make_directory(files: &dyn Files, directory: &Path) -> Result<(), LogError> {
-    files.create_directory(directory).map_err(LogError::io("create", directory))?;
-    let Some(parent) = directory.parent() else { return Ok(()) };
-    files.sync_directory(parent).map_err(LogError::io("sync", parent))
 }
 
 fn writer_gone() -> io::Error {

@@ -71,6 +71,12 @@ impl LogReader {
         }
     }
 
+    /// Returns the last entry that this member knows to be committed.
+    pub fn known_committed(&self) -> Option<LogId> {
+        let view = self.view.lock();
+        view.state.committed.max(view.state.purged).max(view.checkpointed)
+    }
+
     /// Returns the paths of the segment files.
     pub fn paths(&self) -> Vec<PathBuf> {
         self.view.lock().segments.iter().map(|segment| segment.path.clone()).collect()

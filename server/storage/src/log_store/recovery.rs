@@ -1,6 +1,6 @@
 //! Log recovery: scans the segments to find the entries, their locations and the append position.
 //!
-//! Every byte of every segment is verified once, when the log is opened. Three problems are possible:
+//! [`recover`] verifies every byte of every segment, and writes nothing. Three problems are possible:
 //!
 //! - The last batch of the last segment is *torn*: a crash interrupted its write before the sync. It was
 //!   never reported as durable, so it is truncated.
@@ -13,7 +13,7 @@
 //! is distinguished from a lost end.
 //!
 //! Recovered data may exist only in the page cache, if the previous process was killed before a sync or its
-//! sync failed. Raft will rely on that data, so [`recover`] makes it durable before returning. The writer
+//! sync failed. Raft will rely on that data, so [`Recovered::clean_up`] makes it durable. The writer
 //! syncs each batch before the next and stops after a failure, so only these parts can be unsynced:
 //!
 //! - the last batch and the zeros after it;
@@ -26,6 +26,7 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use super::error::LogError;
@@ -52,75 +53,90 @@ pub struct Recovered {
     pub active: ActiveSegment,
     /// The next batch's sequence number.
     pub next_sequence: u64,
-    /// The file and offset at which a torn batch was truncated, if any. The caller logs the truncation.
+    /// The file and offset of a torn batch, if any.
     pub cut: Option<(PathBuf, u64)>,
+    /// Whether the log began with a vote, as only one that replaces a damaged log does.
+    pub is_replacement: bool,
+    unsynced: Unsynced,
 }
 
-/// Recovers the log in `directory`. It must include batch `synced`. Returns `None` if there are no segments.
+/// The parts of a log that a crash may have left unsynced or unfinished.
+#[derive(Default)]
+struct Unsynced {
+    /// The last write to the segment before the active one.
+    seal: Option<Range<u64>>,
+    /// The last write to the active segment.
+    last_write: Range<u64>,
+    /// A segment that was created for a rotation that did not finish.
+    unused_segment: Option<PathBuf>,
+}
+
+impl Recovered {
+    /// Removes what a crash has left unfinished, and makes the rest durable.
+    pub fn clean_up(&self, files: &dyn Files, directory: &Path) -> Result<(), LogError> {
+        if let Some((segment, seal)) = self.sealed.back().zip(self.unsynced.seal.clone()) {
+            tail::rewrite(segment, seal)?;
+            segment.sync()?;
+        }
+        if let Some(path) = &self.unsynced.unused_segment {
+            files
+                .remove(path)
+                .and_then(|()| files.sync_directory(directory))
+                .map_err(LogError::io("remove", path))?;
+        }
+        let segment = &self.active.segment;
+        tail::rewrite(segment, self.unsynced.last_write.clone())?;
+        tail::clear(segment, segment.end)?;
+        segment.sync()?;
+        files.sync_directory(directory).map_err(LogError::io("sync", directory))
+    }
+}
+
+/// Reads the log in `directory`. It must include batch `synced`. Returns `None` if there are no segments.
 pub fn recover(
     files: &dyn Files,
     directory: &Path,
     growth: u64,
     synced: u64,
 ) -> Result<Option<Recovered>, LogError> {
-    let mut segments = open_segments(files, directory)?;
+    let mut remaining = open_segments(files, directory)?.into_iter();
     let mut replay = Replay::default();
-    let mut cut = None;
-    let mut position = 0;
-    while position < segments.len() {
-        let is_last = position + 1 == segments.len();
-        let is_before_last = position + 2 == segments.len();
-        let segment = &mut segments[position];
-        replay.segment(segment)?;
+    let mut sealed = VecDeque::new();
+    let mut unsynced = Unsynced::default();
+    let Some(mut segment) = remaining.next() else { return Ok(None) };
+    loop {
+        replay.segment(&mut segment)?;
         segment.end = replay.end;
-        if replay.sealed {
-            if is_last {
-                let path = directory.join(segment::file_name(segment.number + 1));
-                let what = format!(
-                    "log segment {} is sealed (marked complete), so a later segment must exist",
-                    segment.path.display()
-                );
-                return Err(LogError::Missing { path, what });
-            }
-            if is_before_last {
-                tail::rewrite(segment, replay.last_write..replay.end)?;
-                segment.sync()?;
-            }
-            position += 1;
-            continue;
+        if !replay.sealed {
+            break;
         }
-        let tail = tail::classify(segment, replay.end, replay.next_sequence)?;
-        // Check this before the tail is cleared, which would destroy what is left of the lost batches.
-        if synced >= replay.next_sequence {
-            let last = replay.next_sequence - 1;
-            return Err(LogError::Shortened { path: segment.path.clone(), offset: replay.end, last, synced });
-        }
-        if !is_last {
-            let next_segment = &segments[position + 1];
-            if position + 2 < segments.len() || tail::batch_headers(next_segment, 0, 2)?.len() > 1 {
-                let what = "this log segment is not sealed (marked complete), but the next segment already \
-                     contains data";
-                return Err(LogError::damaged(&segments[position].path, replay.end, what));
-            }
-            files
-                .remove(&next_segment.path)
-                .and_then(|()| files.sync_directory(directory))
-                .map_err(LogError::io("remove", &next_segment.path))?;
-            segments.truncate(position + 1);
-        }
-        let segment = &segments[position];
-        if let Tail::Torn = tail {
-            cut = Some((segment.path.clone(), replay.end));
-        }
-        tail::rewrite(segment, replay.last_write..replay.end)?;
-        tail::clear(segment, replay.end)?;
-        segment.sync()?;
-        break;
+        let Some(next) = remaining.next() else {
+            let path = directory.join(segment::file_name(segment.number + 1));
+            let what = format!(
+                "log segment {} is sealed (marked complete), so a later segment must exist",
+                segment.path.display()
+            );
+            return Err(LogError::Missing { path, what });
+        };
+        unsynced.seal = Some(replay.last_write..replay.end);
+        sealed.push_back(std::mem::replace(&mut segment, next));
     }
-    let Some(last) = segments.pop() else { return Ok(None) };
-    files.sync_directory(directory).map_err(LogError::io("sync", directory))?;
-    let active = ActiveSegment { segment: last, growth };
-    replay.finish(directory, segments.into(), active, cut).map(Some)
+    let tail = tail::classify(&segment, replay.end, replay.next_sequence)?;
+    if synced >= replay.next_sequence {
+        let last = replay.next_sequence - 1;
+        return Err(LogError::Shortened { path: segment.path, offset: replay.end, last, synced });
+    }
+    if let Some(next) = remaining.next() {
+        if remaining.next().is_some() || tail::batch_headers(&next, 0, 2)?.len() > 1 {
+            let what = "this log segment is not sealed (marked complete), but the next segment already \
+                 contains data";
+            return Err(LogError::damaged(&segment.path, replay.end, what));
+        }
+        unsynced.unused_segment = Some(next.path);
+    }
+    unsynced.last_write = replay.last_write..replay.end;
+    let cut = (tail == Tail::Torn).then(|| (segment.path.clone(), replay.end));
+    replay.finish(directory, sealed, ActiveSegment { segment, growth }, cut, unsynced).map(Some)
 }
 
 /// Checks that the disk holds all batches that were written to `segment`. Later ones may be in progress.
@@ -339,6 +355,7 @@ impl Replay {
         sealed: VecDeque<Segment>,
         active: ActiveSegment,
         cut: Option<(PathBuf, u64)>,
+        unsynced: Unsynced,
     ) -> Result<Recovered, LogError> {
         let inherited = self.inherited.take().unwrap_or_default();
         let before = inherited.last.map(|id| id.index);
@@ -359,6 +376,8 @@ impl Replay {
             active,
             next_sequence: self.next_sequence,
             cut,
+            is_replacement: self.first_segment == 1 && inherited.vote.is_some(),
+            unsynced,
         })
     }
 }

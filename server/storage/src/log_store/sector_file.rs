@@ -36,10 +36,11 @@ impl<const N: usize> SectorFile<N> {
     /// Returns the stored value, or `None` if the file does not exist.
     pub fn read(&self) -> Result<Option<[u64; N]>, LogError> {
         let mut sector = [0; 512];
-        let length = match self.files.open(&self.path).and_then(|file| file.read_at(0, &mut sector)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            read => read.map_err(LogError::io("read", &self.path))?,
-        };
+        let length =
+            match self.files.open_for_reading(&self.path).and_then(|file| file.read_at(0, &mut sector)) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+                read => read.map_err(LogError::io("read", &self.path))?,
+            };
         let value = std::array::from_fn(|index| u64::from_le_bytes(sector.as_chunks().0[1 + index]));
         if sector[..length] != self.encode(value) {
             return Err(LogError::damaged(&self.path, 0, "its length or checksum is wrong"));

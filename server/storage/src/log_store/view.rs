@@ -30,6 +30,8 @@ pub struct View {
     /// The log's state, including changes that are still queued for writing. The exception is the vote, which
     /// changes here only once it is durable.
     pub state: State,
+    /// The last entry in the checkpoint at startup. It is committed, even if the log has no record of that.
+    pub checkpointed: Option<LogId>,
     /// The locations of the entries on disk.
     pub locations: Locations,
     /// The segments, oldest first, the active one last.
@@ -74,6 +76,7 @@ impl View {
         let unwritten_from = state.next_index().unwrap_or(0);
         View {
             state,
+            checkpointed: None,
             locations,
             segments,
             failure: None,
@@ -115,6 +118,16 @@ impl View {
 
     /// Applies a truncation to the view before it is written.
     pub fn truncate(&mut self, after: Option<LogId>) -> io::Result<()> {
+        // Entries that were purged are not removed again, and a checkpoint has those beyond the log's end.
+        let first_removed = after.map_or(0, |id| id.index + 1).max(self.state.first_index());
+        if let Some(committed) = self.state.committed.filter(|committed| committed.index >= first_removed)
+            && self.state.next_index() > Some(first_removed)
+        {
+            let what = format!(
+                "cannot remove the log entries from {first_removed} on: entry {committed} is committed"
+            );
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, what));
+        }
         let removed =
             self.state.truncate(after).map_err(|what| io::Error::new(io::ErrorKind::InvalidInput, what))?;
         if let Some(first_removed) = removed {

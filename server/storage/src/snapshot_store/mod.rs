@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use reader::SnapshotReader;
-pub use rebuild::{OpenedCheckpoint, open_or_rebuild};
+pub use rebuild::{OpenedCheckpoint, UsableCheckpoint, open_or_rebuild};
 pub use receiver::{ReceivedSnapshot, SnapshotReceiver};
 
 use crate::checkpoint::{CheckpointError, CheckpointMeta, CheckpointStore, DiskBudget, try_visit};
@@ -49,14 +49,18 @@ pub struct SnapshotFile {
 }
 
 impl SnapshotStore {
+    /// Returns the store in `directory`, without accessing it.
+    pub fn new(files: Arc<dyn Files>, directory: impl Into<PathBuf>) -> SnapshotStore {
+        SnapshotStore { directory: directory.into(), files }
+    }
+
     /// Opens or creates the directory, and removes incomplete files.
     pub fn open(
         files: Arc<dyn Files>,
         directory: impl Into<PathBuf>,
     ) -> Result<SnapshotStore, CheckpointError> {
-        let directory = directory.into();
-        files.create_directory(&directory).map_err(CheckpointError::io("create", &directory))?;
-        let store = SnapshotStore { directory, files };
+        let store = SnapshotStore::new(files, directory);
+        store.create_directory()?;
         for name in store.names()? {
             if name.ends_with(TEMPORARY_ENDING) {
                 store.remove(&store.directory.join(name))?;
@@ -95,6 +99,7 @@ impl SnapshotStore {
                 }
             }
         }
+        self.create_directory()?;
         self.ensure_free(free_min, expected_bytes)?;
         let temporary = files::temporary_name(&path);
         if let Err(error) = self.write_whole(checkpoints, &meta, &temporary, free_min) {
@@ -232,15 +237,16 @@ impl SnapshotStore {
         put(&footer)
     }
 
+    fn create_directory(&self) -> Result<(), CheckpointError> {
+        self.files.create_directory(&self.directory).map_err(CheckpointError::io("create", &self.directory))
+    }
+
     fn names(&self) -> Result<Vec<String>, CheckpointError> {
-        let names = match self.files.list(&self.directory) {
+        match self.files.list(&self.directory) {
             // Snapshot files can be built again, so the loss of their directory need not stop anything.
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                self.files.create_directory(&self.directory).map(|()| Vec::new())
-            }
-            listed => listed,
-        };
-        names.map_err(CheckpointError::io("list", &self.directory))
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
+            listed => listed.map_err(CheckpointError::io("list", &self.directory)),
+        }
     }
 
     fn remove(&self, path: &Path) -> Result<(), CheckpointError> {

@@ -1,17 +1,18 @@
 //! Opens a member's checkpoint, and rebuilds a corrupt one if that is safe.
 //!
 //! A corrupt checkpoint can be rebuilt from a valid snapshot plus the log after it, or from a log that was
-//! never purged. In that case it is moved aside for diagnosis and startup continues. Otherwise startup fails:
+//! never purged. In that case it is moved aside for diagnosis and startup continues. Otherwise it does not open:
 //! a member never starts from an empty state with a purged log.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorate_core::state::State;
 
-use super::{SnapshotReceiver, SnapshotStore};
+use super::{SnapshotFile, SnapshotReceiver, SnapshotStore};
 use crate::checkpoint::{
-    CheckpointBackend, CheckpointError, CheckpointMeta, CheckpointStore, check_covers_purged, load_state,
+    CheckpointBackend, CheckpointError, CheckpointMeta, CheckpointStore, InspectedCheckpoint,
+    check_covers_purged,
 };
 use crate::types::LogId;
 
@@ -21,18 +22,113 @@ pub struct OpenedCheckpoint {
     pub store: Arc<dyn CheckpointStore>,
     /// The loaded state and its metadata, or `None` if there is no checkpoint yet.
     pub loaded: Option<(State, CheckpointMeta)>,
-    /// The damage, if the checkpoint was rebuilt.
-    pub repaired: Option<String>,
 }
 
-/// Opens and loads the checkpoint in `directory`, rebuilding it if it is corrupt. `log_purged` is the last
-/// entry purged from the log, which the checkpoint must include. `index_seed` is the hash seed for the
-/// in-memory index of node names; see [`State::with_index_seed`].
+/// A checkpoint that is intact or can be rebuilt. Its files have only been read.
+pub struct UsableCheckpoint {
+    directory: PathBuf,
+    index_seed: u64,
+    source: Source,
+}
+
+enum Source {
+    Store(Box<InspectedCheckpoint>),
+    /// The state is rebuilt from the snapshot `file`, or else from the start of the log.
+    Rebuild {
+        damage: String,
+        file: Option<SnapshotFile>,
+    },
+}
+
+impl UsableCheckpoint {
+    /// Loads the checkpoint in `directory`. `log_purged` is the last entry purged from the log, which the checkpoint
+    /// must include. `index_seed` is the hash seed for the in-memory index of node names; see
+    /// [`State::with_index_seed`].
+    ///
+    /// # Errors
+    /// The checkpoint is inaccessible. Or it is corrupt or older than `log_purged`, and cannot be rebuilt.
+    pub fn inspect(
+        checkpoints: &dyn CheckpointBackend,
+        directory: &Path,
+        snapshots: &SnapshotStore,
+        log_purged: Option<LogId>,
+        index_seed: u64,
+    ) -> Result<UsableCheckpoint, CheckpointError> {
+        let usable = |source| Ok(UsableCheckpoint { directory: directory.into(), index_seed, source });
+        let inspected = checkpoints.inspect(directory, index_seed).and_then(|inspected| {
+            check_covers_purged(inspected.loaded.as_ref().map(|(_, meta)| meta), log_purged, directory)?;
+            Ok(inspected)
+        });
+        let error = match inspected {
+            Ok(inspected) => return usable(Source::Store(Box::new(inspected))),
+            Err(error) => error,
+        };
+        let Some(damage) = error.damage() else { return Err(error) };
+        let file = snapshots
+            .newest()?
+            .filter(|file| check_covers_purged(Some(&file.meta), log_purged, directory).is_ok());
+        if file.is_none() && log_purged.is_some() {
+            return Err(error);
+        }
+        usable(Source::Rebuild { damage, file })
+    }
+
+    /// Returns the damage that opening the checkpoint repairs, if any.
+    pub fn damage(&self) -> Option<String> {
+        match &self.source {
+            Source::Store(store) => {
+                store.is_missing.then(|| format!("{} is missing", self.directory.display()))
+            }
+            Source::Rebuild { damage, .. } => Some(damage.clone()),
+        }
+    }
+
+    /// Returns the metadata of the state that was loaded from the store, if any.
+    pub fn stored_meta(&self) -> Option<&CheckpointMeta> {
+        match &self.source {
+            Source::Store(store) => store.loaded.as_ref().map(|(_, meta)| meta),
+            Source::Rebuild { .. } => None,
+        }
+    }
+
+    /// Opens the store for writing, after rebuilding it if it is damaged.
+    ///
+    /// # Errors
+    /// The directory cannot be written.
+    pub fn open(
+        self,
+        checkpoints: &dyn CheckpointBackend,
+        snapshots: &SnapshotStore,
+    ) -> Result<OpenedCheckpoint, CheckpointError> {
+        let (damage, file) = match self.source {
+            Source::Store(store) => {
+                return Ok(OpenedCheckpoint { store: (store.open)()?, loaded: store.loaded });
+            }
+            Source::Rebuild { damage, file } => (damage, file),
+        };
+        let aside = checkpoints.set_aside(&self.directory)?;
+        tracing::error!(kept = %aside.display(), "moved a damaged checkpoint aside: {damage}");
+        let store = checkpoints.open(&self.directory)?;
+        let Some(file) = file else {
+            tracing::warn!("rebuilding the state from the start of the log");
+            return Ok(OpenedCheckpoint { store, loaded: None });
+        };
+        tracing::warn!(file = %file.path.display(), "rebuilding the state from a snapshot and the log entries after it");
+        let mut reader = snapshots.reader(&file.path)?;
+        let header = reader.next_piece()?.unwrap_or_default();
+        let mut receiver = SnapshotReceiver::begin(store.as_ref(), &header, &file.path, self.index_seed)?;
+        while let Some(piece) = reader.next_piece()? {
+            receiver.piece(piece)?;
+        }
+        let loaded = receiver.finish()?.install()?;
+        Ok(OpenedCheckpoint { store, loaded: Some(loaded) })
+    }
+}
+
+/// [Inspects](UsableCheckpoint::inspect) the checkpoint in `directory`, and [opens](UsableCheckpoint::open) it.
 ///
 /// # Errors
-///
-/// Fails with `Damaged` or `DamagedFile` if the checkpoint is corrupt or older than `log_purged`, and cannot
-/// be rebuilt.
+/// Those of the two steps.
 pub fn open_or_rebuild(
     checkpoints: &dyn CheckpointBackend,
     directory: &Path,
@@ -40,43 +136,6 @@ pub fn open_or_rebuild(
     log_purged: Option<LogId>,
     index_seed: u64,
 ) -> Result<OpenedCheckpoint, CheckpointError> {
-    let error = match open(checkpoints, directory, log_purged, index_seed) {
-        Ok(opened) => return Ok(opened),
-        Err(error) => error,
-    };
-    let Some(damage) = error.damage() else { return Err(error) };
-    let file = snapshots
-        .newest()?
-        .filter(|file| check_covers_purged(Some(&file.meta), log_purged, directory).is_ok());
-    if file.is_none() && log_purged.is_some() {
-        return Err(error);
-    }
-    let aside = checkpoints.set_aside(directory)?;
-    tracing::error!(kept = %aside.display(), "moved a damaged checkpoint aside: {damage}");
-    let store = checkpoints.open(directory)?;
-    let Some(file) = file else {
-        tracing::warn!("rebuilding the state from the start of the log");
-        return Ok(OpenedCheckpoint { store, loaded: None, repaired: Some(damage) });
-    };
-    tracing::warn!(file = %file.path.display(), "rebuilding the state from a snapshot and the log entries after it");
-    let mut reader = snapshots.reader(&file.path)?;
-    let header = reader.next_piece()?.unwrap_or_default();
-    let mut receiver = SnapshotReceiver::begin(store.as_ref(), &header, &file.path, index_seed)?;
-    while let Some(piece) = reader.next_piece()? {
-        receiver.piece(piece)?;
-    }
-    let loaded = receiver.finish()?.install()?;
-    Ok(OpenedCheckpoint { store, loaded: Some(loaded), repaired: Some(damage) })
-}
-
-fn open(
-    checkpoints: &dyn CheckpointBackend,
-    directory: &Path,
-    log_purged: Option<LogId>,
-    index_seed: u64,
-) -> Result<OpenedCheckpoint, CheckpointError> {
-    let store = checkpoints.open(directory)?;
-    let loaded = load_state(store.as_ref(), directory, index_seed)?;
-    check_covers_purged(loaded.as_ref().map(|(_, meta)| meta), log_purged, directory)?;
-    Ok(OpenedCheckpoint { store, loaded, repaired: None })
+    UsableCheckpoint::inspect(checkpoints, directory, snapshots, log_purged, index_seed)?
+        .open(checkpoints, snapshots)
 }

@@ -65,6 +65,7 @@ pub(crate) struct Machine {
     cooldown_until: Time,
     is_retired: bool,
     is_repairing: bool,
+    is_resuming: bool,
     /// The votes that wait for this member's disk. That delay is its own, and no reason to suspect another member.
     pending_votes: u32,
     /// The reason for this member's latest or next candidacy.
@@ -97,6 +98,7 @@ impl Machine {
             cooldown_until: Time::ZERO,
             is_retired: false,
             is_repairing: false,
+            is_resuming: false,
             pending_votes: 0,
             reason: Reason::Startup,
             announced: Ballot::default(),
@@ -170,7 +172,11 @@ impl Machine {
                 }
             }
             Event::Recovered => self.suspension = None,
-            Event::Repairing(is_repairing) => self.is_repairing = is_repairing,
+            Event::Repairing(is_repairing) => {
+                self.is_repairing = is_repairing;
+                self.is_resuming = false;
+            }
+            Event::Resuming => self.is_resuming = true,
             Event::Retire => self.is_retired = true,
         }
         (self.ballot, self.suspension()) != before || !self.actions.is_empty() || self.is_campaigning()
@@ -266,7 +272,7 @@ impl Machine {
 
     /// Returns whether this member may vote for a candidate, or confirm a leader.
     pub fn may_vote(&self) -> bool {
-        !self.is_repairing || is_injected(InjectedBug::DamagedMemberVotes)
+        !self.is_repairing || self.is_resuming || is_injected(InjectedBug::DamagedMemberVotes)
     }
 
     /// Returns why this member is suspended, if it is.
