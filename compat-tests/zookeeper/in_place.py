@@ -13,7 +13,7 @@ from kazoo.exceptions import InvalidACLError
 from kazoo.security import make_acl
 from ports import free_port
 
-FIXTURE = Path(__file__).resolve().parents[2] / "migrate/fixtures/3.9"
+FIXTURE = Path(__file__).resolve().parents[2] / "tools/migrate/fixtures/3.9"
 PROVIDER = "authProvider.{0}=org.apache.zookeeper.server.auth.{0}AuthenticationProvider"
 ACL_IDS = {
     "x509": ["ann", "CN=ann", "cn=a, O=b", "CN=a,", "FOO=a", "1.2.3=a", r"CN=a\,b", 'CN="a,b"', "CN=a,b", "CN=a<b",

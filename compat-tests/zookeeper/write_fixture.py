@@ -1,6 +1,6 @@
-"""Has a ZooKeeper server write the files that the tests of migrate/ read.
+"""Has a ZooKeeper server write the files that the tests of tools/migrate read.
 
-usage: write_fixture.py migrate/fixtures/RELEASE[-gz|-snappy|-legacy]
+usage: write_fixture.py tools/migrate/fixtures/RELEASE[-gz|-snappy|-legacy]
 
 `legacy` switches off what was added to the formats after 3.4: digests, extended node types and the like.
 Beside ZooKeeper's files, `nodes` lists the tree and `session` the open session, both as a client saw them.

@@ -5,12 +5,12 @@ use bytes::{BufMut, BytesMut};
 use quorate_migrate::parsers;
 use quorate_proto::zookeeper::jute::{put_buffer, put_string};
 
-const PLAIN: &[u8] = include_bytes!("../../migrate/fixtures/3.9/snapshot.c");
-const GZIP: &[u8] = include_bytes!("../../migrate/fixtures/3.9-gz/snapshot.0.gz");
-const SNAPPY: &[u8] = include_bytes!("../../migrate/fixtures/3.8-snappy/snapshot.0.snappy");
+const PLAIN: &[u8] = include_bytes!("../../tools/migrate/fixtures/3.9/snapshot.c");
+const GZIP: &[u8] = include_bytes!("../../tools/migrate/fixtures/3.9-gz/snapshot.0.gz");
+const SNAPPY: &[u8] = include_bytes!("../../tools/migrate/fixtures/3.8-snappy/snapshot.0.snappy");
 const LOGS: [&[u8]; 2] = [
-    include_bytes!("../../migrate/fixtures/3.9/log.26"),
-    include_bytes!("../../migrate/fixtures/3.9/log.34"),
+    include_bytes!("../../tools/migrate/fixtures/3.9/log.26"),
+    include_bytes!("../../tools/migrate/fixtures/3.9/log.34"),
 ];
 /// The size of the file header of a ZooKeeper snapshot or transaction log.
 const HEADER_BYTES: usize = 16;

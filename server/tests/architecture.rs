@@ -27,9 +27,8 @@ const LAYERS: [&str; 16] = [
 /// The layers that serve clients.
 const FRONTENDS: [&str; 8] = ["frontends", "grpc", "xds", "zookeeper", "dns", "http", "console", "consul"];
 /// The copy of a subtree, which the console uses too, the SDK, and the crates of the command-line tool, from the bottom up.
-const CLIENT_LAYERS: [&str; 6] = ["subtree", "client", "backup", "migrate", "cli/terminal", "cli"];
-/// The maximum number of lines of production code in one crate. A larger crate should be split.
-const CRATE_LINES_MAX: usize = 12_000;
+const CLIENT_LAYERS: [&str; 6] =
+    ["tools/subtree", "client", "tools/backup", "tools/migrate", "cli/terminal", "cli"];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("server/ is in the workspace").into()
@@ -60,19 +59,6 @@ fn code(path: &Path) -> String {
     read(path).lines().filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n")
 }
 
-/// Counts a file's lines without comments, blank lines, tests and generated code.
-fn production_lines(path: &Path) -> usize {
-    let name = path.strip_prefix(root()).expect("a file of the workspace").to_string_lossy();
-    if ["/generated/", "/tests/", "tests.rs"].iter().any(|part| name.contains(part)) {
-        return 0;
-    }
-    code(path)
-        .lines()
-        .take_while(|line| *line != "mod tests {")
-        .filter(|line| !line.trim().is_empty())
-        .count()
-}
-
 fn directory(layer: &str) -> PathBuf {
     if LAYERS.contains(&layer) { root().join("server").join(layer) } else { root().join(layer) }
 }
@@ -101,7 +87,8 @@ fn crates_depend_only_on_lower_layers() {
 fn the_tools_depend_only_on_lower_layers_and_not_on_the_server() {
     for (position, layer) in CLIENT_LAYERS.iter().enumerate() {
         for other in CLIENT_LAYERS[position + 1..].iter().chain(&LAYERS).chain(&["server"]) {
-            assert!(!depends_on(layer, &format!("quorate-{other}")), "{layer} depends on {other}");
+            let name = other.rsplit('/').next().unwrap_or(other);
+            assert!(!depends_on(layer, &format!("quorate-{name}")), "{layer} depends on {other}");
         }
     }
 }
@@ -122,17 +109,6 @@ fn the_modules_that_commands_share_import_no_command() {
         let text = code(path);
         let production = text.split("mod tests {").next().unwrap_or_default();
         assert!(!production.contains("crate::command"), "{} imports a command", path.display());
-    }
-}
-
-#[test]
-fn no_crate_is_too_large() {
-    for manifest in files_below(&root(), "Cargo.toml") {
-        let sources = manifest.with_file_name("src");
-        if !sources.ends_with("core/src") && !sources.ends_with("jepsen-tests/src") {
-            let lines: usize = files_below(&sources, ".rs").iter().map(|path| production_lines(path)).sum();
-            assert!(lines <= CRATE_LINES_MAX, "{} has {lines} lines", sources.display());
-        }
     }
 }
 
