@@ -176,6 +176,28 @@ impl ClusterVersion {
         self.0 >= 5
     }
 
+    /// Returns whether a session has the same owner through every proxy and from every host. Since version 5.
+    pub fn owns_sessions_by_credential(self) -> bool {
+        self.0 >= 5
+    }
+
+    /// Returns whether all members tell clients to verify a service's identity. Since version 5.
+    pub fn supports_service_identity(self) -> bool {
+        self.0 >= 5
+    }
+
+    /// Returns whether a bulk write gives the keys and services that it changes its own zxid, and leaves the
+    /// indexes of all others alone. Since version 5.
+    pub(crate) fn stamps_bulk_writes(self) -> bool {
+        self.0 >= 5
+    }
+
+    /// Returns whether a `%lock` node shows that its session [deletes the key](crate::kv::layout::DELETES_KEY).
+    /// Since version 5.
+    pub(crate) fn marks_deleting_locks(self) -> bool {
+        self.0 >= 5
+    }
+
     /// Returns the release that introduced this version, if this build knows it.
     pub fn release(self) -> Option<&'static str> {
         RELEASES.get(self.0.checked_sub(1)? as usize).copied()

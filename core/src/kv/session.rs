@@ -20,13 +20,6 @@ pub(crate) const LOCK_DELAY_MS_MAX: u64 = 60_000;
 /// that a trusted proxy has forwarded. It only owns sessions: no role or ACL can name it.
 pub const CLIENT_ADDRESS: &str = "client";
 
-impl ClusterVersion {
-    /// Returns whether a session has the same owner through every proxy and from every host. Since version 5.
-    pub fn owns_sessions_by_credential(self) -> bool {
-        self.0 >= 5
-    }
-}
-
 /// A session's public id, which is displayed as a UUID.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct KvSessionId {

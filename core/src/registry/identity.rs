@@ -9,7 +9,6 @@ use super::layout::{self, RegistryPath};
 use super::names::{ADDRESS_BYTES_MAX, bad, check_count, check_label, check_text};
 use super::routes::PolicyChild;
 use super::{Instance, ServiceName};
-use crate::cluster::version::ClusterVersion;
 use crate::codec::attributes::to_json;
 use crate::error::Error;
 use crate::operations::command::Operation;
@@ -141,13 +140,6 @@ impl Instance {
     /// Returns whether the instance has registered a protocol that uses TLS, such as `https` or `grpcs`.
     pub fn uses_tls(&self) -> bool {
         matches!(self.protocol.as_str(), "https" | "wss" | "grpcs" | "h2" | "tls")
-    }
-}
-
-impl ClusterVersion {
-    /// Returns whether all members tell clients to verify a service's identity. Since version 5.
-    pub fn supports_service_identity(self) -> bool {
-        self.0 >= 5
     }
 }
 

@@ -7,7 +7,6 @@ use super::quota::is_stats_node;
 use super::transaction::Transaction;
 use crate::access::acl::Identity;
 use crate::access::roles::{self, Role};
-use crate::cluster::version::ClusterVersion;
 use crate::error::{Error, ErrorKind};
 use crate::id::Zxid;
 use crate::operations::bulk::{BulkOperation, BulkWrite, IMPORTS_MAX, NodeImage, ZXID_MAX};
@@ -22,14 +21,6 @@ use crate::watches::change::ChangeKind;
 enum Existing {
     Merge,
     Replace,
-}
-
-impl ClusterVersion {
-    /// Returns whether a bulk write gives the keys and services that it changes its own zxid, and leaves the
-    /// indexes of all others alone. Since version 5.
-    fn stamps_bulk_writes(self) -> bool {
-        self.0 >= 5
-    }
 }
 
 impl State {

@@ -6,7 +6,6 @@ use bytes::Bytes;
 
 use super::Results;
 use crate::access::acl::AclEntry;
-use crate::cluster::version::ClusterVersion;
 use crate::error::{Error, ErrorKind};
 use crate::kv::layout::{self, DELAY, LOCK, META, Meta, ROOT};
 use crate::kv::{Action, LockChange, Put};
@@ -17,14 +16,6 @@ use crate::state::{EPHEMERALS_MAX, State};
 use crate::tree::node::{Kind, Slot};
 use crate::tree::path;
 use crate::tree::znode::CreateMode;
-
-impl ClusterVersion {
-    /// Returns whether a `%lock` node shows that its session [deletes the key](layout::DELETES_KEY). Since
-    /// version 5.
-    fn marks_deleting_locks(self) -> bool {
-        self.0 >= 5
-    }
-}
 
 impl State {
     /// Writes a key. The caller has checked permissions and the lock, and rolls back after an error.
