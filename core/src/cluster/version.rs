@@ -13,10 +13,10 @@
 use std::fmt;
 
 /// The newest cluster version that this build supports. All older versions are supported too.
-pub const NEWEST_VERSION: ClusterVersion = ClusterVersion(5);
+pub const NEWEST_VERSION: ClusterVersion = ClusterVersion(6);
 
 /// The release that introduced each cluster version, starting with version 1.
-const RELEASES: [&str; NEWEST_VERSION.0 as usize] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"];
+const RELEASES: [&str; NEWEST_VERSION.0 as usize] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"];
 
 /// A cluster version, which determines exactly how the state machine applies commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
