@@ -202,8 +202,10 @@ async fn a_new_cluster_reaches_the_latest_version_while_an_initial_member_is_dow
     let bootstrapped = try_join_all(bootstrapping).await.expect("the cluster bootstraps");
     peers.0[2].clear();
     let starting = [&first, &second].into_iter().zip(bootstrapped);
-    let starting = starting.map(|((config, platform), bootstrapped)| {
-        Member::start(config, platform, bootstrapped, Metrics::new())
+    let starting = starting.map(|((config, platform), bootstrapped)| async move {
+        let metrics = Metrics::new();
+        let storage = member::open(config, platform, &bootstrapped, &metrics).await?;
+        Member::start(config, platform, bootstrapped, storage, metrics).await
     });
     let members = try_join_all(starting).await.expect("two members start");
     let (coordinator, mut applied) = (&members[0].backend.coordinator, members[0].local.progress());

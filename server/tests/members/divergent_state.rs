@@ -14,7 +14,7 @@ use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;
 use quorate_runtime::threads::Threads;
 use quorate_server::config::Settings;
-use quorate_server::member::{Member, Platform, bootstrap};
+use quorate_server::member::{Member, Platform, bootstrap, open};
 use quorate_transport::frames::client::FrameTransport;
 use quorate_transport::listener::Listener;
 use quorate_transport::peer::PeerSwitch;
@@ -73,7 +73,11 @@ pub async fn cluster(directory: &tempfile::TempDir, threads: &Threads) -> (Vec<M
         peer_tasks.push(TaskGuard::spawn("peers", peer_port::serve(peers, platform.switch.clone())));
         starting.push(async move {
             let bootstrapped = bootstrap(&config, &platform).await.expect("bootstrap succeeds");
-            Member::start(&config, &platform, bootstrapped, Metrics::new()).await.expect("the member starts")
+            let metrics = Metrics::new();
+            let storage = open(&config, &platform, &bootstrapped, &metrics).await.expect("the files open");
+            Member::start(&config, &platform, bootstrapped, storage, metrics)
+                .await
+                .expect("the member starts")
         });
     }
     let members = timeout(WAIT_TIMEOUT, futures_util::future::join_all(starting))
