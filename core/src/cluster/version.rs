@@ -165,6 +165,11 @@ impl ClusterVersion {
         self.0 >= 5
     }
 
+    /// Returns whether the log records how long sessions have been silent. Since version 6.
+    pub fn records_silence(self) -> bool {
+        self.0 >= 6
+    }
+
     /// Returns whether unused [lock nodes](crate::tree::znode::CreateMode::LOCK) are deleted. Since version 5.
     pub fn removes_lock_nodes(self) -> bool {
         self.0 >= 5
