@@ -228,7 +228,9 @@ impl Monitor {
             metrics.set_members(&self.coordinator().replica().members());
             self.finish_poll(link_lags, metrics);
             let index = Some(self.coordinator().replica().own_status().checkpoint_index);
-            if std::mem::replace(&mut checkpoint, index) != index {
+            let is_new = std::mem::replace(&mut checkpoint, index) != index;
+            // An idle member writes no checkpoints, which must not raise the alert for an old one.
+            if is_new || self.coordinator().replica().is_checkpoint_current() {
                 metrics.set_checkpoint_time(self.coordinator().view().cluster_time());
             }
             self.coordinator().replica().ticker().next(POLL_INTERVAL).await;

@@ -128,6 +128,11 @@ impl Replica {
         self.parts.snapshots.budget.clone()
     }
 
+    /// Returns whether this member has nothing to write a checkpoint for.
+    pub fn is_checkpoint_current(&self) -> bool {
+        self.parts.snapshots.is_current()
+    }
+
     /// Returns the current files of this member's identity, log and checkpoint.
     pub fn stored_files(&self) -> Vec<PathBuf> {
         [self.parts.identity.paths(), self.parts.snapshots.paths()].concat()

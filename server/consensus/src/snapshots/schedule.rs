@@ -26,6 +26,15 @@ const IMPORT_FACTOR: u64 = 4;
 /// A log with more segments than this is long. That happens if much is written during a slow checkpoint.
 const LONG_LOG_SEGMENTS: usize = 4;
 
+impl Snapshots {
+    /// Returns whether the checkpoint has all transactions, and a newer one would free no log segment. The applied index
+    /// does not show that, because even an idle cluster appends an entry each minute to compare digests.
+    pub(crate) fn is_current(&self) -> bool {
+        let durable_zxid = self.durable.lock().as_ref().map(|meta| meta.zxid);
+        durable_zxid == Some(self.local.progress_now().zxid) && self.log.stats().segments == 1
+    }
+}
+
 /// Triggers checkpoints when they are due and purges the log after them, until shutdown.
 pub(crate) async fn run_checkpoints(snapshots: Arc<Snapshots>, node: Node, ticker: Ticker) {
     let mut written = (snapshots.log.stats().bytes_written, Instant::now());
@@ -74,7 +83,7 @@ pub(crate) async fn run_checkpoints(snapshots: Arc<Snapshots>, node: Node, ticke
         let is_retry = snapshots.budget.has_failed_since(written.1);
         let is_scheduled = appended.saturating_sub(written.0)
             >= snapshots.policy.log_bytes.saturating_mul(factor)
-            || ((has_waited || frees_log || is_retry) && applied > durable)
+            || (((has_waited && !snapshots.is_current()) || frees_log || is_retry) && applied > durable)
             || ((has_waited || is_low_on_disk) && compaction == Compaction::Due);
         // An ordinary checkpoint in place of a deferred compaction would add garbage, and free no log, because
         // the snapshot's receiver needs that.
