@@ -5,6 +5,7 @@
  * It is not part of the server: the member runs the unmodified binary.
  * If FAILING_SYNC is N, the process's Nth sync fails with EIO. SYNC_DELAY_US slows every sync,
  * and SYNC_STALL_US blocks syncs for that long once in every 30 seconds. These need no control page.
+ * Nor does UNREADABLE_FILE: each pread of that file fails with EIO if it includes the byte at UNREADABLE_OFFSET.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -14,6 +15,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/mman.h>
+#include <sys/stat.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -39,6 +41,7 @@ static struct control *control;
 static int64_t failing_sync, syncs;
 static int64_t steady_delay_us, stall_us;
 static int (*real_clock_gettime)(clockid_t, struct timespec *);
+static ssize_t (*real_pread64)(int, void *, size_t, off64_t);
 static int (*real_fsync)(int);
 static int (*real_fdatasync)(int);
 
@@ -49,6 +52,7 @@ static int64_t number_in(const char *variable) {
 
 __attribute__((constructor)) static void begin(void) {
     real_clock_gettime = (int (*)(clockid_t, struct timespec *))dlsym(RTLD_NEXT, "clock_gettime");
+    real_pread64 = (ssize_t (*)(int, void *, size_t, off64_t))dlsym(RTLD_NEXT, "pread64");
     real_fsync = (int (*)(int))dlsym(RTLD_NEXT, "fsync");
     real_fdatasync = (int (*)(int))dlsym(RTLD_NEXT, "fdatasync");
     failing_sync = number_in("FAILING_SYNC");
@@ -130,3 +134,20 @@ static int sync_fails(void) {
 int fsync(int file) { return sync_fails() ? -1 : real_fsync(file); }
 
 int fdatasync(int file) { return sync_fails() ? -1 : real_fdatasync(file); }
+
+static int is_unreadable(int file, size_t count, off64_t offset) {
+    const char *path = getenv("UNREADABLE_FILE");
+    struct stat named, opened;
+    if (path == NULL || stat(path, &named) != 0 || fstat(file, &opened) != 0) return 0;
+    if (named.st_dev != opened.st_dev || named.st_ino != opened.st_ino) return 0;
+    int64_t bad = number_in("UNREADABLE_OFFSET");
+    return offset <= bad && bad < offset + (int64_t)count;
+}
+
+ssize_t pread64(int file, void *buffer, size_t count, off64_t offset) {
+    if (is_unreadable(file, count, offset)) {
+        errno = EIO;
+        return -1;
+    }
+    return real_pread64(file, buffer, count, offset);
+}

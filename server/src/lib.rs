@@ -2,7 +2,7 @@
 //! shows how they fit together.
 //!
 //! - [`config`], [`zoo_cfg`]: settings from flags, the environment and files;
-//! - [`process`], [`dev`], [`restore`], [`recovery`]: the subcommands;
+//! - [`process`], [`dev`], [`restore`], [`recovery`], [`verify`]: the subcommands;
 //! - [`in_place`] imports ZooKeeper's files at the first start from a zoo.cfg;
 //! - [`server`] runs a member: it binds the [`listeners`], builds the [`member`] and starts its [`frontends`].
 
@@ -21,4 +21,5 @@ pub mod restore;
 pub mod server;
 pub mod stdout;
 mod systemd;
+pub mod verify;
 pub mod zoo_cfg;

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use quorate_server::config::{DEFAULT_FILE, Settings, check};
 use quorate_server::stdout::print_output;
-use quorate_server::{dev, in_place, process, recovery, restore};
+use quorate_server::{dev, in_place, process, recovery, restore, verify};
 use quorate_storage::checkpoint;
 
 #[global_allocator]
@@ -135,6 +135,23 @@ enum Command {
         #[command(flatten)]
         settings: Box<Settings>,
     },
+    /// Read a stopped member's data directory, and report its damage and the remedy.
+    ///
+    /// Changes no file. Exits with 0 if the directory is intact, with 3 if it is not, and with 1 if it cannot be
+    /// verified.
+    Verify {
+        /// Print the result as JSON.
+        #[arg(long)]
+        json: bool,
+        /// Read settings from this TOML file. Flags and environment variables override it.
+        #[arg(long, env = "QUORATE_CONFIG")]
+        config: Option<PathBuf>,
+        /// Read settings from a ZooKeeper zoo.cfg and the myid file in its dataDir, instead of --config.
+        #[arg(long, conflicts_with = "config")]
+        zoo_cfg: Option<PathBuf>,
+        #[command(flatten)]
+        settings: Box<Settings>,
+    },
     /// Print the default configuration.
     Config {
         /// Print a commented file with every key and its default.
@@ -171,6 +188,12 @@ fn main() -> ExitCode {
         }
         Command::Recover { from, dry_run, json, config, settings } => {
             recovery::run(&from, dry_run, json, config, *settings)
+        }
+        Command::Verify { json, config, zoo_cfg, settings } => {
+            match verify::run(config.as_deref(), zoo_cfg.as_deref(), *settings, json) {
+                Ok(code) => return code,
+                Err(error) => Err(error),
+            }
         }
         Command::Config { .. } => {
             print_output(DEFAULT_FILE);

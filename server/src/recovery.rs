@@ -29,17 +29,16 @@ pub fn run(
     let (settings, _) = settings.with_file(config_path.as_deref(), None)?;
     logging::install(settings.log_json.unwrap_or(false), "warn");
     check_literal("--from", from)?;
-    let old = Settings { member_id: Some(1), data_dir: Some(from.into()), ..Settings::default() };
-    let old: Config = old.into_config()?;
     let new = if is_dry_run { None } else { Some(settings.into_config()?) };
-    // The check comes first, so that a directory with other data gets no lock file.
     new.iter().try_for_each(|new| restore::check_target(&new.replica, from))?;
-    let target = new.as_ref().map(|new| Target::open(&new.replica, from)).transpose()?;
-    let left = survivor(&old.replica, &target.as_ref().map_or_else(std::env::temp_dir, Target::scratch))?;
+    // The new directory is created only once there is data for it.
+    let spare_scratch = new.as_ref().and_then(|new| existing_ancestor(&new.replica.data_dir));
+    let left = survivor(from, spare_scratch)?;
     let log_end = left.log_end;
-    let made = match new.as_ref().zip(target) {
+    let made = match &new {
         None => None,
-        Some((new, target)) => {
+        Some(new) => {
+            let target = Target::open(&new.replica, from)?;
             restore::warn_of_losses();
             Some((new, target.write(&Environment::system(), left.state, log_end.cluster)?.znodes))
         }
@@ -49,6 +48,10 @@ pub fn run(
         false => print_output(&to_text(&log_end, made)),
     }
     Ok(())
+}
+
+fn existing_ancestor(path: &Path) -> Option<PathBuf> {
+    std::path::absolute(path).ok()?.ancestors().find(|ancestor| ancestor.is_dir()).map(PathBuf::from)
 }
 
 fn document(log_end: &LogEnd, made: Option<(&Config, u64)>) -> serde_json::Value {
@@ -76,7 +79,7 @@ fn to_text(log_end: &LogEnd, made: Option<(&Config, u64)>) -> String {
         "Member {member} of cluster {cluster:032x} has data up to {time} UTC, transaction {zxid} (term {term}, log entry {index}).\n"
     );
     if *is_damaged {
-        text += "Its log was damaged, so it may lack writes that it has acknowledged.\n";
+        text += "Its directory was damaged, so it may lack writes that it has acknowledged; `quorated verify` has the details.\n";
     }
     if *unconfirmed > 0 {
         text += &format!(

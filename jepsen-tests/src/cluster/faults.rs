@@ -61,6 +61,21 @@ impl Faults {
         Ok(())
     }
 
+    /// Like [`Faults::fail_nth_sync`], for every read that includes the byte at `offset` of `file`.
+    ///
+    /// # Errors
+    /// [`ClusterError::Files`] if the library cannot be written.
+    pub fn fail_reads(
+        command: &mut Command,
+        file: &Path,
+        offset: u64,
+        dir: &Path,
+    ) -> Result<(), ClusterError> {
+        command.env("LD_PRELOAD", Faults::install(dir)?);
+        command.env("UNREADABLE_FILE", file).env("UNREADABLE_OFFSET", offset.to_string());
+        Ok(())
+    }
+
     /// Writes the fault injection library (shim/faults.c, compiled) into `dir`, and returns the file's path.
     pub(super) fn install(dir: &Path) -> Result<PathBuf, ClusterError> {
         let path = dir.join("faults.so");

@@ -54,5 +54,6 @@ mod stalled_links;
 mod stalled_member;
 mod subtree_restore;
 mod traffic_agreement;
+mod verify;
 mod window;
 mod without_quorum;

@@ -12,6 +12,7 @@ use jepsen_tests::scenarios::Failure;
 
 use crate::fencing::copy_directory;
 use crate::repair::{SEGMENT, TIMEOUT, corrupt, file, refusal, start, wait_for_status, write_until_purged};
+use crate::verify::quorated;
 
 /// Changes a data directory. The second argument is another member's directory.
 type Change = fn(&Path, &Path) -> io::Result<()>;
@@ -81,7 +82,7 @@ fn record_repairs(data: &Path, count: usize) -> io::Result<()> {
     fs::write(data.join("repairs"), format!("{now} damage\n").repeat(count))
 }
 
-fn sled_file(data: &Path, name: &str) -> io::Result<PathBuf> {
+pub fn sled_file(data: &Path, name: &str) -> io::Result<PathBuf> {
     let current = fs::read_to_string(data.join("checkpoint/CURRENT"))?;
     Ok(data.join("checkpoint").join(current.split(' ').next().expect("a name")).join(name))
 }
@@ -166,10 +167,15 @@ fn a_member_that_waits_for_its_files_changes_nothing() -> Result<(), Failure> {
         let mut cluster = crashed_cluster().await?;
         for (fault, change) in faults {
             let before = prepare(&cluster, change)?;
+            let data = file(&cluster, 3, "");
+            let verified = quorated(&["verify", "--data-dir"], &data)?.output()?;
+            assert_eq!(verified.status.code(), Some(3), "{fault}: {verified:?}");
+            quorated(&["recover", "--dry-run", "--from"], &data)?.output()?;
+            quorated(&["check", "--member-id=3", "--data-dir"], &data)?.output()?;
             cluster.launch(3)?;
             wait_for_status(&cluster, 3, fault).await;
             assert!(cluster.terminate(3, TIMEOUT).await?.success(), "{fault}");
-            assert_unchanged(&file(&cluster, 3, ""), &before, fault);
+            assert_unchanged(&data, &before, fault);
         }
         Ok(())
     })

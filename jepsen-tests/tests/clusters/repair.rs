@@ -44,12 +44,18 @@ pub fn corrupt(path: &Path) -> std::io::Result<()> {
     fs::File::options().write(true).open(path)?.write_all_at(b"garbage", 8)
 }
 
+/// Returns the offset of `text` in member 1's log.
+pub fn offset_in_log(cluster: &Cluster, text: &[u8]) -> std::io::Result<u64> {
+    let log = fs::read(file(cluster, 1, SEGMENT))?;
+    Ok(log.windows(text.len()).position(|bytes| bytes == text).expect("it is in the log") as u64)
+}
+
 /// Overwrites the entry in member 1's log that contains `text`.
-fn corrupt_entry(cluster: &Cluster, text: &[u8]) -> std::io::Result<()> {
-    let path = file(cluster, 1, SEGMENT);
-    let offset =
-        fs::read(&path)?.windows(text.len()).position(|bytes| bytes == text).expect("it is in the log");
-    fs::File::options().write(true).open(path)?.write_all_at(b"?", offset as u64)
+pub fn corrupt_entry(cluster: &Cluster, text: &[u8]) -> std::io::Result<()> {
+    fs::File::options()
+        .write(true)
+        .open(file(cluster, 1, SEGMENT))?
+        .write_all_at(b"?", offset_in_log(cluster, text)?)
 }
 
 pub async fn output(cluster: &Cluster, arguments: &[&str]) -> String {

@@ -15,11 +15,18 @@ pub fn path(directory: &Path, number: u32) -> PathBuf {
 }
 
 /// Returns the numbers of the subdirectories.
-pub fn numbers(files: &dyn Files, directory: &Path) -> io::Result<Vec<u32>> {
+fn numbers(files: &dyn Files, directory: &Path) -> io::Result<Vec<u32>> {
     match files.list(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         names => Ok(names?.iter().filter_map(|name| name.strip_prefix(PREFIX)?.parse().ok()).collect()),
     }
+}
+
+/// Returns the subdirectories that can be listed, beginning with the latest.
+pub fn newest_first(files: &dyn Files, directory: &Path) -> Vec<PathBuf> {
+    let mut numbers = numbers(files, directory).unwrap_or_default();
+    numbers.sort_unstable();
+    numbers.into_iter().rev().map(|number| path(directory, number)).collect()
 }
 
 /// Returns a number above those in use.

@@ -41,7 +41,7 @@ pub enum DataDirError {
 }
 
 impl DataDirError {
-    pub(crate) fn locked(path: &Path, lock: &fs::File) -> DataDirError {
+    fn locked(path: &Path, lock: &fs::File) -> DataDirError {
         let holder = holder_of(lock).map_or("another process".into(), |id| format!("process {id}"));
         DataDirError::Locked { path: path.to_path_buf(), holder }
     }
@@ -131,9 +131,24 @@ pub fn lock_data_dir(path: &Path) -> Result<DataDirLock, DataDirError> {
     Ok(DataDirLock { path: lock, file, subdirectories: OnceLock::new() })
 }
 
+/// Takes a shared lock on the lock file in `directory`, so that no member can start there while the returned
+/// file is open. Returns `None` if there is no lock file, instead of creating one.
+pub fn lock_shared(directory: &Path) -> Result<Option<fs::File>, DataDirError> {
+    let path = directory.join(LOCK);
+    let file = match fs::File::open(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        opened => opened.map_err(DataDirError::io("open", &path))?,
+    };
+    match file.try_lock_shared() {
+        Ok(()) => Ok(Some(file)),
+        Err(TryLockError::WouldBlock) => Err(DataDirError::locked(directory, &file)),
+        Err(TryLockError::Error(source)) => Err(DataDirError::io("lock", &path)(source)),
+    }
+}
+
 /// Creates the directory with mode 0700, because it will hold session passwords and ACL-protected data. An
 /// existing directory keeps its mode, and parent directories get the default mode.
-pub(crate) fn make(path: &Path) -> io::Result<()> {
+fn make(path: &Path) -> io::Result<()> {
     if let Some(above) = path.parent() {
         fs::create_dir_all(above)?;
     }

@@ -6,7 +6,7 @@
 //! - [`data_dir`], [`bootstrap_file`], [`boot_counter_file`]: the data directory's lock and identity;
 //! - [`owner_file`]: which member and generation the log and the checkpoint belong to;
 //! - [`scratch`]: temporary directories;
-//! - [`data_dir_copy`]: a temporary copy of a data directory, for disaster recovery;
+//! - [`record_scan`]: the damaged parts of a run or a snapshot file;
 //! - [`damaged_files`]: what a repair has set aside;
 //! - [`files`]: the file system interface, which the simulator replaces;
 //! - [`types`], [`raft_runtime`]: Quorate's openraft type configuration.
@@ -16,11 +16,11 @@ pub mod bootstrap_file;
 pub mod checkpoint;
 pub mod damaged_files;
 pub mod data_dir;
-pub mod data_dir_copy;
 pub mod files;
 pub mod log_store;
 pub mod owner_file;
 pub mod raft_runtime;
+pub mod record_scan;
 pub mod scratch;
 pub mod snapshot_store;
 pub mod types;

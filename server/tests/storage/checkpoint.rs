@@ -10,7 +10,9 @@ use quorate_storage::checkpoint::{
     check_covers_purged, load_state,
 };
 use quorate_storage::files::DiskFiles;
-use quorate_storage::snapshot_store::{ReceivedSnapshot, SnapshotReceiver, SnapshotStore, open_or_rebuild};
+use quorate_storage::snapshot_store::{
+    OpenedCheckpoint, ReceivedSnapshot, SnapshotReceiver, SnapshotStore, UsableCheckpoint,
+};
 use quorate_testing::{Fault, MemoryCheckpoints, MemoryFiles};
 
 use crate::support::{Rng, block_on, id};
@@ -48,6 +50,18 @@ fn check_round_trips(open: impl Fn() -> Arc<dyn CheckpointStore>) {
         assert!(state.all_records().eq(expected.1));
         assert_eq!(state.recompute_digest(), state.digest());
     }
+}
+
+/// Opens a checkpoint as a start does.
+pub fn open_or_rebuild(
+    checkpoints: &dyn quorate_storage::checkpoint::CheckpointBackend,
+    directory: &Path,
+    snapshots: &SnapshotStore,
+    log_purged: Option<quorate_storage::types::LogId>,
+    index_seed: u64,
+) -> Result<OpenedCheckpoint, CheckpointError> {
+    UsableCheckpoint::inspect(checkpoints, directory, snapshots, log_purged, index_seed)?
+        .open(checkpoints, snapshots)
 }
 
 #[test]

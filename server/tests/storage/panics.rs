@@ -10,8 +10,9 @@ use std::sync::Arc;
 use quorate_consensus::startup::Disk;
 use quorate_storage::checkpoint::{Checkpointer, SledCheckpoints, WorkMode, abort_on_panic, load_state};
 use quorate_storage::files::DiskFiles;
-use quorate_storage::snapshot_store::{SnapshotStore, open_or_rebuild};
+use quorate_storage::snapshot_store::SnapshotStore;
 
+use crate::checkpoint::open_or_rebuild;
 use crate::support::block_on;
 use crate::tree::TestTree;
 

@@ -203,7 +203,7 @@ fn a_member_with_a_shortened_log_does_not_start_but_can_be_recovered() {
 
     let error = start(&Disk::real(), &home, false).map(drop).expect_err("a synced entry is lost").to_string();
     assert!(error.contains("quorate cluster replace") && error.contains("quorated recover"), "{error}");
-    assert_eq!(survivor(&replica, scratch.path()).expect("the rest is valid").log_end.index, 1);
+    assert_eq!(survivor(&home, None).expect("the rest is valid").log_end.index, 1);
 }
 
 #[test]

@@ -249,6 +249,35 @@ impl PieceReader {
     }
 }
 
+/// Returns the length of the chunk or footer that begins with `start`, if its header is possible at `offset` in a file.
+/// This rules out most positions in a search for the next piece after damage.
+pub fn possible_piece_length(start: &[u8], offset: u64) -> Option<usize> {
+    let start = start.get(..CHUNK_HEADER)?;
+    let earlier_chunks = u64_at(start, 8);
+    PieceReader::piece_length(start).ok().filter(|_| earlier_chunks <= offset / CHUNK_HEADER as u64)
+}
+
+/// Checks only the checksum of a chunk or footer, which needs no earlier piece.
+pub fn check_piece(piece: &[u8]) -> Option<PieceKind> {
+    if PieceReader::piece_length(piece) != Ok(piece.len()) {
+        return None;
+    }
+    let (kind, crc) = match u32_at(piece, 0) {
+        0 => (PieceKind::Footer, crc32fast::hash(&piece[8..])),
+        _ => (PieceKind::Chunk, chunk_crc(piece)),
+    };
+    (crc == u32_at(piece, 4)).then_some(kind)
+}
+
+/// What [`check_piece`] has found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PieceKind {
+    /// A chunk of records.
+    Chunk,
+    /// The footer, which ends the file.
+    Footer,
+}
+
 /// A key and its value. A value of `None` is a tombstone.
 pub type RecordSlices<'a> = (&'a [u8], Option<&'a [u8]>);
 

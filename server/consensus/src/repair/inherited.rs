@@ -62,7 +62,7 @@ pub(super) fn examine(directory: &DataDirectory, inspection: &Inspection) -> Res
             let inspected = directory.disk.checkpoints.inspect(kept, directory.index_seed);
             inspected.is_ok_and(|inspected| suffices(inspected.loaded.as_ref().map(|(_, meta)| meta)))
         };
-        let Some(kept) = newest_first(directory, &checkpoint).into_iter().find(is_usable) else {
+        let Some(kept) = damaged_files::newest_first(files, &checkpoint).into_iter().find(is_usable) else {
             return Ok(Inherited::Nothing);
         };
         directory.disk.checkpoints.set_aside(&checkpoint)?;
@@ -95,7 +95,7 @@ pub(super) async fn most_complete_log(peers: &Peers) -> Option<Option<LogId>> {
 
 /// Returns the directory of the log that the first of the unfinished repairs has set aside, and its last purged entry.
 fn original_log(directory: &DataDirectory, log: &Path) -> Option<(PathBuf, Option<LogId>)> {
-    for kept in newest_first(directory, log) {
+    for kept in damaged_files::newest_first(directory.disk.files.as_ref(), log) {
         match InspectedLog::read(startup::log_options(&kept, &directory.disk, &directory.metrics), false) {
             Ok(found) if !found.is_replacement() => return Some((kept, found.purged())),
             // A later repair has set aside the empty log of an earlier one, or nothing.
@@ -109,11 +109,4 @@ fn original_log(directory: &DataDirectory, log: &Path) -> Option<(PathBuf, Optio
 
 fn has_entries(log: &InspectedLog) -> bool {
     log.last() != log.purged()
-}
-
-/// Returns the subdirectories that repairs have set aside in `parent`.
-fn newest_first(directory: &DataDirectory, parent: &Path) -> Vec<PathBuf> {
-    let mut numbers = damaged_files::numbers(directory.disk.files.as_ref(), parent).unwrap_or_default();
-    numbers.sort_unstable();
-    numbers.into_iter().rev().map(|number| damaged_files::path(parent, number)).collect()
 }

@@ -156,7 +156,7 @@ fn check_boot_counter(file: &BootCounterFile, record: &BootstrapRecord) -> Resul
 
 /// Returns the generation in each directory's owner file. Another member's files outrank every other fault, because a
 /// repair would set them aside.
-fn read_generations(
+pub(super) fn read_generations(
     files: &dyn Files,
     directories: [&Path; 2],
     record: &BootstrapRecord,

@@ -20,9 +20,12 @@
 //!
 //! The `history` counts all kinds of repair, and stops a member whose disk keeps failing. `inherited` handles repairs
 //! that release 0.5.0 has begun. docs/decisions/0033-repair.md gives the reasons.
+//!
+//! For a stopped member, `remains` reads what is usable, `findings` lists the damage, and [`report`] gives the remedy.
 
 pub(crate) mod catch_up;
 mod error;
+mod findings;
 mod history;
 pub(crate) mod identity;
 pub(crate) mod inherited;
@@ -30,6 +33,8 @@ mod inspection;
 mod leader_search;
 pub(crate) mod lost_writes;
 mod opening;
+pub(crate) mod remains;
+pub mod report;
 pub(crate) mod reverts;
 pub(crate) mod verifier;
 mod waiting;

@@ -121,7 +121,7 @@ impl DataDirectory {
         Ok(Attempt::Opened(Box::new(opened)))
     }
 
-    fn remedy(&self, fault: &Fault, is_continued: bool) -> Remedy {
+    pub(super) fn remedy(&self, fault: &Fault, is_continued: bool) -> Remedy {
         if matches!(fault.kind, FaultKind::NoIdentity | FaultKind::Foreign) {
             return Remedy::Operator;
         }
@@ -133,7 +133,7 @@ impl DataDirectory {
     }
 
     /// Returns whether `error` is what a crash at the beginning of a repair leaves. That is not new damage.
-    fn is_interrupted_repair(&self, error: &StorageError) -> bool {
+    pub(super) fn is_interrupted_repair(&self, error: &StorageError) -> bool {
         matches!(error, StorageError::Repair(RepairError::Generation { .. }))
             && identity::read_record(self.disk.files.as_ref(), &self.history.directory)
                 .is_ok_and(|record| record.is_repairing)

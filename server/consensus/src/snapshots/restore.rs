@@ -19,7 +19,7 @@ use quorate_storage::bootstrap_file::{self, BootstrapRecord};
 use quorate_storage::checkpoint::{
     CheckpointError, CheckpointMeta, SledCheckpoints, load_state, store_state,
 };
-use quorate_storage::data_dir::{DataDirLock, lock_data_dir};
+use quorate_storage::data_dir::{DataDirLock, LOCK, lock_data_dir};
 use quorate_storage::files::{DiskFiles, Files, temporary_name};
 use quorate_storage::log_store::{LogError, LogOptions, LogStore, OpenMode, WriterMode, synced_end_path};
 use quorate_storage::snapshot_store::SnapshotReader;
@@ -85,6 +85,10 @@ impl<'a> Target<'a> {
     /// # Errors
     /// Fails if the directory has other files or the restore's `source`, is in use, or cannot be written.
     pub fn open(config: &'a ReplicaConfig, source: &Path) -> Result<Target<'a>, StorageError> {
+        // A directory with other data must not get a lock file, but only the check under the lock is final.
+        if !config.data_dir.join(LOCK).exists() {
+            check_target(config, source)?;
+        }
         let lock = lock_data_dir(&config.data_dir)?;
         check_target(config, source)?;
         let target = Target { config, is_finished: false, _lock: lock };
@@ -95,7 +99,7 @@ impl<'a> Target<'a> {
     }
 
     /// Returns a directory for temporary files, on the disk that is known to have space for the data.
-    pub fn scratch(&self) -> PathBuf {
+    fn scratch(&self) -> PathBuf {
         self.config.data_dir.join(UNFINISHED)
     }
 

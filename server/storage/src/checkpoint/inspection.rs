@@ -10,13 +10,15 @@ use std::sync::Arc;
 use quorate_core::state::State;
 
 use super::layout::{self, CURRENT};
-use super::{CheckpointError, CheckpointMeta, CheckpointStore, SledCheckpoints, load_state, manifest, runs};
-use crate::files::{DiskFiles, Files};
+use super::{
+    CheckpointBackend, CheckpointError, CheckpointMeta, CheckpointStore, SledCheckpoints, load_state,
+    manifest, runs,
+};
+use crate::files::{self, DiskFiles, Files, ReadOnlyFiles};
 use crate::scratch::Scratch;
 
 /// A larger database is not copied to the system's temporary directory, which is often in memory.
 const TEMPORARY_BYTES_MAX: u64 = 64 << 20;
-const COPY_STEP: usize = 1 << 20;
 
 /// Cleans up a store's directory, and opens it for writing.
 pub type OpenStore = Box<dyn FnOnce() -> Result<Arc<dyn CheckpointStore>, CheckpointError> + Send>;
@@ -36,33 +38,77 @@ pub(super) fn inspect_at_start(
     directory: &Path,
     index_seed: u64,
 ) -> Result<InspectedCheckpoint, CheckpointError> {
-    let sled_bytes =
-        sled_directories(directory)?.iter().map(|name| size_of_database(&directory.join(name))).sum::<u64>();
+    let sled_bytes = sled_directories(&DiskFiles, directory)?
+        .iter()
+        .map(|name| size_of_database(&directory.join(name)))
+        .sum::<u64>();
     let temporary = (sled_bytes <= TEMPORARY_BYTES_MAX).then(std::env::temp_dir);
-    for parent in temporary.iter().map(PathBuf::as_path).chain([directory]) {
-        match inspect(directory, parent, index_seed) {
-            Err(error @ CheckpointError::NoScratch { .. }) => tracing::debug!(%error),
-            inspected => return inspected,
-        }
+    let parents: Vec<PathBuf> = temporary.into_iter().chain([directory.into()]).collect();
+    match inspect_with_any_scratch(&DiskFiles, directory, &parents, index_seed) {
+        Err(error @ CheckpointError::NoScratch { .. }) => tracing::debug!(%error),
+        inspected => return inspected,
     }
     // What a crash has left may fill the disk, and only opening the store removes that.
     tracing::warn!("there is no room for a temporary copy of the checkpoint, so it is validated in place");
     InspectedCheckpoint::of_open_store(Arc::new(SledCheckpoints::open(directory)?), directory, index_seed)
 }
 
-/// Loads the store in `directory`. Meanwhile, `scratch_parent` holds a copy of sled's files.
+/// The checkpoint of a stopped member, for the tools that must not write to its directory.
+pub struct ReadOnlySled {
+    /// Reads sled's files.
+    pub files: ReadOnlyFiles,
+    /// The directory for the copy of sled's files if the system's temporary directory has no room.
+    pub spare_scratch: Option<PathBuf>,
+}
+
+impl CheckpointBackend for ReadOnlySled {
+    fn inspect(&self, directory: &Path, index_seed: u64) -> Result<InspectedCheckpoint, CheckpointError> {
+        let parents: Vec<PathBuf> =
+            [std::env::temp_dir()].into_iter().chain(self.spare_scratch.clone()).collect();
+        inspect_with_any_scratch(&self.files, directory, &parents, index_seed)
+    }
+
+    fn open(&self, directory: &Path) -> Result<Arc<dyn CheckpointStore>, CheckpointError> {
+        Err(CheckpointError::io("open", directory)(io::ErrorKind::ReadOnlyFilesystem.into()))
+    }
+
+    fn set_aside(&self, directory: &Path) -> Result<PathBuf, CheckpointError> {
+        Err(CheckpointError::io("move", directory)(io::ErrorKind::ReadOnlyFilesystem.into()))
+    }
+}
+
+/// Loads the store in `directory`, with its stand-in in the first of `parents` that has room.
+fn inspect_with_any_scratch(
+    files: &dyn Files,
+    directory: &Path,
+    parents: &[PathBuf],
+    index_seed: u64,
+) -> Result<InspectedCheckpoint, CheckpointError> {
+    let (last, earlier) = parents.split_last().expect("each caller names a directory");
+    for parent in earlier {
+        match inspect(files, directory, parent, index_seed) {
+            Err(error @ CheckpointError::NoScratch { .. }) => tracing::debug!(%error),
+            inspected => return inspected,
+        }
+    }
+    inspect(files, directory, last, index_seed)
+}
+
+/// Loads the store in `directory`. Meanwhile, `scratch_parent` holds a copy of sled's files, which are read
+/// through `files`.
 ///
 /// # Errors
 /// The checkpoint is damaged or unreadable, or [`CheckpointError::NoScratch`].
-pub fn inspect(
+fn inspect(
+    files: &dyn Files,
     directory: &Path,
     scratch_parent: &Path,
     index_seed: u64,
 ) -> Result<InspectedCheckpoint, CheckpointError> {
-    let is_missing = layout::read_current(directory)?.is_none();
-    let (loaded, sled_meta) = match sled_directories(directory)? {
+    let is_missing = layout::read_current(files, directory)?.is_none();
+    let (loaded, sled_meta) = match sled_directories(files, directory)? {
         names if names.is_empty() => (None, None),
-        names => load_stand_in(directory, &names, scratch_parent, index_seed)?,
+        names => load_stand_in(files, directory, &names, scratch_parent, index_seed)?,
     };
     let directory = directory.to_path_buf();
     let open: OpenStore = Box::new(move || {
@@ -87,6 +133,7 @@ impl InspectedCheckpoint {
 type Loaded = (Option<(State, CheckpointMeta)>, Option<CheckpointMeta>);
 
 fn load_stand_in(
+    files: &dyn Files,
     directory: &Path,
     sled_directories: &[String],
     scratch_parent: &Path,
@@ -100,7 +147,7 @@ fn load_stand_in(
             || sled_directories.contains(name)
     };
     for name in list(directory)?.into_iter().filter(is_needed) {
-        reproduce(&directory.join(&name), &stand_in.join(&name))?;
+        reproduce(files, &directory.join(&name), &stand_in.join(&name))?;
     }
     let load = || {
         let store = SledCheckpoints::open(stand_in)?;
@@ -117,8 +164,8 @@ fn load_stand_in(
 }
 
 /// Returns the names of the sled directories that opening the store would read.
-fn sled_directories(directory: &Path) -> Result<Vec<String>, CheckpointError> {
-    match layout::read_current(directory)? {
+fn sled_directories(files: &dyn Files, directory: &Path) -> Result<Vec<String>, CheckpointError> {
+    match layout::read_current(files, directory)? {
         Some(number) => Ok(vec![layout::name_of(number)]),
         None => Ok(list(directory)?.into_iter().filter(|name| layout::parse_name(name).is_some()).collect()),
     }
@@ -140,27 +187,22 @@ fn is_run(path: &Path) -> bool {
 }
 
 /// Links `to` to a run, and copies any other file or directory.
-fn reproduce(from: &Path, to: &Path) -> Result<(), CheckpointError> {
+fn reproduce(files: &dyn Files, from: &Path, to: &Path) -> Result<(), CheckpointError> {
     if is_run(from) {
         let original = std::path::absolute(from).map_err(CheckpointError::io("open", from))?;
         return std::os::unix::fs::symlink(original, to).map_err(no_scratch(to));
     }
     if from.is_dir() {
         std::fs::create_dir(to).map_err(no_scratch(to))?;
-        return list(from)?.iter().try_for_each(|name| reproduce(&from.join(name), &to.join(name)));
+        return list(from)?.iter().try_for_each(|name| reproduce(files, &from.join(name), &to.join(name)));
     }
-    let source = DiskFiles.open_for_reading(from).map_err(CheckpointError::io("open", from))?;
+    let source = files.open_for_reading(from).map_err(CheckpointError::io("open", from))?;
     let mut target = std::fs::File::create_new(to).map_err(no_scratch(to))?;
-    let mut buffer = vec![0; COPY_STEP];
-    let mut offset = 0;
-    loop {
-        let count = source.read_at(offset, &mut buffer).map_err(CheckpointError::io("read", from))?;
-        if count == 0 {
-            return Ok(());
-        }
-        target.write_all(&buffer[..count]).map_err(no_scratch(to))?;
-        offset += count as u64;
+    for chunk in files::chunks(source.as_ref()) {
+        let chunk = chunk.map_err(CheckpointError::io("read", from))?;
+        target.write_all(&chunk).map_err(no_scratch(to))?;
     }
+    Ok(())
 }
 
 fn no_scratch(path: &Path) -> impl FnOnce(io::Error) -> CheckpointError {

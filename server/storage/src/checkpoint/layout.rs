@@ -96,9 +96,9 @@ pub(super) fn publish_runs(directory: &Path, number: u64) -> Result<(), Checkpoi
     Ok(())
 }
 
-pub(super) fn read_current(directory: &Path) -> Result<Option<u64>, CheckpointError> {
+pub(super) fn read_current(files: &dyn Files, directory: &Path) -> Result<Option<u64>, CheckpointError> {
     let path = directory.join(CURRENT);
-    let bytes = match files::read_whole(&DiskFiles, &path) {
+    let bytes = match files::read_whole(files, &path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(CheckpointError::io("read", &path)(error)),

@@ -40,13 +40,13 @@ pub use budget::{DiskBudget, Pressure};
 pub use checkpointer::{Checkpointer, FrozenSource, WorkMode};
 pub use compaction::FullSource;
 pub use error::CheckpointError;
-pub use inspection::{InspectedCheckpoint, OpenStore, inspect};
+pub use inspection::{InspectedCheckpoint, OpenStore, ReadOnlySled};
 pub(crate) use load::check_state;
 pub use load::{check_covers_purged, load_state, store_state};
 pub use manifest::Manifest;
 pub use meta::{CheckpointMeta, MetaError};
 pub use panics::abort_on_panic;
-pub(crate) use runs::piece_error;
+pub(crate) use runs::{ENDING as RUN_ENDING, piece_error};
 pub use sled_store::SledCheckpoints;
 
 /// Identifies the checkpoint that is being written. A ticket becomes invalid when a snapshot is installed or

@@ -130,7 +130,7 @@ impl SledCheckpoints {
         open_sled: impl FnOnce(&Path) -> Result<(Option<CheckpointMeta>, Option<Arc<Database>>), CheckpointError>,
     ) -> Result<SledCheckpoints, CheckpointError> {
         make_directory(directory)?;
-        let number = match read_current(directory)? {
+        let number = match read_current(&DiskFiles, directory)? {
             Some(number) => number,
             None => begin_first(directory)?,
         };
@@ -383,7 +383,7 @@ impl CheckpointStore for SledCheckpoints {
             DiskFiles.open(&path).map_err(CheckpointError::io("open", &path))?.evict_cache();
         }
         let directory = &self.0.directory;
-        let (number, manifest) = (read_current(directory)?, Manifest::read(directory)?);
+        let (number, manifest) = (read_current(&DiskFiles, directory)?, Manifest::read(directory)?);
         let current = self.current();
         if number != Some(current.number) || manifest.is_some_and(|stored| stored.runs != current.runs) {
             return Err(CheckpointError::damaged(directory, "its list of files is outdated"));

@@ -80,10 +80,11 @@ impl Files for DiskFiles {
     }
 }
 
-/// Gives EIO the kind `InvalidData`. Use this only for reads: after a failed write or sync, the member must stop.
+/// Gives EIO the kind `InvalidData`, and so EBADMSG, with which ext4 and XFS report a wrong checksum. Use this only for
+/// reads: after a failed write or sync, the member must stop.
 fn unreadable(error: io::Error) -> io::Error {
     match Errno::from_io_error(&error) {
-        Some(Errno::IO) => io::Error::new(io::ErrorKind::InvalidData, error),
+        Some(Errno::IO | Errno::BADMSG) => io::Error::new(io::ErrorKind::InvalidData, error),
         _ => error,
     }
 }

@@ -7,12 +7,16 @@
 //! instead.
 
 mod disk;
+mod read_only;
+mod window;
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use disk::DiskFiles;
+pub use read_only::{FileRange, ReadOnlyFiles};
+pub(crate) use window::Window;
 
 /// The file system operations needed for durable storage.
 ///
@@ -82,6 +86,23 @@ pub fn read_exactly(file: &dyn File, offset: u64, length: usize) -> io::Result<V
         ));
     }
     Ok(buffer)
+}
+
+/// Reads a file from its start to its end, in chunks of bounded size.
+pub fn chunks(file: &dyn File) -> impl Iterator<Item = io::Result<Vec<u8>>> {
+    const CHUNK: usize = 256 << 10;
+    let mut offset = 0;
+    std::iter::from_fn(move || {
+        let mut chunk = vec![0; CHUNK];
+        let count = match file.read_at(offset, &mut chunk) {
+            Ok(0) => return None,
+            Ok(count) => count,
+            Err(error) => return Some(Err(error)),
+        };
+        offset += count as u64;
+        chunk.truncate(count);
+        Some(Ok(chunk))
+    })
 }
 
 /// Reads a small file written by [`replace_whole`].

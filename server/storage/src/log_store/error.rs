@@ -96,6 +96,18 @@ impl LogError {
         }
     }
 
+    /// Returns the file or directory that the error is about.
+    pub fn path(&self) -> &Path {
+        use LogError::{Damaged, Io, Missing, NotEmpty, Shortened, UnknownFormat};
+        let (Io { path, .. }
+        | Damaged { path, .. }
+        | Shortened { path, .. }
+        | Missing { path, .. }
+        | UnknownFormat { path, .. }
+        | NotEmpty { path }) = self;
+        path
+    }
+
     pub(super) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> LogError {
         let path = path.to_path_buf();
         move |source| LogError::Io { action, path, source }

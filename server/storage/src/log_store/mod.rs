@@ -32,7 +32,6 @@ mod state;
 mod sync_times;
 mod tail;
 mod view;
-mod window;
 mod writer;
 
 use std::io;
@@ -52,7 +51,7 @@ pub use maintenance::{DamagedSegment, LogMaintenance};
 pub use opening::{InspectedLog, LogOpened, OpenMode};
 pub use payloads::Payloads;
 pub use reader::{LogReader, LogStats};
-pub use salvage::salvage;
+pub use salvage::{Gap, GapContents, Salvaged, salvage};
 pub use side_files::{synced_end_path, vote_path};
 
 use self::side_files::SideFiles;

@@ -70,10 +70,7 @@ impl InspectedLog {
             what: "this member is already initialised, so it must have a log with its votes and entries"
                 .into(),
         })?;
-        let (copied_vote, vote_damage) = match side_files.read_vote() {
-            Ok(None) if has_vote_file => {
-                (None, Some(format!("{} is missing", side_files.vote.path().display())))
-            }
+        let (copied_vote, vote_damage) = match side_files.read_vote(has_vote_file) {
             Ok(vote) => (vote, None),
             Err(error) => (None, Some(error.damage().ok_or(error)?)),
         };
@@ -150,9 +147,23 @@ impl LogStore {
         files.list(directory).is_ok_and(|names| names.iter().any(|name| is_segment(name)))
     }
 
+    /// Returns whether `path` names a segment.
+    pub fn is_segment(path: &Path) -> bool {
+        path.file_name().is_some_and(|name| is_segment(&name.to_string_lossy()))
+    }
+
     /// Returns the vote in the vote file of the closed log in `directory`, if that file is intact.
     pub fn copied_vote(files: &Arc<dyn Files>, directory: &Path) -> Option<Vote> {
-        SideFiles::new(files, directory).read_vote().ok().flatten()
+        SideFiles::new(files, directory).read_vote(false).ok().flatten()
+    }
+
+    /// Returns the errors of the synced end and the vote file of the closed log in `directory`. For `has_vote_file`,
+    /// see [`InspectedLog::read`].
+    pub fn check_side_files(files: &Arc<dyn Files>, directory: &Path, has_vote_file: bool) -> Vec<LogError> {
+        let side_files = SideFiles::new(files, directory);
+        let errors =
+            [side_files.read_synced_end(has_vote_file).err(), side_files.read_vote(has_vote_file).err()];
+        errors.into_iter().flatten().collect()
     }
 
     /// Moves the segments of the closed log in `directory` to `target`.

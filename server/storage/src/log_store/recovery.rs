@@ -38,8 +38,7 @@ use super::locations::{Location, Locations};
 use super::segment::{self, ActiveSegment, PAGE, Segment};
 use super::state::State;
 use super::tail::{self, Tail};
-use super::window::Window;
-use crate::files::Files;
+use crate::files::{Files, Window};
 
 /// The result of recovering a log.
 pub struct Recovered {

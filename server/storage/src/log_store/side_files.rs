@@ -54,8 +54,15 @@ impl SideFiles {
     }
 
     /// Returns the stored vote. Whether its candidate has won is not stored: the leader's next message shows that.
-    pub fn read_vote(&self) -> Result<Option<Vote>, LogError> {
-        Ok(self.vote.read()?.map(|[term, member]| Vote::new(term, member)))
+    pub fn read_vote(&self, has_vote_file: bool) -> Result<Option<Vote>, LogError> {
+        match self.vote.read()? {
+            Some([term, member]) => Ok(Some(Vote::new(term, member))),
+            None if !has_vote_file => Ok(None),
+            None => Err(LogError::Missing {
+                path: self.vote.path().into(),
+                what: "without it, the peers cannot repair the log".into(),
+            }),
+        }
     }
 
     /// Changes the vote, and returns whether the file now needs a sync.

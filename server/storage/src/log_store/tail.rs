@@ -25,8 +25,7 @@ use std::ops::Range;
 use super::error::LogError;
 use super::format::{ALIGNMENT, BATCH_HEADER, BatchHeader, RECORD_HEADER};
 use super::segment::Segment;
-use super::window::Window;
-use crate::files;
+use crate::files::{self, Window};
 
 /// The maximum number of bytes per write when clearing or rewriting part of a segment.
 const STEP: usize = 64 << 10;

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use reader::SnapshotReader;
-pub use rebuild::{OpenedCheckpoint, UsableCheckpoint, open_or_rebuild};
+pub use rebuild::{OpenedCheckpoint, UsableCheckpoint};
 pub use receiver::{ReceivedSnapshot, SnapshotReceiver};
 
 use crate::checkpoint::{CheckpointError, CheckpointMeta, CheckpointStore, DiskBudget, try_visit};
@@ -30,7 +30,7 @@ use quorate_core::record::file::{self as record_file, ChunkWriter, Kind};
 
 /// Approximate chunk size in bytes.
 const CHUNK: usize = 1 << 20;
-const ENDING: &str = ".qsnap";
+pub(crate) const ENDING: &str = ".qsnap";
 
 /// The snapshot files of one member.
 #[derive(Clone)]

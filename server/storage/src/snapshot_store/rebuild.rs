@@ -124,18 +124,3 @@ impl UsableCheckpoint {
         Ok(OpenedCheckpoint { store, loaded: Some(loaded) })
     }
 }
-
-/// [Inspects](UsableCheckpoint::inspect) the checkpoint in `directory`, and [opens](UsableCheckpoint::open) it.
-///
-/// # Errors
-/// Those of the two steps.
-pub fn open_or_rebuild(
-    checkpoints: &dyn CheckpointBackend,
-    directory: &Path,
-    snapshots: &SnapshotStore,
-    log_purged: Option<LogId>,
-    index_seed: u64,
-) -> Result<OpenedCheckpoint, CheckpointError> {
-    UsableCheckpoint::inspect(checkpoints, directory, snapshots, log_purged, index_seed)?
-        .open(checkpoints, snapshots)
-}
