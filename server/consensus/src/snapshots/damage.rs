@@ -61,7 +61,9 @@ impl Damage {
 impl Snapshots {
     /// Reads the checkpoint from the disk, and has it rewritten if it is damaged.
     pub(crate) async fn verify(&self) {
-        if let Ok(Err(error)) = self.checkpointer.run(|store| store.verify()).await
+        // A single failed read does not show that the checkpoint is damaged.
+        if let Ok(Err(error)) =
+            self.checkpointer.run(|store| store.verify().or_else(|_| store.verify())).await
             && let Err(error) = self.damage.record(error)
         {
             tracing::warn!(%error, "failed to verify the checkpoint");

@@ -49,7 +49,7 @@ use super::blocks::{self, BlockWrite};
 use super::error::CheckpointError;
 use super::meta::{CheckpointMeta, MetaError};
 use super::panics;
-use crate::files::{DiskFiles, Files};
+use crate::files::{self, DiskFiles, Files};
 
 /// Size of sled's page cache in bytes. Pages are only needed while a checkpoint is written or loaded.
 const CACHE: u64 = 16 << 20;
@@ -424,6 +424,25 @@ fn sled_error(path: &Path, error: sled::Error) -> CheckpointError {
 /// Makes the data of the closed database at `path` durable.
 pub fn sync_closed(path: &Path) -> Result<(), CheckpointError> {
     sync_file(&Database::data_file(path)).inspect_err(|_| evict_page_cache(path))
+}
+
+/// Returns a checksum of the names and bytes of all files of the closed database at `path`, as the disk has them.
+pub fn checksum_closed(path: &Path) -> io::Result<u32> {
+    let mut hasher = crc32fast::Hasher::new();
+    for name in DiskFiles.list(path)? {
+        hasher.update(name.as_bytes());
+        let path = path.join(name);
+        if path.is_dir() {
+            hasher.update(&checksum_closed(&path)?.to_le_bytes());
+            continue;
+        }
+        let file = DiskFiles.open_for_reading(&path)?;
+        file.evict_cache();
+        for chunk in files::chunks(file.as_ref()) {
+            hasher.update(&chunk?);
+        }
+    }
+    Ok(hasher.finalize())
 }
 
 fn sync_file(path: &Path) -> Result<(), CheckpointError> {

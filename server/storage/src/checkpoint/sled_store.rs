@@ -25,7 +25,7 @@ use parking_lot::{Mutex, MutexGuard};
 use quorate_core::record::RecordWrite;
 
 use super::apply::{Overlay, cost, plan, sort};
-use super::database::{Database, collect_garbage, sync_closed, sync_directory};
+use super::database::{Database, checksum_closed, collect_garbage, sync_closed, sync_directory};
 use super::error::CheckpointError;
 use super::full_writer::FullWriter;
 use super::layout::{
@@ -58,6 +58,8 @@ struct Shared {
     /// The current checkpoint's database, or `None` while idle. Lock order: `open` before `current`.
     open: Mutex<Option<Arc<Database>>>,
     current: Mutex<Current>,
+    /// The checksum that sled's files had after their records were last verified.
+    verified_checksum: Mutex<Option<u32>>,
     buffer_bytes: usize,
     batch_bytes: usize,
 }
@@ -159,6 +161,7 @@ impl SledCheckpoints {
             directory: directory.to_path_buf(),
             open: Mutex::new(database),
             current: Mutex::new(current),
+            verified_checksum: Mutex::new(None),
             buffer_bytes,
             batch_bytes,
         };
@@ -388,8 +391,19 @@ impl CheckpointStore for SledCheckpoints {
         if number != Some(current.number) || manifest.is_some_and(|stored| stored.runs != current.runs) {
             return Err(CheckpointError::damaged(directory, "its list of files is outdated"));
         }
+        let path = directory.join(name_of(current.number));
+        let runs = current.runs.clone();
         drop(current);
-        self.visit(&mut |_, _| ControlFlow::Continue(()))
+        let mut ignore = |_: &[u8], _: &[u8]| ControlFlow::Continue(());
+        // Opening sled rewrites up to a whole segment, so it stays closed while its files are unchanged.
+        let verified = *self.0.verified_checksum.lock();
+        if verified.is_some() && verified == checksum_closed(&path).ok() {
+            return Overlay::open(directory, &runs)?.visit_rest(&mut ignore);
+        }
+        self.visit(&mut ignore)?;
+        self.release_resources();
+        *self.0.verified_checksum.lock() = checksum_closed(&path).ok();
+        Ok(())
     }
 
     fn release_resources(&self) {
