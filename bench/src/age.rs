@@ -2,6 +2,9 @@
 //!
 //! Each round writes all data once. Every third round deletes it first. One follower is down during the second
 //! quarter of the rounds, and then needs a snapshot. A rejected write fails the run.
+//!
+//! After those rounds, one follower loads the tree from a snapshot and the other from its checkpoint. Most values are
+//! then overwritten, and both followers' memory is compared with that of the leader, which has never restarted.
 
 use std::cell::Cell;
 use std::fs;
@@ -55,6 +58,8 @@ pub struct Age {
 enum Pass {
     Create,
     Overwrite,
+    /// Leaves every tenth value, so that the others' memory cannot be freed in whole pages.
+    OverwriteMost,
     Delete,
 }
 
@@ -145,8 +150,7 @@ impl Age {
             () = disk.sample(&follower_endpoint) => {}
             aged = self.rewrite(&mut cluster, &data, follower, &disk) => aged?,
         }
-        let snapshots = fs::read_to_string(home.join(format!("{}.log", follower + 1)))?;
-        println!("  snapshots          {}", snapshots.matches("received a snapshot").count());
+        println!("  snapshots          {}", snapshots_received(&cluster, follower)?);
         let (data_mib, idle) =
             (bytes as f64 / f64::from(1 << 20), Duration::from_secs(self.idle_seconds.into()));
         // The last checkpoint of the load can make the next one a compaction.
@@ -167,7 +171,7 @@ impl Age {
         let per_second = |amount: u64| amount as f64 / 1000.0 / idle.as_secs_f64();
         let ([read, written], cpu) = (disk_bytes(pid)?, per_second(cpu_micros(&[pid]) - cpu));
         let (read, written) = (per_second(read - io[0]), per_second(written - io[1]));
-        println!("  idle, per second   {cpu:.1} ms of CPU, {read:.0} kB read, {written:.0} kB written");
+        println!("  idle, per second   {cpu:.1} ms of CPU, {read:.0} kB read, {written:.2} kB written");
 
         let mut save = Command::new(programs.quorated.with_file_name("quorate"));
         save.current_dir(&home).args(["--endpoints", cluster.endpoint(leader), "snapshot", "save", "saved"]);
@@ -180,6 +184,17 @@ impl Age {
             "--data-dir=restored",
         ]);
         println!("  restore            {:.0} MiB at its peak", run_timed(restore).await?.peak_mib);
+
+        let restarted = (leader + 2) % MEMBERS;
+        reload_followers(&mut cluster, &data, follower, restarted, idle).await?;
+        sleep(2 * idle).await;
+        let [never, after_snapshot, after_restart] = [leader, follower, restarted]
+            .map(|member| resident_mib(&[cluster.pids()[member]]).unwrap_or(f64::NAN));
+        println!(
+            "  memory at rest     {never:.0} MiB without a restart; {:.2} × that after a snapshot, {:.2} × after a restart",
+            after_snapshot / never,
+            after_restart / never
+        );
 
         data.write(Pass::Delete).await?;
         sleep(2 * idle).await;
@@ -219,6 +234,39 @@ impl Age {
     }
 }
 
+/// Has `lagging` load the tree from a snapshot and `restarted` from its checkpoint, and then overwrites most values.
+async fn reload_followers(
+    cluster: &mut Cluster,
+    data: &Data,
+    lagging: usize,
+    restarted: usize,
+    idle: Duration,
+) -> Outcome<()> {
+    let before = snapshots_received(cluster, lagging)?;
+    cluster.kill(lagging);
+    // The log is purged up to the last checkpoint but one.
+    for _ in 0..2 {
+        data.write(Pass::Overwrite).await?;
+    }
+    sleep(idle).await;
+    cluster.launch(lagging)?;
+    cluster.wait_ready(lagging).await?;
+    if snapshots_received(cluster, lagging)? == before {
+        println!(
+            "  note               the follower needed no snapshot this time; use more data or a longer idle period"
+        );
+    }
+    cluster.kill(restarted);
+    cluster.launch(restarted)?;
+    cluster.wait_ready(restarted).await?;
+    data.write(Pass::OverwriteMost).await
+}
+
+fn snapshots_received(cluster: &Cluster, member: usize) -> Outcome<usize> {
+    let log = fs::read_to_string(cluster.directory().join(format!("{}.log", member + 1)))?;
+    Ok(log.matches("received a snapshot").count())
+}
+
 impl Data {
     async fn write(&self, pass: Pass) -> Outcome<()> {
         let step = TRANSACTION_BYTES.div_ceil(self.value.len() + NODE_BYTES);
@@ -227,10 +275,12 @@ impl Data {
             if !self.pace.is_zero() {
                 sleep_until(began + self.pace.mul_f64(first as f64)).await;
             }
-            let paths = (first..self.nodes.min(first + step)).map(|node| format!("/age/{node}"));
+            let is_written = |node: &usize| !matches!(pass, Pass::OverwriteMost) || !node.is_multiple_of(10);
+            let paths =
+                (first..self.nodes.min(first + step)).filter(is_written).map(|node| format!("/age/{node}"));
             let transaction = paths.fold(self.client.transaction(), |transaction, path| match pass {
                 Pass::Create => transaction.create(&path, self.value.clone()),
-                Pass::Overwrite => transaction.set(&path, self.value.clone()),
+                Pass::Overwrite | Pass::OverwriteMost => transaction.set(&path, self.value.clone()),
                 Pass::Delete => transaction.delete(&path),
             });
             transaction.send().await.map(drop)

@@ -15,6 +15,7 @@ pub mod in_place;
 mod keytab;
 mod listeners;
 pub mod member;
+mod memory;
 pub mod process;
 pub mod recovery;
 pub mod restore;

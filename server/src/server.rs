@@ -18,7 +18,7 @@ use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;
 use quorate_runtime::threads::{ThreadPool, Threads, blocking_io};
-use quorate_state::local_state::{ApplyObserver, LocalState};
+use quorate_state::local_state::ApplyObserver;
 use quorate_storage::data_dir::{DataDirLock, LOCK, lock_data_dir};
 use quorate_transport::frames::client::FrameTransport;
 use quorate_transport::peer::PeerSwitch;
@@ -37,8 +37,6 @@ use crate::systemd;
 /// During shutdown, the pause between disconnecting the clients and stopping the tasks. It lets the clients
 /// receive the error that makes them try another member.
 const DRAIN: Duration = Duration::from_millis(300);
-/// How often freed memory is returned to the operating system.
-const MEMORY_RELEASE_INTERVAL: Duration = Duration::from_secs(5);
 /// How often the member checks that its files still exist.
 const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -152,9 +150,10 @@ async fn run(
         }
         member.tasks.extend(spawn_host_tasks(&config, &member.backend, &acceptors, probes_max, ready));
     });
-    member
-        .tasks
-        .push(TaskGuard::spawn("memory release", release_memory(member.local.clone(), threads.clone())));
+    member.tasks.push(TaskGuard::spawn(
+        "memory release",
+        crate::memory::run_release(member.local.clone(), threads.clone()),
+    ));
     log_start(&config, &member);
 
     let is_restored = !member.local.cluster().ancestors.is_empty();
@@ -237,17 +236,6 @@ fn spawn_host_tasks(
             let _ = ready.send(());
         }),
     ]
-}
-
-/// Periodically drops cached read results and returns freed memory to the operating system. The allocator
-/// keeps freed memory per thread, so the release runs on every thread.
-async fn release_memory(local: Arc<LocalState>, threads: Threads) {
-    loop {
-        tokio::time::sleep(MEMORY_RELEASE_INTERVAL).await;
-        local.on_state_thread(LocalState::clear_shared_reads).await;
-        threads.on_each(quorate_allocator::release_memory).await;
-        quorate_allocator::release_memory();
-    }
 }
 
 async fn failure(replica: &Replica, config: &Config, lock: &Arc<DataDirLock>) -> ServerError {

@@ -8,6 +8,7 @@
 //!   data is stored in `Tree::large`.
 
 mod children;
+mod defragment;
 mod index;
 mod load;
 mod many_children;
@@ -26,6 +27,7 @@ use crate::id::{Timestamp, Zxid};
 use crate::tree::znode::Stat;
 use children::Children;
 pub(crate) use children::Walk;
+pub use defragment::Defragmented;
 use index::NameIndex;
 use node::{DataStorage, INLINE_DATA_MAX, Kind, NO_SLOT, Node, Slot};
 pub(crate) use prefetch::PREFETCH_PATHS;

@@ -207,6 +207,11 @@ impl Node {
         &self.text
     }
 
+    /// Copies the name and the inline data to a new allocation.
+    pub fn reallocate(&mut self) {
+        self.text = self.text.clone();
+    }
+
     /// Returns the name's length in bytes.
     pub fn name_length(&self) -> u16 {
         self.name_length

@@ -3,6 +3,7 @@
 //! All these tests share one binary, because each additional binary would link the generic code again.
 
 mod alarms;
+mod at_rest;
 mod backup;
 mod backup_full_disk;
 mod backup_ownership;

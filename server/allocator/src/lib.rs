@@ -6,13 +6,16 @@
 //! and users should not have to set an environment variable.
 //!
 //! mimalloc also keeps the memory freed by a running thread until that thread frees more, so the server calls
-//! [`release_memory`] periodically.
+//! [`release_memory`] periodically. A page is returned only when it is empty, and [`should_move`] finds the blocks that
+//! keep it in use.
 //!
 //! This crate contains the server's only `unsafe` code.
 
+mod fragmentation;
 mod remote_frees;
 mod zeros;
 
+pub use fragmentation::should_move;
 pub use zeros::Allocator;
 
 /// `mi_option_abandoned_page_purge` of mimalloc 2. `libmimalloc-sys` has no constant for it.
