@@ -82,6 +82,17 @@ fn damaged_members_heal_or_stop_and_lose_no_write() {
 }
 
 #[test]
+fn members_resume_after_passing_faults_and_lose_no_write() {
+    let mut batch = batch(SEEDS.end..SEEDS.end + 6, Duration::from_secs(4));
+    batch.ending = Some(Ending::Passing);
+    let summary = run(&batch);
+    assert_passed(&batch, &summary);
+    for outcome in &summary.outcomes {
+        assert!(outcome.faults.0.keys().any(|fault| fault.starts_with("passing")), "{outcome:?}");
+    }
+}
+
+#[test]
 fn regression_seeds_pass_and_fail_with_their_bugs() {
     for (bug, ending, seed) in REGRESSION_SEEDS {
         let mut batch = batch([*seed], Duration::from_secs(8));

@@ -15,7 +15,7 @@ use super::diagnosis::describe;
 use super::host::Host;
 
 /// How long members get to start and to repair themselves after all faults are healed.
-const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a cluster gets that need not recover.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -24,11 +24,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// # Errors
 /// A member did not heal although it had to.
 pub async fn check(chaos: &mut Chaos) -> Result<bool, String> {
-    chaos.heal_all();
-    let is_ready = |chaos: &Chaos| chaos.hosts.iter().all(|host| host.is_open() && host.has_vote_file());
-    if !chaos.run_until(REPAIR_TIMEOUT, is_ready).await {
-        return Err(format!("not every member has a vote file:{}", describe(chaos)));
-    }
+    await_vote_files(chaos).await?;
     let (members, slowdown) = (chaos.hosts.len(), chaos.setup().delays.slowdown());
     let mut hosts: Vec<usize> = (0..members).collect();
     chaos.random.shuffle(&mut hosts);
@@ -74,6 +70,16 @@ pub async fn check(chaos: &mut Chaos) -> Result<bool, String> {
     Ok(has_quorum)
 }
 
+/// Heals all faults, and waits until every member can be repaired.
+pub(super) async fn await_vote_files(chaos: &mut Chaos) -> Result<(), String> {
+    chaos.heal_all();
+    let is_ready = |chaos: &Chaos| chaos.hosts.iter().all(|host| host.is_open() && host.has_vote_file());
+    if !chaos.run_until(REPAIR_TIMEOUT, is_ready).await {
+        return Err(format!("not every member has a vote file:{}", describe(chaos)));
+    }
+    Ok(())
+}
+
 /// Damages one or two files of a host, which keeps running or restarts. Returns whether it can repair itself.
 fn damage(chaos: &mut Chaos, index: usize) -> bool {
     use Target::{Checkpoint, Identity, Log, LogEnd, Snapshot, SyncedEnd, Vote};
@@ -101,7 +107,7 @@ fn damage(chaos: &mut Chaos, index: usize) -> bool {
     let is_repairable = !targets.contains(&Identity) && (count == 1 || !targets.contains(&Vote));
     let host = &mut chaos.hosts[index];
     if !is_repairable {
-        host.mark_beyond_repair();
+        host.permit_failure(true);
     }
     host.start();
     if chaos.random.bool() {

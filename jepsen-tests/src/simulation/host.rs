@@ -7,6 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate_consensus::bootstrap::BootstrapError;
 use quorate_consensus::peers::messages::MemberStatus;
+use quorate_consensus::repair::wait_for_identity;
 use quorate_consensus::startup::SegmentSizes;
 use quorate_coordination::Coordinator;
 use quorate_core::id::MemberId;
@@ -110,8 +111,12 @@ pub struct Host {
 struct Loss {
     is_lost: AtomicBool,
     is_noticed: AtomicBool,
-    /// Whether files were damaged without which the member cannot repair itself.
-    is_beyond_repair: AtomicBool,
+    /// Whether a fault of its files permits the member to stop, or not to start.
+    may_fail: AtomicBool,
+    /// Whether the latest start has failed.
+    has_failed: AtomicBool,
+    /// Whether the latest start has yet to open its files.
+    is_opening: AtomicBool,
 }
 
 /// The running incarnation of a member.
@@ -181,6 +186,8 @@ impl Host {
         if self.running.is_some() {
             return;
         }
+        self.lost.has_failed.store(false, Ordering::Relaxed);
+        self.lost.is_opening.store(true, Ordering::Relaxed);
         let incarnation = Incarnation::begin(self.node);
         let wire = Arc::new(Tripwire::new(incarnation.clone(), self.tripped.clone()));
         let components = Arc::new(Mutex::new(None));
@@ -261,9 +268,19 @@ impl Host {
         self.lost.is_lost.store(true, Ordering::Relaxed);
     }
 
-    /// Permits the member to stop, or not to start, because its identity or its vote is damaged.
-    pub fn mark_beyond_repair(&self) {
-        self.lost.is_beyond_repair.store(true, Ordering::Relaxed);
+    /// Sets whether a fault of its files permits the member to stop, or not to start.
+    pub fn permit_failure(&self, may_fail: bool) {
+        self.lost.may_fail.store(may_fail, Ordering::Relaxed);
+    }
+
+    /// Returns whether the latest start has ended with a permitted failure.
+    pub fn has_failed_to_start(&self) -> bool {
+        self.lost.has_failed.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the member has been started, and has not opened its files yet.
+    pub fn waits_for_files(&self) -> bool {
+        self.lost.is_opening.load(Ordering::Relaxed)
     }
 
     /// Returns whether the member is running, and under repair.
@@ -374,9 +391,11 @@ impl Boot {
         let node = incarnation.node();
         let is_lost = lost.is_lost.load(Ordering::Relaxed);
         let opened = async {
+            wait_for_identity(&config.replica, &platform.disk.files, &platform.switch).await;
             let bootstrapped = bootstrap(&config, &platform).await?;
             let metrics = Metrics::new();
             let storage = open(&config, &platform, &bootstrapped, &metrics).await?;
+            lost.is_opening.store(false, Ordering::Relaxed);
             Member::start(&config, &platform, bootstrapped, storage, metrics).await
         };
         let mut components = match opened.await {
@@ -387,7 +406,8 @@ impl Boot {
                 lost.is_noticed.store(true, Ordering::Relaxed);
                 return;
             }
-            Err(error) if lost.is_beyond_repair.load(Ordering::Relaxed) => {
+            Err(error) if lost.may_fail.load(Ordering::Relaxed) => {
+                lost.has_failed.store(true, Ordering::Relaxed);
                 return shared.network.trace.note(format_args!("{node} failed to start: {error}"));
             }
             Err(error) => {
@@ -424,7 +444,7 @@ impl Boot {
         if !incarnation.is_alive() {
             return;
         }
-        if replica.restart_purpose().is_none() && !lost.is_beyond_repair.load(Ordering::Relaxed) {
+        if replica.restart_purpose().is_none() && !lost.may_fail.load(Ordering::Relaxed) {
             shared.violations.violated("member stopped unexpectedly", format_args!("{node}: {reason}"));
         }
         incarnation.end();

@@ -24,6 +24,7 @@
 //! - [`environment`]: steady delays of network and disks; [`liveness`]: checks that writes commit under them;
 //! - [`permanent`]: checks that a quorum commits while all other faults stay, from a random [`moment`] on;
 //! - [`damaged`]: checks that members repair the [`corruption`] of their files, or stop;
+//! - [`passing`]: checks that members resume after files were absent, unreadable or from an earlier [`disk_copy`];
 //! - [`degradation`], [`unknown_outcome`]: checks of slow links and failed writes; [`diagnosis`]: their reports;
 //! - [`injected_bugs`]: deliberate server bugs, which the simulation must detect.
 //!
@@ -39,6 +40,7 @@ pub mod damaged;
 pub mod degradation;
 pub mod diagnosis;
 pub mod disk;
+pub mod disk_copy;
 pub mod disk_latency;
 mod early_acks;
 pub mod environment;
@@ -56,6 +58,7 @@ pub mod moment;
 pub mod network;
 pub mod one;
 pub mod operator;
+pub mod passing;
 pub mod permanent;
 pub mod runner;
 pub mod socket;

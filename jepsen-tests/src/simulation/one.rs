@@ -26,7 +26,7 @@ use super::trace::Trace;
 use super::violations::{Recorder, Violations};
 use super::watcher::Watcher;
 use super::workload::{Worker, prepare, probe};
-use super::{damaged, degradation, liveness, permanent, unknown_outcome};
+use super::{damaged, degradation, liveness, passing, permanent, unknown_outcome};
 use crate::checkers::{
     Checker, Verdict, check_all, fencing, linearizable, sequence, set, watch as watch_checker,
 };
@@ -51,6 +51,8 @@ pub enum Ending {
     Permanent,
     /// Stored files are damaged, and the members must repair them or stop.
     Damaged,
+    /// Files are absent, unreadable or outdated for a while, and every member must resume.
+    Passing,
 }
 
 impl Ending {
@@ -60,6 +62,7 @@ impl Ending {
             Ending::Healed => "healed",
             Ending::Permanent => "permanent",
             Ending::Damaged => "damaged",
+            Ending::Passing => "passing",
         }
     }
 }
@@ -133,7 +136,7 @@ async fn simulate(
         Shared { network: network.clone(), inspector: inspector.clone(), violations: violations.clone() };
     let setup = draw_setup(&mut random);
     // Draw in either case, so that forcing the seed's own ending repeats its run.
-    let drawn = [Ending::Healed, Ending::Permanent, Ending::Damaged][random.usize(..3)];
+    let drawn = [Ending::Healed, Ending::Permanent, Ending::Damaged, Ending::Passing][random.usize(..4)];
     let ending = ending.unwrap_or(drawn);
     trace.note(format_args!("{setup:?} {ending:?}"));
     let tripped = Arc::new(Notify::new());
@@ -155,6 +158,7 @@ async fn simulate(
         match ending {
             Ending::Healed => run_healed(&mut chaos, &mut traffic, &shared, &setup, faults_for).await,
             Ending::Permanent => run_permanent(&mut chaos, &mut traffic, &violations, faults_for).await,
+            Ending::Passing => run_passing(&mut chaos, &mut traffic, &violations, faults_for).await,
             Ending::Damaged => {
                 is_complete = run_damaged(&mut chaos, &mut traffic, &violations, faults_for).await
             }
@@ -322,12 +326,32 @@ async fn run_damaged(
     violations: &Violations,
     faults_for: Duration,
 ) -> bool {
+    let working = fill_disks(chaos, traffic, faults_for).await;
+    let has_quorum = damaged::check(chaos).await.inspect_err(|late| violations.violated("repair", late));
+    has_quorum == Ok(true) && finish_traffic(chaos, traffic, working, violations).await
+}
+
+/// Runs the workload under faults for a random time, and then under faults of files that pass.
+async fn run_passing(
+    chaos: &mut Chaos,
+    traffic: &mut Traffic,
+    violations: &Violations,
+    faults_for: Duration,
+) {
+    let working = fill_disks(chaos, traffic, faults_for).await;
+    if let Err(late) = passing::check(chaos).await {
+        return violations.violated("passing fault", late);
+    }
+    finish_traffic(chaos, traffic, working, violations).await;
+}
+
+/// Starts the workers, and runs them for a random, mostly short time under the faults that lose no files.
+async fn fill_disks(chaos: &mut Chaos, traffic: &mut Traffic, faults_for: Duration) -> JoinSet<()> {
     let working = traffic.workers.drain(..).map(Worker::run).collect();
     chaos.loses_disks = false;
     let duration = faults_for.mul_f64(chaos.random.f64().powi(5));
     chaos.run(duration, true).await;
-    let has_quorum = damaged::check(chaos).await.inspect_err(|late| violations.violated("repair", late));
-    has_quorum == Ok(true) && finish_traffic(chaos, traffic, working, violations).await
+    working
 }
 
 /// Stops the workers of a healed cluster, and performs the final reads. Returns false after a violation.

@@ -14,5 +14,5 @@ mod memory_checkpoints;
 mod memory_files;
 pub mod zookeeper;
 
-pub use memory_checkpoints::MemoryCheckpoints;
-pub use memory_files::{Fault, MemoryFiles};
+pub use memory_checkpoints::{CheckpointCopy, MemoryCheckpoints};
+pub use memory_files::{Fault, FilesCopy, MemoryFiles};

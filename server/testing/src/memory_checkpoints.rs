@@ -18,6 +18,13 @@ use quorate_storage::checkpoint::{
 #[derive(Clone, Default)]
 pub struct MemoryCheckpoints(Arc<Mutex<Stored>>);
 
+/// A copy of a committed checkpoint. The default is an empty store.
+#[derive(Clone, Default, PartialEq)]
+pub struct CheckpointCopy {
+    records: BTreeMap<Bytes, Bytes>,
+    meta: Option<CheckpointMeta>,
+}
+
 #[derive(Default)]
 struct Stored {
     records: BTreeMap<Bytes, Bytes>,
@@ -51,6 +58,19 @@ impl MemoryCheckpoints {
     /// Makes reads and commits fail until all records are replaced.
     pub fn damage(&self) {
         self.lock().is_damaged = true;
+    }
+
+    /// Returns a copy of the committed checkpoint.
+    pub fn copy(&self) -> CheckpointCopy {
+        let stored = self.lock();
+        CheckpointCopy { records: stored.records.clone(), meta: stored.meta.clone() }
+    }
+
+    /// Replaces the checkpoint of a closed store.
+    pub fn put_back(&self, copy: CheckpointCopy) {
+        let mut stored = self.lock();
+        stored.records = copy.records;
+        stored.meta = copy.meta;
     }
 
     /// Makes every full checkpoint fail, as if it exceeded a disk quota.

@@ -28,7 +28,12 @@ pub enum Fault {
     /// The process is killed just before the next sync. The sync fails, but the data stays dirty, so a later
     /// process can still sync it.
     KilledBeforeSync,
+    /// The next read, opening or listing fails, as it does with EIO.
+    ReadFails,
 }
+
+/// A copy of files, by path. A directory has no bytes.
+pub type FilesCopy = BTreeMap<PathBuf, Option<Vec<u8>>>;
 
 /// An in-memory file system. Clones share the same files.
 #[derive(Clone, Default)]
@@ -154,6 +159,41 @@ impl MemoryFiles {
         }
     }
 
+    /// Returns a copy of the file or the whole directory at `path`.
+    pub fn copy(&self, path: &Path) -> FilesCopy {
+        let names: Vec<PathBuf> =
+            self.disk().names.keys().filter(|name| name.starts_with(path)).cloned().collect();
+        names.into_iter().map(|name| (name.clone(), self.contents(&name))).collect()
+    }
+
+    /// Durably replaces the file or directory at `path` by what `copy` has there, which may be nothing.
+    pub fn put_back(&self, path: &Path, copy: &FilesCopy) {
+        self.disk().names.retain(|name, _| !name.starts_with(path));
+        self.disk().durable_names.retain(|name, _| !name.starts_with(path));
+        for (name, bytes) in copy.iter().filter(|(name, _)| name.starts_with(path)) {
+            match bytes {
+                Some(bytes) => self.overwrite(name, bytes.clone()),
+                None => {
+                    let mut disk = self.disk();
+                    disk.names.insert(name.clone(), Node::Directory);
+                    disk.durable_names.insert(name.clone(), Node::Directory);
+                }
+            }
+        }
+    }
+
+    /// Cancels the faults that have not fired yet.
+    pub fn clear_faults(&self) {
+        self.disk().faults.clear();
+    }
+
+    fn check_read(&self) -> io::Result<()> {
+        if self.disk().take_fault(Fault::ReadFails) {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "injected fault: the read has failed"));
+        }
+        Ok(())
+    }
+
     fn disk(&self) -> MutexGuard<'_, Disk> {
         self.0.lock()
     }
@@ -216,6 +256,7 @@ impl Files for MemoryFiles {
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
+        self.check_read()?;
         let disk = self.disk();
         if !matches!(disk.names.get(directory), Some(Node::Directory)) {
             return Err(io::ErrorKind::NotFound.into());
@@ -239,6 +280,7 @@ impl Files for MemoryFiles {
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        self.check_read()?;
         let disk = self.disk();
         let content = disk.file(path)?;
         Ok(self.handle(&disk, content))
@@ -308,6 +350,7 @@ impl File for MemoryFile {
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        self.files.check_read()?;
         self.alive(&self.files.disk())?;
         let content = self.content.lock();
         let offset = usize::try_from(offset).unwrap_or(usize::MAX).min(content.seen.len());
