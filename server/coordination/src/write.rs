@@ -10,7 +10,8 @@
 //!
 //! The proposer in [`quorate_consensus`] sends the commands to the leader.
 
-use std::collections::VecDeque;
+mod resends;
+
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -31,6 +32,7 @@ use quorate_state::proposal::Proposal;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{Instrument, trace_span};
 
+use self::resends::{Event, Observed, Resends};
 use crate::Writes;
 
 /// How long a write without a session waits for its result. Afterwards, a linearizable read settles its outcome.
@@ -243,66 +245,39 @@ impl Writes {
     pub async fn run_resends(&self) {
         let mut leadership = self.replica.leadership();
         let mut lost = self.replica.lost();
-        let mut known = *leadership.borrow_and_update();
         let mut applied = self.local.progress();
-        let mut progress_seen = *applied.borrow_and_update();
-        let (mut moved, mut stalled_since) = (Instant::now(), None);
-        let mut calls_lost: VecDeque<(Instant, u64)> = VecDeque::new();
+        let mut resends = Resends::new(*leadership.borrow_and_update(), Instant::now());
         loop {
-            // A write that shows no progress for this long is resent, or fails if it has no request id.
             let stall = self.replica.timing().of_quorum().stall();
-            let is_quiet = moved.elapsed() > stall && calls_lost.is_empty() && stalled_since.is_none();
-            let pause = if is_quiet { stall } else { RESEND_TICK };
-            let (changed, broken) = tokio::select! {
+            let is_quiet = resends.is_quiet(stall, Instant::now());
+            let event = tokio::select! {
                 changed = leadership.changed() => match changed {
-                    Ok(()) => (true, false),
+                    Ok(()) => Event::Leadership(*leadership.borrow_and_update()),
                     Err(_) => return,
                 },
-                broken = lost.changed() => (false, broken.is_ok()),
-                _ = applied.changed(), if is_quiet => (false, false),
-                () = sleep(pause) => (false, false),
+                Ok(()) = lost.changed() => Event::StreamBroken,
+                _ = applied.changed(), if is_quiet => Event::Tick,
+                () = sleep(if is_quiet { stall } else { RESEND_TICK }) => Event::Tick,
             };
-            let now = Instant::now();
-            let progress = *applied.borrow_and_update();
-            if progress != progress_seen {
-                (progress_seen, moved, stalled_since) = (progress, now, None);
-            }
             if let Some((command, took)) = self.local.take_slow_write() {
                 self.reads.slow.write(&self.replica, &command, took);
             }
-            let mut resend = self.local.gap_seen() || broken;
-            let mut may_be_lost = broken;
-            if changed {
-                let current = *leadership.borrow_and_update();
-                if current.leader.is_some() && current != known {
-                    known = current;
-                    resend = true;
-                    may_be_lost = true;
-                    // Restart the timeout: the new leader may still commit calls that were queued or replicated.
-                    calls_lost.clear();
-                }
-            }
-            if may_be_lost {
-                // Any call made so far may have been lost. Tickets increase, so a new ticket separates those
-                // calls from later ones.
-                let ticket = self.next_ticket();
+            let applied_index = applied.borrow_and_update().index;
+            let observed = Observed {
+                applied_index,
+                has_gap: self.local.gap_seen(),
+                is_waiting: !self.replica.has_commands_in_flight() && self.local.has_unapplied(),
+                stall,
+                now: Instant::now(),
+            };
+            let actions = resends.step(event, observed, || self.next_ticket());
+            if let Some(ticket) = actions.fail_connects_before {
                 self.local.fail_connects_before(ticket);
-                calls_lost.push_back((now, ticket));
             }
-            if self.replica.has_commands_in_flight() || !self.local.has_unapplied() {
-                // Commands in flight are slow, not lost, and an idle period is no stall. A needless resend adds
-                // load, and turns the definite rejection of a call into an unknown outcome.
-                stalled_since = None;
-            } else if now.duration_since(*stalled_since.get_or_insert(now)) > stall {
-                (stalled_since, resend) = (Some(now), true);
-            }
-            while let Some((lost_at, ticket)) = calls_lost.front().copied()
-                && now >= lost_at + stall
-            {
+            if let Some(ticket) = actions.fail_calls_before {
                 self.local.fail_calls_before(ticket);
-                calls_lost.pop_front();
             }
-            if resend && known.leader.is_some() && !is_injected(InjectedBug::LostWritesNotResent) {
+            if actions.resend && !is_injected(InjectedBug::LostWritesNotResent) {
                 let commands = self.local.unapplied();
                 if !commands.is_empty() && self.replica.propose(commands).await.is_err() {
                     return;
