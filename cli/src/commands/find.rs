@@ -86,7 +86,7 @@ pub async fn run(arguments: FindArguments, context: &mut Context) -> Outcome {
         Some(Kind::Persistent) => Connection::exact(context.api.admin.duplicate()).await?.ok(),
         Some(_) => Some(Connection::exact(context.api.admin.duplicate()).await?.map_err(|_| {
             let detail = "finding containers and TTL nodes needs the role admin and cluster version 3";
-            quorate_backup::Error::rejected(quorate::ErrorKind::NoAuth, detail)
+            quorate_migrate::Error::rejected(quorate::ErrorKind::NoAuth, detail)
         })?),
     };
     if let Some(admin) = admin {

@@ -1,4 +1,4 @@
-//! Why a backup, a restore, a copy or a migration cannot continue.
+//! Why a backup or a restore cannot continue.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -38,9 +38,6 @@ pub enum Cause {
     /// The cluster has rejected, or would reject, a request about the path `subject`.
     #[error("{}", if error.detail.is_empty() { error.to_string() } else { error.detail.clone() })]
     Rejected { error: Rejection, subject: String },
-    /// A call of the SDK about the path `subject` has failed.
-    #[error("{error}")]
-    Client { error: quorate::Error, subject: String },
     /// An administrative call has failed without a response.
     #[error("{0}")]
     Admin(admin::Error),
@@ -103,10 +100,6 @@ impl Error {
         Cause::Rejected { error: error.clone(), subject: subject.into() }.into()
     }
 
-    pub fn from_client(error: &quorate::Error, subject: &str) -> Error {
-        Cause::Client { error: error.clone(), subject: subject.into() }.into()
-    }
-
     pub fn with_hint(self, hint: impl Into<String>) -> Error {
         Error { hint: Some(hint.into()), ..self }
     }
@@ -118,19 +111,22 @@ impl Error {
 
     /// Returns whether a retry may succeed, if need be in a new session.
     pub fn is_unavailable(&self) -> bool {
-        use ErrorKind::{OutcomeUnknown, SessionExpired, SessionMoved};
-        self.kind().is_some_and(|kind| {
-            kind.is_retryable() || matches!(kind, OutcomeUnknown | SessionExpired | SessionMoved)
-        })
+        self.kind().is_some_and(is_transient)
     }
 
-    fn kind(&self) -> Option<ErrorKind> {
+    /// Returns how a request failed, if that is the cause.
+    pub fn kind(&self) -> Option<ErrorKind> {
         match &*self.cause {
             Cause::Unavailable(_) => Some(ErrorKind::Unavailable),
             Cause::Rejected { error, .. } => Some(error.kind),
-            Cause::Client { error, .. } => Some(error.kind()),
             Cause::Admin(error) => Some(error.kind()),
             _ => None,
         }
     }
+}
+
+/// Returns whether a tool that resumes from what it reads may try again after `kind`.
+pub fn is_transient(kind: ErrorKind) -> bool {
+    use ErrorKind::{OutcomeUnknown, SessionExpired, SessionMoved};
+    kind.is_retryable() || matches!(kind, OutcomeUnknown | SessionExpired | SessionMoved)
 }

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use quorate_backup::Error;
 use quorate_core::id::Zxid;
 use quorate_core::operations::bulk::{BulkOperation, NodeImage};
+
+use crate::Error;
 
 /// An administrator's connection to a cluster. Reads must be linearizable, and each request must take effect
 /// at most once.

@@ -13,7 +13,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_backup::{Error, Report};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::Cluster;
@@ -24,6 +23,7 @@ use crate::in_place::RETIRED_ID_FILE;
 use crate::record::{Phase, Record};
 use crate::replica::{Replica, is_transaction};
 use crate::target::{Target, check_nodes, no_migration};
+use crate::{Error, Report};
 
 /// How long the cutover waits for `quorate migrate follow`, which runs as a ZooKeeper observer, to notice
 /// that the ensemble has stopped.

@@ -5,8 +5,9 @@ use std::net::{IpAddr, SocketAddr, TcpStream, ToSocketAddrs};
 use std::thread;
 use std::time::Duration;
 
-use quorate_backup::Error;
 use serde::{Deserialize, Serialize};
+
+use crate::Error;
 
 /// A server that does not accept or refuse a connection within this time is unreachable.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);

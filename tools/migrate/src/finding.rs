@@ -2,8 +2,9 @@
 
 use std::fmt;
 
-use quorate_backup::Error;
 use serde::{Deserialize, Serialize};
+
+use crate::Error;
 
 /// The maximum number of examples in one finding.
 const EXAMPLES_MAX: usize = 5;

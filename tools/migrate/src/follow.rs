@@ -7,7 +7,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_backup::{Error, Report};
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::Cluster;
@@ -15,6 +14,7 @@ use crate::observer::{Event, Observer};
 use crate::record::Phase;
 use crate::replica::Replica;
 use crate::target::{Target, check_available, check_nodes};
+use crate::{Error, Report};
 
 /// How long transactions are collected before they are written.
 const BATCH_DELAY: Duration = Duration::from_millis(50);

@@ -1,16 +1,15 @@
 //! Imports the data files of a stopped ZooKeeper server. Also reports the status of an unfinished migration,
 //! or aborts that migration.
 
-use quorate_backup::{Error, Report};
 use quorate_core::id::Zxid;
 use serde::Serialize;
 
 use crate::cluster::Cluster;
-use crate::differences;
 use crate::files::ServerFiles;
 use crate::record::{Phase, Record};
 use crate::replica::{DigestCheck, Replica, epoch_of};
 use crate::target::{Target, check_available, check_nodes, read_record};
+use crate::{Error, Report, differences};
 
 /// How many epochs the cluster starts above ZooKeeper. The old ensemble rejects clients that have seen a higher
 /// zxid, so they cannot resume a session there without its later locks until it has held this many elections.

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use quorate::admin::Admin;
-use quorate_backup::{Error, Result};
 use quorate_core::access::roles;
 use quorate_core::cluster::version::ClusterVersion;
 use quorate_core::error::{Error as Rejection, ErrorKind};
@@ -17,6 +16,7 @@ use quorate_proto::v1;
 
 use crate::cluster::Cluster;
 use crate::record::RECORD_PATH;
+use crate::{Error, Result};
 
 /// The maximum number of operations in one request. Other writes wait while a request is applied.
 const BATCH_OPERATIONS_MAX: usize = 1_000;

@@ -1,10 +1,10 @@
 //! An in-memory replica of ZooKeeper's state: a [`Tree`] and its last applied zxid. It checks that
 //! transactions arrive without gaps, and verifies the tree against ZooKeeper's digests.
 
-use quorate_backup::Error;
 use quorate_core::tree::path::CONFIG_PATH;
 use serde::{Deserialize, Serialize};
 
+use crate::Error;
 use crate::transaction::{Change, Transaction};
 use crate::tree::Tree;
 

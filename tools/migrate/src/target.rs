@@ -8,7 +8,6 @@
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
-use quorate_backup::{Error, Report};
 use quorate_core::access::acl::AclEntry;
 use quorate_core::error::ErrorKind;
 use quorate_core::id::{SessionId, Zxid};
@@ -19,6 +18,7 @@ use crate::cluster::Cluster;
 use crate::password::password_of;
 use crate::record::{RECORD_PATH, Record};
 use crate::tree::{Dirty, Entry, Tree};
+use crate::{Error, Report};
 
 /// The maximum number of rejected nodes that one error message lists.
 const LISTED_MAX: usize = 20;

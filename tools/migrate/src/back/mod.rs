@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use quorate::admin::Admin;
 use quorate_backup::destination::Destination;
-use quorate_backup::{Error, Report, Result, download, snapshot_file};
+use quorate_backup::{download, snapshot_file};
 use quorate_core::id::Zxid;
 use quorate_core::operations::bulk::{BulkOperation, RETIREMENT_MARK, ZXID_MAX};
 use quorate_core::state::State;
@@ -22,7 +22,7 @@ use self::contents::Contents;
 use self::output::Output;
 use crate::in_place::Directory;
 use crate::replica::epoch_of;
-use crate::{Cluster, Finding, Loader};
+use crate::{Cluster, Error, Finding, Loader, Report, Result};
 
 /// How often the remaining wait is shown.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);

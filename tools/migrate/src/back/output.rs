@@ -7,7 +7,6 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use quorate_backup::{Error, Result};
 use quorate_core::cluster::ClusterRecord;
 use quorate_core::id::Zxid;
 
@@ -16,6 +15,7 @@ use super::contents::Contents;
 use crate::files::{History, VERSION_DIR, snapshot_writer};
 use crate::in_place::directory::{rename, set_aside, sync_directory};
 use crate::in_place::{Directory, Stage};
+use crate::{Error, Result};
 
 /// The start of a staging directory's name.
 const STAGING_PREFIX: &str = "version-2.new-";

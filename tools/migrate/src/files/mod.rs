@@ -12,7 +12,6 @@ use std::io::ErrorKind::NotFound;
 use std::io::Seek;
 use std::path::{Path, PathBuf};
 
-use quorate_backup::{Error, Report};
 use serde::{Deserialize, Serialize};
 
 use self::log::{LogEntry, LogReader};
@@ -22,6 +21,7 @@ use crate::input::Input;
 use crate::replica::{Position, Replica, epoch_of, is_transaction};
 use crate::transaction::Transaction;
 use crate::tree::Tree;
+use crate::{Error, Report};
 
 /// The number of replayed transactions between two progress reports.
 const PROGRESS_TRANSACTIONS: u64 = 4096;

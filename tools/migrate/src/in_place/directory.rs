@@ -9,11 +9,11 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use quorate_backup::{Error, Result};
 use serde::{Deserialize, Serialize};
 
 use super::Plan;
 use crate::files::{History, ServerFiles, VERSION_DIR, read_number};
+use crate::{Error, Result};
 
 /// The name that `myid` has while ZooKeeper must not start.
 pub const RETIRED_ID_FILE: &str = "myid.retired";

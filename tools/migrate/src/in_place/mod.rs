@@ -10,7 +10,6 @@
 pub(crate) mod directory;
 mod plan;
 
-use quorate_backup::{Error, Report, Result};
 use quorate_core::access::roles::is_admin_only;
 use quorate_core::cluster::version::NEWEST_VERSION;
 use quorate_core::operations::bulk::NodeKind;
@@ -29,7 +28,7 @@ use crate::loader::check_sizes;
 use crate::replica::{Replica, epoch_of};
 use crate::target::{Target, list_rejections};
 use crate::tree::Entry;
-use crate::{Cluster, Finding, RECORD_PATH, Summary, differences};
+use crate::{Cluster, Error, Finding, RECORD_PATH, Report, Result, Summary, differences};
 
 /// The approximate size of a stored node without its path and data.
 const NODE_BYTES: usize = 64;

@@ -4,12 +4,11 @@
 
 use std::collections::BTreeMap;
 
-use quorate_backup::{Error, Result};
 use serde::{Deserialize, Serialize};
 
-use crate::Finding;
 use crate::files::History;
 use crate::replica::is_transaction;
+use crate::{Error, Finding, Result};
 
 /// What a voter has found in ZooKeeper's directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,7 +3,7 @@
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
 use quorate::admin::Admin;
-use quorate_backup::{Cause, Error, Result, now_ms};
+use quorate_backup::now_ms;
 use quorate_core::error::Error as Rejection;
 use quorate_core::id::{Timestamp, Zxid};
 use quorate_core::operations::bulk::{BulkOperation, NodeImage};
@@ -13,6 +13,7 @@ use quorate_subtree::{BatchLimits, Mode, Node, Nodes, Outcome, Tree, Writer};
 use tokio::sync::Mutex;
 
 use crate::loader::{Loader, Scan, batch_limits, check_access, check_node};
+use crate::{Cause, Error, Result};
 
 pub struct Bulk {
     /// Scans and writes take turns on one connection. Each holds the lock for one request.

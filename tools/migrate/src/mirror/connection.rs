@@ -1,7 +1,6 @@
 //! Connects to a cluster with the most that the caller may do.
 
 use quorate::admin::Admin;
-use quorate_backup::{Error, Result};
 use quorate_core::cluster::version::{ClusterVersion, NEWEST_VERSION};
 use quorate_core::error::ErrorKind;
 use quorate_subtree::{Tree, Walk, Writer};
@@ -9,6 +8,7 @@ use quorate_subtree::{Tree, Walk, Writer};
 use super::bulk::Bulk;
 use super::session::Session;
 use crate::loader::Loader;
+use crate::{Error, Result};
 
 /// Why an exact copy is not possible.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

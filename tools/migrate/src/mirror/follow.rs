@@ -10,11 +10,11 @@ use std::pin::pin;
 use std::time::Duration;
 
 use quorate::failover::Backoff;
-use quorate_backup::{Error, Report, Result};
 use quorate_subtree::is_user_path;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::zookeeper::Event;
+use crate::{Error, Report, Result};
 
 /// Events that arrive within this interval of each other are copied as one batch.
 const BATCH_WINDOW: Duration = Duration::from_millis(20);
@@ -91,7 +91,7 @@ pub(super) async fn drive(
             // A server is unavailable and the client is failing over. Rescan afterwards.
             Err(failure) if failure.is_unavailable() => {
                 due.needs_rescan = true;
-                report.disconnected(failure);
+                report.disconnected(quorate_backup::Error::unavailable(failure.to_string()));
                 "waiting for a connection".into()
             }
             Err(failure) => return Err(failure),

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, TryFutureExt, TryStreamExt};
-use quorate_backup::{Error, Result};
 use quorate_core::id::Zxid;
 use quorate_core::operations::bulk::{NodeImage, later, next_version, sequence_of};
 use quorate_core::tree::znode::Stat;
 use quorate_subtree::{Node, Nodes, Tree, ancestors};
 
 use super::bulk::Bulk;
+use crate::{Error, Result};
 
 /// A source whose nodes continue from the counters that they had when the target deleted them.
 pub(super) struct WithHistory<'a> {

@@ -8,7 +8,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use quorate_backup::{Error, Report, Result};
 use quorate_core::error::{Error as Rejection, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::kv::layout;
@@ -28,6 +27,7 @@ use super::zookeeper_source::{AUTH_HINT, Source, failure};
 use crate::differences::hard_quota_of;
 use crate::loader::{BulkApi, Loader};
 use crate::zookeeper::{self, Client};
+use crate::{Error, Report, Result};
 
 /// The number of changed nodes that are read from the cluster concurrently.
 const CONCURRENCY: usize = 64;

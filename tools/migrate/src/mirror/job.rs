@@ -1,6 +1,5 @@
 //! Runs a copy whose source does not have to be followed: checks it, writes it, and verifies it.
 
-use quorate_backup::{Error, Result};
 use quorate_core::id::Zxid;
 use quorate_subtree::{Copier, Options, Origin, Scope, Tree, Writer};
 
@@ -9,6 +8,7 @@ use super::connection::Connection;
 use super::history::WithHistory;
 use super::outcome::{self, Copied, Summary};
 use super::progress::{CopyOptions, Progress, REPAIR_ROUNDS_MAX, Steps};
+use crate::{Error, Result};
 
 pub(super) struct Job<'a> {
     pub source: &'a dyn Tree<Error>,

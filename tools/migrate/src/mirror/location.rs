@@ -5,7 +5,7 @@ use std::io::{self, BufWriter, Read, Write};
 use std::path::Path;
 
 use quorate_backup::destination::Destination;
-use quorate_backup::{Error, Report, Result, snapshot_file};
+use quorate_backup::snapshot_file;
 use quorate_core::error::ErrorKind;
 use quorate_subtree::file::{self, ExportOptions, Exported, SubtreeFile};
 use quorate_subtree::{Moved, StateTree, Tree, WithoutSessionKeys};
@@ -13,6 +13,7 @@ use quorate_subtree::{Moved, StateTree, Tree, WithoutSessionKeys};
 use super::connection::Connection;
 use super::outcome;
 use super::progress::Steps;
+use crate::{Error, Report, Result};
 
 /// How a snapshot file starts.
 const SNAPSHOT_MAGIC: &[u8] = b"QUORRECS";
@@ -104,7 +105,7 @@ pub async fn export_file(
     report: &dyn Report,
 ) -> Result<Exported> {
     let failed = |error: io::Error| match error.kind() {
-        io::ErrorKind::BrokenPipe => quorate_backup::Cause::ClosedPipe.into(),
+        io::ErrorKind::BrokenPipe => crate::Cause::ClosedPipe.into(),
         _ => Error::other(format!("the export is incomplete: {error}")),
     };
     let mut out = BufWriter::with_capacity(64 << 10, &mut destination);

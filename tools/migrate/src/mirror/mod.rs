@@ -24,7 +24,6 @@ mod zookeeper_target;
 use std::fs::File;
 
 use futures_util::TryStreamExt;
-use quorate_backup::{Error, Result};
 use quorate_core::access::roles;
 use quorate_core::access::tenants::QUOTA_ROOT;
 use quorate_core::cluster::version::NEWEST_VERSION;
@@ -43,6 +42,8 @@ pub use progress::{CopyOptions, Following, Progress};
 use session::Session;
 use zookeeper_source::failure;
 use zookeeper_target::Ensemble;
+
+use crate::{Error, Result};
 
 const COUNTERS_LOST: &str = "versions, sequence counters, zxids and timestamps of new nodes start again, and quotas \
                              are left out. Programs that rely on versions, sequential names or fencing tokens can \

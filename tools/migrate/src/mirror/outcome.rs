@@ -1,10 +1,11 @@
 //! What a copy reports: what it cannot copy, the changes of a dry run, and the result.
 
-use quorate_backup::{Error, Report, Result};
 use quorate_core::error::Error as Rejection;
 use quorate_core::text::escape;
 use quorate_subtree::{Action, Change, List, Plan, Warning};
 use serde::Serialize;
+
+use crate::{Error, Report, Result};
 
 /// Counts of the nodes that a copy created, changed, deleted or skipped as ephemeral.
 #[derive(Clone, Copy, Debug, Default, Serialize)]

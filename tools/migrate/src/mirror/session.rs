@@ -6,11 +6,12 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate::{Client, ErrorKind, Transaction};
-use quorate_backup::{Error, Result};
 use quorate_core::cluster::version::ClusterVersion;
 use quorate_core::operations::bulk::NodeImage;
 use quorate_core::operations::command::{Create, Guard, MultiOperation, Operation};
 use quorate_subtree::{BatchLimits, Mode, Node, Outcome, Reader, Writer};
+
+use crate::{Error, Result};
 
 /// The number of children that one request lists.
 const PAGE_SIZE: u32 = 1_000;

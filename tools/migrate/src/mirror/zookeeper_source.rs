@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use quorate_backup::{Error, Report, Result, Silent};
+use quorate_backup::Silent;
 use quorate_core::error::{Error as Rejection, ErrorKind};
 use quorate_core::operations::bulk::NodeImage;
 use quorate_core::tree::path;
 use quorate_subtree::{Listed, Node, Scope, ancestors, is_masked, is_user_path};
 
 use crate::zookeeper::{self, Client, KEEPER_ROOT, has_keeper_nodes};
+use crate::{Error, Report, Result};
 
 /// The maximum number of nodes that are read concurrently.
 const CONCURRENCY: usize = 256;

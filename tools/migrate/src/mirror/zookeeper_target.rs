@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, try_join_all};
-use quorate_backup::{Error, Result};
 use quorate_core::error::ErrorKind;
 use quorate_core::operations::bulk::NodeImage;
 use quorate_core::operations::command::{MultiOperation, Operation};
@@ -14,6 +13,7 @@ use quorate_subtree::{BatchLimits, Mode, Node, Outcome, Reader, Writer, is_user_
 use super::zookeeper_source::failure;
 use crate::zookeeper::Client;
 use crate::zookeeper::Error::Rejected;
+use crate::{Error, Result};
 
 /// An ensemble, and the root of the subtree that is copied.
 #[derive(Clone, Copy)]

@@ -11,13 +11,13 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use quorate_backup::{Error, Report};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use self::protocol::{Connection, Interruption};
 use crate::ensemble::{Ensemble, connect};
 use crate::replica::Replica;
 use crate::transaction::Transaction;
+use crate::{Error, Report};
 
 /// The memory that queued transactions may take.
 const QUEUE_BYTES: usize = 512 << 20;

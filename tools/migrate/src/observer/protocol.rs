@@ -12,9 +12,9 @@ use std::collections::VecDeque;
 use std::io::{Read, Write};
 
 use bytes::{BufMut, BytesMut};
-use quorate_backup::Error;
 use quorate_proto::zookeeper::jute::put_buffer;
 
+use crate::Error;
 use crate::files::snapshot::read_tree;
 use crate::input::{Input, ReadError};
 use crate::replica::{Replica, epoch_of};

@@ -1,6 +1,5 @@
 //! Imports of files: complete, damaged and interrupted.
 
-use quorate_backup::Error;
 use quorate_core::access::acl::AclEntry;
 use quorate_core::id::{MemberId, SessionId};
 use quorate_core::operations::bulk::NodeKind;
@@ -11,7 +10,7 @@ use quorate_core::tree::znode::CreateMode;
 use super::support::{Fixture, Memory, Warnings, bodies};
 use crate::target::Target;
 use crate::tree::{Node, Tree};
-use crate::{DigestCheck, ImportOptions, ServerFiles, Summary, abort, import_files};
+use crate::{DigestCheck, Error, ImportOptions, ServerFiles, Summary, abort, import_files};
 
 const OPEN_SESSION: Operation = Operation::OpenSession { timeout_ms: 4000, member: MemberId(1) };
 

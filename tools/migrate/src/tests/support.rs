@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use parking_lot::Mutex;
-use quorate_backup::{Error, Report};
 use quorate_core::error::Error as CoreError;
 use quorate_core::id::{MemberId, Zxid};
 use quorate_core::operations::bulk::{self, BulkOperation, BulkWrite, NodeImage, NodeKind};
@@ -18,7 +17,7 @@ use quorate_core::operations::reserve::{self, Shortage, Source};
 use quorate_core::state::{CommandOutcome, State, StateLoader};
 use tempfile::TempDir;
 
-use crate::Cluster;
+use crate::{Cluster, Error, Report};
 
 /// The maximum number of operations per request. It is small, so that even the small fixtures need several
 /// requests.

@@ -8,12 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
-use quorate_backup::Error;
 use quorate_proto::zookeeper::jute::{put_buffer, put_string};
 use tokio::time::{sleep, timeout};
 
 use super::support::{Fixture, Memory, Warnings, bodies};
-use crate::{CutoverOptions, FollowOptions, Phase, Record, ServerFiles, abort, cut_over, follow, status};
+use crate::{
+    CutoverOptions, Error, FollowOptions, Phase, Record, ServerFiles, abort, cut_over, follow, status,
+};
 
 const CONFIRMED: CutoverOptions =
     CutoverOptions { is_stop_confirmed: true, ignore_digest: false, enforce_quota: false };

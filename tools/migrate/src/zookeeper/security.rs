@@ -4,7 +4,6 @@ use std::fmt::{self, Display};
 use std::path::Path;
 use std::sync::Arc;
 
-use quorate_backup::{Error, Result};
 use quorate_core::text::pem::{CERTIFICATE, PRIVATE_KEY, diagnose};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -14,6 +13,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::error::Error as ClientError;
+use crate::{Error, Result};
 
 /// A credential, such as `USER:PASSWORD` for the schemes `digest` and `sasl`.
 #[derive(Clone)]
