@@ -1,7 +1,7 @@
 //! Every released encoding of the state machine's types. Their bytes and digests must not change.
 //!
 //! - [`batch`] and `command`: the payload of a log entry;
-//! - [`record`]: the stored state, and the files that carry it;
+//! - [`record`]: the stored state, and the files that carry it; [`state_header`]: their metadata;
 //! - [`released`]: the result of a write as it is stored, and as the SDK exports it;
 //! - `reply`: encodes cached replies;
 //! - [`reason`]: what an error says beyond its kind; `error_texts`: the wording of older cluster versions;
@@ -19,3 +19,4 @@ pub mod reason;
 pub mod record;
 pub mod released;
 pub(crate) mod reply;
+pub mod state_header;

@@ -2,17 +2,14 @@
 //! the footer and the hash of the state. A restore writes a snapshot file when it has rebuilt a state from a
 //! backup.
 //!
-//! [`quorate_core::record::file`] defines the file format, and docs/formats.md describes the metadata in the
-//! header. This module reads only three fields of that metadata:
-//! - the cluster version and the Raft log id, which come first;
-//! - the 16-byte state hash, which comes just before the final 4-byte checksum.
+//! [`quorate_core::record::file`] defines the file format, and [`state_header`] the metadata in its header.
 
 use std::fs::File;
 use std::io::{BufReader, Read, Write};
 use std::path::Path;
 
 use quorate_core::cluster::ClusterRecord;
-use quorate_core::cluster::version as cluster_version;
+use quorate_core::codec::state_header::{self, MetaError, StateHeader, WithoutMembers};
 use quorate_core::id::Timestamp;
 use quorate_core::record::file::{
     self as record_file, CHUNK_HEADER, ChunkWriter, HEADER, Kind, Piece, PieceError, PieceReader,
@@ -91,22 +88,11 @@ pub fn write(state: &State, applied_index: u64, mut output: impl Write) -> std::
     output.write_all(&footer)
 }
 
-/// Encodes the metadata for the header of a snapshot file of `state`. The Raft term, leader and membership
-/// are placeholders, because a cluster that is restored from the file does not use them.
+/// Encodes the metadata for the header of a snapshot file of `state`.
 fn meta_of(state: &State, applied_index: u64) -> Vec<u8> {
-    let mut meta = Vec::new();
-    cluster_version::encode_version_prefix(state.cluster_version(), &mut meta);
-    // The log id has term 1 and member 1. The membership has no log id, no voters and no addresses.
-    for mut number in [1, 1, applied_index, 0, 0, 0, state.zxid().0] {
-        while number >= 0x80 {
-            meta.push(number as u8 | 0x80);
-            number >>= 7;
-        }
-        meta.push(number as u8);
-    }
-    meta.extend(state.digest().0.to_le_bytes());
-    meta.extend(crc32fast::hash(&meta).to_le_bytes());
-    meta
+    let raft = WithoutMembers::at(applied_index);
+    StateHeader { cluster_version: state.cluster_version(), raft, zxid: state.zxid(), digest: state.digest() }
+        .encode()
 }
 
 enum Problem {
@@ -181,14 +167,10 @@ impl<R: Read> Pieces<R> {
         let length = record_file::meta_length(&header).map_err(|_| foreign())?;
         header.extend(self.take(length)?);
         let meta = record_file::decode_header(&header, Kind::Snapshot)?;
-        let (_, log_id) = cluster_version::decode_version_prefix(meta)
-            .map_err(|error| Problem::Foreign(error.to_string()))?;
-        // The log id is three varints: term, member and index.
-        let index = log_id.split_inclusive(|byte| *byte < 0x80).nth(2).unwrap_or_default();
-        let index = index.iter().rev().fold(0, |index: u64, byte| (index << 7) | u64::from(byte & 0x7f));
-        let digest = meta.split_last_chunk::<4>().and_then(|(before, _checksum)| before.last_chunk());
-        let Some(digest) = digest else { return damaged("the header metadata is truncated") };
-        Ok((index, Digest(u128::from_le_bytes(*digest))))
+        state_header::index_and_digest(meta).map_err(|error| match error {
+            MetaError::Damaged(problem) => Problem::Damaged(problem.into()),
+            MetaError::Newer(error) => Problem::Foreign(error.to_string()),
+        })
     }
 
     /// Reads the next chunk or the footer, without verifying it.
@@ -217,9 +199,7 @@ mod tests {
     /// Returns a snapshot file of an empty state, with a single chunk.
     fn file() -> Vec<u8> {
         let state = State::new();
-        let mut meta = b"\x01\0\0\0the server's".to_vec();
-        meta.extend(state.recompute_digest().0.to_le_bytes());
-        meta.extend([0; 4]);
+        let meta = meta_of(&state, 1);
         let mut bytes = record_file::encode_header(Kind::Snapshot, &meta);
         let mut writer = ChunkWriter::new(1 << 20);
         for record in state.all_records() {

@@ -1,6 +1,8 @@
 //! Checkpoint metadata and its encoding.
 
-use quorate_core::cluster::version::{self as cluster_version, ClusterVersion, VersionPrefixError};
+use quorate_core::cluster::version::ClusterVersion;
+pub use quorate_core::codec::state_header::MetaError;
+use quorate_core::codec::state_header::StateHeader;
 use quorate_core::id::Zxid;
 use quorate_core::state::Digest;
 
@@ -27,51 +29,18 @@ impl CheckpointMeta {
         SnapshotMeta { last_log_id: Some(self.applied), last_membership: self.membership.clone() }
     }
 
-    /// Encodes the metadata as a version prefix, the fields and a checksum. The digest must remain the last
-    /// field in future formats, because the CLI locates it by counting from the end.
+    /// Encodes the metadata as a [`StateHeader`].
     pub fn encode(&self) -> Vec<u8> {
-        let fields = (&self.applied, &self.membership, self.zxid.0, self.digest.0.to_le_bytes());
-        let content = postcard::to_allocvec(&fields).expect("plain data encodes");
-        let mut bytes = Vec::new();
-        cluster_version::encode_version_prefix(self.cluster_version, &mut bytes);
-        bytes.extend_from_slice(&content);
-        let crc = crc32fast::hash(&bytes);
-        bytes.extend_from_slice(&crc.to_le_bytes());
-        bytes
+        let CheckpointMeta { cluster_version, zxid, digest, .. } = *self;
+        StateHeader { cluster_version, raft: (&self.applied, &self.membership), zxid, digest }.encode()
     }
 
     /// Decodes the output of [`CheckpointMeta::encode`].
     pub fn decode(bytes: &[u8]) -> Result<CheckpointMeta, MetaError> {
-        let (content, crc) =
-            bytes.split_last_chunk::<4>().ok_or(MetaError::Damaged("the metadata is truncated"))?;
-        if crc32fast::hash(content).to_le_bytes() != *crc {
-            return Err(MetaError::Damaged("metadata checksum mismatch"));
-        }
-        let (cluster_version, content) =
-            cluster_version::decode_version_prefix(content).map_err(|error| match error {
-                VersionPrefixError::Short => MetaError::Damaged("the metadata is truncated"),
-                newer @ (VersionPrefixError::Format(_) | VersionPrefixError::ClusterVersion(_)) => {
-                    MetaError::Newer(newer)
-                }
-            })?;
-        let ((applied, membership, zxid, digest), rest): ((LogId, StoredMembership, u64, [u8; 16]), _) =
-            postcard::take_from_bytes(content)
-                .map_err(|_| MetaError::Damaged("the metadata cannot be decoded"))?;
-        if !rest.is_empty() {
-            return Err(MetaError::Damaged("trailing bytes after the metadata"));
-        }
-        let digest = Digest(u128::from_le_bytes(digest));
-        Ok(CheckpointMeta { applied, membership, zxid: Zxid(zxid), digest, cluster_version })
+        let StateHeader { cluster_version, raft: (applied, membership), zxid, digest } =
+            StateHeader::decode(bytes)?;
+        Ok(CheckpointMeta { applied, membership, zxid, digest, cluster_version })
     }
-}
-
-/// An error while decoding checkpoint metadata. The caller adds the path.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum MetaError {
-    /// The metadata is corrupt.
-    Damaged(&'static str),
-    /// The metadata was written by a newer release.
-    Newer(VersionPrefixError),
 }
 
 #[cfg(test)]
@@ -82,7 +51,7 @@ mod tests {
 
     #[test]
     fn metadata_round_trips_and_corruption_is_detected() {
-        for cluster_version in [ClusterVersion::FIRST, cluster_version::NEWEST_VERSION] {
+        for cluster_version in [ClusterVersion::FIRST, quorate_core::cluster::version::NEWEST_VERSION] {
             let meta = CheckpointMeta {
                 applied: LogId::new(LeaderId::new_committed(3, 1), 99),
                 membership: StoredMembership::default(),
