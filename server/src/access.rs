@@ -123,7 +123,7 @@ async fn deny_by_default(backend: &Backend, access: &AccessAdmin) -> Result<(), 
                 }
                 // A new cluster settles for an older version if a member starts late. It has no data that
                 // a rollback would need.
-                backend.admin.upgrade(false).await?;
+                backend.admin.upgrades.upgrade(false).await?;
             }
             let deny = |policy: &mut Policy| {
                 policy.denies_by_default = true;

@@ -45,7 +45,7 @@ pub async fn check_transfer(chaos: &mut Chaos, setup: &Setup) -> Result<(), Stri
     let mut writers = spawn_writers(&chaos.hosts, unit(setup) / 2);
     chaos.run(WRITE_MULTIPLE * unit(setup), false).await;
     let before = term(chaos);
-    admin.transfer(None).await.map_err(|error| format!("a transfer failed: {error}"))?;
+    admin.membership.transfer(None).await.map_err(|error| format!("a transfer failed: {error}"))?;
     writers.shutdown().await;
     chaos.run(DETECTION + FAILOVER_MULTIPLE * unit(setup), false).await;
     match term(chaos) {

@@ -51,7 +51,7 @@ async fn a_leader_resumes_after_a_failed_transfer() {
         sleep(SECOND / 4).await;
         coordinator(third).writes().write(Vec::new(), create("/held"), None).await?.result
     };
-    let (transferred, written) = tokio::join!(admin.transfer(Some(target.node)), write);
+    let (transferred, written) = tokio::join!(admin.membership.transfer(Some(target.node)), write);
     transferred.expect_err("the target cannot store its vote");
     written.expect("the write waits for the end of the hand-over");
     assert_eq!(*coordinator(third).replica().leadership().borrow(), before);

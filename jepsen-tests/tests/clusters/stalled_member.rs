@@ -195,7 +195,7 @@ async fn a_leader_with_a_stalled_disk_reports_the_term_of_its_successor() {
     cluster.leader().set_sync_time(PROGRESS_TIMEOUT);
     write_through(cluster.leader()).await;
     let admin = cluster.leader().with_components(|member| member.backend.admin.clone()).expect("it runs");
-    let (to, term) = admin.transfer(None).await.expect("the transfer succeeds");
+    let (to, term) = admin.membership.transfer(None).await.expect("the transfer succeeds");
     let status = cluster.hosts[to as usize - 1].with_components(|member| member.replica.own_status());
     assert_eq!(status.map(|status| (status.leader, status.term)), Some((Some(to), term)));
 }

@@ -7,14 +7,15 @@
 use std::time::Duration;
 
 use prometheus::{IntCounterVec, IntGauge, Opts};
+use quorate_coordination::Coordinator;
 use quorate_core::error::Error;
 use quorate_core::id::{MemberId, Timestamp, Zxid};
 use quorate_core::operations::command::Operation;
+use quorate_runtime::metrics::Metrics;
 use tokio::time::sleep;
 
-use crate::ClusterAdmin;
 pub use crate::member_digests::MemberDigest;
-use quorate_runtime::metrics::Metrics;
+use crate::member_digests::MemberDigests;
 
 /// The state digests that all members recorded when they applied one `DigestMark` command.
 #[derive(Clone, Debug)]
@@ -30,8 +31,8 @@ pub struct Comparison {
 }
 
 /// Metrics on digest comparisons, both periodic and requested by operators.
-#[derive(Debug)]
-pub(super) struct ComparisonMetrics {
+#[derive(Clone, Debug)]
+struct ComparisonMetrics {
     outcomes: IntCounterVec,
     last: IntGauge,
 }
@@ -86,9 +87,7 @@ impl Comparison {
             })
         })
     }
-}
 
-impl Comparison {
     /// Returns the majority's digest and the members that differ from it, or `None` if no digest has a
     /// majority.
     pub fn minority(&self) -> Option<(u128, Vec<MemberId>)> {
@@ -111,14 +110,30 @@ pub const RECOMPUTE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout of an operator's request for the members' stored digests, which need no recomputation.
 pub const INTERACTIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl ClusterAdmin {
+/// Compares the members' digests, and counts the outcomes.
+#[derive(Clone, Debug)]
+pub struct Digests {
+    comparisons: ComparisonMetrics,
+    pub(crate) members: MemberDigests,
+    coordinator: Coordinator,
+}
+
+impl Digests {
+    pub(crate) fn new(coordinator: Coordinator) -> Digests {
+        Digests {
+            comparisons: ComparisonMetrics::new(coordinator.metrics()),
+            members: MemberDigests::new(coordinator.clone()),
+            coordinator,
+        }
+    }
+
     /// Compares digests while this member leads, and stops members whose state differs from the majority's.
-    pub async fn run_digest_comparisons(self) {
+    pub async fn run(self) {
         loop {
             sleep(COMPARE_INTERVAL).await;
-            if let Some(leader) = self.coordinator.system().as_leader()
-                && let Err(error) = self.fenced(leader).stop_diverged_members().await
-            {
+            let Some(leader) = self.coordinator.system().as_leader() else { continue };
+            let fenced = Digests { coordinator: leader, ..self.clone() };
+            if let Err(error) = fenced.stop_diverged_members().await {
                 tracing::debug!(%error, "failed to compare digests; will retry");
             }
         }
@@ -129,23 +144,23 @@ impl ClusterAdmin {
     /// # Errors
     /// Fails if the `DigestMark` command that starts the comparison cannot be committed.
     pub async fn stop_diverged_members(&self) -> Result<(), Error> {
-        let compared = self.compare_digests(false, RECOMPUTE_TIMEOUT).await?;
+        let compared = self.compare(false, RECOMPUTE_TIMEOUT).await?;
         if let Some((majority, others)) = compared.minority()
             && !others.is_empty()
         {
-            self.stop_diverged(compared.mark, majority, &others).await;
+            self.members.stop_diverged(compared.mark, majority, &others).await;
         }
         Ok(())
     }
 
     /// Commits a `DigestMark` command, and collects the state digest that each member recorded when it
     /// applied that command. With `recompute`, members also hash their whole state again.
-    pub async fn compare_digests(&self, recompute: bool, timeout: Duration) -> Result<Comparison, Error> {
+    pub async fn compare(&self, recompute: bool, timeout: Duration) -> Result<Comparison, Error> {
         let ticket = self.coordinator.writes().next_ticket();
         let reply =
             self.coordinator.writes().call(ticket, Vec::new(), Operation::DigestMark, None, None).await?;
         reply.result?;
-        let members = self.digests_at(ticket, recompute, timeout).await;
+        let members = self.members.digests_at(ticket, recompute, timeout).await;
         let applied_index = self.coordinator.local().progress_now().index;
         let compared = Comparison { applied_index, zxid: reply.zxid, mark: ticket, members };
         self.comparisons.record(&compared, self.coordinator.view().cluster_time());

@@ -50,7 +50,7 @@ impl InitialAccess {
         }
         // A new cluster settles for an older version if a member starts late.
         if !coordinator.view().cluster_version().supports_access_policy() {
-            admin.upgrade(false).await?;
+            admin.upgrades.upgrade(false).await?;
         }
         let caller = [Identity::superuser()];
         access.prepare(&caller, "the access policy").await?;

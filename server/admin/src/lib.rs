@@ -1,6 +1,6 @@
 //! Cluster administration: operator commands, periodic maintenance, backups, auditing and health monitoring.
 //!
-//! - [`membership`], [`operators`], [`upgrade`]: change members and leader, close sessions, raise the cluster version;
+//! - [`membership`], [`sessions`], [`upgrade`]: change members and leader, close sessions, raise the cluster version;
 //! - [`access`]: the access policy, users and tokens; [`initial_access`]: those of a new cluster;
 //! - [`digests`], [`publication`], [`resource_guard`]: periodic maintenance;
 //! - [`backup`]: the log and snapshots for backups; [`health`]: the cluster monitor; [`audit`]: the audit log;
@@ -15,13 +15,12 @@ pub mod health;
 pub mod initial_access;
 mod member_digests;
 pub mod membership;
-pub mod operators;
 pub mod publication;
 pub mod resource_guard;
-mod session_details;
+pub mod sessions;
 pub mod upgrade;
 
-use std::sync::Arc;
+use std::path::PathBuf;
 
 use quorate_consensus::peers::messages::{PeerRequest, PeerResponse, rejected};
 use quorate_consensus::peers::routes::Topic;
@@ -32,22 +31,62 @@ pub use self::backup::Backups;
 pub use self::diagnostics::Diagnostics;
 pub use self::health::Monitor;
 
-/// Carries out administrative operations and periodic maintenance. Cheap to clone.
+use self::digests::Digests;
+use self::membership::Membership;
+use self::publication::Publisher;
+use self::resource_guard::ResourceGuard;
+use self::sessions::SessionAdmin;
+use self::upgrade::Upgrades;
+
+/// The parts that carry out administrative operations. Each is cheap to clone.
 ///
-/// `ClusterAdmin` checks no permissions: frontends authorize the caller first.
+/// They check no permissions: frontends authorize the caller first.
 #[derive(Clone, Debug)]
 pub struct ClusterAdmin {
+    /// Changes the members and the leader.
+    pub membership: Membership,
+    /// Publishes the membership to clients.
+    pub publisher: Publisher,
+    /// Raises the cluster version.
+    pub upgrades: Upgrades,
+    /// Compares the members' states.
+    pub digests: Digests,
+    /// Inspects and closes sessions.
+    pub sessions: SessionAdmin,
     coordinator: Coordinator,
-    comparisons: Arc<digests::ComparisonMetrics>,
 }
 
 impl ClusterAdmin {
-    /// Creates the handle. The caller spawns its `run_*` tasks.
+    /// Creates the parts. The caller spawns their tasks.
     pub fn new(coordinator: Coordinator) -> ClusterAdmin {
         ClusterAdmin {
-            comparisons: Arc::new(digests::ComparisonMetrics::new(coordinator.metrics())),
+            membership: Membership::new(coordinator.clone()),
+            publisher: Publisher::new(coordinator.clone()),
+            upgrades: Upgrades::new(coordinator.clone()),
+            digests: Digests::new(coordinator.clone()),
+            sessions: SessionAdmin::new(coordinator.clone()),
             coordinator,
         }
+    }
+
+    /// Runs the [`ResourceGuard`] of a data directory until the member stops.
+    pub async fn run_resource_guard(self, directory: PathBuf, reserve_bytes: u64) {
+        ResourceGuard::new(self.coordinator, directory, reserve_bytes).run().await;
+    }
+
+    /// Runs [`Digests::run`].
+    pub async fn run_digest_comparisons(self) {
+        self.digests.run().await;
+    }
+
+    /// Runs [`Upgrades::run_first_upgrade`].
+    pub async fn run_first_upgrade(self, at_bootstrap: Vec<quorate_consensus::MemberVersion>) {
+        self.upgrades.run_first_upgrade(at_bootstrap).await;
+    }
+
+    /// Runs [`Publisher::run`].
+    pub async fn run_membership_publisher(self) {
+        self.publisher.run().await;
     }
 
     /// Serves the other members' requests for digests and session details, until the future is dropped.
@@ -59,23 +98,18 @@ impl ClusterAdmin {
     async fn handle_peer(self, request: PeerRequest) -> Result<PeerResponse, PeerError> {
         match request {
             PeerRequest::Sessions(sessions) => {
-                Ok(PeerResponse::Sessions(self.own_session_details(&sessions)))
+                Ok(PeerResponse::Sessions(self.sessions.own_details(&sessions)))
             }
             PeerRequest::Digest { mark, recompute } => {
-                let (digest, again) = self.digest_at(mark, recompute).await.map_err(rejected)?;
+                let (digest, again) =
+                    self.digests.members.digest_at(mark, recompute).await.map_err(rejected)?;
                 Ok(PeerResponse::Digest(digest, again))
             }
             PeerRequest::StopIfDiverged { mark, majority } => {
-                self.stop_if_diverged(mark, majority);
+                self.digests.members.stop_if_diverged(mark, majority);
                 Ok(PeerResponse::Done)
             }
             _ => Err(rejected("not an administrative request")),
         }
-    }
-
-    /// Returns a copy of this handle whose writes take effect only while this member leads in the current
-    /// Raft term. `leader` must come from `System::as_leader`, which ties its writes to that term.
-    fn fenced(&self, leader: Coordinator) -> ClusterAdmin {
-        ClusterAdmin { coordinator: leader, comparisons: self.comparisons.clone() }
     }
 }

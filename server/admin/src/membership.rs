@@ -4,21 +4,33 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 pub use quorate_consensus::membership::quorum_check::check_quorum;
 pub use quorate_consensus::membership::{Member, MembershipChange, PUBLISHED};
+use quorate_coordination::Coordinator;
 use quorate_core::error::Error;
 use quorate_core::id::MemberId;
 use quorate_proto::v1;
 pub use quorate_storage::types::MemberAddress;
 use tokio::time::timeout;
 
-use crate::ClusterAdmin;
+use crate::health::peers::echo;
 
 /// How often a task that waits for a membership change polls. Polling is needed because a new membership may
 /// become visible shortly after its log entry is applied.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-impl ClusterAdmin {
+/// Reads and changes the cluster's members and its leader.
+#[derive(Clone, Debug)]
+pub struct Membership {
+    coordinator: Coordinator,
+}
+
+impl Membership {
+    pub(crate) fn new(coordinator: Coordinator) -> Membership {
+        Membership { coordinator }
+    }
+
     /// Returns all voters and learners.
     pub fn members(&self) -> Vec<Member> {
         self.coordinator.replica().members()
@@ -40,18 +52,49 @@ impl ClusterAdmin {
         self.coordinator.replica().peers().responds_at(member, address).await
     }
 
+    /// Returns the other members that do not respond to a small request now.
+    pub async fn unreachable_members(&self) -> BTreeSet<u64> {
+        let replica = self.coordinator.replica();
+        let others = self.members().into_iter().filter(|member| member.id != self.coordinator.member());
+        let failures = others.map(|member| async move {
+            let limit = replica.timing().of_peer(member.id.0).request();
+            echo(replica, member.id, 0, limit).await.is_err().then_some(member.id.0)
+        });
+        join_all(failures).await.into_iter().flatten().collect()
+    }
+
+    /// Transfers leadership to member `to`, or by default to the best successor. Returns the
+    /// target's id and the term.
+    ///
+    /// # Errors
+    /// The reason why leadership could not be transferred.
+    pub async fn transfer(&self, to: Option<u64>) -> Result<(u64, u64), Error> {
+        let replica = self.coordinator.replica();
+        let to = match to {
+            Some(to) => to,
+            None => replica.membership().best_successor().await?.0,
+        };
+        replica.membership().change(MembershipChange::Transfer { to }).await?;
+        let term = replica
+            .membership()
+            .wait_for_leader(MemberId(to))
+            .await
+            .unwrap_or_else(|| replica.own_status().term);
+        Ok((to, term))
+    }
+
     /// Changes the membership, through the leader.
     ///
     /// # Errors
     /// The leader's reason for rejecting the change, or `OutcomeUnknown`.
-    pub async fn change_membership(&self, change: MembershipChange) -> Result<(), Error> {
+    pub async fn change(&self, change: MembershipChange) -> Result<(), Error> {
         self.coordinator.replica().membership().change(change).await
     }
 
     /// Takes at most one step towards the requested membership, and returns what remains.
     ///
     /// # Errors
-    /// The same as [`ClusterAdmin::change_membership`].
+    /// The same as [`Membership::change`].
     pub async fn reconcile(&self, request: &v1::ReconcileRequest) -> Result<v1::ReconcileResponse, Error> {
         self.coordinator.replica().membership().reconcile(request).await
     }
@@ -59,7 +102,7 @@ impl ClusterAdmin {
     /// Replaces member `old` with member `new`, even if `old` is healthy.
     ///
     /// # Errors
-    /// The same as [`ClusterAdmin::change_membership`].
+    /// The same as [`Membership::change`].
     pub async fn replace_healthy(&self, old: u64, new: u64, address: MemberAddress) -> Result<(), Error> {
         self.coordinator.replica().membership().replace_healthy(old, new, address).await
     }

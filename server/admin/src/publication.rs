@@ -16,20 +16,32 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_consensus::membership::used_ids;
+use quorate_coordination::Coordinator;
 use quorate_core::error::Error;
 use quorate_core::operations::command::Operation;
 use quorate_core::state::published_version;
 use quorate_core::text::HostPort;
 
-use crate::ClusterAdmin;
-
 /// How often the leader checks that the published membership is up to date.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-impl ClusterAdmin {
+/// Writes the membership to `/zookeeper/config`.
+#[derive(Clone, Debug)]
+pub struct Publisher {
+    coordinator: Coordinator,
+}
+
+impl Publisher {
+    pub(crate) fn new(coordinator: Coordinator) -> Publisher {
+        Publisher { coordinator }
+    }
+
     /// Keeps the member list in the node `/zookeeper/config` up to date whenever this member is the leader.
-    pub async fn run_membership_publisher(self) {
-        self.coordinator.system().while_leader(|leader| self.fenced(leader).keep_members_published()).await;
+    pub async fn run(self) {
+        self.coordinator
+            .system()
+            .while_leader(|leader| Publisher::new(leader).keep_members_published())
+            .await;
     }
 
     async fn keep_members_published(self) {

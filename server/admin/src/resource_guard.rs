@@ -15,12 +15,11 @@ use std::time::Duration;
 
 use quorate_consensus::Capacity;
 use quorate_consensus::leadership::Reason;
+use quorate_coordination::Coordinator;
 use quorate_runtime::memory::{self, Memory};
 use quorate_runtime::threads::blocking_io;
 use tokio::sync::Notify;
 use tokio::time::sleep;
-
-use crate::ClusterAdmin;
 
 /// How often free disk space and memory are checked on an idle member.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -34,11 +33,24 @@ const TRANSFER_INTERVAL: Duration = Duration::from_secs(5);
 /// by this number.
 const CRITICAL_RESERVE_DIVISOR: u64 = 4;
 
-impl ClusterAdmin {
+/// Watches this member's free disk space and memory.
+#[derive(Debug)]
+pub struct ResourceGuard {
+    directory: PathBuf,
+    reserve_bytes: u64,
+    coordinator: Coordinator,
+}
+
+impl ResourceGuard {
+    /// Creates the guard of a data directory. The caller spawns [`ResourceGuard::run`].
+    pub fn new(coordinator: Coordinator, directory: PathBuf, reserve_bytes: u64) -> ResourceGuard {
+        ResourceGuard { directory, reserve_bytes, coordinator }
+    }
+
     /// Monitors free disk space and memory until the member stops. If this member is the leader and has less
     /// free disk space than its reserve, which is based on `reserve_bytes`, or is low on memory, it restricts writes
     /// and tries to transfer leadership.
-    pub async fn run_resource_guard(self, directory: PathBuf, reserve_bytes: u64) {
+    pub async fn run(self) {
         let shortage = Notify::new();
         // A transfer waits until the successor has caught up, and the measurements must go on meanwhile.
         let transfer = async {
@@ -48,11 +60,11 @@ impl ClusterAdmin {
                 sleep(TRANSFER_INTERVAL).await;
             }
         };
-        tokio::join!(biased; transfer, self.measure_resources(directory, reserve_bytes, &shortage));
+        tokio::join!(biased; transfer, self.measure_resources(&shortage));
     }
 
     /// Keeps the member's [`Capacity`] current, and notifies `shortage` while it leads with too little.
-    async fn measure_resources(&self, directory: PathBuf, reserve_bytes: u64, shortage: &Notify) {
+    async fn measure_resources(&self, shortage: &Notify) {
         let mut before = Capacity::Sufficient;
         let [free_gauge, reserve_gauge] = &self.coordinator.metrics().gauges.disk;
         let (mut live_peak, mut was_measured) = (0, true);
@@ -67,13 +79,13 @@ impl ClusterAdmin {
             if std::mem::replace(&mut was_measured, disk.is_ok())
                 && let Err(error) = &disk
             {
-                tracing::error!(%error, directory = %directory.display(), "failed to read free disk space, so the disk counts as full");
+                tracing::error!(%error, directory = %self.directory.display(), "failed to read free disk space, so the disk counts as full");
             }
             let free = disk.unwrap_or(0);
             free_gauge.set(i64::try_from(free).unwrap_or(i64::MAX));
             reserve_gauge.set(i64::try_from(reserve).unwrap_or(i64::MAX));
             let is_low_on_memory = memory.is_some_and(|memory| is_low(memory, live_peak - live));
-            let capacity = match capacity(free, reserve, reserve_bytes) {
+            let capacity = match capacity(free, reserve, self.reserve_bytes) {
                 Capacity::Sufficient if is_low_on_memory => Capacity::LowMemory,
                 capacity => capacity,
             };
@@ -87,7 +99,7 @@ impl ClusterAdmin {
                     Capacity::LowDisk | Capacity::DiskFull => tracing::error!(
                         free_mb = free >> 20,
                         reserve_mb = reserve >> 20,
-                        directory = %directory.display(),
+                        directory = %self.directory.display(),
                         "free disk is below the reserve (disk_reserve_mb): {} rejected while this member \
                          is the leader; free up disk space",
                         if capacity == Capacity::LowDisk { "writes that grow the tree are" } else { "all writes are" }

@@ -3,14 +3,13 @@
 //! A new cluster has no older release to roll back to, so its first leader upgrades it automatically.
 
 use quorate_consensus::MemberVersion;
+use quorate_coordination::Coordinator;
 use quorate_core::cluster::version::ClusterVersion;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::MemberId;
 use quorate_core::operations::command::Operation;
 use quorate_core::operations::request::Consistency;
 use quorate_runtime::backoff::Backoff;
-
-use crate::ClusterAdmin;
 
 /// The cluster version that every member of a new cluster is assumed to support, unless the member has
 /// reported its own version. Every release after 0.1.0 supports this version, and release 0.1.0 cannot join a
@@ -30,7 +29,17 @@ pub struct UpgradeReport {
     pub members: Vec<(MemberVersion, Option<String>)>,
 }
 
-impl ClusterAdmin {
+/// Raises the cluster version.
+#[derive(Clone, Debug)]
+pub struct Upgrades {
+    coordinator: Coordinator,
+}
+
+impl Upgrades {
+    pub(crate) fn new(coordinator: Coordinator) -> Upgrades {
+        Upgrades { coordinator }
+    }
+
     /// Upgrades to the newest cluster version that any member supports, provided that all members support it.
     /// A dry run only reports whether that is possible.
     ///
@@ -62,7 +71,7 @@ impl ClusterAdmin {
     pub async fn run_first_upgrade(self, at_bootstrap: Vec<MemberVersion>) {
         self.coordinator
             .system()
-            .while_leader(|leader| self.fenced(leader).upgrade_new_cluster(&at_bootstrap))
+            .while_leader(|leader| Upgrades::new(leader).upgrade_new_cluster(&at_bootstrap))
             .await;
     }
 

@@ -148,7 +148,7 @@ pub struct UpgradeJson {
 /// Transfers leadership to a member, and returns the new leader's id.
 pub async fn transfer(principal: Principal, TransferQuery { to }: TransferQuery) -> JsonResult<u64> {
     let components = principal.require_role("transfer_leader", Role::Admin).await?;
-    let (leader, _) = components.backend.admin.transfer(Some(to)).await?;
+    let (leader, _) = components.backend.admin.membership.transfer(Some(to)).await?;
     Ok(Json(leader))
 }
 
@@ -164,7 +164,7 @@ pub async fn upgrade(principal: Principal, _: NoQuery) -> JsonResult<UpgradeJson
 
 async fn upgrade_cluster_version(principal: &Principal, is_dry_run: bool) -> JsonResult<UpgradeJson> {
     let components = principal.require_role("upgrade", Role::Admin).await?;
-    let upgrade = components.backend.admin.upgrade(is_dry_run).await?;
+    let upgrade = components.backend.admin.upgrades.upgrade(is_dry_run).await?;
     let problems = upgrade.members.into_iter().filter_map(|(_, problem)| problem).collect();
     Ok(Json(UpgradeJson { now: upgrade.now.0, newest: upgrade.newest.0, problems }))
 }

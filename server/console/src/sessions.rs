@@ -2,7 +2,7 @@
 //! admin role.
 
 use axum::Json;
-use quorate_admin::operators::SessionDetails;
+use quorate_admin::sessions::SessionDetails;
 use quorate_core::access::acl::Identity;
 use quorate_core::access::roles::Role;
 use quorate_core::error::Error;
@@ -90,7 +90,7 @@ pub async fn session(principal: Principal, query: SessionQuery) -> JsonResult<No
 /// Closes a session, which deletes its ephemeral nodes.
 pub async fn close(principal: Principal, query: SessionQuery) -> JsonResult<WriteJson> {
     let components = principal.require_role("close_session", Role::Admin).await?;
-    let ended = components.backend.admin.force_close_session(parse("id", &query.id)?).await?;
+    let ended = components.backend.admin.sessions.force_close(parse("id", &query.id)?).await?;
     Ok(Json(WriteJson { zxid: ended.0 }))
 }
 
@@ -110,7 +110,7 @@ pub async fn sessions(principal: Principal, query: SessionsQuery) -> JsonResult<
     let page: Vec<SessionInfo> = rest.by_ref().take(PAGE_SIZE).collect();
     let locks = components.backend.coordinator.view().with_state(|state| locks_of(state, &page));
     let mut facts =
-        components.backend.admin.session_details(page.iter().map(|info| info.session).collect()).await;
+        components.backend.admin.sessions.details(page.iter().map(|info| info.session).collect()).await;
     let sessions = page.into_iter().zip(locks).map(|(session, locks)| {
         let SessionDetails { identities, silent_ms } = facts.remove(&session.session).unwrap_or_default();
         SessionJson {

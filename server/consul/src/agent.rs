@@ -31,7 +31,7 @@ const API_VERSION: &str = "1.8.0";
 pub fn describe(call: &Call<'_>) -> Result<Response, Failure> {
     let node = call.node()?;
     let tags = json!({ "dc": call.datacenter(), "build": format!("{API_VERSION}:quorate") });
-    let servers = call.components.backend.admin.members().len();
+    let servers = call.components.backend.admin.membership.members().len();
     let description = json!({
         "Config": {
             "Datacenter": call.datacenter(),
@@ -57,7 +57,7 @@ pub async fn members(call: &Call<'_>) -> Result<Response, Failure> {
         .await?;
     let suffix =
         if call.flag("wan")? == Some(true) { format!(".{}", call.datacenter()) } else { String::new() };
-    let members = call.components.backend.admin.members().into_iter().map(|member| {
+    let members = call.components.backend.admin.membership.members().into_iter().map(|member| {
         let peer = HostPort::split(&member.address.peer).unwrap_or_default();
         json!({
             "Name": format!("member-{}{suffix}", member.id),
@@ -173,8 +173,8 @@ pub fn datacenters(call: &Call<'_>) -> Response {
 /// rejected, but gets the leader's name instead of its address.
 pub fn leader(call: &Call<'_>) -> Response {
     let (coordinator, admin) = (call.coordinator(), &call.components.backend.admin);
-    let leader = admin.leader().filter(|_| coordinator.availability().serving() == Serving::Current);
-    let leader = admin.members().into_iter().find(|member| Some(member.id) == leader);
+    let leader = admin.membership.leader().filter(|_| coordinator.availability().serving() == Serving::Current);
+    let leader = admin.membership.members().into_iter().find(|member| Some(member.id) == leader);
     let is_reader = !coordinator.authorizer().requires_roles()
         || coordinator.view().with_state(|state| state.has_role(&call.identities, Role::Reader));
     let shown =
@@ -186,6 +186,6 @@ pub fn leader(call: &Call<'_>) -> Response {
 pub async fn peers(call: &Call<'_>) -> Result<Response, Failure> {
     let administration = &call.components.administration;
     administration.authorise(call.coordinator(), "status", &call.identities, Role::Reader).await?;
-    let voters = call.components.backend.admin.members().into_iter().filter(|member| member.is_voter);
+    let voters = call.components.backend.admin.membership.members().into_iter().filter(|member| member.is_voter);
     Ok(Json(voters.map(|member| member.address.peer).collect::<Vec<_>>()).into_response())
 }

@@ -84,7 +84,12 @@ fn forwarded(settings: &ConsulSettings, remote: IpAddr, headers: &HeaderMap) -> 
 
 /// Returns the host part of this member's peer address, or `None` if it is a loopback address.
 fn member_host(backend: &Backend) -> Option<String> {
-    let own = backend.admin.members().into_iter().find(|member| member.id == backend.coordinator.member())?;
+    let own = backend
+        .admin
+        .membership
+        .members()
+        .into_iter()
+        .find(|member| member.id == backend.coordinator.member())?;
     let host = HostPort::split(&own.address.peer)?.bare_host();
     let is_loopback = host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback());
     (!is_loopback).then(|| host.to_owned())

@@ -43,7 +43,8 @@ impl Backend {
         let links = Links::new(discovery.clone());
         let backups = Backups::new(coordinator.clone());
         let admin = ClusterAdmin::new(coordinator.clone());
-        let monitor = Monitor::new(admin.clone(), links.clone(), backups.clone());
+        let monitor =
+            Monitor::new(coordinator.clone(), admin.digests.clone(), links.clone(), backups.clone());
         let diagnostics = Diagnostics::new(coordinator.clone(), monitor.clone());
         Backend { coordinator, discovery, links, backups, admin, monitor, diagnostics }
     }

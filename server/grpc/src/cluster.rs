@@ -118,7 +118,7 @@ impl v1::cluster_server::Cluster for ClusterService {
         let member = message.id;
         let change = async {
             let address = address(member, message.peer_address, message.client_address)?;
-            self.backend.admin.change_membership(MembershipChange::AddLearner { member, address }).await
+            self.backend.admin.membership.change(MembershipChange::AddLearner { member, address }).await
         };
         self.change("add_learner", &identities, vec![member], change).await
     }
@@ -129,7 +129,7 @@ impl v1::cluster_server::Cluster for ClusterService {
     ) -> Result<Response<v1::MembershipResponse>, Status> {
         let (message, identities) = self.context.open(request, |_| &[])?;
         let admin = &self.backend.admin;
-        let change = admin.change_membership(MembershipChange::Promote { member: message.id });
+        let change = admin.membership.change(MembershipChange::Promote { member: message.id });
         self.change("promote", &identities, vec![message.id], change).await
     }
 
@@ -139,7 +139,7 @@ impl v1::cluster_server::Cluster for ClusterService {
     ) -> Result<Response<v1::MembershipResponse>, Status> {
         let (message, identities) = self.context.open(request, |_| &[])?;
         let admin = &self.backend.admin;
-        let change = admin.change_membership(MembershipChange::Remove { member: message.id });
+        let change = admin.membership.change(MembershipChange::Remove { member: message.id });
         self.change("remove_member", &identities, vec![message.id], change).await
     }
 
@@ -153,8 +153,8 @@ impl v1::cluster_server::Cluster for ClusterService {
         let change = async {
             let address = address(member, message.peer_address, message.client_address)?;
             match message.even_if_healthy {
-                true => admin.replace_healthy(lost, member, address).await,
-                false => admin.change_membership(MembershipChange::Replace { lost, member, address }).await,
+                true => admin.membership.replace_healthy(lost, member, address).await,
+                false => admin.membership.change(MembershipChange::Replace { lost, member, address }).await,
             }
         };
         self.change("replace_member", &identities, vec![lost, member], change).await
@@ -171,7 +171,7 @@ impl v1::cluster_server::Cluster for ClusterService {
                 .await?;
             message.voters.iter().try_for_each(|peer| check_address("voters", peer))?;
             message.observers.iter().try_for_each(|peer| check_address("observers", peer))?;
-            self.backend.admin.reconcile(&message).await
+            self.backend.admin.membership.reconcile(&message).await
         };
         let response = reconciled.await.map_err(to_status)?;
         if let (Some(audit), Some(step)) = (&self.administration.audit, &response.taken) {
@@ -186,7 +186,7 @@ impl v1::cluster_server::Cluster for ClusterService {
         request: Request<v1::UpgradeRequest>,
     ) -> Result<Response<v1::UpgradeResponse>, Status> {
         let is_dry_run = self.authorise("upgrade", request, Role::Admin).await?.dry_run;
-        let upgrade = self.backend.admin.upgrade(is_dry_run).await.map_err(to_status)?;
+        let upgrade = self.backend.admin.upgrades.upgrade(is_dry_run).await.map_err(to_status)?;
         let members = upgrade.members.into_iter().map(|(member, problem)| v1::MemberRules {
             member_id: member.member.0,
             release: member.release,
@@ -206,7 +206,8 @@ impl v1::cluster_server::Cluster for ClusterService {
         request: Request<v1::TransferLeaderRequest>,
     ) -> Result<Response<v1::TransferLeaderResponse>, Status> {
         let message = self.authorise("transfer_leader", request, Role::Admin).await?;
-        let (leader_id, term) = self.backend.admin.transfer(message.to).await.map_err(to_status)?;
+        let (leader_id, term) =
+            self.backend.admin.membership.transfer(message.to).await.map_err(to_status)?;
         Ok(Response::new(v1::TransferLeaderResponse { leader_id, term }))
     }
 
@@ -286,7 +287,7 @@ impl v1::cluster_server::Cluster for ClusterService {
         // Wait until this member is ready to submit that entry.
         self.context.coordinator.reads().wait_ready().await.map_err(to_status)?;
         let timeout = if recompute { digests::RECOMPUTE_TIMEOUT } else { digests::INTERACTIVE_TIMEOUT };
-        let compared = self.backend.admin.compare_digests(recompute, timeout).await.map_err(to_status)?;
+        let compared = self.backend.admin.digests.compare(recompute, timeout).await.map_err(to_status)?;
         let agree = compared.agree();
         let digests = compared.members.into_iter().map(|(member, digest)| match digest {
             Ok(MemberDigest { digest, recomputed }) => v1::MemberDigest {
@@ -334,7 +335,7 @@ impl v1::cluster_server::Cluster for ClusterService {
         if ids.len() > DESCRIBED_SESSIONS_MAX {
             return Err(to_status(too_large("session_ids", ids.len(), DESCRIBED_SESSIONS_MAX)));
         }
-        let clients = self.backend.admin.session_clients(ids.into_iter().map(SessionId).collect()).await;
+        let clients = self.backend.admin.sessions.clients(ids.into_iter().map(SessionId).collect()).await;
         Ok(Response::new(v1::DescribeSessionsResponse { clients }))
     }
 
@@ -373,7 +374,7 @@ impl v1::cluster_server::Cluster for ClusterService {
         request: Request<v1::CloseSessionRequest>,
     ) -> Result<Response<v1::CloseSessionResponse>, Status> {
         let session = SessionId(self.authorise("close_session", request, Role::Admin).await?.session_id);
-        let ended = self.backend.admin.force_close_session(session).await.map_err(to_status)?;
+        let ended = self.backend.admin.sessions.force_close(session).await.map_err(to_status)?;
         Ok(Response::new(v1::CloseSessionResponse { zxid: ended.0 }))
     }
 

@@ -56,7 +56,7 @@ impl BulkApi for LocalBulk {
         coordinator.reads().wait_fresh(Consistency::Linearizable).await.map_err(rejected)?;
         // A new cluster settles for an older version if its members restart at once.
         if !self.with_state(State::cluster_version).supports_retirement()
-            && !admin.upgrade(false).await.map_err(rejected)?.now.supports_retirement()
+            && !admin.upgrades.upgrade(false).await.map_err(rejected)?.now.supports_retirement()
         {
             return Err(Error::unavailable("the new cluster needs all members to set its cluster version"));
         }

@@ -96,7 +96,7 @@ async fn a_member_that_diverges_from_the_majority_stops() {
     let leader = &members[leading.0 as usize - 1];
     let damaged = members.iter().find(|member| !leads(member)).expect("there are two followers");
 
-    leader.backend.admin.stop_diverged_members().await.expect("the digests are compared");
+    leader.backend.admin.digests.stop_diverged_members().await.expect("the digests are compared");
     assert!(
         timeout(Duration::from_millis(200), damaged.replica.failed()).await.is_err(),
         "a member stopped although all states are equal"
@@ -109,7 +109,7 @@ async fn a_member_that_diverges_from_the_majority_stops() {
     });
     let reason = async {
         loop {
-            leader.backend.admin.stop_diverged_members().await.expect("the digests are compared");
+            leader.backend.admin.digests.stop_diverged_members().await.expect("the digests are compared");
             tokio::select! {
                 reason = damaged.replica.failed() => return reason,
                 () = sleep(Duration::from_millis(100)) => {}

@@ -70,8 +70,9 @@ async fn fields(frontend: &ZooKeeperFrontend, command: &str) -> Option<Value> {
         }),
         "is_read_only" => json!({ "read_only": frontend.mode().is_none() }),
         "leader" => {
-            let leader = frontend.mode().and(frontend.admin.leader())?;
-            let member = frontend.admin.members().into_iter().find(|member| member.id == leader)?;
+            let leader = frontend.mode().and(frontend.admin.membership.leader())?;
+            let member =
+                frontend.admin.membership.members().into_iter().find(|member| member.id == leader)?;
             let host = HostPort::with_optional_host(&member.address.peer).bare_host();
             json!({ "is_leader": leader == coordinator.member(), "leader_id": leader.0, "leader_ip": host })
         }

@@ -107,7 +107,7 @@ async fn configuration(frontend: &ZooKeeperFrontend, identities: &[Identity]) ->
         coordinator.member(),
         data_dir = settings.data_dir.display(),
     );
-    let members = frontend.admin.members();
+    let members = frontend.admin.membership.members();
     // A standalone ZooKeeper server reports nothing more.
     let Some(own) = members.iter().find(|member| member.id == coordinator.member() && members.len() > 1)
     else {

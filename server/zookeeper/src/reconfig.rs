@@ -72,7 +72,7 @@ pub async fn change(
             "reconfig rejected: the given version is not the current version of /zookeeper/config",
         ));
     }
-    let members = frontend.admin.members();
+    let members = frontend.admin.membership.members();
     let (joining, leaving) = plan(request, &members)?;
     let ids = joining.keys().chain(&leaving).copied().collect();
     let change = async {
@@ -94,13 +94,13 @@ async fn apply_change(
     for (id, server) in &joining {
         if server.votes
             && !members.iter().any(|member| member.id.0 == *id)
-            && !admin.responds_at(*id, &server.peer).await
+            && !admin.membership.responds_at(*id, &server.peer).await
         {
             let detail = format!("server.{id} is not reachable at {}; start it first", server.peer);
             return Err(Error::new(ErrorKind::NewConfigNoQuorum, detail));
         }
     }
-    let unreachable = admin.unreachable_members().await;
+    let unreachable = admin.membership.unreachable_members().await;
     check_result(members, &joining, &leaving, &unreachable)?;
     for (id, server) in &joining {
         let known = members.iter().find(|member| member.id.0 == *id);
@@ -111,10 +111,10 @@ async fn apply_change(
                 client: server.client.clone(),
                 http: String::new(),
             };
-            admin.change_membership(MembershipChange::AddLearner { member: *id, address }).await?;
+            admin.membership.change(MembershipChange::AddLearner { member: *id, address }).await?;
         }
         if server.votes && !known.is_some_and(|member| member.is_voter) {
-            let promotion = admin.change_membership(MembershipChange::Promote { member: *id });
+            let promotion = admin.membership.change(MembershipChange::Promote { member: *id });
             match timeout(PROMOTE_TIMEOUT, promotion).await {
                 Ok(promoted) => promoted?,
                 Err(_) => {
@@ -129,7 +129,7 @@ async fn apply_change(
     // New members were added above. Now remove the unreachable members first, and the reachable ones last.
     // That way every intermediate membership has a quorum if the final one does.
     for id in leaving.intersection(&unreachable).chain(leaving.difference(&unreachable)) {
-        admin.change_membership(MembershipChange::Remove { member: *id }).await?;
+        admin.membership.change(MembershipChange::Remove { member: *id }).await?;
     }
     if leaving.contains(&frontend.coordinator.member().0) {
         // This member receives no more entries. The leader publishes the result.
@@ -137,7 +137,7 @@ async fn apply_change(
     }
     let is_applied =
         |ids: &BTreeSet<u64>| joining.keys().all(|id| ids.contains(id)) && leaving.is_disjoint(ids);
-    let learnt = timeout(APPLY_TIMEOUT, admin.wait_for_members(is_applied));
+    let learnt = timeout(APPLY_TIMEOUT, admin.membership.wait_for_members(is_applied));
     if learnt.await.is_err() {
         return Err(Error::new(
             ErrorKind::OutcomeUnknown,
@@ -146,7 +146,7 @@ async fn apply_change(
     }
     let clients: BTreeMap<u64, String> =
         joining.into_iter().map(|(id, server)| (id, server.clients)).collect();
-    admin.publish_members(&clients).await
+    admin.publisher.publish_members(&clients).await
 }
 
 /// Checks that a quorum of the resulting voters is reachable. A membership change is applied in several

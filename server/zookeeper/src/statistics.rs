@@ -27,8 +27,8 @@ impl ZooKeeperFrontend {
         if coordinator.availability().serving() != Serving::Current {
             return None;
         }
-        let leader = self.admin.leader()?;
-        let members = self.admin.members();
+        let leader = self.admin.membership.leader()?;
+        let members = self.admin.membership.members();
         let is_voter = members.iter().any(|member| member.id == coordinator.member() && member.is_voter);
         Some(match (leader == coordinator.member(), members.len(), is_voter) {
             (true, 1, _) => "standalone",
@@ -41,7 +41,7 @@ impl ZooKeeperFrontend {
     /// Returns the values of `mntr` for a member in this [mode](ZooKeeperFrontend::mode).
     pub(super) fn monitor(&self, mode: &str) -> Vec<(&'static str, Value)> {
         let (sizes, counts) = (self.coordinator.view().sizes(), self.traffic.counts());
-        let members = self.admin.members();
+        let members = self.admin.membership.members();
         let voters = members.iter().filter(|member| member.is_voter).count();
         let mut values = vec![
             ("version", json!(VERSION)),
@@ -75,7 +75,7 @@ impl ZooKeeperFrontend {
             ("quorum_size", json!(voters)),
         ]);
         if mode == "leader" {
-            let following = self.admin.synced_members();
+            let following = self.admin.membership.synced_members();
             let count = |votes| {
                 members
                     .iter()

@@ -16,7 +16,7 @@
 mod configuration;
 mod gauges;
 mod metrics;
-mod peers;
+pub(crate) mod peers;
 mod probes;
 mod progress;
 mod status;
@@ -43,10 +43,11 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use self::metrics::{HealthMetrics, PeerMetrics};
-use self::peers::PeerReport;
+use self::peers::{PeerReport, request_report};
 use self::probes::ProbeRounds;
 use self::progress::ProgressTracker;
-use crate::{Backups, ClusterAdmin};
+use crate::Backups;
+use crate::digests::Digests;
 
 /// How often the other members' reports are collected.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -58,7 +59,8 @@ const FILES_INTERVAL: Duration = Duration::from_secs(10);
 /// Measures this member and evaluates the cluster's health. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Monitor {
-    admin: ClusterAdmin,
+    coordinator: Coordinator,
+    digests: Digests,
     links: Links,
     backups: Backups,
     shared: Opaque<Shared>,
@@ -108,15 +110,15 @@ struct Peer {
 
 impl Monitor {
     /// Creates the monitor. The caller spawns [`Monitor::run`].
-    pub fn new(admin: ClusterAdmin, links: Links, backups: Backups) -> Monitor {
+    pub fn new(coordinator: Coordinator, digests: Digests, links: Links, backups: Backups) -> Monitor {
         let shared = Shared {
             started: Instant::now(),
             certificates: OnceLock::new(),
             observed: Mutex::default(),
             probe_rounds: watch::Sender::default(),
-            metrics: HealthMetrics::new(admin.coordinator.metrics()),
+            metrics: HealthMetrics::new(coordinator.metrics()),
         };
-        Monitor { admin, links, backups, shared: Opaque::new(shared) }
+        Monitor { coordinator, digests, links, backups, shared: Opaque::new(shared) }
     }
 
     /// Returns the monitor's task, which runs for as long as the member does.
@@ -263,21 +265,28 @@ impl Monitor {
         let probed = async {
             self.collect_report(member).await?;
             // Ignore this response: the caller requests a new report after all probes have finished.
-            let _ = self.admin.request_report(member, self.report_request(true), PROBE_TIMEOUT).await;
+            let _ =
+                request_report(self.coordinator.replica(), member, self.report_request(true), PROBE_TIMEOUT)
+                    .await;
             Some(member)
         };
         timeout(PROBE_TIMEOUT, probed).await.unwrap_or(Some(member))
     }
 
     fn coordinator(&self) -> &Coordinator {
-        &self.admin.coordinator
+        &self.coordinator
     }
 
     /// Requests a member's report and stores the outcome. Returns the round-trip time if it responded.
     async fn collect_report(&self, member: MemberId) -> Option<Duration> {
         let sent = Instant::now();
-        let response =
-            self.admin.request_report(member, self.report_request(false), self.report_timeout(member)).await;
+        let response = request_report(
+            self.coordinator.replica(),
+            member,
+            self.report_request(false),
+            self.report_timeout(member),
+        )
+        .await;
         let round_trip = response.is_ok().then(|| sent.elapsed());
         let mut observed = self.observed();
         let peer = observed.peers.entry(member.0).or_default();

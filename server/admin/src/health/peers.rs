@@ -2,12 +2,11 @@
 //!
 //! A report is protobuf, so that later releases can extend it.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use prost::Message;
+use quorate_consensus::Replica;
 use quorate_consensus::peers::messages::{MemberStatus, PeerRequest, PeerResponse, rejected};
 use quorate_core::id::MemberId;
 use quorate_proto::quorate::peer::v1::ReportRequest;
@@ -16,7 +15,6 @@ use quorate_transport::peer::PeerError;
 use quorate_transport::rejection::Rejection;
 
 use super::Monitor;
-use crate::ClusterAdmin;
 
 /// Another member's response to a request for its report.
 #[derive(Clone, Debug)]
@@ -27,66 +25,47 @@ pub(super) enum PeerReport {
     Partial(Box<MemberStatus>),
 }
 
-impl ClusterAdmin {
-    /// Requests a member's report.
-    ///
-    /// # Errors
-    /// The member did not respond within `timeout`, or its response is invalid.
-    pub(super) async fn request_report(
-        &self,
-        member: MemberId,
-        request: ReportRequest,
-        timeout: Duration,
-    ) -> Result<PeerReport, PeerError> {
-        let request = PeerRequest::Report(request.encode_to_vec().into());
-        let response = within(timeout, async {
-            match self.coordinator.replica().peers().call(member.0, &request, timeout).await {
-                Err(error) if is_unsupported(&error) => {
-                    self.coordinator.replica().peers().call(member.0, &PeerRequest::Status, timeout).await
-                }
-                response => response,
+/// Requests a member's report.
+///
+/// # Errors
+/// The member did not respond within `timeout`, or its response is invalid.
+pub(super) async fn request_report(
+    replica: &Replica,
+    member: MemberId,
+    request: ReportRequest,
+    timeout: Duration,
+) -> Result<PeerReport, PeerError> {
+    let request = PeerRequest::Report(request.encode_to_vec().into());
+    let response = within(timeout, async {
+        match replica.peers().call(member.0, &request, timeout).await {
+            Err(error) if is_unsupported(&error) => {
+                replica.peers().call(member.0, &PeerRequest::Status, timeout).await
             }
-        });
-        match response.await? {
-            PeerResponse::Report(bytes) => Ok(PeerReport::Full(Box::new(decode(bytes)?))),
-            PeerResponse::Status(status) => Ok(PeerReport::Partial(status)),
-            other => Err(PeerError::rejected(format!("unexpected response {other:?}"))),
+            response => response,
         }
+    });
+    match response.await? {
+        PeerResponse::Report(bytes) => Ok(PeerReport::Full(Box::new(decode(bytes)?))),
+        PeerResponse::Status(status) => Ok(PeerReport::Partial(status)),
+        other => Err(PeerError::rejected(format!("unexpected response {other:?}"))),
     }
+}
 
-    /// Sends `size` bytes to a member and waits for it to echo them. A release before 0.3.0 reads the bytes
-    /// but does not echo them, which also counts as success.
-    ///
-    /// # Errors
-    /// The exchange did not complete within `timeout`.
-    pub(super) async fn echo(
-        &self,
-        member: MemberId,
-        size: usize,
-        timeout: Duration,
-    ) -> Result<(), PeerError> {
-        let request = PeerRequest::Echo(vec![0; size].into());
-        match within(timeout, self.coordinator.replica().peers().call(member.0, &request, timeout)).await {
-            Err(error) if !is_unsupported(&error) => Err(error),
-            _ => Ok(()),
-        }
-    }
-
-    /// Returns the other members that do not respond to a small request now.
-    pub async fn unreachable_members(&self) -> BTreeSet<u64> {
-        let others = self
-            .coordinator
-            .replica()
-            .members()
-            .into_iter()
-            .filter(|member| member.id != self.coordinator.member());
-        let failures = others.map(|member| async move {
-            self.echo(member.id, 0, self.coordinator.replica().timing().of_peer(member.id.0).request())
-                .await
-                .is_err()
-                .then_some(member.id.0)
-        });
-        join_all(failures).await.into_iter().flatten().collect()
+/// Sends `size` bytes to a member and waits for it to echo them. A release before 0.3.0 reads the bytes
+/// but does not echo them, which also counts as success.
+///
+/// # Errors
+/// The exchange did not complete within `timeout`.
+pub(crate) async fn echo(
+    replica: &Replica,
+    member: MemberId,
+    size: usize,
+    timeout: Duration,
+) -> Result<(), PeerError> {
+    let request = PeerRequest::Echo(vec![0; size].into());
+    match within(timeout, replica.peers().call(member.0, &request, timeout)).await {
+        Err(error) if !is_unsupported(&error) => Err(error),
+        _ => Ok(()),
     }
 }
 

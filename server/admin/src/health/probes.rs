@@ -15,6 +15,7 @@ use quorate_core::operations::command::Operation;
 use quorate_proto::v1;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::peers::echo;
 use super::progress::Replication;
 use super::{Monitor, PROBE_TIMEOUT};
 
@@ -61,8 +62,7 @@ impl Monitor {
             return Vec::new();
         }
         let Ok(Ok(compared)) =
-            timeout(WRITE_TIMEOUT, self.admin.compare_digests(false, self.timing().of_quorum().stall()))
-                .await
+            timeout(WRITE_TIMEOUT, self.digests.compare(false, self.timing().of_quorum().stall())).await
         else {
             return Vec::new();
         };
@@ -141,7 +141,8 @@ impl Monitor {
     }
 
     async fn probe_path(&self, member: MemberId, is_check: bool) {
-        let is_reachable = self.admin.echo(member, 0, self.report_timeout(member)).await.is_ok();
+        let is_reachable =
+            echo(self.coordinator.replica(), member, 0, self.report_timeout(member)).await.is_ok();
         let limit = self.timing().of_peer(member.0).transfer();
         let had_fault = {
             let mut observed = self.observed();
@@ -156,7 +157,7 @@ impl Monitor {
         let mut found = None;
         for (size, fault) in steps.into_iter().take(if is_check || had_fault { 2 } else { 1 }) {
             let sent = Instant::now();
-            if self.admin.echo(member, size, limit).await.is_err() {
+            if echo(self.coordinator.replica(), member, size, limit).await.is_err() {
                 if sent.elapsed() < limit / 2 {
                     // A failure long before the timeout means that the connection broke. That is unrelated to
                     // the message size, so record no fault.

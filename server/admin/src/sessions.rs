@@ -1,19 +1,45 @@
-//! Collects session details that are not replicated, for operators: the client's identities and the time
-//! since its last heartbeat.
+//! Closes sessions for operators, and collects the details that are not replicated: the client's identities and
+//! the time since its last heartbeat.
 
 use std::collections::BTreeMap;
 
-use quorate_consensus::peers::messages::{PeerRequest, PeerResponse, SessionDetails};
+pub use quorate_consensus::peers::messages::SessionDetails;
+use quorate_consensus::peers::messages::{PeerRequest, PeerResponse};
+use quorate_coordination::Coordinator;
 use quorate_core::access::acl::Identity;
-use quorate_core::id::SessionId;
+use quorate_core::error::Error;
+use quorate_core::id::{SessionId, Zxid};
+use quorate_core::operations::command::{CloseReason, Operation};
 use quorate_proto::v1;
 use quorate_state::client_memory::client_of;
+use quorate_state::load::client_name;
 
-use crate::ClusterAdmin;
+/// Inspects and closes any client's session.
+#[derive(Clone, Debug)]
+pub struct SessionAdmin {
+    coordinator: Coordinator,
+}
 
-impl ClusterAdmin {
+impl SessionAdmin {
+    pub(crate) fn new(coordinator: Coordinator) -> SessionAdmin {
+        SessionAdmin { coordinator }
+    }
+
+    /// Closes any client's session without its password, and returns the zxid of the close.
+    ///
+    /// # Errors
+    /// The same as [`Writes::write`](quorate_coordination::Writes::write).
+    pub async fn force_close(&self, session: SessionId) -> Result<Zxid, Error> {
+        let operation = Operation::CloseSession { session, reason: CloseReason::ByOperator };
+        let client = client_name(&self.coordinator.local().last_identities(session));
+        let reply = self.coordinator.writes().write(vec![Identity::superuser()], operation, None).await?;
+        reply.result?;
+        tracing::info!(%session, client, "an operator has closed a session");
+        Ok(reply.zxid)
+    }
+
     /// Returns this member's local details of the sessions.
-    pub(super) fn own_session_details(&self, sessions: &[SessionId]) -> BTreeMap<SessionId, SessionDetails> {
+    pub(super) fn own_details(&self, sessions: &[SessionId]) -> BTreeMap<SessionId, SessionDetails> {
         let identities = self.coordinator.local().identities_of(sessions);
         let facts = |(session, identities): (&SessionId, Vec<Identity>)| {
             let silence = self.coordinator.sessions().idle_time(*session);
@@ -24,8 +50,8 @@ impl ClusterAdmin {
     }
 
     /// Describes the client of each session. For one that is not connected, this is its latest connection.
-    pub async fn session_clients(&self, sessions: Vec<SessionId>) -> Vec<v1::SessionClient> {
-        let details = self.session_details(sessions.clone()).await;
+    pub async fn clients(&self, sessions: Vec<SessionId>) -> Vec<v1::SessionClient> {
+        let details = self.details(sessions.clone()).await;
         let describe = |session: SessionId| {
             let SessionDetails { mut identities, silent_ms } =
                 details.get(&session).cloned().unwrap_or_default();
@@ -42,8 +68,8 @@ impl ClusterAdmin {
     }
 
     /// Collects and merges the details of the sessions from all members. Members that time out are skipped.
-    pub async fn session_details(&self, sessions: Vec<SessionId>) -> BTreeMap<SessionId, SessionDetails> {
-        let mut known = self.own_session_details(&sessions);
+    pub async fn details(&self, sessions: Vec<SessionId>) -> BTreeMap<SessionId, SessionDetails> {
+        let mut known = self.own_details(&sessions);
         let request = PeerRequest::Sessions(sessions);
         let others = self
             .coordinator
