@@ -9,9 +9,11 @@ use quorate_core::id::{MemberId, SessionId, WriteNumber, Zxid};
 use quorate_core::operations::command::{CloseReason, Command, Create, EntryHeader, Operation, Origin};
 use quorate_core::operations::reply::{ReadResult, WriteResult};
 use quorate_core::operations::request::ReadRequest;
+use quorate_core::registry::plan::{self, Expected, PolicyParts};
+use quorate_core::registry::routes::Route;
 use quorate_core::registry::{
-    Balancing, Catalog, Filter, Health, Import, Imported, Instance, Mode, Policy, Service, ServiceName,
-    layout, registration,
+    Balancing, Catalog, Filter, Health, Import, Imported, Instance, KeyOptions, Mode, Policy, Service,
+    ServiceName, layout, registration,
 };
 use quorate_core::ring::Placement;
 use quorate_core::state::{Caller, CommandOutcome, State};
@@ -102,6 +104,11 @@ impl World {
 
     fn service(&self, name: &ServiceName) -> Option<Arc<Service>> {
         self.live_catalog.service(name).cloned()
+    }
+
+    fn exists(&self, path: &str) -> bool {
+        let read = ReadRequest::Exists { path: path.into(), watch: None };
+        self.state.read(&read, &Caller { identities: &[], session: None }).is_ok()
     }
 
     /// Loads a catalog from the tree, as a member does at startup.
@@ -487,4 +494,47 @@ fn writes_to_the_service_node_do_not_evict_old_versions() {
         .clone();
     assert_eq!(then.entries().len(), 1);
     world.assert_matches_loaded_catalog();
+}
+
+#[test]
+fn one_transaction_leads_from_any_parts_of_a_policy_to_any_others() {
+    let web: ServiceName = "web".parse().expect("a valid name");
+    let route = Route::default().with_prefix("/").with_release("v2", 1);
+    let parts = |bits: usize| PolicyParts {
+        routes: Some(vec![route.clone(); bits & 1]),
+        keys: Some(KeyOptions::default().with_failover(bits & 2 != 0)),
+        identity: None,
+    };
+    for pair in 0..16 {
+        let mut world = World::new();
+        world.make_parents(&web);
+        for parts in [parts(pair / 4), parts(pair % 4)] {
+            let plan =
+                plan::set_policy(&web, &Policy::default(), &parts, Expected::Any, |path| world.exists(path));
+            world.write(plan.operation().clone()).expect("the first attempt succeeds");
+            let service = world.service(&web).expect("the service has a policy");
+            assert_eq!(
+                (Some(service.routes()), Some(service.key_options())),
+                (parts.routes.as_deref(), parts.keys)
+            );
+        }
+    }
+}
+
+#[test]
+fn an_outdated_read_is_a_conflict_but_a_wrong_expectation_is_not() {
+    let web: ServiceName = "web".parse().expect("a valid name");
+    let parts = PolicyParts::default();
+    let set = |expected, exists| plan::set_policy(&web, &Policy::default(), &parts, expected, |_| exists);
+    let mut world = World::new();
+    world.make_parents(&web);
+    let mut is_conflict =
+        |plan: plan::Plan| world.write(plan.operation().clone()).err().map(|kind| plan.is_conflict(kind));
+    assert_eq!(is_conflict(set(Expected::Any, true)), Some(true));
+    assert_eq!(is_conflict(set(Expected::Version(0), false)), Some(false));
+    assert_eq!(is_conflict(set(Expected::Absent, false)), None);
+    assert_eq!(is_conflict(set(Expected::Any, false)), Some(true));
+    assert_eq!(is_conflict(set(Expected::Absent, false)), Some(false));
+    assert_eq!(is_conflict(set(Expected::Version(7), true)), Some(false));
+    assert_eq!(is_conflict(plan::set_policy_parts(&web, &parts, None, |_| false)), Some(true));
 }

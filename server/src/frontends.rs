@@ -182,8 +182,11 @@ impl Frontends {
             ));
         }
         if let Some((sockets, settings)) = self.dns.zip(config.dns.clone()) {
-            let responder =
-                dns::responder::Responder::new(backend.discovery.clone(), settings, environment.clone());
+            let responder = dns::responder::Responder::new(
+                backend.discovery.directory().clone(),
+                settings,
+                environment.clone(),
+            );
             tasks.push(TaskGuard::spawn("dns", dns::serve(sockets, responder)));
         }
         tasks

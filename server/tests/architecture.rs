@@ -201,3 +201,19 @@ fn links_in_documents_resolve() {
     }
     assert!(broken.is_empty(), "{broken:#?}");
 }
+
+#[test]
+fn only_the_codec_knows_how_an_instances_state_is_stored() {
+    let stored = [
+        "\"has not passed",
+        "\"quorate:withheld",
+        "\"quorate:no-panic",
+        "instance.reason ==",
+        "instance.reason.ends_with",
+    ];
+    let files = LAYERS.into_iter().chain(CLIENT_LAYERS).chain(["core", "proto"]).flat_map(sources);
+    for path in files.filter(|path| !path.starts_with(root().join("core/src/codec"))) {
+        let text = code(&path);
+        assert_eq!(stored.iter().find(|word| text.contains(**word)), None, "{}", path.display());
+    }
+}

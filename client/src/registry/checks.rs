@@ -32,10 +32,9 @@ impl Registry {
         Ok(TtlCheck { registry: self.clone(), failover, service, instance: id.into(), check: check.into() })
     }
 
-    /// Returns whether the cluster version supports the extended registry features: instance tags, several
-    /// health checks per instance, and withholding traffic from an instance that has not yet passed its
-    /// checks.
-    pub(super) async fn is_extended(&self) -> Result<bool> {
+    /// Returns whether the cluster version supports an instance's tags and several checks. Such a cluster also withholds
+    /// starting instances.
+    pub(super) async fn supports_tags_and_checks(&self) -> Result<bool> {
         Ok(self.features().await?.extended)
     }
 

@@ -19,10 +19,11 @@
 //! and services. [`crate::balance`] load-balances calls across a service's instances, and [`Shards`] gives each
 //! key to one instance at a time.
 
-mod admission;
 mod checks;
+mod commit;
 mod drains;
 mod follower;
+mod instances;
 mod liveness;
 mod managed;
 mod own_instances;
@@ -33,11 +34,9 @@ mod task;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::access::acl::AclEntry;
 use quorate_core::error::{Error as Rejection, ErrorKind};
-use quorate_core::id::{SessionId, Zxid};
-use quorate_core::operations::command::{Create, MultiOperation, Operation};
-use quorate_core::registry::registration;
+use quorate_core::id::Zxid;
+use quorate_core::registry::plan::{self, Expected, PolicyParts};
 pub use quorate_core::registry::routes::{HeaderMatch, Route};
 pub use quorate_core::registry::shards::{Holder, Shard, ShardMap, shard_key, shard_of};
 pub use quorate_core::registry::{
@@ -45,7 +44,6 @@ pub use quorate_core::registry::{
     Instance, KeyOptions, Locality, Mode, PeerName, PointsPerWeight, Policy, PolicyEntry, Probe, ProbeTls,
     Service, ServiceIdentity, ServiceName, ServiceRing, Status,
 };
-use quorate_core::tree::znode::CreateMode;
 
 pub use checks::TtlCheck;
 pub use follower::ServiceFollower;
@@ -56,13 +54,9 @@ pub(crate) use own_instances::OwnInstances;
 pub(crate) use shards::SHARD_HEADER;
 pub use shards::{Lease, ShardEvent, ShardOptions, Shards};
 
-use crate::calls::write_result;
 use crate::chroot::Chroot;
 use crate::client::Client;
 use crate::error::{Error, Result};
-
-/// How many times a registry write is attempted if it keeps conflicting with other clients' writes.
-const ATTEMPTS_MAX: usize = 8;
 
 /// A handle to the service registry that uses a client's session. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -194,203 +188,13 @@ impl Registry {
     pub async fn set_policy(&self, service: &str, policy: &Policy) -> Result<()> {
         let service = self.name(service)?;
         policy.validate().map_err(|error| self.rejected(error))?;
-        let path = service.policy_path();
-        let mut last = None;
-        for _ in 0..ATTEMPTS_MAX {
-            match self.client.set(&path, policy.encode()).await {
-                Ok(_) => return Ok(()),
-                Err(error) if error.kind() == ErrorKind::NoNode => {}
-                Err(error) => return Err(error),
-            }
-            self.create_parents(&service).await?;
-            match self.client.create(&path, policy.encode()).await {
-                Ok(_) => return Ok(()),
-                Err(error) if matches!(error.kind(), ErrorKind::NodeExists | ErrorKind::NoNode) => {
-                    last = Some(error);
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        Err(last.unwrap_or(Error::Closed))
-    }
-
-    /// Updates an instance's record. If `registered` is set, fails unless the instance was registered at that
-    /// zxid.
-    async fn change(
-        &self,
-        service: &ServiceName,
-        id: &str,
-        registered: Option<Zxid>,
-        change: impl Fn(&mut Instance),
-    ) -> Result<()> {
-        let no_node = |detail: String| Err(self.rejected(Rejection::new(ErrorKind::NoNode, detail)));
-        let mut last = None;
-        for _ in 0..ATTEMPTS_MAX {
-            let Some(entry) = self.entry(service, id).await? else {
-                return no_node(format!("{service} has no instance {id:?}"));
-            };
-            if registered.is_some_and(|registered| registered != entry.registered) {
-                return no_node(format!(
-                    "this registration was replaced: {service} has a newer instance with id {id:?}"
-                ));
-            }
-            let mut instance = entry.instance.clone();
-            change(&mut instance);
-            match self.write_change(service, &entry, instance).await {
-                Ok(_) => return Ok(()),
-                // Another client has changed the node meanwhile.
-                Err(error)
-                    if matches!(
-                        error.kind(),
-                        ErrorKind::BadVersion
-                            | ErrorKind::GuardFailed
-                            | ErrorKind::NoNode
-                            | ErrorKind::NodeExists
-                    ) =>
-                {
-                    last = Some(error);
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        Err(last.unwrap_or(Error::Closed))
-    }
-
-    /// Overwrites the stored record of a registered instance with `instance`, and returns the zxid of the
-    /// write. `entry` is the registration as it was last read. The write fails if it has changed since.
-    async fn write_change(
-        &self,
-        service: &ServiceName,
-        entry: &Entry,
-        mut instance: Instance,
-    ) -> Result<Zxid> {
-        let rejected = |error| self.rejected(error);
-        if instance.address != entry.instance.address {
-            instance.normalize_address().map_err(rejected)?;
-        }
-        if instance.has_extensions() && !entry.instance.has_extensions() {
-            registration::check_supported(&instance, self.is_extended().await?).map_err(rejected)?;
-        }
-        if instance.mode != Mode::Maintenance {
-            instance.set_mode(instance.mode, "");
-        }
-        if instance.mode != entry.instance.mode && !matches!(instance.mode, Mode::Draining { .. }) {
-            let has_marker = self.maintenance(service, &instance.id).await?.is_some();
-            match self
-                .write(registration::change_mode(service, entry, &instance, has_marker).map_err(rejected)?)
-                .await
-            {
-                // This client may be allowed to change the instance, but not to create or delete other nodes.
-                Err(error) if matches!(error.kind(), ErrorKind::NoAuth | ErrorKind::QuotaExceeded) => {}
-                outcome => return outcome,
-            }
-        }
-        self.write(registration::change(service, entry, &instance).map_err(rejected)?).await
-    }
-
-    /// Registers an instance, and returns the zxid of the registration.
-    async fn put(
-        &self,
-        service: &ServiceName,
-        instance: &Instance,
-        session: Option<SessionId>,
-        marker: Option<&str>,
-    ) -> Result<Zxid> {
-        let instance = &mut instance.clone();
-        instance.normalize_address().map_err(|error| self.rejected(error))?;
-        if let Some(limitation) = instance.limitation("") {
-            tracing::warn!(%service, "{limitation}");
-        }
-        let admission = self.admit(service, instance).await?;
-        // First try a plain create, which succeeds in the common case: the instance id is free and the
-        // service exists.
-        let create = registration::register(service, &admission.record(instance, None), session, None);
-        let mut write = create.map_err(|error| self.rejected(error))?;
-        let mut last = None;
-        for _ in 0..ATTEMPTS_MAX {
-            match self.write_marked(write, marker).await {
-                Ok(zxid) => {
-                    self.client.own_instances.record(service, instance, zxid);
-                    return Ok(zxid);
-                }
-                Err(error) => match error.kind() {
-                    ErrorKind::NoNode => {
-                        self.create_parents(service).await?;
-                        last = Some(error);
-                    }
-                    ErrorKind::NodeExists | ErrorKind::BadVersion | ErrorKind::GuardFailed => {
-                        last = Some(error);
-                    }
-                    _ => return Err(error),
-                },
-            }
-            let existing = self.entry(service, &instance.id).await?;
-            let instance = &admission.record(instance, existing.as_ref().map(|existing| &existing.instance));
-            write = match existing {
-                // This session already owns the instance, possibly through another `Registration`. Recreate
-                // the node, so that dropping the old `Registration` does not remove the new one.
-                Some(own) if Some(own.owner) == session && own.instance.generation == instance.generation => {
-                    registration::replace(service, instance, session, &own)
-                }
-                existing => registration::register(service, instance, session, existing.as_ref()),
-            }
-            .map_err(|error| self.rejected(error))?;
-        }
-        Err(last.unwrap_or(Error::Closed))
-    }
-
-    /// Reads an instance's current entry. Returns `None` if the instance is not registered.
-    async fn entry(&self, service: &ServiceName, id: &str) -> Result<Option<Entry>> {
-        let node = match self.client.get(&service.instance_path(id)).await {
-            Ok(node) => node,
-            Err(error) if error.kind() == ErrorKind::NoNode => return Ok(None),
-            Err(error) => return Err(error),
+        let service = &service;
+        let plan = |conflict| async move {
+            // Reading the policy would need a further permission, so the last attempt tells whether it exists.
+            let exists = conflict != Some(ErrorKind::NoNode);
+            Ok(plan::set_policy(service, policy, &PolicyParts::default(), Expected::Any, |_| exists))
         };
-        let record = node.data.unwrap_or_default();
-        let instance = Instance::decode(&record).map_err(|error| self.rejected(error))?;
-        let stat = node.stat;
-        Ok(Some(Entry {
-            instance,
-            registered: stat.czxid,
-            changed: stat.mzxid,
-            version: stat.version,
-            owner: stat.ephemeral_owner,
-            is_stale: false,
-        }))
-    }
-
-    async fn create_parents(&self, service: &ServiceName) -> Result<()> {
-        let parents = service.parents();
-        let nodes = parents.iter().map(|(path, is_container)| {
-            let mode = if *is_container { CreateMode::Container } else { CreateMode::Persistent };
-            (path.as_str(), mode)
-        });
-        self.client.ensure_nodes(&service.instances_path(), nodes).await
-    }
-
-    /// Applies `operation`, which registers an instance, and creates an ephemeral node at the path `marker`
-    /// in the same transaction. If an ACL or a quota forbids the marker node, only `operation` is applied.
-    ///
-    /// The marker node lets the background [`task`] determine why the instance was removed. A session expiry
-    /// deletes both nodes, whereas a deregistration leaves the marker node in place.
-    async fn write_marked(&self, operation: Operation, marker: Option<&str>) -> Result<Zxid> {
-        let (mut operations, path) = match (operation.clone(), marker) {
-            (Operation::Create(create), Some(path)) => (vec![MultiOperation::Create(create)], path.into()),
-            (Operation::Multi(operations), Some(path)) => (operations, path.into()),
-            _ => return self.write(operation).await,
-        };
-        let marker = Create { path, data: None, acl: AclEntry::open(), mode: CreateMode::Ephemeral };
-        operations.push(MultiOperation::Create(marker));
-        match self.write(Operation::Multi(operations)).await {
-            Err(error) if matches!(error.kind(), ErrorKind::NoAuth | ErrorKind::QuotaExceeded) => {
-                self.write(operation).await
-            }
-            outcome => outcome,
-        }
-    }
-
-    async fn write(&self, operation: Operation) -> Result<Zxid> {
-        self.client.write(operation, |response, _| Ok(write_result(response)?.1)).await
+        self.commit(plan).await.map(drop)
     }
 
     fn name(&self, service: &str) -> Result<ServiceName> {

@@ -1,11 +1,11 @@
 //! Sets the routes, the key options and the identity of a service's policy.
 
 use quorate_core::error::ErrorKind;
-use quorate_core::operations::command::Operation;
-use quorate_core::registry::{identity, routes};
+use quorate_core::operations::request::Consistency;
+use quorate_core::registry::plan::{self, PolicyParts};
 
-use super::{ATTEMPTS_MAX, KeyOptions, Policy, Registry, Route, ServiceIdentity, ServiceName};
-use crate::error::{Error, Result};
+use super::{KeyOptions, Registry, Route, ServiceIdentity, ServiceName};
+use crate::error::Result;
 
 impl Registry {
     /// Replaces the routes of the service's policy atomically, and keeps its other settings. An empty list
@@ -32,8 +32,8 @@ impl Registry {
     /// If the future is dropped, the write may or may not be applied.
     pub async fn set_routes(&self, service: &str, routes: &[Route]) -> Result<()> {
         let service = self.name(service)?;
-        routes::validate(routes).map_err(|error| self.rejected(error))?;
-        self.set_policy_children(&service, &[routes::child(&service, routes)]).await
+        let parts = PolicyParts { routes: Some(routes.to_vec()), ..PolicyParts::default() };
+        self.set_policy_part(&service, &service.routes_path(), &parts).await
     }
 
     /// Replaces the policy's options for keys, and keeps its other settings. SDKs up to 0.3.0 ignore these options,
@@ -46,8 +46,8 @@ impl Registry {
     /// If the future is dropped, the write may or may not be applied.
     pub async fn set_key_options(&self, service: &str, keys: KeyOptions) -> Result<()> {
         let service = self.name(service)?;
-        keys.validate().map_err(|error| self.rejected(error))?;
-        self.set_policy_children(&service, &[(service.keys_path(), keys.encode())]).await
+        let parts = PolicyParts { keys: Some(keys), ..PolicyParts::default() };
+        self.set_policy_part(&service, &service.keys_path(), &parts).await
     }
 
     /// Sets or removes the names that the service's instances must prove, and keeps the policy's other settings.
@@ -60,45 +60,26 @@ impl Registry {
     /// If the future is dropped, the write may or may not be applied.
     pub async fn set_identity(&self, service: &str, identity: Option<&ServiceIdentity>) -> Result<()> {
         let service = self.name(service)?;
-        self.set_policy_children(&service, &[identity::child(&service, identity)]).await
+        let parts = PolicyParts { identity: Some(identity.cloned()), ..PolicyParts::default() };
+        self.set_policy_part(&service, &service.identity_path(), &parts).await
     }
 
-    async fn set_policy_children(
-        &self,
-        service: &ServiceName,
-        children: &[routes::PolicyChild],
-    ) -> Result<()> {
-        let mut last = None;
-        for _ in 0..ATTEMPTS_MAX {
-            let transactions = match self.client.get(&service.policy_path()).await {
-                Ok(node) => routes::transactions(
-                    service,
-                    node.data.unwrap_or_default(),
-                    children,
-                    Some(node.stat.version),
-                ),
-                Err(error) if error.kind() == ErrorKind::NoNode => {
-                    self.create_parents(service).await?;
-                    // Only create the policy: replacing it would undo another client's concurrent write.
-                    vec![routes::creation(service, Policy::default().encode(), children)]
-                }
+    /// Stores the one part in `parts`, whose node is at `path`.
+    async fn set_policy_part(&self, service: &ServiceName, path: &str, parts: &PolicyParts) -> Result<()> {
+        parts.validate().map_err(|error| self.rejected(error))?;
+        let plan = |_| async move {
+            let stored = match self.client.get(&service.policy_path()).await {
+                Ok(node) => Some((node.data.unwrap_or_default(), node.stat.version)),
+                Err(error) if error.kind() == ErrorKind::NoNode => None,
                 Err(error) => return Err(error),
             };
-            for operations in transactions {
-                match self.write(Operation::Multi(operations)).await {
-                    Ok(_) => return Ok(()),
-                    Err(error)
-                        if matches!(
-                            error.kind(),
-                            ErrorKind::NoNode | ErrorKind::NodeExists | ErrorKind::BadVersion
-                        ) =>
-                    {
-                        last = Some(error);
-                    }
-                    Err(error) => return Err(error),
-                }
-            }
-        }
-        Err(last.unwrap_or(Error::Closed))
+            let exists = match self.client.exists(path).consistency(Consistency::Session).await {
+                // An ACL may allow a write to a node that it hides.
+                Err(error) if error.kind() == ErrorKind::NoAuth => true,
+                stat => stat?.is_some(),
+            };
+            Ok(plan::set_policy_parts(service, parts, stored, |_| exists))
+        };
+        self.commit(plan).await.map(drop)
     }
 }

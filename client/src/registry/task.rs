@@ -16,7 +16,7 @@ use futures_util::FutureExt;
 use quorate_core::error::ErrorKind;
 use quorate_core::id::{Position, SessionId, Zxid};
 use quorate_core::operations::request::Consistency;
-use quorate_core::registry::registration;
+use quorate_core::registry::plan;
 use quorate_core::watches::change::{EventKind, Value};
 use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
@@ -203,17 +203,17 @@ impl RegistrationTask {
             }
         }
         self.checked = before;
-        let write = match (own, &existing) {
-            (Some(own), _) => registration::replace(&self.service, &self.instance, Some(session), own),
+        let plan = match (own, &existing) {
+            (Some(own), _) => {
+                plan::take_over(&self.service, own, session).map_err(|error| self.registry.rejected(error))?
+            }
             (None, Some(other)) => return self.wait_until_free(other).await,
             (None, None) => {
-                self.registry.create_parents(&self.service).await?;
-                let instance =
-                    self.registry.admit(&self.service, &self.instance).await?.record(&self.instance, None);
-                registration::register(&self.service, &instance, Some(session), None)
+                self.registry.create_parents(&plan::with_modes(&self.service.parents())).await?;
+                let request = self.registry.admit(&self.service, &self.instance, Some(session)).await?;
+                self.registry.plan_registration(request, None).await?
             }
         };
-        let write = write.map_err(|error| self.registry.rejected(error))?;
         if !self.sessions.contains(&session) {
             if self.sessions.len() == SESSIONS_MAX {
                 // Keep the first session, which owns the last confirmed registration.
@@ -222,7 +222,7 @@ impl RegistrationTask {
             self.sessions.push_back(session);
         }
         let marker = marker_path(&self.service, session, self.nonce);
-        let registered = self.registry.write_marked(write, Some(&marker)).await?;
+        let registered = self.registry.attempt(&plan.with_owner_marker(&marker)).await?;
         client.own_instances.record(&self.service, &self.instance, registered);
         self.sessions = VecDeque::from([session]);
         self.checked = registered;

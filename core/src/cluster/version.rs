@@ -131,9 +131,24 @@ impl ClusterVersion {
         self.0 >= 3
     }
 
-    /// Returns whether the service registry supports tags and multiple health checks on an instance, and
-    /// routes in a service's traffic policy. Since version 3.
-    pub fn supports_extended_registry(self) -> bool {
+    /// Returns whether an instance may have tags, several checks and the other
+    /// [extensions](crate::registry::extensions). Since version 3.
+    pub fn supports_tags_and_checks(self) -> bool {
+        self.0 >= 3
+    }
+
+    /// Returns whether an instance is [withheld](crate::registry::state) until it passes its checks. Since version 3.
+    pub fn withholds_starting_instances(self) -> bool {
+        self.0 >= 3
+    }
+
+    /// Returns whether a service's policy may have routes. Since version 3.
+    pub fn supports_routes(self) -> bool {
+        self.0 >= 3
+    }
+
+    /// Returns whether a change of an instance's status succeeds beyond a byte quota. Since version 3.
+    pub fn exempts_status_from_quotas(self) -> bool {
         self.0 >= 3
     }
 

@@ -22,7 +22,7 @@ const MAINTENANCE_REASON: &str = "quorate:maintenance";
 /// The metadata key that is present if the instance must not receive traffic while it is critical, even in
 /// panic mode.
 const NO_PANIC: &str = "quorate:no-panic";
-/// The metadata key that marks the stored record of a [withheld](crate::registry::withheld) instance: a critical
+/// The metadata key that marks the stored record of a [withheld](crate::registry::state) instance: a critical
 /// instance that gets no traffic even in panic mode. Decoding removes the key.
 const WITHHELD: &str = "quorate:withheld";
 

@@ -18,7 +18,7 @@ use super::import::{Parts, parse_node_name};
 use super::layout::{RegistryPath, classify};
 use super::routes::{self, Route};
 use super::service::{Entry, PolicyEntry, Service};
-use super::{Import, Instance, KeyOptions, Policy, ServiceIdentity, ServiceName};
+use super::{Import, KeyOptions, Policy, ServiceIdentity, ServiceName};
 use crate::error::{Error, ErrorKind};
 use crate::id::{Timestamp, Zxid};
 use crate::tree::znode::Stat;
@@ -130,18 +130,8 @@ impl Catalog {
                 self.pending(name, stat.czxid).exports.insert(to.into(), true);
             }
             RegistryPath::Instance(name, id) => {
-                let record = data.unwrap_or_default();
-                let entry = Instance::decode(record).ok().filter(|instance| instance.id == id);
-                let entry = entry.map(|instance| {
-                    Arc::new(Entry {
-                        instance,
-                        registered: stat.czxid,
-                        changed: stat.mzxid,
-                        version: stat.version,
-                        owner: stat.ephemeral_owner,
-                        is_stale: false,
-                    })
-                });
+                let entry = Entry::decode(data.unwrap_or_default(), stat).ok();
+                let entry = entry.filter(|entry| entry.instance.id == id).map(Arc::new);
                 let unreadable = entry.is_none().then_some(stat.mzxid);
                 let pending = self.pending(name, stat.mzxid);
                 pending.unreadable.insert(id.into(), unreadable);

@@ -102,7 +102,7 @@ impl Instance {
         self.tags().count() > 128
             || self.tags().any(|tag| tag.len() > 1024)
             || checks.len() > 8
-            || checks.iter().any(HealthCheck::needs_version_4)
+            || checks.iter().any(HealthCheck::uses_consul_options)
     }
 
     /// Returns the tags in the order in which they were set, including duplicates.

@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 use super::instance::{CONSECUTIVE_RESULTS_MAX, INTERVAL_MS, TEXT_BYTES_MAX};
 use super::names::{bad, check_count, check_range, check_text};
 use super::probe::{HttpProbe, Probe, ProbeTls, VALUE_BYTES_MAX, check_length};
-use super::withheld::UNCHECKED;
-use super::{Check, CheckKind, Health, Instance};
+use super::{Check, CheckKind, Health, HealthState, Instance};
 use crate::codec::attributes::{self, Attribute};
+use crate::codec::instance_state;
 use crate::error::Error;
 
 /// The maximum number of health checks of an instance.
@@ -89,7 +89,8 @@ impl CheckState {
 
     /// Creates the state of a check that has no result yet.
     pub fn initial(health: Health) -> CheckState {
-        let reason = if health == Health::Critical { UNCHECKED } else { "" };
+        let reason =
+            if health == Health::Critical { instance_state::reason(HealthState::Unchecked) } else { "" };
         CheckState { health, reason: reason.into(), is_initial: true }
     }
 }
@@ -151,13 +152,13 @@ impl HealthCheck {
         }
     }
 
-    pub(super) fn needs_version_4(&self) -> bool {
+    pub(super) fn uses_consul_options(&self) -> bool {
         let is_slow = self.interval_ms > INTERVAL_MS.1 || self.timeout_ms > self.interval_ms.max(1000);
         !self.host.is_empty()
             || is_slow && self.ttl_ms().is_none()
             || self.notes.len() > 4 * TEXT_BYTES_MAX
             || self.notes.contains(char::is_control)
-            || matches!(&self.probe, Probe::Http(http) if http.needs_version_4())
+            || matches!(&self.probe, Probe::Http(http) if http.uses_consul_options())
     }
 
     /// Returns whether both checks have the same definition, whatever their states.
@@ -242,7 +243,7 @@ impl Instance {
         attributes::set_checks(&mut self.metadata, if self.check.is_none() { checks } else { &[] });
         // `max_by_key` returns the last of equal elements, so reverse the order to prefer the first check.
         let Some(worst) = checks.iter().rev().max_by_key(|check| check.state.health) else {
-            (self.health, self.reason) = (Health::Passing, String::new());
+            instance_state::set_health(self, HealthState::Passing);
             return;
         };
         if worst.state.health == Health::Critical && self.has_never_passed() {

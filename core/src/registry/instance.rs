@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
+use super::InstanceState;
 use super::names::{bad, check_address, check_count, check_label, check_range, check_text};
 use crate::error::{Error, ErrorKind};
 
@@ -235,7 +236,7 @@ impl Instance {
         }
     }
 
-    pub(super) fn validate_metadata(&self) -> Result<(), Error> {
+    pub(crate) fn validate_metadata(&self) -> Result<(), Error> {
         check_count("instance.metadata", self.metadata.len(), METADATA_ENTRIES_MAX)?;
         let bytes: usize = self.metadata.iter().map(|(key, value)| key.len() + value.len()).sum();
         if bytes > METADATA_BYTES_MAX {
@@ -255,13 +256,7 @@ impl Instance {
 
     /// Returns the status that combines the instance's health and mode.
     pub fn status(&self) -> Status {
-        match (self.mode, self.health) {
-            (Mode::Draining { .. }, _) => Status::Draining,
-            (Mode::Maintenance, _) => Status::Maintenance,
-            (Mode::Serving, Health::Passing) => Status::Passing,
-            (Mode::Serving, Health::Warning) => Status::Warning,
-            (Mode::Serving, Health::Critical) => Status::Critical,
-        }
+        Status::of(self.mode, self.health)
     }
 
     /// Returns whether the instance is expected to serve traffic, even if it is currently unhealthy. Only
@@ -270,7 +265,7 @@ impl Instance {
     /// Returns false if the instance is draining, in maintenance or [withheld](Instance::is_withheld). A
     /// withheld instance is critical and must not receive traffic even as a last resort.
     pub fn is_in_rotation(&self) -> bool {
-        self.mode == Mode::Serving && !self.is_withheld()
+        InstanceState::from(self).is_in_rotation()
     }
 
     /// Returns the port with this name. An empty name selects the main port: the one named `main`, else the
@@ -299,6 +294,16 @@ impl Instance {
 }
 
 impl Status {
+    pub(super) fn of(mode: Mode, health: Health) -> Status {
+        match (mode, health) {
+            (Mode::Draining { .. }, _) => Status::Draining,
+            (Mode::Maintenance, _) => Status::Maintenance,
+            (Mode::Serving, Health::Passing) => Status::Passing,
+            (Mode::Serving, Health::Warning) => Status::Warning,
+            (Mode::Serving, Health::Critical) => Status::Critical,
+        }
+    }
+
     /// Returns the lowercase name of the status.
     pub fn name(self) -> &'static str {
         match self {
@@ -362,7 +367,7 @@ impl Check {
 
 #[cfg(test)]
 mod tests {
-    use super::super::withheld::UNCHECKED;
+    use super::super::HealthState;
     use super::*;
 
     fn rejected(change: impl FnOnce(&mut Instance)) -> Error {
@@ -419,7 +424,7 @@ mod tests {
         let mut checked = Instance { check: Some(Check::new(CheckKind::Tcp)), ..plain.clone() };
         let again = checked.clone();
         checked.init_health(Some(&plain));
-        assert_eq!((checked.health, checked.reason.as_str()), (Health::Critical, UNCHECKED));
+        assert_eq!(InstanceState::from(&checked).health, HealthState::Unchecked);
         checked.health = Health::Warning;
         let mut again = Instance { weight: 2, ..again };
         again.init_health(Some(&checked));

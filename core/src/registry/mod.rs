@@ -13,11 +13,11 @@
 //! can check its health.
 //!
 //! - [`names`] validates names, and [`layout`] converts between names and paths.
-//! - [`instance`] and [`policy`] define the stored types, and [`record`] encodes them.
+//! - [`instance`] and [`policy`] define the stored types, which the [codec](crate::codec) encodes.
 //! - [`extensions`] adds tags and other newer attributes to an instance, and a [`ParsedEntry`] holds them typed.
 //! - [`health_check`] and [`probe`] define an instance's health checks.
-//! - [`withheld`] keeps traffic away from certain unhealthy instances even when too few others are healthy.
-//! - [`registration`] builds the write that registers an instance.
+//! - [`state`] holds an instance's health and mode as types, and decides whether it may get traffic.
+//! - [`plan`] turns each change into a transaction, from the guarded writes of [`registration`].
 //! - [`service`] is an immutable view of one version of a service, with its hash ring.
 //! - [`keys`] holds the policy's options for keys, and [`ownership`] finds where clients disagree on them.
 //! - [`identity`] holds the names that a service's instances must prove.
@@ -49,15 +49,15 @@ pub mod locality;
 pub mod names;
 pub mod ownership;
 mod parsed;
+pub mod plan;
 pub mod policy;
 pub mod probe;
-pub mod record;
 pub mod registration;
 pub mod routes;
 pub mod selection;
 pub mod service;
 pub mod shards;
-pub mod withheld;
+pub mod state;
 
 pub use catalog::Catalog;
 pub use extensions::Alias;
@@ -73,3 +73,4 @@ pub use policy::{Balancing, Policy};
 pub use probe::{HttpProbe, Probe, ProbeTls};
 pub use selection::Selection;
 pub use service::{Delta, Entry, PolicyEntry, Service, ServiceRing};
+pub use state::{HealthState, InstanceState};

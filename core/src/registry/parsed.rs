@@ -1,19 +1,21 @@
-//! The server's type for a registered instance, with typed tags, health checks and alias.
+//! A registered instance, decoded once into its state, tags, health checks and alias.
 //!
-//! [`Instance`](super::Instance) and [`Entry`] are released with public fields, so they cannot hold these attributes
-//! other than as metadata.
+//! [`Instance`](super::Instance) and [`Entry`] are the released façade. Their fields are public, so they cannot hold these
+//! other than as text. A change starts from the façade, so that it preserves the attributes that it does not concern
+//! byte for byte, even malformed ones.
 
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
-use super::{Alias, Entry, HealthCheck};
+use super::{Alias, Entry, HealthCheck, InstanceState};
 
-/// An [`Entry`] with its attributes, which are parsed once, on first use. Cheap to clone.
+/// An [`Entry`] with its state, and its attributes, which are parsed on first use. Cheap to clone.
 ///
 /// Clones share the result, and so do all versions of a service in which the instance is unchanged.
 #[derive(Clone, Debug)]
 pub struct ParsedEntry {
     entry: Arc<Entry>,
+    state: InstanceState,
     /// `None` if the instance has no attributes.
     attributes: Option<Arc<OnceLock<Attributes>>>,
 }
@@ -29,6 +31,11 @@ impl ParsedEntry {
     /// Returns the entry in its released form.
     pub fn entry(&self) -> &Arc<Entry> {
         &self.entry
+    }
+
+    /// Returns the health and mode.
+    pub fn state(&self) -> InstanceState {
+        self.state
     }
 
     /// Returns the tags in the order in which they were set, including duplicates.
@@ -64,7 +71,11 @@ impl ParsedEntry {
 impl From<Arc<Entry>> for ParsedEntry {
     fn from(entry: Arc<Entry>) -> ParsedEntry {
         let has_attributes = entry.instance.check.is_some() || entry.instance.has_extensions();
-        ParsedEntry { entry, attributes: has_attributes.then(Arc::default) }
+        ParsedEntry {
+            state: InstanceState::from(&entry.instance),
+            entry,
+            attributes: has_attributes.then(Arc::default),
+        }
     }
 }
 

@@ -115,7 +115,7 @@ impl HttpProbe {
         self.headers.iter().find(|(own, _)| own.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
     }
 
-    pub(super) fn needs_version_4(&self) -> bool {
+    pub(super) fn uses_consul_options(&self) -> bool {
         self.emulates_consul
             || self.path.len() > TEXT_BYTES_MAX
             || !["", "GET", "HEAD", "POST"].contains(&self.method.as_str())

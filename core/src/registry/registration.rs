@@ -1,4 +1,4 @@
-//! Builds the write that registers an instance.
+//! Builds the guarded writes to an instance's node, of which the [planner](super::plan) makes its plans.
 //!
 //! A registration creates the instance's znode. If the znode already exists, the outcome depends on the
 //! instance's `generation`, a number that the registrant chooses. A higher generation replaces the znode. The
@@ -12,6 +12,7 @@ use super::layout::{RegistryPath, classify};
 use super::service::Entry;
 use super::{Instance, Mode, ServiceName};
 use crate::access::acl::AclEntry;
+use crate::codec::instance_state::to_stored;
 use crate::error::{Error, ErrorKind};
 use crate::id::SessionId;
 use crate::operations::command::{Create, Guard, MultiOperation, Operation};
@@ -26,16 +27,14 @@ pub fn validate(instance: &Instance) -> Result<(), Error> {
     instance.validate()
 }
 
-/// Checks that the cluster supports all attributes that `instance` uses. `is_extended` is whether the
-/// cluster's version [supports](crate::cluster::version::ClusterVersion::supports_extended_registry) the newer
-/// attributes, such as tags and several health checks.
+/// Checks that `instance` has [extensions](super::extensions) only if the cluster version supports them.
 ///
 /// # Errors
-/// Returns [`ErrorKind::BadArguments`] if the instance uses such an attribute and `is_extended` is false.
-pub fn check_supported(instance: &Instance, is_extended: bool) -> Result<(), Error> {
+/// [`ErrorKind::BadArguments`], with the command that upgrades the cluster.
+pub fn check_supported(instance: &Instance, supports_tags_and_checks: bool) -> Result<(), Error> {
     let detail = "tags, check options, several checks, maintenance reasons and turning off panic mode require \
                   cluster version 3; run: quorate cluster upgrade";
-    match is_extended || !instance.has_extensions() {
+    match supports_tags_and_checks || !instance.has_extensions() {
         true => Ok(()),
         false => Err(Error::bad_arguments(detail)),
     }
@@ -47,7 +46,11 @@ pub fn check_supported(instance: &Instance, is_extended: bool) -> Result<(), Err
 /// Switches `instance` from serving to maintenance if its `existing` registration is in maintenance, or if
 /// `marker` is `Some`. `marker` is the maintenance reason read from the [maintenance
 /// node](ServiceName::maintenance_path), a znode that outlives an ephemeral instance.
-pub fn inherit_maintenance(instance: &mut Instance, existing: Option<&Instance>, marker: Option<&[u8]>) {
+pub(super) fn inherit_maintenance(
+    instance: &mut Instance,
+    existing: Option<&Instance>,
+    marker: Option<&[u8]>,
+) {
     let reason = match existing.filter(|existing| existing.mode == Mode::Maintenance) {
         Some(existing) => Some(existing.maintenance_reason()),
         None => marker.map(|reason| std::str::from_utf8(reason).unwrap_or_default()),
@@ -168,7 +171,7 @@ fn change_with(
     if instance.metadata != existing.instance.metadata {
         instance.validate_extensions()?;
     }
-    instance.to_stored().validate()?;
+    to_stored(instance).validate()?;
     let path = service.instance_path(&instance.id);
     let data = Some(instance.encode());
     let set = MultiOperation::SetData { path: path.clone(), data, version: existing.version };

@@ -17,8 +17,9 @@ use super::instance::TEXT_BYTES_MAX;
 use super::names::{bad, check_count, check_range, check_text};
 use super::policy::{Split, validate_split};
 use super::selection::{Pool, Selection, split_pools};
-use super::{Entry, ServiceName, record};
+use super::{Entry, ServiceName};
 use crate::access::acl::AclEntry;
+use crate::codec::registry as record;
 use crate::error::Error;
 use crate::operations::command::{Create, MultiOperation};
 use crate::tree::znode::CreateMode;
@@ -188,44 +189,13 @@ pub fn child(service: &ServiceName, routes: &[Route]) -> PolicyChild {
     (service.routes_path(), (!routes.is_empty()).then(|| encode(routes)))
 }
 
-/// Builds the transactions that can store an encoded policy and its `children`. Only one of them is needed, but
-/// which one depends on which znodes exist. The caller tries them in order, moving on whenever one fails with
-/// `NoNode` or `NodeExists`.
-///
-/// `version` is the expected version of the policy's znode. `None` accepts any version, and creates the znode
-/// if it is missing.
-pub fn transactions(
-    service: &ServiceName,
-    policy: Bytes,
-    children: &[PolicyChild],
-    version: Option<i32>,
-) -> Vec<Vec<MultiOperation>> {
-    let set = |path, data, version| MultiOperation::SetData { path, data: Some(data), version };
-    let mut transactions = vec![vec![set(service.policy_path(), policy.clone(), version.unwrap_or(-1))]];
-    for (path, data) in children.iter().cloned() {
-        let (if_present, if_absent) = match data {
-            Some(data) => (set(path.clone(), data.clone(), -1), vec![create(path, data)]),
-            None => (MultiOperation::Delete { path, version: -1 }, Vec::new()),
-        };
-        let alternatives = [vec![if_present], if_absent];
-        let extended = transactions
-            .iter()
-            .flat_map(|start| alternatives.iter().map(move |end| [&start[..], end].concat()));
-        transactions = extended.collect();
-    }
-    if version.is_none() {
-        transactions.push(creation(service, policy, children));
-    }
-    transactions
-}
-
 /// Builds the transaction that stores an encoded policy and its `children`, for a service that has no policy.
 pub fn creation(service: &ServiceName, policy: Bytes, children: &[PolicyChild]) -> Vec<MultiOperation> {
     let children = children.iter().cloned().filter_map(|(path, data)| Some(create(path, data?)));
     std::iter::once(create(service.policy_path(), policy)).chain(children).collect()
 }
 
-fn create(path: String, data: Bytes) -> MultiOperation {
+pub(super) fn create(path: String, data: Bytes) -> MultiOperation {
     MultiOperation::Create(Create {
         path,
         data: Some(data),

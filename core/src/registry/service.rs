@@ -10,8 +10,10 @@ use super::locality::rank_of_cluster;
 use super::ownership::Warning;
 use super::routes::Route;
 use super::{Filter, Instance, KeyOptions, ParsedEntry, Policy, ServiceIdentity, ServiceName, Status};
+use crate::error::Error;
 use crate::id::{SessionId, Zxid};
 use crate::ring::{Member, Placement, Ring};
+use crate::tree::znode::Stat;
 
 /// A registered instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +33,19 @@ pub struct Entry {
 }
 
 impl Entry {
+    /// Creates the entry of a local instance from its node's data and `stat`.
+    #[doc(hidden)]
+    pub fn decode(data: &[u8], stat: &Stat) -> Result<Entry, Error> {
+        Ok(Entry {
+            instance: Instance::decode(data)?,
+            registered: stat.czxid,
+            changed: stat.mzxid,
+            version: stat.version,
+            owner: stat.ephemeral_owner,
+            is_stale: false,
+        })
+    }
+
     /// Returns whether the instance was imported from a linked cluster.
     pub fn is_imported(&self) -> bool {
         self.instance.id.contains('.')
@@ -250,11 +265,11 @@ impl Service {
     pub fn serving(&self) -> (Vec<Arc<Entry>>, bool) {
         let policy = self.policy();
         let (farthest, is_panicking) = self.failover_limit(&policy);
-        let serves = |entry: &&Arc<Entry>| {
-            may_serve(entry, is_panicking)
+        let serves = |entry: &&ParsedEntry| {
+            entry.state().may_serve(is_panicking)
                 && farthest.is_none_or(|farthest| cluster(entry, &policy) <= farthest)
         };
-        (self.entries.iter().filter(serves).cloned().collect(), is_panicking)
+        (self.parsed_entries().filter(serves).map(ParsedEntry::entry).cloned().collect(), is_panicking)
     }
 
     /// Returns whether the service is in panic mode, in which unhealthy instances receive traffic too. That
@@ -269,7 +284,8 @@ impl Service {
     /// a client can fall back to them if it cannot reach the nearer ones.
     pub fn candidates(&self) -> Vec<Arc<Entry>> {
         let is_panicking = self.is_panicking();
-        self.entries.iter().filter(|entry| may_serve(entry, is_panicking)).cloned().collect()
+        let serving = self.parsed_entries().filter(|entry| entry.state().may_serve(is_panicking));
+        serving.map(ParsedEntry::entry).cloned().collect()
     }
 
     /// Determines which clusters receive this service's traffic, given the policy's failover order. Returns
@@ -281,11 +297,10 @@ impl Service {
         // For each cluster, count the usable instances, and the instances that are meant to be serving. Released
         // SDKs build the ring by the same rule, so its result must not change.
         let mut clusters: BTreeMap<ClusterRank, (u64, u64)> = BTreeMap::new();
-        for entry in self.entries.iter() {
-            let status = entry.instance.status();
+        for entry in self.parsed_entries() {
             let (usable, could_be) = clusters.entry(cluster(entry, policy)).or_default();
-            *usable += u64::from(status.is_usable());
-            *could_be += u64::from(entry.instance.is_in_rotation());
+            *usable += u64::from(entry.state().status().is_usable());
+            *could_be += u64::from(entry.state().is_in_rotation());
         }
         let is_enough = |usable: u64, could_be: u64| usable * 1000 >= permille * could_be;
         if let [(usable, could_be)] = clusters.values().collect::<Vec<_>>()[..] {
@@ -406,10 +421,6 @@ const OWN: ClusterRank = (false, 0);
 
 fn cluster(entry: &Entry, policy: &Policy) -> ClusterRank {
     if entry.is_imported() { rank_of_cluster(entry, policy, "") } else { OWN }
-}
-
-fn may_serve(entry: &Entry, is_panicking: bool) -> bool {
-    entry.instance.status().is_usable() || is_panicking && entry.instance.is_in_rotation()
 }
 
 fn member(entry: &Entry, port: &str) -> Member {

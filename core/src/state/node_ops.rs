@@ -181,7 +181,7 @@ impl State {
         let growth = data.map_or(0, Bytes::len) as i64 - self.tree.data_length(slot) as i64;
         if let Err(exceeded) = self.check_quota(transaction, path, 0, growth) {
             let old = self.tree.data_ref(slot).unwrap_or_default();
-            let is_exempt = self.cluster_version().supports_extended_registry()
+            let is_exempt = self.cluster_version().exempts_status_from_quotas()
                 && data.is_some_and(|new| {
                     let is_supported = self.cluster_version().supports_consul_options()
                         || Instance::decode(new).is_ok_and(|instance| !instance.needs_version_4());

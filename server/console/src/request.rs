@@ -20,7 +20,7 @@ use quorate_core::operations::command::Operation;
 use quorate_core::operations::reply::{Child, ReadResult};
 use quorate_core::operations::request::ReadRequest;
 use quorate_core::tree::znode::Stat;
-use quorate_discovery::Discovery;
+use quorate_discovery::{Directory, Discovery};
 use quorate_frontends::credentials::authenticate;
 use quorate_proto::convert::errors::{code, name_of};
 use serde::de::DeserializeOwned;
@@ -47,6 +47,11 @@ impl Principal {
     /// Returns the service registry.
     pub fn discovery(&self) -> &Discovery {
         &self.components.backend.discovery
+    }
+
+    /// Returns this member's copy of the services.
+    pub fn directory(&self) -> &Directory {
+        self.discovery().directory()
     }
 
     /// Checks that the caller has `role` for the named operation, and returns the member's components.

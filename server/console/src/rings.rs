@@ -133,10 +133,10 @@ pub async fn owner(principal: Principal, query: OwnerQuery) -> JsonResult<OwnerJ
     build_rings(&service).await;
     let (ring, handing_over) = (service.ring(), service.handing_over(hash_key(&query.key)));
     let owners = ring.locate(query.key.as_bytes(), 1 + FALLBACKS);
-    let (discovery, identities) = (principal.discovery(), &principal.identities);
-    let shards = discovery.with_shards(&service, identities, ShardsJson::new).await?;
+    let (directory, identities) = (principal.directory(), &principal.identities);
+    let shards = directory.with_shards(&service, identities, ShardsJson::new).await?;
     Ok(Json(OwnerJson {
-        shard: discovery.locate_shard(&service, query.key.as_bytes(), identities)?.map(Into::into),
+        shard: directory.locate_shard(&service, query.key.as_bytes(), identities)?.map(Into::into),
         shards,
         owners: owners.into_iter().map(|entry| entry.instance.id.clone()).collect(),
         handing_over: handing_over.map(|entry| entry.instance.id.clone()),
@@ -177,11 +177,11 @@ async fn readable_service(
     service: &str,
 ) -> Result<Arc<Service>, Error> {
     let name = ServiceName::new(namespace, service)?;
-    let discovery = principal.discovery();
-    discovery.wait_directory(Consistency::Session).await?;
-    discovery.check_readable(&name, &principal.identities)?;
-    let service = discovery.service(&name);
-    discovery.check_visible(&name, service.entries().to_vec(), &principal.identities).map_err(|error| {
+    let directory = principal.directory();
+    directory.wait_fresh(Consistency::Session).await?;
+    directory.check_readable(&name, &principal.identities)?;
+    let service = directory.service(&name);
+    directory.check_visible(&name, service.entries().to_vec(), &principal.identities).map_err(|error| {
         Error::new(
             error.kind,
             format!("viewing the ring of {name} requires read permission on all its instances"),

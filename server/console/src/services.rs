@@ -12,7 +12,7 @@ use quorate_core::registry::names::to_label;
 use quorate_core::registry::policy::{Balancing, Policy, Split};
 use quorate_core::registry::{ParsedEntry, PolicyEntry, ServiceName};
 use quorate_discovery::checks::CheckResult;
-use quorate_discovery::policies::PolicyParts;
+use quorate_discovery::policies::{Expected, PolicyParts};
 use serde::{Deserialize, Serialize};
 
 use crate::request::{JsonResult, Principal, WriteJson};
@@ -160,7 +160,11 @@ pub async fn set_mode(principal: Principal, query: InstanceQuery) -> JsonResult<
         }
     };
     let name = find_name(&principal, &query.namespace, &query.service)?;
-    let changed = principal.discovery().set_mode(&name, &query.instance, mode, &principal.identities).await?;
+    let changed = principal
+        .discovery()
+        .instances()
+        .set_mode(&name, &query.instance, mode, "", &principal.identities)
+        .await?;
     Ok(Json(WriteJson { zxid: changed.0 }))
 }
 
@@ -168,8 +172,11 @@ pub async fn set_mode(principal: Principal, query: InstanceQuery) -> JsonResult<
 pub async fn set_weight(principal: Principal, query: InstanceQuery) -> JsonResult<WriteJson> {
     let weight = query.weight.ok_or_else(|| Error::bad_arguments("the weight parameter is missing"))?;
     let name = find_name(&principal, &query.namespace, &query.service)?;
-    let changed =
-        principal.discovery().set_weight(&name, &query.instance, weight, &principal.identities).await?;
+    let changed = principal
+        .discovery()
+        .instances()
+        .set_weight(&name, &query.instance, weight, &principal.identities)
+        .await?;
     Ok(Json(WriteJson { zxid: changed.0 }))
 }
 
@@ -184,7 +191,7 @@ pub struct PolicyQuery {
 /// keep their values.
 pub async fn set_policy(principal: Principal, query: PolicyQuery, changed: Bytes) -> JsonResult<WriteJson> {
     let name = find_name(&principal, &query.namespace, &query.service)?;
-    principal.discovery().check_readable(&name, &principal.identities)?;
+    principal.directory().check_readable(&name, &principal.identities)?;
     let changed: PolicyJson = serde_json::from_slice(&changed)
         .map_err(|error| Error::bad_arguments(format!("invalid policy: {error}")))?;
     let balancing = Balancing::from_name(&changed.balancing);
@@ -192,8 +199,8 @@ pub async fn set_policy(principal: Principal, query: PolicyQuery, changed: Bytes
         Error::bad_arguments(format!("unknown balancing algorithm {:?}", changed.balancing))
     })?;
     let discovery = principal.discovery();
-    discovery.wait_directory(Consistency::Linearizable).await?;
-    let current = discovery.service(&name);
+    discovery.directory().wait_fresh(Consistency::Linearizable).await?;
+    let current = discovery.directory().service(&name);
     if current.policy_entry().map(|entry| entry.version) != changed.version {
         let message = format!("the policy of {name} has changed since it was loaded");
         return Err(Error::new(ErrorKind::BadVersion, message).into());
@@ -205,21 +212,20 @@ pub async fn set_policy(principal: Principal, query: PolicyQuery, changed: Bytes
         is_zone_aware: changed.is_zone_aware,
         ..current.policy()
     };
-    let changed = match changed.version {
-        None => {
-            discovery.create_policy(&name, &policy, PolicyParts::default(), &principal.identities).await?
-        }
-        version => discovery.set_policy(&name, Some(&policy), version, &principal.identities).await?,
-    };
+    let expected = changed.version.map_or(Expected::Absent, Expected::Version);
+    let changed = discovery
+        .policies()
+        .set(&name, &policy, PolicyParts::default(), expected, &principal.identities)
+        .await?;
     Ok(Json(WriteJson { zxid: changed.0 }))
 }
 
 /// Returns one page of services, omitting those whose instances are all hidden from the caller.
 pub async fn services(principal: Principal, query: ServicesQuery) -> JsonResult<ServicesJson> {
-    let discovery = principal.discovery();
-    discovery.wait_directory(Consistency::Session).await?;
+    let directory = principal.directory();
+    directory.wait_fresh(Consistency::Session).await?;
     let mut found = Vec::new();
-    let services = discovery.readable_services(&principal.identities);
+    let services = directory.readable_services(&principal.identities);
     let search = query.search.to_lowercase();
     let matches = |text: &str| text.to_lowercase().contains(&search);
     let is_match = |entry: &&ParsedEntry| {
@@ -229,7 +235,7 @@ pub async fn services(principal: Principal, query: ServicesQuery) -> JsonResult<
     let after = query.after.split_once('/').unwrap_or_default();
     let is_after = |name: &ServiceName| (name.namespace(), name.service()) > after;
     for service in services.iter().filter(|service| is_after(service.name())) {
-        let Some(visible) = discovery.listed(service, &principal.identities) else { continue };
+        let Some(visible) = directory.listed(service, &principal.identities) else { continue };
         if !matches(&service.name().to_string()) && !visible.iter().any(is_match) {
             continue;
         }
@@ -256,22 +262,22 @@ pub async fn services(principal: Principal, query: ServicesQuery) -> JsonResult<
 pub async fn service(principal: Principal, query: ServiceQuery) -> JsonResult<InstancesJson> {
     let name = find_name(&principal, &query.namespace, &query.service)?;
     let discovery = principal.discovery();
-    discovery.wait_directory(Consistency::Session).await?;
-    let service = discovery.service(&name);
-    discovery.check_access(&service, &principal.identities)?;
-    let visible = discovery.visible(&name, service.parsed_entries(), &principal.identities);
-    let shares = discovery.traffic(&service, &visible, String::new(), &principal.identities);
+    discovery.directory().wait_fresh(Consistency::Session).await?;
+    let service = discovery.directory().service(&name);
+    discovery.directory().check_access(&service, &principal.identities)?;
+    let visible = discovery.directory().visible(&name, service.parsed_entries(), &principal.identities);
+    let shares = discovery.directory().traffic(&service, &visible, String::new(), &principal.identities);
     let mut visible: Vec<&ParsedEntry> =
         visible.into_iter().filter(|entry| Some(&entry.instance.id) > query.after.as_ref()).collect();
     visible.sort_by(|one, other| one.instance.id.cmp(&other.instance.id));
     let more = visible.len() > INSTANCES_PAGE;
     visible.truncate(INSTANCES_PAGE);
-    let checks = discovery.check_results(&name, &visible).await;
+    let checks = discovery.checks().results.of(&name, &visible).await;
     let instances = visible.into_iter().zip(checks).map(|(entry, checks)| {
         instance(entry, shares.get(&entry.instance.id).copied().unwrap_or(0.0), checks)
     });
     Ok(Json(InstancesJson {
-        policy: discovery.visible_policy(&service, &principal.identities).map(Into::into),
+        policy: discovery.directory().visible_policy(&service, &principal.identities).map(Into::into),
         balancings: Balancing::ALL.map(Balancing::name).into(),
         is_panicking: service.is_panicking(),
         instances: instances.collect(),
@@ -314,7 +320,7 @@ fn instance(entry: &ParsedEntry, traffic: f64, checks: Vec<CheckResult>) -> Inst
 fn find_name(principal: &Principal, namespace: &str, service: &str) -> Result<ServiceName, Error> {
     ServiceName::new(namespace, service).or_else(|invalid| {
         let (name, discovery) = (ServiceName::new(namespace, &to_label(service))?, principal.discovery());
-        discovery.check_readable(&name, &principal.identities)?;
-        if discovery.service(&name).has_instances() { Ok(name) } else { Err(invalid) }
+        discovery.directory().check_readable(&name, &principal.identities)?;
+        if discovery.directory().service(&name).has_instances() { Ok(name) } else { Err(invalid) }
     })
 }

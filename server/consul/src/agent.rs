@@ -124,7 +124,7 @@ pub async fn checks(call: &Call<'_>) -> Result<Response, Failure> {
     found.sort_by(|(a, _), (b, _)| a.cmp(b));
     let latest = found.chunk_by(|(a, _), (b, _)| a == b).map(|of_service| async move {
         let entries: Vec<_> = of_service.iter().map(|(_, entry)| entry).collect();
-        call.discovery().check_results(&of_service[0].0, &entries).await
+        call.discovery().checks().results.of(&of_service[0].0, &entries).await
     });
     let latest: Vec<_> = latest.collect();
     let mut outputs = BTreeMap::new();
@@ -146,17 +146,19 @@ pub async fn checks(call: &Call<'_>) -> Result<Response, Failure> {
 /// returns only those registered under that service id. Also returns whether any were unreadable.
 async fn own_instances(call: &Call<'_>, id: Option<&str>) -> Result<(Vec<Found>, bool), Failure> {
     let (discovery, node) = (call.discovery(), call.node()?);
-    discovery.wait_directory(call.consistency()?).await?;
+    discovery.directory().wait_fresh(call.consistency()?).await?;
     call.coordinator()
         .authorizer()
         .audit_registry_read(|| format!("{}/{}", layout::ROOT, call.namespace), &call.identities);
     let found = match id {
-        Some(id) => discovery.find_by_alias(&node.name, id),
-        None => discovery.instances_of_node(&node.name),
+        Some(id) => discovery.directory().aliases().find_by_alias(&node.name, id),
+        None => discovery.directory().aliases().instances_of_node(&node.name),
     };
     let mut found = in_namespace(call, found);
     let count = found.len();
-    found.retain(|(service, entry)| !discovery.visible(service, [entry], &call.identities).is_empty());
+    found.retain(|(service, entry)| {
+        !discovery.directory().visible(service, [entry], &call.identities).is_empty()
+    });
     let is_filtered = found.len() < count;
     Ok((found, is_filtered))
 }
@@ -173,7 +175,8 @@ pub fn datacenters(call: &Call<'_>) -> Response {
 /// rejected, but gets the leader's name instead of its address.
 pub fn leader(call: &Call<'_>) -> Response {
     let (coordinator, admin) = (call.coordinator(), &call.components.backend.admin);
-    let leader = admin.membership.leader().filter(|_| coordinator.availability().serving() == Serving::Current);
+    let leader =
+        admin.membership.leader().filter(|_| coordinator.availability().serving() == Serving::Current);
     let leader = admin.membership.members().into_iter().find(|member| Some(member.id) == leader);
     let is_reader = !coordinator.authorizer().requires_roles()
         || coordinator.view().with_state(|state| state.has_role(&call.identities, Role::Reader));
@@ -186,6 +189,7 @@ pub fn leader(call: &Call<'_>) -> Response {
 pub async fn peers(call: &Call<'_>) -> Result<Response, Failure> {
     let administration = &call.components.administration;
     administration.authorise(call.coordinator(), "status", &call.identities, Role::Reader).await?;
-    let voters = call.components.backend.admin.membership.members().into_iter().filter(|member| member.is_voter);
+    let voters =
+        call.components.backend.admin.membership.members().into_iter().filter(|member| member.is_voter);
     Ok(Json(voters.map(|member| member.address.peer).collect::<Vec<_>>()).into_response())
 }

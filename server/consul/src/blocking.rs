@@ -13,7 +13,7 @@ use quorate_core::error::{Error, ErrorKind};
 use quorate_core::kv::session::CLIENT_ADDRESS;
 use quorate_core::operations::request::Consistency;
 use quorate_core::registry::{Service, layout};
-use quorate_discovery::Discovery;
+use quorate_discovery::Directory;
 use quorate_discovery::directory::RegistryChange;
 use tokio::sync::{broadcast, watch};
 use tokio::time::{Instant, sleep};
@@ -43,23 +43,23 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_s
 pub async fn respond(call: &Call<'_>, query: &Query) -> Result<Response, Failure> {
     let wait @ Wait { index, .. } = Wait::parse(call)?;
     let (coordinator, consistency) = (call.coordinator(), call.consistency()?);
-    call.discovery().wait_directory(consistency).await?;
+    call.directory().wait_fresh(consistency).await?;
     let path =
         || query.service().map_or_else(|| format!("{}/{}", layout::ROOT, query.namespace), |own| own.path());
     coordinator.authorizer().audit_registry_read(path, &call.identities);
     let check_access = || match query.service() {
-        Some(name) => call.discovery().check_access(&call.discovery().service(name), &call.identities),
+        Some(name) => call.directory().check_access(&call.directory().service(name), &call.identities),
         None => Ok(()),
     };
     check_access()?;
     // On an error, a client keeps the result that it has from before the restore.
-    if let Some(grace) = call.discovery().restore_grace().filter(|grace| (2..grace.zxid.0).contains(&index)) {
+    if let Some(grace) = call.directory().restore_grace().filter(|grace| (2..grace.zxid.0).contains(&index)) {
         return Err(Error::from(grace).into());
     }
 
     let version = match query.service() {
-        Some(name) => call.discovery().service(name).version(),
-        None => call.discovery().registry_version(),
+        Some(name) => call.directory().service(name).version(),
+        None => call.directory().registry_version(),
     };
     // The result may have changed again while the client received the last one. If too many queries are waiting,
     // respond at once instead of rejecting a query that has a result.
@@ -81,7 +81,7 @@ pub async fn respond(call: &Call<'_>, query: &Query) -> Result<Response, Failure
         check_access()?;
     }
     if query.service().is_some() && result.body.trim_ascii() == b"[]" {
-        call.discovery().check_absence()?;
+        call.directory().check_absence()?;
     }
     let (headers, body) =
         (headers(call, result.index)?, call.backlog().hold_shared(result.body, &result.charge)?);
@@ -198,7 +198,7 @@ fn too_many(limit: usize) -> Failure {
 /// Waits until `query` has a result that is newer than the client's result at `index` and differs from it in
 /// content, and returns the new result.
 async fn next_result(call: &Call<'_>, query: &Query, view: &View, index: u64) -> Encoded {
-    let mut changes = Changes::subscribe(call.discovery(), query);
+    let mut changes = Changes::subscribe(call.directory(), query);
     // The digest of the client's result. It is unknown while `index` is ahead of this member.
     let (mut known, mut has_woken) = (None, false);
     loop {
@@ -251,10 +251,10 @@ enum Changes {
 }
 
 impl Changes {
-    fn subscribe(discovery: &Discovery, query: &Query) -> Changes {
+    fn subscribe(directory: &Directory, query: &Query) -> Changes {
         match query.service() {
-            Some(name) => Changes::Service(discovery.subscribe(name)),
-            None => Changes::Registry(discovery.subscribe_all()),
+            Some(name) => Changes::Service(directory.subscribe(name)),
+            None => Changes::Registry(directory.subscribe_all()),
         }
     }
 

@@ -32,23 +32,28 @@ pub async fn register(call: &Call<'_>, fields: Fields) -> Result<(), Failure> {
     check_ids_are_free(call, &node, &id, &instance.checks()).await?;
     // Many clients repeat their registration periodically. That should neither write to the log nor be throttled.
     if is_registered(call, &service, &instance) {
-        discovery.wait_directory(Consistency::Linearizable).await?;
+        discovery.directory().wait_fresh(Consistency::Linearizable).await?;
         if is_registered(call, &service, &instance) {
             return Ok(());
         }
     }
     create_shared_parents(call, &service).await?;
     let (lifetime, identities) = (Lifetime::Persistent, call.identities.clone());
-    let registered =
-        discovery.register_inheriting(&service, instance, inheritance, lifetime, None, identities).await?;
+    let registered = discovery
+        .registrar()
+        .register_inheriting(&service, instance, inheritance, lifetime, None, identities)
+        .await?;
     // An id belongs to one service, so it leaves the services in which it was registered earlier.
-    for (earlier, entry) in in_namespace(call, discovery.find_by_alias(&node.name, &alias.id)) {
+    for (earlier, entry) in
+        in_namespace(call, discovery.directory().aliases().find_by_alias(&node.name, &alias.id))
+    {
         if earlier != service
             && entry.registered < registered.zxid
-            && let Err(error) = discovery.deregister(&earlier, &entry.instance.id, &call.identities).await
+            && let Err(error) =
+                discovery.instances().deregister(&earlier, &entry.instance.id, &call.identities).await
         {
             if error.kind == ErrorKind::NoAuth {
-                discovery.deregister(&service, &id, &call.identities).await?;
+                discovery.instances().deregister(&service, &id, &call.identities).await?;
             }
             return Err(error.into());
         }
@@ -74,7 +79,7 @@ async fn create_shared_parents(call: &Call<'_>, service: &ServiceName) -> Result
 
 /// Returns whether the caller may register `instance`, and doing so would change nothing.
 fn is_registered(call: &Call<'_>, service: &ServiceName, instance: &Instance) -> bool {
-    let Some(entry) = call.discovery().service(service).parsed(&instance.id).cloned() else { return false };
+    let Some(entry) = call.directory().service(service).parsed(&instance.id).cloned() else { return false };
     let (mut instance, existing) = (instance.clone(), &entry.instance);
     instance.init_health(Some(existing));
     instance.set_mode(existing.mode, existing.maintenance_reason());
@@ -84,8 +89,9 @@ fn is_registered(call: &Call<'_>, service: &ServiceName, instance: &Instance) ->
             .view()
             .with_state(|state| state.permits_path(&path, Permissions::WRITE, identities).unwrap_or(false))
     };
-    let is_only =
-        |alias: &Alias| in_namespace(call, call.discovery().find_by_alias(&alias.node, &alias.id)).len() == 1;
+    let is_only = |alias: &Alias| {
+        in_namespace(call, call.directory().aliases().find_by_alias(&alias.node, &alias.id)).len() == 1
+    };
     instance == *existing && may_write() && entry.alias().is_some_and(is_only)
 }
 
@@ -98,12 +104,12 @@ async fn check_ids_are_free(
     checks: &[HealthCheck],
 ) -> Result<(), Failure> {
     let is_taken = |check: &&HealthCheck| {
-        let owners = in_namespace(call, call.discovery().find_by_check(&node.name, &check.id));
+        let owners = in_namespace(call, call.directory().aliases().find_by_check(&node.name, &check.id));
         owners.iter().any(|(_, entry)| entry.instance.id != instance)
     };
     if checks.iter().any(|check| is_taken(&check)) {
         // The other instance may have just deregistered through another member.
-        call.discovery().wait_directory(Consistency::Linearizable).await?;
+        call.directory().wait_fresh(Consistency::Linearizable).await?;
     }
     let Some(check) = checks.iter().find(is_taken) else { return Ok(()) };
     Err(Failure::invalid(format!("CheckID {} belongs to another service of this node", quoted(&check.id))))
@@ -113,10 +119,10 @@ async fn check_ids_are_free(
 pub async fn deregister(call: &Call<'_>, id: &str) -> Result<(), Failure> {
     let found = find_instances(call, id).await?;
     if found.is_empty() {
-        return reject_foreign(call, "service", id, call.discovery().find_by_alias_anywhere(id));
+        return reject_foreign(call, "service", id, call.directory().aliases().find_by_alias_anywhere(id));
     }
     for (service, entry) in found {
-        call.discovery().deregister(&service, &entry.instance.id, &call.identities).await?;
+        call.discovery().instances().deregister(&service, &entry.instance.id, &call.identities).await?;
     }
     Ok(())
 }
@@ -158,7 +164,7 @@ async fn set_mode(call: &Call<'_>, service: &ServiceName, entry: &Entry, mode: M
         Mode::Maintenance => instance.maintenance_reason().to_owned(),
         _ => call.nonempty("reason").unwrap_or_default().replace(char::is_control, " "),
     };
-    call.discovery().set_mode_with_reason(service, &instance.id, mode, &reason, &call.identities).await?;
+    call.discovery().instances().set_mode(service, &instance.id, mode, &reason, &call.identities).await?;
     Ok(())
 }
 
@@ -183,7 +189,7 @@ pub async fn register_check(call: &Call<'_>, mut fields: Fields) -> Result<(), F
         check.id.clone_from(&check.name);
     }
     check_ids_are_free(call, &call.node()?, &entry.instance.id, std::slice::from_ref(&check)).await?;
-    call.discovery().put_check(&service, &entry.instance.id, check, &call.identities).await?;
+    call.discovery().instances().put_check(&service, &entry.instance.id, check, &call.identities).await?;
     Ok(())
 }
 
@@ -196,13 +202,13 @@ pub async fn deregister_check(call: &Call<'_>, id: &str) -> Result<(), Failure> 
         return Ok(());
     }
     let (discovery, node) = (call.discovery(), call.node()?);
-    discovery.wait_directory(Consistency::Linearizable).await?;
-    let found = in_namespace(call, discovery.find_by_check(&node.name, id));
+    discovery.directory().wait_fresh(Consistency::Linearizable).await?;
+    let found = in_namespace(call, discovery.directory().aliases().find_by_check(&node.name, id));
     if found.is_empty() {
-        return reject_foreign(call, "check", id, discovery.find_by_check_anywhere(id));
+        return reject_foreign(call, "check", id, discovery.directory().aliases().find_by_check_anywhere(id));
     }
     for (service, entry) in found {
-        discovery.remove_check(&service, &entry.instance.id, id, &call.identities).await?;
+        discovery.instances().remove_check(&service, &entry.instance.id, id, &call.identities).await?;
     }
     Ok(())
 }
@@ -220,11 +226,17 @@ pub async fn heartbeat(call: &Call<'_>, id: &str, health: Health, output: &str) 
     let (discovery, node) = (call.discovery(), call.node()?);
     let report = || async {
         let Some((service, entry)) =
-            in_namespace(call, discovery.find_by_check(&node.name, id)).into_iter().next()
+            in_namespace(call, discovery.directory().aliases().find_by_check(&node.name, id))
+                .into_iter()
+                .next()
         else {
             return Ok(false);
         };
-        match discovery.report_check(&service, &entry.instance.id, id, health, output, &call.identities).await
+        match discovery
+            .checks()
+            .heartbeats
+            .report(&service, &entry.instance.id, id, health, output, &call.identities)
+            .await
         {
             Err(error) if matches!(error.kind, ErrorKind::NoNode | ErrorKind::BadArguments) => Ok(false),
             outcome => outcome.map(|_| true),
@@ -234,7 +246,7 @@ pub async fn heartbeat(call: &Call<'_>, id: &str, health: Health, output: &str) 
         return Ok(());
     }
     // The check may have just been registered through another member.
-    discovery.wait_directory(Consistency::Linearizable).await?;
+    discovery.directory().wait_fresh(Consistency::Linearizable).await?;
     match report().await? {
         true => Ok(()),
         // Client libraries match this text to decide that they must register again.
@@ -246,8 +258,8 @@ pub async fn heartbeat(call: &Call<'_>, id: &str, health: Health, output: &str) 
 /// The read is linearizable.
 async fn find_instances(call: &Call<'_>, id: &str) -> Result<Vec<Found>, Failure> {
     let node = call.node()?;
-    call.discovery().wait_directory(Consistency::Linearizable).await?;
-    Ok(in_namespace(call, call.discovery().find_by_alias(&node.name, id)))
+    call.directory().wait_fresh(Consistency::Linearizable).await?;
+    Ok(in_namespace(call, call.directory().aliases().find_by_alias(&node.name, id)))
 }
 
 /// Keeps the instances of the request's namespace.

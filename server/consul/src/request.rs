@@ -19,7 +19,7 @@ use quorate_core::operations::request::Consistency;
 use quorate_core::registry::layout::NAMESPACE;
 use quorate_core::registry::names::{check_label, to_label};
 use quorate_core::registry::{ParsedEntry, ServiceName};
-use quorate_discovery::Discovery;
+use quorate_discovery::{Directory, Discovery};
 use quorate_frontends::credentials::authenticate;
 use quorate_transport::security::socket::Caller;
 use tokio::time::timeout;
@@ -112,6 +112,11 @@ impl<'a> Call<'a> {
         &self.components.backend.discovery
     }
 
+    /// Returns this member's copy of the services.
+    pub fn directory(&self) -> &'a Directory {
+        self.discovery().directory()
+    }
+
     pub fn datacenter(&self) -> &'a str {
         &self.shared.settings.datacenter
     }
@@ -127,7 +132,7 @@ impl<'a> Call<'a> {
 
     /// Fails unless the caller may read the instance.
     pub fn check_visible(&self, service: &ServiceName, entry: &ParsedEntry) -> Result<(), Failure> {
-        match self.discovery().visible(service, [entry], &self.identities).is_empty() {
+        match self.directory().visible(service, [entry], &self.identities).is_empty() {
             true => Err(Failure::denied()),
             false => Ok(()),
         }

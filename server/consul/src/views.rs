@@ -23,7 +23,7 @@ use quorate_core::access::acl::Identity;
 use quorate_core::cluster::Indexes;
 use quorate_core::id::Zxid;
 use quorate_core::registry::{ParsedEntry, Service, layout};
-use quorate_discovery::Discovery;
+use quorate_discovery::Directory;
 use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -146,14 +146,14 @@ impl View {
     /// Returns the caller's current result.
     pub async fn read(&self, call: &Call<'_>, query: &Query) -> Encoded {
         let mut cached = self.0.lock().await;
-        let registry_version = call.discovery().registry_version();
+        let registry_version = call.directory().registry_version();
         cached.refresh(call, query, registry_version);
         let Cached { version, services, results, items, bytes, .. } = &mut *cached;
 
         let (mut granted, mut key) = (HashSet::new(), Xxh3::new());
         for loaded in services.iter().filter(|loaded| !loaded.restricted.is_empty()) {
             let Loaded { service, restricted, .. } = loaded.as_ref();
-            for entry in readable(call.discovery(), service, restricted, &call.identities) {
+            for entry in readable(call.directory(), service, restricted, &call.identities) {
                 granted.insert(Arc::as_ptr(entry.entry()));
                 key.update(entry.path(service.name()).as_bytes());
             }
@@ -200,13 +200,13 @@ impl Cached {
     /// Reloads the query's services, and determines which instances an anonymous caller may not read. Skips
     /// services for which neither the data nor the permissions have changed.
     fn refresh(&mut self, call: &Call<'_>, query: &Query, registry_version: Zxid) {
-        let (discovery, coordinator) = (call.discovery(), call.coordinator());
+        let (directory, coordinator) = (call.directory(), call.coordinator());
         let (access, acl_changes, floor, namespace_changed) = coordinator.view().with_state(|state| {
             let indexes = state.cluster_version().supports_kv().then_some(state.cluster().indexes);
             let namespace_changed = state.children_changed(&format!("{}/{}", layout::ROOT, query.namespace));
             (state.access().clone(), state.acl_changes(), indexes.map(Indexes::floor), namespace_changed)
         });
-        let only = query.service().map(|name| discovery.service(name));
+        let only = query.service().map(|name| directory.service(name));
         let registry = match only.as_ref().map(|only| only.version()) {
             // A service that was removed has no version of its own.
             Some(Zxid(0)) => namespace_changed,
@@ -220,7 +220,7 @@ impl Cached {
         if same_permissions.as_ref().is_some_and(|last| last.registry == registry) {
             return;
         }
-        let mut services = only.map_or_else(|| discovery.services(), |only| vec![only]);
+        let mut services = only.map_or_else(|| directory.services(), |only| vec![only]);
         services.retain(|service| service.name().namespace() == query.namespace);
         let newest = services.iter().map(|service| service.version()).max().unwrap_or(Zxid(0));
         self.version = self.version.max(registry.max(newest).0).max(1);
@@ -233,9 +233,9 @@ impl Cached {
             match index.map(|index| &self.services[index]) {
                 Ok(known) if same_permissions.is_some() => match Arc::ptr_eq(&known.service, &service) {
                     true => known.clone(),
-                    false => Arc::new(known.updated(discovery, query, service)),
+                    false => Arc::new(known.updated(directory, query, service)),
                 },
-                _ => Arc::new(Loaded::new(discovery, query, service)),
+                _ => Arc::new(Loaded::new(directory, query, service)),
             }
         };
         self.services = services.into_iter().map(load).collect();
@@ -244,7 +244,7 @@ impl Cached {
 }
 
 impl Loaded {
-    fn new(discovery: &Discovery, query: &Query, service: Arc<Service>) -> Loaded {
+    fn new(directory: &Directory, query: &Query, service: Arc<Service>) -> Loaded {
         let (public, restricted) = (Vec::new(), Vec::new());
         let mut loaded = Loaded {
             service: service.clone(),
@@ -253,14 +253,14 @@ impl Loaded {
             has_imports: false,
             redefined: service.version(),
         };
-        loaded.add(discovery, query, &Vec::from_iter(service.parsed_entries().cloned()));
+        loaded.add(directory, query, &Vec::from_iter(service.parsed_entries().cloned()));
         loaded
     }
 
     /// Returns a copy of `self` updated to `service`, a newer version of the same service. Where possible,
     /// only the changed instances are examined. The caller must therefore ensure that no ACL or role has
     /// changed since `self` was loaded.
-    fn updated(&self, discovery: &Discovery, query: &Query, service: Arc<Service>) -> Loaded {
+    fn updated(&self, directory: &Directory, query: &Query, service: Arc<Service>) -> Loaded {
         let delta = service.since(&self.service);
         let changed: Vec<ParsedEntry> = service.parsed_changes(&delta).cloned().collect();
         let is_same = |new: &ParsedEntry| {
@@ -282,15 +282,15 @@ impl Loaded {
         // In the list of services, one instance represents all that have the same tags.
         let needs_dropped = query.selection == Selection::Services && public.len() < self.public.len();
         if self.has_imports || needs_dropped {
-            return Loaded { redefined, ..Loaded::new(discovery, query, service) };
+            return Loaded { redefined, ..Loaded::new(directory, query, service) };
         }
         let mut loaded = Loaded { service, public, restricted, has_imports: false, redefined };
-        loaded.add(discovery, query, &changed);
+        loaded.add(directory, query, &changed);
         loaded
     }
 
-    fn add(&mut self, discovery: &Discovery, query: &Query, entries: &[ParsedEntry]) {
-        let mut public = discovery.public_entries(self.service.name(), entries).into_iter().peekable();
+    fn add(&mut self, directory: &Directory, query: &Query, entries: &[ParsedEntry]) {
+        let mut public = directory.public_entries(self.service.name(), entries).into_iter().peekable();
         for entry in entries {
             let is_public = public.next_if(|next| Arc::ptr_eq(next.entry(), entry.entry())).is_some();
             let list = if is_public { &mut self.public } else { &mut self.restricted };
@@ -313,13 +313,13 @@ fn has_same_definition(old: &ParsedEntry, new: &ParsedEntry) -> bool {
 /// Returns those of a service's `entries` that the caller may read. Skips them all at once if the caller's
 /// roles deny the service.
 fn readable<'a>(
-    discovery: &Discovery,
+    directory: &Directory,
     service: &Service,
     entries: &'a [ParsedEntry],
     identities: &[Identity],
 ) -> Vec<&'a ParsedEntry> {
-    match discovery.check_readable(service.name(), identities) {
-        Ok(()) => discovery.visible(service.name(), entries, identities),
+    match directory.check_readable(service.name(), identities) {
+        Ok(()) => directory.visible(service.name(), entries, identities),
         Err(_) => Vec::new(),
     }
 }

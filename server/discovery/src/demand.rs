@@ -4,6 +4,7 @@
 //! Each caller has a TTL node below `/quorate/demand/NAMESPACE/SERVICE`, so every member reports the same
 //! total.
 
+use quorate_coordination::Coordinator;
 use quorate_core::access::acl::{AclEntry, Identity};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::operations::command::{Create, Operation};
@@ -13,7 +14,7 @@ use quorate_core::registry::ServiceName;
 use quorate_core::registry::names::check_label;
 use quorate_core::tree::znode::CreateMode;
 
-use crate::Discovery;
+use crate::Directory;
 
 const ROOT: &str = "/quorate/demand";
 /// How long a caller's demand report stays valid, in milliseconds.
@@ -27,13 +28,24 @@ fn demand_path(service: &ServiceName) -> String {
     format!("{ROOT}/{}/{}", service.namespace(), service.service())
 }
 
-impl Discovery {
+/// Stores and sums the callers' reports.
+#[derive(Debug)]
+pub struct Demand {
+    coordinator: Coordinator,
+    directory: Directory,
+}
+
+impl Demand {
+    pub(crate) fn new(coordinator: Coordinator, directory: Directory) -> Demand {
+        Demand { coordinator, directory }
+    }
+
     /// Records how many of `caller`'s requests are waiting for `service`.
     ///
     /// # Errors
     /// `BadArguments` if `caller` is not a valid label; `TooLarge` for too many callers; `NoAuth` if roles
     /// deny access to the service.
-    pub async fn report_demand(
+    pub async fn report(
         &self,
         service: &ServiceName,
         caller: &str,
@@ -41,7 +53,7 @@ impl Discovery {
         identities: &[Identity],
     ) -> Result<(), Error> {
         check_label("caller", caller)?;
-        self.check_readable(service, identities)?;
+        self.directory.check_readable(service, identities)?;
         let parent = demand_path(service);
         let path = format!("{parent}/{caller}");
         let known = self.reports_of(&parent)?;
@@ -90,7 +102,7 @@ impl Discovery {
     ///
     /// # Errors
     /// `Unavailable` without a quorum.
-    pub async fn demand(&self, service: &ServiceName) -> Result<u64, Error> {
+    pub async fn waiting(&self, service: &ServiceName) -> Result<u64, Error> {
         self.coordinator.reads().wait_fresh(Consistency::Linearizable).await?;
         let now = self.coordinator.view().with_state(|state| state.time().0);
         let reports = self.reports_of(&demand_path(service))?;

@@ -1,12 +1,13 @@
 //! Service discovery, built on the coordinator's reads, writes and sessions.
 //!
-//! - [`directory`] holds this member's in-memory copy of the service registry, which all frontends share.
-//! - [`registrar`] registers and removes instances, and [`reports`] stores the load and health that they
-//!   report.
-//! - `admission` validates instances, and `maintenance` changes their mode, for example to draining.
-//! - `policies` writes a service's traffic policy together with its routes and key options.
-//! - [`restore_grace`] tells frontends when instances may be missing after a restore.
-//! - [`checks`] runs health checks on the leader.
+//! Each part owns its state, and uses only the parts above it:
+//!
+//! - [`directory`] holds this member's in-memory copy of the registry, and shows each caller what it may read. It knows
+//!   from [`restore_grace`] when instances may be missing after a restore.
+//! - `writer` commits the changes that [core plans](quorate_core::registry::plan), and retries them on conflicts.
+//! - [`registrar`] registers instances, and [`instances`] changes and removes them. `admission` validates for both.
+//! - [`policies`] writes traffic policies.
+//! - [`reports`] stores the load and health that instances report, and [`checks`] runs health checks.
 //! - [`demand`] counts the requests that are waiting for a service, for scaling it up from zero.
 //! - [`links`] imports services and configuration from linked clusters, and exports them to such clusters.
 
@@ -14,54 +15,123 @@ mod admission;
 pub mod checks;
 pub mod demand;
 pub mod directory;
+pub mod instances;
 mod lease_locks;
 pub mod links;
-mod maintenance;
 pub mod policies;
 pub mod registrar;
 pub mod reports;
 pub mod restore_grace;
+mod writer;
 
-use parking_lot::Mutex;
+use std::sync::Arc;
+
 use quorate_coordination::Coordinator;
-use quorate_core::registry::ServiceName;
 use quorate_runtime::opaque::Opaque;
-use quorate_runtime::rate_limit::RateLimiter;
 
+pub use self::directory::Directory;
 pub use self::links::Links;
 
-/// The service registry on one member. Cheap to clone.
+use self::checks::{Checks, Prober};
+use self::demand::Demand;
+use self::instances::Instances;
+use self::policies::Policies;
+use self::registrar::Registrar;
+use self::reports::Reports;
+use self::writer::Writer;
+
+/// The parts of the service registry on one member. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Discovery {
-    coordinator: Coordinator,
-    shared: Opaque<Shared>,
+    parts: Opaque<Parts>,
 }
 
-#[derive(Debug, Default)]
-struct Shared {
-    directory: directory::Directory,
-    limiter: Mutex<RateLimiter<(ServiceName, String)>>,
-    lease_locks: lease_locks::LeaseLocks,
-    reports: reports::Reports,
-    checks: checks::Checks,
-    restore_grace: restore_grace::GraceCache,
+#[derive(Debug)]
+struct Parts {
+    directory: Directory,
+    registrar: Registrar,
+    instances: Instances,
+    policies: Policies,
+    reports: Reports,
+    checks: Checks,
+    demand: Demand,
 }
 
 impl Discovery {
-    /// Creates the registry. The caller spawns [`Discovery::run_directory`], [`Discovery::run_reports`] and
+    /// Creates the parts. The caller spawns [`Discovery::run_directory`], [`Discovery::run_reports`] and
     /// [`Discovery::run_checks`].
     pub fn new(coordinator: Coordinator) -> Discovery {
-        Discovery { coordinator, shared: Opaque::new(Shared::default()) }
+        let directory = Directory::new(coordinator.clone());
+        let writer = Writer::new(coordinator.clone(), directory.clone());
+        let parts = Parts {
+            registrar: Registrar::new(writer.clone()),
+            instances: Instances::new(writer.clone()),
+            policies: Policies::new(writer.clone()),
+            reports: Reports::new(writer.clone()),
+            checks: Checks::new(writer),
+            demand: Demand::new(coordinator, directory.clone()),
+            directory,
+        };
+        Discovery { parts: Opaque::new(parts) }
     }
 
     /// Returns the coordinator that stores the registry.
     pub fn coordinator(&self) -> &Coordinator {
-        &self.coordinator
+        self.directory().coordinator()
     }
 
-    /// Returns a handle whose writes go through `leader`, and therefore take effect only in that leader's
-    /// term.
-    fn fenced(&self, leader: Coordinator) -> Discovery {
-        Discovery { coordinator: leader, shared: self.shared.clone() }
+    /// Returns the part that reads services.
+    pub fn directory(&self) -> &Directory {
+        &self.parts.directory
+    }
+
+    /// Returns the part that registers instances.
+    pub fn registrar(&self) -> &Registrar {
+        &self.parts.registrar
+    }
+
+    /// Returns the part that changes and removes registered instances.
+    pub fn instances(&self) -> &Instances {
+        &self.parts.instances
+    }
+
+    /// Returns the part that writes policies.
+    pub fn policies(&self) -> &Policies {
+        &self.parts.policies
+    }
+
+    /// Returns the part that stores the instances' reports.
+    pub fn reports(&self) -> &Reports {
+        &self.parts.reports
+    }
+
+    /// Returns the part that runs health checks.
+    pub fn checks(&self) -> &Checks {
+        &self.parts.checks
+    }
+
+    /// Returns the part that counts waiting requests.
+    pub fn demand(&self) -> &Demand {
+        &self.parts.demand
+    }
+
+    /// Waits briefly until a new cluster has set its cluster version, which it does after its first election.
+    pub async fn wait_first_upgrade(&self) {
+        admission::wait_first_upgrade(self.coordinator()).await;
+    }
+
+    /// Keeps the directory up to date, until the future is dropped.
+    pub async fn run_directory(self) {
+        self.directory().run().await;
+    }
+
+    /// Writes the instances' reports, until the future is dropped.
+    pub async fn run_reports(self) {
+        self.reports().run().await;
+    }
+
+    /// Runs the health checks, at most `probes_max` at once, and the leader's upkeep of policies.
+    pub async fn run_checks(self, prober: Arc<dyn Prober>, probes_max: usize) {
+        tokio::join!(self.checks().run(prober, probes_max), self.policies().run());
     }
 }

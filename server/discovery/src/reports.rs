@@ -19,11 +19,11 @@ use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::registry::instance::{LOAD_MAX, TEXT_BYTES_MAX};
 use quorate_core::registry::names::{check_label, check_range, check_text};
-use quorate_core::registry::{Entry, Health, Instance, ParsedEntry, ServiceName, registration};
+use quorate_core::registry::{Entry, Health, Instance, ParsedEntry, ServiceName, plan};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use crate::Discovery;
+use crate::writer::Writer;
 
 /// Minimum interval between two writes of an instance's health.
 const HEALTH_WRITE_INTERVAL: Duration = Duration::from_secs(1);
@@ -53,11 +53,12 @@ pub struct Report {
 
 /// The health and load reports that have not been written yet. Also tracks when each instance's health and
 /// load were last written, to limit the write rate.
-#[derive(Debug, Default)]
-pub(super) struct Reports {
+#[derive(Debug)]
+pub struct Reports {
     waiting: Mutex<BTreeMap<(ServiceName, String), PendingReport>>,
     /// Wakes the writer task when a report arrives.
     arrived: Notify,
+    writer: Writer,
 }
 
 #[derive(Debug, Default)]
@@ -76,33 +77,6 @@ struct PendingReport {
     due_since: Option<Instant>,
     /// The record that this member last tried to write. The outcome of that write may be unknown.
     proposed: Option<Instance>,
-}
-
-impl Reports {
-    fn is_empty(&self) -> bool {
-        self.waiting.lock().is_empty()
-    }
-
-    /// Returns whether a pending health or load report (`due`) may overwrite the instance's stored record
-    /// (`current`). Returns false if the report has been delayed and another member may have written a newer
-    /// one meanwhile.
-    ///
-    /// If the write is allowed, this also saves `proposal`, the record about to be written. A retry can then
-    /// recognize that record as this member's own write.
-    fn may_propose(&self, due: &DueReport, current: &Entry, proposal: &Instance) -> bool {
-        let mut waiting = self.waiting.lock();
-        let pending = waiting.get_mut(&(due.service.clone(), due.id.clone()));
-        let is_own =
-            pending.as_ref().is_some_and(|pending| pending.proposed.as_ref() == Some(&current.instance));
-        let has_reported = due.base.as_ref().is_some_and(|base| may_have_reported(base, current));
-        if due.since.elapsed() > DELAYED_AFTER && has_reported && !is_own {
-            return false;
-        }
-        if let Some(pending) = pending {
-            pending.proposed = Some(proposal.clone());
-        }
-        true
-    }
 }
 
 impl PendingReport {
@@ -129,7 +103,11 @@ impl PendingReport {
     }
 }
 
-impl Discovery {
+impl Reports {
+    pub(crate) fn new(writer: Writer) -> Reports {
+        Reports { waiting: Mutex::default(), arrived: Notify::new(), writer }
+    }
+
     /// Queues health and load reports from a service's instances, to be written later. Returns the number of
     /// reports that were ignored because their instance is not registered.
     ///
@@ -150,7 +128,7 @@ impl Discovery {
                 check_text("reports.reason", reason, TEXT_BYTES_MAX)?;
             }
         }
-        let current = self.service(service);
+        let current = self.writer.directory.service(service);
         let given = reports.len();
         let known = reports.into_iter().filter_map(|report| Some((current.entry(&report.id)?, report)));
         let known: Vec<(&Arc<Entry>, Report)> = known.collect();
@@ -165,7 +143,9 @@ impl Discovery {
         }
         // Check permissions now, although the write checks them again. Otherwise an unauthorized report could
         // replace a pending, authorized one.
-        known.iter().try_for_each(|(entry, _)| self.check_changeable(service, entry, identities))?;
+        known
+            .iter()
+            .try_for_each(|(entry, _)| self.writer.directory.check_changeable(service, entry, identities))?;
         let unknown = given - known.len();
         let identities: Arc<[Identity]> = identities.into();
         for (entry, report) in known {
@@ -182,7 +162,7 @@ impl Discovery {
         identities: &Arc<[Identity]>,
     ) -> Result<(), Error> {
         let key = (service.clone(), report.id.clone());
-        let mut waiting = self.shared.reports.waiting.lock();
+        let mut waiting = self.waiting.lock();
         let is_change = changed(&entry.instance, &report.health, report.load).is_some();
         if !waiting.contains_key(&key) {
             if !is_change {
@@ -201,7 +181,7 @@ impl Discovery {
         pending.load = report.load.or(pending.load);
         pending.identities = identities.clone();
         (pending.base, pending.due_since) = (Some(entry.clone()), None);
-        self.shared.reports.arrived.notify_one();
+        self.arrived.notify_one();
         Ok(())
     }
 
@@ -209,7 +189,7 @@ impl Discovery {
     /// full.
     fn requeue(&self, due: &DueReport) {
         let key = (due.service.clone(), due.id.clone());
-        let mut waiting = self.shared.reports.waiting.lock();
+        let mut waiting = self.waiting.lock();
         if !waiting.contains_key(&key) && waiting.len() >= REPORTED_MAX {
             return;
         }
@@ -228,10 +208,10 @@ impl Discovery {
 
     /// Writes the instances' queued health and load reports as the rate limits allow. Runs until the future
     /// is dropped.
-    pub async fn run_reports(self) {
+    pub(crate) async fn run(&self) {
         loop {
-            if self.shared.reports.is_empty() {
-                self.shared.reports.arrived.notified().await;
+            if self.is_empty() {
+                self.arrived.notified().await;
             }
             sleep(TICK).await;
             let due = self.take_due();
@@ -241,9 +221,35 @@ impl Discovery {
         }
     }
 
+    fn is_empty(&self) -> bool {
+        self.waiting.lock().is_empty()
+    }
+
+    /// Returns whether a pending health or load report (`due`) may overwrite the instance's stored record
+    /// (`current`). Returns false if the report has been delayed and another member may have written a newer
+    /// one meanwhile.
+    ///
+    /// If the write is allowed, this also saves `proposal`, the record about to be written. A retry can then
+    /// recognize that record as this member's own write.
+    fn may_propose(&self, due: &DueReport, current: &Entry, proposal: &Instance) -> bool {
+        let mut waiting = self.waiting.lock();
+        let pending = waiting.get_mut(&(due.service.clone(), due.id.clone()));
+        let is_own =
+            pending.as_ref().is_some_and(|pending| pending.proposed.as_ref() == Some(&current.instance));
+        let has_reported = due.base.as_ref().is_some_and(|base| may_have_reported(base, current));
+        if due.since.elapsed() > DELAYED_AFTER && has_reported && !is_own {
+            tracing::debug!(service = %due.service, instance = due.id, "dropping an outdated instance report");
+            return false;
+        }
+        if let Some(pending) = pending {
+            pending.proposed = Some(proposal.clone());
+        }
+        true
+    }
+
     fn take_due(&self) -> Vec<DueReport> {
         let now = Instant::now();
-        let mut waiting = self.shared.reports.waiting.lock();
+        let mut waiting = self.waiting.lock();
         let mut due = Vec::new();
         waiting.retain(|(service, id), waiting| {
             if waiting.is_due(now) {
@@ -269,16 +275,16 @@ impl Discovery {
             let is_same = entry.registered == due.registered;
             is_same.then(|| changed(&entry.instance, &due.health, due.load)).flatten()
         };
-        let current = self.service(&due.service);
+        let current = self.writer.directory.service(&due.service);
         if current.entry(&due.id).and_then(|entry| updated(entry)).is_none() {
             return;
         }
         let change = |entry: &ParsedEntry| {
-            let instance =
-                updated(entry).filter(|instance| self.shared.reports.may_propose(due, entry, instance));
-            instance.map(|instance| registration::change(&due.service, entry, &instance)).transpose()
+            let instance = updated(entry).filter(|instance| self.may_propose(due, entry, instance));
+            instance.map(|instance| plan::update(&due.service, entry, &instance)).transpose()
         };
-        let Err(error) = self.change_entry(&due.service, &due.id, &due.identities, change).await else {
+        let Err(error) = self.writer.change_entry(&due.service, &due.id, &due.identities, change).await
+        else {
             return;
         };
         let (service, instance) = (&due.service, &due.id);

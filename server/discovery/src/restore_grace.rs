@@ -7,17 +7,17 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use quorate_coordination::View;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{Timestamp, Zxid};
 use quorate_core::state::State;
-
-use crate::Discovery;
 
 /// Long enough to reconnect, and to pass two checks at the default interval.
 const GRACE_MS: i64 = 30_000;
 
 /// The result of [`State::restore_point`], once it is complete.
-pub(crate) type GraceCache = OnceLock<(Zxid, Timestamp)>;
+#[derive(Debug, Default)]
+pub(crate) struct RestorePoint(OnceLock<(Zxid, Timestamp)>);
 
 /// A grace period that has not ended.
 #[derive(Clone, Copy, Debug)]
@@ -37,26 +37,18 @@ impl From<Grace> for Error {
     }
 }
 
-impl Discovery {
+impl RestorePoint {
     /// Returns the current grace period, if there is one.
-    pub fn restore_grace(&self) -> Option<Grace> {
-        let (cache, now) = (&self.shared.restore_grace, self.coordinator.view().cluster_time());
-        let (zxid, began) = match cache.get() {
+    pub(crate) fn grace(&self, view: &View) -> Option<Grace> {
+        let now = view.cluster_time();
+        let (zxid, began) = match self.0.get() {
             Some(known) => *known,
-            None => match self.coordinator.view().with_state(State::restore_point)? {
-                (zxid, Some(began)) => *cache.get_or_init(|| (zxid, began)),
+            None => match view.with_state(State::restore_point)? {
+                (zxid, Some(began)) => *self.0.get_or_init(|| (zxid, began)),
                 (zxid, None) => (zxid, now),
             },
         };
         let left = (began.0 + GRACE_MS - now.0).min(GRACE_MS);
         (left > 0).then(|| Grace { zxid, left: Duration::from_millis(left.unsigned_abs()) })
-    }
-
-    /// Checks that a result without instances can be trusted.
-    ///
-    /// # Errors
-    /// `Unavailable` during the grace period.
-    pub fn check_absence(&self) -> Result<(), Error> {
-        self.restore_grace().map_or(Ok(()), |grace| Err(grace.into()))
     }
 }

@@ -50,7 +50,7 @@ pub(super) fn read(labels: &[String], datacenter: &str) -> Option<QueryName> {
 
 impl Lookup<'_> {
     pub(super) fn consul_service(&self, service: &ServiceName, tag: &str) -> Option<Response> {
-        let service = self.discovery.service(service);
+        let service = self.directory.service(service);
         let usable = service
             .parsed_entries()
             .filter(|entry| entry.instance.status().is_usable() && (tag.is_empty() || entry.has_tag(tag)));

@@ -10,7 +10,7 @@ use hickory_proto::op::{Query, ResponseCode};
 use hickory_proto::rr::{DNSClass, RecordType};
 use quorate_coordination::serving::Serving;
 use quorate_core::access::acl::Identity;
-use quorate_discovery::Discovery;
+use quorate_discovery::Directory;
 use quorate_runtime::environment::Environment;
 
 use super::message::{Request, Response, Transport};
@@ -44,15 +44,15 @@ pub struct DnsSettings {
 /// Turns DNS queries into responses.
 #[derive(Debug)]
 pub struct Responder {
-    discovery: Discovery,
+    directory: Directory,
     settings: DnsSettings,
     environment: Environment,
 }
 
 impl Responder {
-    /// Creates a responder that reads from `discovery`.
-    pub fn new(discovery: Discovery, settings: DnsSettings, environment: Environment) -> Responder {
-        Responder { discovery, settings, environment }
+    /// Creates a responder that reads from `directory`.
+    pub fn new(directory: Directory, settings: DnsSettings, environment: Environment) -> Responder {
+        Responder { directory, settings, environment }
     }
 
     /// Returns the encoded response to `message`, or `None` if it is not a query.
@@ -81,7 +81,7 @@ impl Responder {
             subject => (subject, &labels[labels.len() - 1..]),
         };
         let Some(subject) = subject.filter(|_| is_supported) else { return ResponseCode::Refused.into() };
-        let coordinator = self.discovery.coordinator();
+        let coordinator = self.directory.coordinator();
         let stale_age = (coordinator.availability().serving() != Serving::Current)
             .then(|| coordinator.availability().data_age());
         // The age is unknown if the member has not caught up since it started. It may then be missing even
@@ -92,7 +92,7 @@ impl Responder {
             return not_ready(age);
         }
         let lookup = Lookup {
-            discovery: &self.discovery,
+            directory: &self.directory,
             settings: &self.settings,
             domain,
             environment: &self.environment,

@@ -20,7 +20,7 @@ use quorate_core::access::roles;
 use quorate_core::registry::locality::Locale;
 use quorate_core::registry::names::to_label;
 use quorate_core::registry::{Entry, Instance, ParsedEntry, Service, ServiceName};
-use quorate_discovery::Discovery;
+use quorate_discovery::Directory;
 use quorate_runtime::environment::Environment;
 
 use super::message::Response;
@@ -32,7 +32,7 @@ const TXT_STRING_BYTES_MAX: usize = 255;
 
 /// One question, with everything that is needed to answer it.
 pub(super) struct Lookup<'a> {
-    pub discovery: &'a Discovery,
+    pub directory: &'a Directory,
     pub settings: &'a DnsSettings,
     /// The domain that the question is in.
     pub domain: &'a [String],
@@ -89,7 +89,7 @@ impl Lookup<'_> {
     }
 
     fn service(&self, query: &ServiceQuery) -> Option<Response> {
-        let service = self.discovery.service(&query.service);
+        let service = self.directory.service(&query.service);
         let response = self.records(query, &service)?;
         Some(if response.answers.is_empty() { self.explain_absence(&service, response) } else { response })
     }
@@ -97,10 +97,10 @@ impl Lookup<'_> {
     /// Replaces an empty response with an error if a denial or a recent restore is its cause.
     pub(super) fn explain_absence(&self, service: &Service, response: Response) -> Response {
         let failure = |code: ResponseCode, detail| Response { extended_error: Some(detail), ..code.into() };
-        if self.discovery.check_access(service, &self.identities).is_err() {
+        if self.directory.check_access(service, &self.identities).is_err() {
             return failure(ResponseCode::Refused, (PROHIBITED, "permission denied".into()));
         }
-        match self.discovery.check_absence() {
+        match self.directory.check_absence() {
             Err(error) if service.candidates().is_empty() => {
                 failure(ResponseCode::ServFail, (NOT_READY, error.detail))
             }
@@ -136,7 +136,7 @@ impl Lookup<'_> {
         service: &Service,
         entries: impl IntoIterator<Item = &'e E>,
     ) -> Vec<&'e E> {
-        self.discovery.visible(service.name(), entries, &self.identities)
+        self.directory.visible(service.name(), entries, &self.identities)
     }
 
     /// Selects the instances among `entries` that the querying client should use, according to the service's
@@ -230,7 +230,7 @@ impl Lookup<'_> {
     /// of a service instance that the client may see.
     fn reverse(&self, reverse: &ReverseName) -> Option<Response> {
         let mut names = Vec::new();
-        for service in self.discovery.services() {
+        for service in self.directory.services() {
             let is_inside = |entry: &&Arc<Entry>| ip(&entry.instance).is_some_and(|ip| reverse.contains(ip));
             for entry in self.visible(&service, service.entries().iter().filter(is_inside)) {
                 if !reverse.is_complete() {
@@ -302,7 +302,7 @@ impl Lookup<'_> {
     /// Builds the SOA record. Its negative-caching TTL equals the TTL of all other records.
     fn soa(&self) -> Option<RData> {
         let (server, contact) = (self.in_domain(&[NAME_SERVER])?, self.in_domain(&["hostmaster"])?);
-        let serial = self.discovery.coordinator().view().last_zxid().0 as u32;
+        let serial = self.directory.coordinator().view().last_zxid().0 as u32;
         let (refresh, retry, expire) = (60, 10, 3600);
         Some(RData::SOA(SOA::new(server, contact, serial, refresh, retry, expire, self.settings.ttl)))
     }

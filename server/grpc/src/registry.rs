@@ -9,11 +9,11 @@ use quorate_core::id::{SessionId, Zxid};
 use quorate_core::operations::request::Consistency;
 use quorate_core::registry::extensions::{is_reserved_key, reserved_key_error};
 use quorate_core::registry::{Filter, Instance, KeyOptions, Service, ServiceIdentity, ServiceName};
-use quorate_discovery::Discovery;
 use quorate_discovery::checks::CheckResult;
-use quorate_discovery::policies::PolicyParts;
+use quorate_discovery::policies::{Expected, PolicyParts};
 use quorate_discovery::registrar::{Lifetime, Registered};
 use quorate_discovery::reports::Report;
+use quorate_discovery::{Directory, Discovery};
 use quorate_proto::convert::consistency_or_default;
 use quorate_proto::convert::registry::{health, mode};
 use quorate_proto::v1;
@@ -62,11 +62,18 @@ impl RegistryService {
         };
         let request = message.request_id.map(TryInto::try_into).transpose().map_err(to_status)?;
         let path = service.instance_path(&instance.id);
-        let policy =
-            self.context.discovery.effective_policy(&self.context.discovery.service(&service), &identities);
+        let policy = self
+            .context
+            .discovery
+            .directory()
+            .effective_policy(&self.context.discovery.directory().service(&service), &identities);
         let warnings = Vec::from_iter(instance.limitation(&policy.port));
-        let registered =
-            self.context.discovery.register(&service, instance, lifetime, request, identities).await;
+        let registered = self
+            .context
+            .discovery
+            .registrar()
+            .register(&service, instance, lifetime, request, identities)
+            .await;
         Ok(register_response(registered.map_err(to_status)?, path, warnings))
     }
 }
@@ -125,7 +132,7 @@ impl v1::registry_server::Registry for RegistryService {
             leases::release(discovery.coordinator(), message.lease).await
         } else {
             let service = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
-            discovery.deregister(&service, &message.instance_id, &identities).await
+            discovery.instances().deregister(&service, &message.instance_id, &identities).await
         };
         Ok(Response::new(v1::DeregisterResponse { zxid: zxid.map_err(to_status)?.0 }))
     }
@@ -139,7 +146,8 @@ impl v1::registry_server::Registry for RegistryService {
         let mode = mode(message.mode, message.drain_window_ms).map_err(to_status)?;
         let discovery = &self.context.discovery;
         let zxid = discovery
-            .set_mode_with_reason(&service, &message.instance_id, mode, &message.reason, &identities)
+            .instances()
+            .set_mode(&service, &message.instance_id, mode, &message.reason, &identities)
             .await;
         Ok(Response::new(v1::SetModeResponse { zxid: zxid.map_err(to_status)?.0 }))
     }
@@ -149,20 +157,20 @@ impl v1::registry_server::Registry for RegistryService {
         request: Request<v1::ListServicesRequest>,
     ) -> Result<Response<v1::ListServicesResponse>, Status> {
         let (message, identities) = self.context.open(request, |message| &message.credentials)?;
-        let discovery = &self.context.discovery;
+        let directory = self.context.discovery.directory();
         let consistency = consistency_or_default(message.consistency).map_err(to_status)?;
-        let zxid = discovery.wait_directory(consistency).await.map_err(to_status)?;
+        let zxid = directory.wait_fresh(consistency).await.map_err(to_status)?;
         if !message.namespace.is_empty() {
-            discovery.check_namespace(&message.namespace, &identities).map_err(to_status)?;
+            directory.check_namespace(&message.namespace, &identities).map_err(to_status)?;
         }
-        let services = discovery.readable_services(&identities);
+        let services = directory.readable_services(&identities);
         // The state thread may have applied more entries since the wait.
         let zxid = services.iter().map(|service| service.version()).fold(zxid, Ord::max);
         let selected = services.iter().filter(|service| {
             let namespace = service.name().namespace();
             message.namespace.is_empty() || message.namespace == namespace
         });
-        let shown = selected.filter(|service| discovery.listed(service, &identities).is_some());
+        let shown = selected.filter(|service| directory.listed(service, &identities).is_some());
         let services = shown.map(|service| v1::ServiceSummary::from(service.as_ref()));
         Ok(Response::new(v1::ListServicesResponse { services: services.collect(), zxid: zxid.0 }))
     }
@@ -173,19 +181,19 @@ impl v1::registry_server::Registry for RegistryService {
     ) -> Result<Response<v1::DiscoverResponse>, Status> {
         let (message, identities) = self.context.open(request, |message| &message.credentials)?;
         let name = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
-        let discovery = &self.context.discovery;
+        let directory = self.context.discovery.directory();
         let consistency = consistency_or_default(message.consistency).map_err(to_status)?;
-        let zxid = discovery.wait_directory(consistency).await.map_err(to_status)?;
-        let service = discovery.service(&name);
-        discovery.check_access(&service, &identities).map_err(to_status)?;
+        let zxid = directory.wait_fresh(consistency).await.map_err(to_status)?;
+        let service = directory.service(&name);
+        directory.check_access(&service, &identities).map_err(to_status)?;
         let filter: Filter = message.filter.unwrap_or_default().into();
-        let mut visible = discovery.visible(&name, service.parsed_entries(), &identities);
-        let traffic = discovery.traffic(&service, &visible, message.caller_zone, &identities);
+        let mut visible = directory.visible(&name, service.parsed_entries(), &identities);
+        let traffic = directory.traffic(&service, &visible, message.caller_zone, &identities);
         visible.retain(|entry| filter.matches_parsed(entry));
         let mut instances: Vec<v1::Instance> = visible.iter().map(|entry| (*entry).into()).collect();
         if message.with_check_results {
             for (instance, results) in
-                instances.iter_mut().zip(discovery.check_results(&name, &visible).await)
+                instances.iter_mut().zip(self.context.discovery.checks().results.of(&name, &visible).await)
             {
                 instance.check_results = results.into_iter().map(check_result).collect();
             }
@@ -194,8 +202,8 @@ impl v1::registry_server::Registry for RegistryService {
             instances,
             version: service.version().0,
             zxid: zxid.max(service.version()).0,
-            policy: policy(discovery, &service, &identities),
-            warnings: warnings(discovery, &service, &identities),
+            policy: policy(directory, &service, &identities),
+            warnings: warnings(directory, &service, &identities),
             panicking: service.is_panicking(),
             traffic: traffic.into_iter().collect(),
         }))
@@ -209,13 +217,13 @@ impl v1::registry_server::Registry for RegistryService {
     ) -> Result<Response<Self::WatchServiceStream>, Status> {
         let (message, identities) = self.context.open(request, |message| &message.credentials)?;
         let name = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
-        let discovery = self.context.discovery.clone();
+        let directory = self.context.discovery.directory().clone();
         let since = message.since_version.filter(|version| *version > 0).map(Zxid);
         let fresh = since.map_or(Consistency::Linearizable, Consistency::AtLeast);
-        discovery.wait_directory(fresh).await.map_err(to_status)?;
-        discovery.check_access(&discovery.service(&name), &identities).map_err(to_status)?;
+        directory.wait_fresh(fresh).await.map_err(to_status)?;
+        directory.check_access(&directory.service(&name), &identities).map_err(to_status)?;
         let filter = message.filter.unwrap_or_default().into();
-        let follower = ServiceWatch::new(discovery, name, filter, identities, since);
+        let follower = ServiceWatch::new(directory, name, filter, identities, since);
         Ok(streaming(futures_util::stream::unfold(follower, |mut follower| async move {
             let update = follower.next().await?;
             Some((update.map_err(to_status), follower))
@@ -242,13 +250,13 @@ impl v1::registry_server::Registry for RegistryService {
         });
         let reports = reports.collect::<Result<Vec<Report>, Status>>()?;
         let discovery = &self.context.discovery;
-        let known = discovery.service(&service);
+        let known = discovery.directory().service(&service);
         if reports.iter().any(|report| known.entry(&report.id).is_none()) {
             // A report names an unknown instance, which may have just registered through another member.
             // Catch up with the leader before treating it as unknown.
-            discovery.wait_directory(Consistency::Linearizable).await.map_err(to_status)?;
+            discovery.directory().wait_fresh(Consistency::Linearizable).await.map_err(to_status)?;
         }
-        let unknown = discovery.report(&service, reports, &identities).map_err(to_status)?;
+        let unknown = discovery.reports().report(&service, reports, &identities).map_err(to_status)?;
         Ok(Response::new(v1::ReportResponse { unknown }))
     }
 
@@ -260,8 +268,14 @@ impl v1::registry_server::Registry for RegistryService {
         let service = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
         let health = health(message.health).map_err(to_status)?;
         let v1::ReportCheckRequest { instance_id, check_id, output, .. } = &message;
-        let zxid =
-            self.context.discovery.report_check(&service, instance_id, check_id, health, output, &identities);
+        let zxid = self.context.discovery.checks().heartbeats.report(
+            &service,
+            instance_id,
+            check_id,
+            health,
+            output,
+            &identities,
+        );
         Ok(Response::new(v1::ReportCheckResponse { zxid: zxid.await.map_err(to_status)?.0 }))
     }
 
@@ -270,13 +284,16 @@ impl v1::registry_server::Registry for RegistryService {
         _: Request<v1::GetFeaturesRequest>,
     ) -> Result<Response<v1::GetFeaturesResponse>, Status> {
         let discovery = &self.context.discovery;
-        if !discovery.is_extended() {
+        let supports_tags_and_checks =
+            || discovery.coordinator().view().cluster_version().supports_tags_and_checks();
+        if !supports_tags_and_checks() {
             // This member may not have applied the upgrade yet.
-            discovery.wait_directory(Consistency::Linearizable).await.map_err(to_status)?;
+            discovery.directory().wait_fresh(Consistency::Linearizable).await.map_err(to_status)?;
             discovery.wait_first_upgrade().await;
         }
-        let restore_grace_ms = discovery.restore_grace().map_or(0, |grace| grace.left.as_millis() as u32);
-        Ok(Response::new(v1::GetFeaturesResponse { extended: discovery.is_extended(), restore_grace_ms }))
+        let restore_grace_ms =
+            discovery.directory().restore_grace().map_or(0, |grace| grace.left.as_millis() as u32);
+        Ok(Response::new(v1::GetFeaturesResponse { extended: supports_tags_and_checks(), restore_grace_ms }))
     }
 
     async fn report_demand(
@@ -286,7 +303,8 @@ impl v1::registry_server::Registry for RegistryService {
         let (message, identities) = self.context.open(request, |message| &message.credentials)?;
         let service = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
         let discovery = &self.context.discovery;
-        let recorded = discovery.report_demand(&service, &message.caller, message.waiting, &identities).await;
+        let recorded =
+            discovery.demand().report(&service, &message.caller, message.waiting, &identities).await;
         recorded.map_err(to_status)?;
         Ok(Response::new(v1::ReportDemandResponse {}))
     }
@@ -297,20 +315,20 @@ impl v1::registry_server::Registry for RegistryService {
     ) -> Result<Response<v1::GetPolicyResponse>, Status> {
         let (message, identities) = self.context.open(request, |message| &message.credentials)?;
         let name = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
-        let discovery = &self.context.discovery;
+        let directory = self.context.discovery.directory();
         let consistency = consistency_or_default(message.consistency).map_err(to_status)?;
-        discovery.wait_directory(consistency).await.map_err(to_status)?;
-        let service = discovery.service(&name);
-        match discovery.visible_policy(&service, &identities) {
+        directory.wait_fresh(consistency).await.map_err(to_status)?;
+        let service = directory.service(&name);
+        match directory.visible_policy(&service, &identities) {
             Some(entry) => Ok(Response::new(v1::GetPolicyResponse {
-                policy: policy(discovery, &service, &identities),
+                policy: policy(directory, &service, &identities),
                 version: entry.version,
                 changed_zxid: entry.changed.0,
-                warnings: warnings(discovery, &service, &identities),
+                warnings: warnings(directory, &service, &identities),
             })),
             None => {
-                discovery.check_access(&service, &identities).map_err(to_status)?;
-                Err(to_status(match discovery.service(&name).policy_entry().and(service.policy_entry()) {
+                directory.check_access(&service, &identities).map_err(to_status)?;
+                Err(to_status(match directory.service(&name).policy_entry().and(service.policy_entry()) {
                     Some(_) => Error::new(ErrorKind::NoAuth, name.policy_path()),
                     None => Error::new(ErrorKind::NoNode, format!("{name} has no policy")),
                 }))
@@ -334,18 +352,18 @@ impl v1::registry_server::Registry for RegistryService {
                 .map_err(to_status)?,
         };
         let policy = message.policy.map(TryInto::try_into).transpose().map_err(to_status)?;
-        let discovery = &self.context.discovery;
+        if message.is_first && (policy.is_none() || message.version.is_some()) {
+            return Err(to_status(Error::bad_arguments("is_first: needs a policy, and excludes a version")));
+        }
+        let expected = match message.version {
+            Some(version) => Expected::Version(version),
+            None if message.is_first => Expected::Absent,
+            None => Expected::Any,
+        };
+        let policies = self.context.discovery.policies();
         let zxid = match &policy {
-            Some(policy) if message.is_first && message.version.is_none() => {
-                discovery.create_policy(&name, policy, parts, &identities).await
-            }
-            _ if message.is_first => {
-                Err(Error::bad_arguments("is_first: needs a policy, and excludes a version"))
-            }
-            Some(policy) if parts != PolicyParts::default() => {
-                discovery.set_whole_policy(&name, policy, parts, message.version, &identities).await
-            }
-            _ => discovery.set_policy(&name, policy.as_ref(), message.version, &identities).await,
+            Some(policy) => policies.set(&name, policy, parts, expected, &identities).await,
+            None => policies.remove(&name, message.version, &identities).await,
         };
         Ok(Response::new(v1::SetPolicyResponse { zxid: zxid.map_err(to_status)?.0 }))
     }
@@ -364,11 +382,11 @@ fn register_response(registered: Registered, path: String, warnings: Vec<String>
 
 /// Returns a service's policy, if it has one and the caller may read it.
 pub(super) fn policy(
-    discovery: &Discovery,
+    directory: &Directory,
     service: &Service,
     identities: &[Identity],
 ) -> Option<v1::Policy> {
-    let entry = discovery.visible_policy(service, identities)?;
+    let entry = directory.visible_policy(service, identities)?;
     let routes = (!service.routes().is_empty()).then(|| service.routes().into());
     let keys = Some(service.key_options()).filter(|keys| *keys != KeyOptions::default()).map(Into::into);
     Some(v1::Policy {
@@ -380,11 +398,11 @@ pub(super) fn policy(
 }
 
 pub(super) fn warnings(
-    discovery: &Discovery,
+    directory: &Directory,
     service: &Service,
     identities: &[Identity],
 ) -> Vec<v1::OwnershipWarning> {
-    discovery.ownership_warnings(service, identities).iter().map(Into::into).collect()
+    directory.ownership_warnings(service, identities).iter().map(Into::into).collect()
 }
 
 fn check_result(CheckResult { check, last }: CheckResult) -> v1::CheckResult {

@@ -45,13 +45,13 @@ impl RingService {
         consistency: Consistency,
         identities: &[Identity],
     ) -> Result<Arc<Service>, Error> {
-        let discovery = &self.context.discovery;
+        let directory = self.context.discovery.directory();
         let fresh = if version == 0 { consistency } else { Consistency::AtLeast(Zxid(version)) };
-        discovery.wait_directory(fresh).await?;
-        discovery.check_readable(name, identities)?;
+        directory.wait_fresh(fresh).await?;
+        directory.check_readable(name, identities)?;
         let service = match version {
-            0 => discovery.service(name),
-            version => discovery.service_at(name, Zxid(version))?,
+            0 => directory.service(name),
+            version => directory.service_at(name, Zxid(version))?,
         };
         build_rings(&service).await;
         Ok(service)
@@ -66,8 +66,8 @@ impl RingService {
         identities: &[Identity],
     ) -> Result<Arc<Service>, Error> {
         let service = self.service(name, version, Consistency::Linearizable, identities).await?;
-        let now = self.context.discovery.service(name);
-        self.context.discovery.check_visible(name, now.entries().to_vec(), identities)?;
+        let now = self.context.discovery.directory().service(name);
+        self.context.discovery.directory().check_visible(name, now.entries().to_vec(), identities)?;
         Ok(service)
     }
 }
@@ -100,14 +100,14 @@ impl v1::ring_server::Ring for RingService {
         let name = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
         let service = self.service_in_full(&name, message.version, &identities).await;
         let service = service.map_err(to_status)?;
-        let discovery = &self.context.discovery;
+        let directory = self.context.discovery.directory();
         let shards = match message.version {
-            0 => discovery.with_shards(&service, &identities, |map| map.into()).await.map_err(to_status)?,
+            0 => directory.with_shards(&service, &identities, |map| map.into()).await.map_err(to_status)?,
             _ => None,
         };
-        let mut warnings = warnings(discovery, &service, &identities);
+        let mut warnings = warnings(directory, &service, &identities);
         if shards.is_some()
-            && (service.policy_entry().is_none() || discovery.may_read_policy(&name, &identities))
+            && (service.policy_entry().is_none() || directory.may_read_policy(&name, &identities))
         {
             warnings.extend(service.shard_warnings().iter().map(Into::into));
         }
@@ -122,12 +122,12 @@ impl v1::ring_server::Ring for RingService {
     ) -> Result<Response<Self::WatchRingStream>, Status> {
         let (message, identities) = self.context.open(request, |message| &message.credentials)?;
         let name = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
-        let following = self.context.discovery.subscribe(&name);
+        let following = self.context.discovery.directory().subscribe(&name);
         self.service_in_full(&name, 0, &identities).await.map_err(to_status)?;
-        let discovery = self.context.discovery.clone();
+        let directory = self.context.discovery.directory().clone();
         let state = (following, None::<SentRing>);
         let rings = futures_util::stream::unfold(Some(state), move |state| {
-            let (discovery, identities) = (discovery.clone(), identities.clone());
+            let (directory, identities) = (directory.clone(), identities.clone());
             async move {
                 let (mut following, mut last) = state?;
                 loop {
@@ -141,7 +141,7 @@ impl v1::ring_server::Ring for RingService {
                     if last.as_ref().is_some_and(|last| last.is_ring_of(&service)) {
                         continue;
                     }
-                    match discovery.confirm_visible(&service, service.entries(), &identities) {
+                    match directory.confirm_visible(&service, service.entries(), &identities) {
                         Ok(true) => {}
                         Ok(false) => continue,
                         Err(error) => return Some((Err(to_status(error)), None)),
@@ -187,9 +187,12 @@ impl v1::ring_server::Ring for RingService {
         let owners = ring.locate(&message.key, message.replicas.max(1) as usize);
         let handing_over = service.handing_over(hash);
         let shard = match message.version {
-            0 => {
-                self.context.discovery.locate_shard(&service, &message.key, &identities).map_err(to_status)?
-            }
+            0 => self
+                .context
+                .discovery
+                .directory()
+                .locate_shard(&service, &message.key, &identities)
+                .map_err(to_status)?,
             _ => None,
         };
         let holder = shard.as_ref().and_then(|shard| shard.holder.as_ref()?.entry.as_ref());
@@ -198,7 +201,7 @@ impl v1::ring_server::Ring for RingService {
         // instances the service has.
         let shown =
             owners.iter().copied().chain(handing_over).chain(holder).chain(moving_to).cloned().collect();
-        self.context.discovery.check_visible(&name, shown, &identities).map_err(to_status)?;
+        self.context.discovery.directory().check_visible(&name, shown, &identities).map_err(to_status)?;
         let instance = |entry: &Arc<Entry>| service.parsed(&entry.instance.id).map(v1::Instance::from);
         Ok(Response::new(v1::LocateResponse {
             version: service.version().0,

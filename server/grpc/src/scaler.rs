@@ -84,13 +84,13 @@ impl ScalerService {
         let service = parse_service(metadata)?;
         let (metrics, target) = (parse_metrics(metadata)?, parse_target(metadata, &LOAD)?);
         let discovery = &self.context.discovery;
-        discovery.wait_directory(Consistency::Linearizable).await?;
-        discovery.check_readable(&service, identities)?;
-        let waiting = discovery.demand(&service).await? as f64;
-        let known = discovery.service(&service);
-        discovery.check_access(&known, identities)?;
-        let entries = discovery.visible(&service, known.entries(), identities);
-        let stored = discovery.visible_policy(&known, identities);
+        discovery.directory().wait_fresh(Consistency::Linearizable).await?;
+        discovery.directory().check_readable(&service, identities)?;
+        let waiting = discovery.demand().waiting(&service).await? as f64;
+        let known = discovery.directory().service(&service);
+        discovery.directory().check_access(&known, identities)?;
+        let entries = discovery.directory().visible(&service, known.entries(), identities);
+        let stored = discovery.directory().visible_policy(&known, identities);
         let (policy, routes) = stored.map(|entry| (entry.policy.clone(), known.routes())).unwrap_or_default();
         let selection = known.select(&policy, &Locale::default(), entries.iter().copied(), |_| true);
         let routed = routes.iter().flat_map(|route| route.pools(&selection)).flat_map(|pool| pool.entries);
@@ -114,7 +114,7 @@ impl ScalerService {
             is_active |= value > parse_activation(metadata, metric)?;
         }
         if own.iter().all(|one| one.has_never_passed()) && !is_active {
-            discovery.check_absence()?;
+            discovery.directory().check_absence()?;
         }
         Ok(Usage { load, waiting, is_active })
     }

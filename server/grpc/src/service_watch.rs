@@ -8,7 +8,7 @@ use quorate_core::access::acl::Identity;
 use quorate_core::error::Error;
 use quorate_core::id::Zxid;
 use quorate_core::registry::{Filter, Service, ServiceName};
-use quorate_discovery::Discovery;
+use quorate_discovery::Directory;
 use quorate_proto::v1;
 use tokio::sync::watch;
 
@@ -17,7 +17,7 @@ use super::registry::policy;
 /// One client's watch on a service. The client is never notified of instances that do not match its filter or
 /// that it may not read. The removal of an instance is reported only if that instance was sent to the client.
 pub(super) struct ServiceWatch {
-    discovery: Discovery,
+    directory: Directory,
     name: ServiceName,
     filter: Filter,
     identities: Vec<Identity>,
@@ -35,16 +35,16 @@ impl ServiceWatch {
     /// Starts a watch. It resumes from version `since` if possible, and otherwise begins with a full
     /// snapshot.
     pub(super) fn new(
-        discovery: Discovery,
+        directory: Directory,
         name: ServiceName,
         filter: Filter,
         identities: Vec<Identity>,
         since: Option<Zxid>,
     ) -> ServiceWatch {
-        let updates = discovery.subscribe(&name);
-        let grace = discovery.restore_grace().filter(|grace| since.is_some_and(|since| since < grace.zxid));
+        let updates = directory.subscribe(&name);
+        let grace = directory.restore_grace().filter(|grace| since.is_some_and(|since| since < grace.zxid));
         let mut service_watch = ServiceWatch {
-            discovery,
+            directory,
             name,
             filter,
             identities,
@@ -67,8 +67,8 @@ impl ServiceWatch {
     /// - the client may not read one of the version's instances;
     /// - one of those instances has since been removed, so its ACL cannot be checked.
     fn known_since(&self, version: Zxid) -> Option<Arc<Service>> {
-        let known = self.discovery.service_at(&self.name, version).ok()?;
-        let visible = self.discovery.visible(&self.name, known.entries(), &self.identities);
+        let known = self.directory.service_at(&self.name, version).ok()?;
+        let visible = self.directory.visible(&self.name, known.entries(), &self.identities);
         (visible.len() == known.entries().len()).then_some(known)
     }
 
@@ -88,7 +88,7 @@ impl ServiceWatch {
             let update = self.compare(&now);
             // Instances that have only become unreadable must not look removed.
             let may_mislead = update.snapshot || update.removed.iter().any(|id| self.hidden.contains(id));
-            if may_mislead && let Err(denied) = self.discovery.check_access(&now, &self.identities) {
+            if may_mislead && let Err(denied) = self.directory.check_access(&now, &self.identities) {
                 return Some(Err(denied));
             }
             self.last = Some(now);
@@ -105,9 +105,9 @@ impl ServiceWatch {
             None => Arc::new(Service::empty(self.name.clone(), Zxid(0))),
         };
         // A snapshot would evict the delta that the other watchers share, and hold the directory's lock for long.
-        let delta = if snapshot { Arc::new(now.since(&last)) } else { self.discovery.delta(&last, now) };
+        let delta = if snapshot { Arc::new(now.since(&last)) } else { self.directory.delta(&last, now) };
         let mut visible = self
-            .discovery
+            .directory
             .visible(&self.name, now.parsed_changes(&delta), &self.identities)
             .into_iter()
             .peekable();
@@ -130,7 +130,7 @@ impl ServiceWatch {
             snapshot,
             put,
             removed,
-            policy: delta.policy.as_ref().and_then(|_| policy(&self.discovery, now, &self.identities)),
+            policy: delta.policy.as_ref().and_then(|_| policy(&self.directory, now, &self.identities)),
             policy_removed: !snapshot && delta.policy == Some(None),
             version: now.version().0,
         }

@@ -11,7 +11,7 @@ use axum::http::StatusCode;
 use quorate_core::error::Error;
 use quorate_core::operations::request::Consistency;
 use quorate_core::registry::{ParsedEntry, ServiceName};
-use quorate_discovery::Discovery;
+use quorate_discovery::Directory;
 use serde::{Deserialize, Serialize};
 
 use crate::HttpFrontend;
@@ -46,23 +46,20 @@ pub async fn targets(
     Query(query): Query<TargetQuery>,
 ) -> Result<Json<Vec<Target>>, (StatusCode, String)> {
     let unavailable = |reason: String| (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"));
-    let discovery = frontend
+    let directory = frontend
         .backend
         .get()
-        .map(|backend| &backend.discovery)
+        .map(|backend| backend.discovery.directory())
         .ok_or_else(|| unavailable(frontend.switch.unready_reason()))?;
-    discovery
-        .wait_directory(Consistency::Linearizable)
-        .await
-        .map_err(|error| unavailable(error.to_string()))?;
+    directory.wait_fresh(Consistency::Linearizable).await.map_err(|error| unavailable(error.to_string()))?;
     let selects = |filter: &Option<String>, own: &str| filter.as_ref().is_none_or(|filter| filter == own);
     let mut found = Vec::new();
-    for service in discovery.services() {
+    for service in directory.services() {
         let name = service.name();
         if !selects(&query.namespace, name.namespace()) || !selects(&query.service, name.service()) {
             continue;
         }
-        for entry in discovery.visible(name, service.parsed_entries(), &[]) {
+        for entry in directory.visible(name, service.parsed_entries(), &[]) {
             let instance = &entry.instance;
             let has_tag = query.tag.as_ref().is_none_or(|tag| entry.has_tag(tag));
             if instance.port(&query.port).is_none() || !has_tag || !selects(&query.cluster, &instance.cluster)
@@ -81,27 +78,27 @@ pub async fn targets(
         }
     }
     if found.is_empty() {
-        check_access(discovery, &query).map_err(|error| (StatusCode::FORBIDDEN, format!("{error}\n")))?;
-        discovery.check_absence().map_err(|error| unavailable(error.to_string()))?;
+        check_access(directory, &query).map_err(|error| (StatusCode::FORBIDDEN, format!("{error}\n")))?;
+        directory.check_absence().map_err(|error| unavailable(error.to_string()))?;
     }
     Ok(Json(found))
 }
 
 /// Fails if the query names a service or a namespace that anonymous clients may not read.
-fn check_access(discovery: &Discovery, query: &TargetQuery) -> Result<(), Error> {
+fn check_access(directory: &Directory, query: &TargetQuery) -> Result<(), Error> {
     let namespace = query.namespace.as_deref();
     let Some(service) = &query.service else {
-        return namespace.map_or(Ok(()), |namespace| discovery.check_namespace(namespace, &[]));
+        return namespace.map_or(Ok(()), |namespace| directory.check_namespace(namespace, &[]));
     };
     // Without a namespace, the query selects the services of this name in all namespaces.
-    let mut named = discovery.services();
+    let mut named = directory.services();
     named.retain(|one| namespace.is_none() && one.name().service() == service);
     if named.is_empty() {
         named.extend(
-            ServiceName::new(namespace.unwrap_or_default(), service).map(|name| discovery.service(&name)),
+            ServiceName::new(namespace.unwrap_or_default(), service).map(|name| directory.service(&name)),
         );
     }
-    named.iter().map(|one| discovery.check_access(one, &[])).reduce(Result::or).unwrap_or(Ok(()))
+    named.iter().map(|one| directory.check_access(one, &[])).reduce(Result::or).unwrap_or(Ok(()))
 }
 
 fn labels(entry: &ParsedEntry) -> BTreeMap<String, String> {

@@ -16,7 +16,7 @@ use quorate_core::error::Error;
 use quorate_core::id::Zxid;
 use quorate_core::registry::locality::Locale;
 use quorate_core::registry::{Policy, ServiceName};
-use quorate_discovery::Discovery;
+use quorate_discovery::Directory;
 use quorate_proto::xds;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -203,7 +203,7 @@ pub struct Snapshot {
 #[derive(Debug)]
 pub struct ClientCache {
     shared: Cache,
-    discovery: Discovery,
+    directory: Directory,
     identities: Vec<Identity>,
     client: ClientInfo,
     namespaces: BTreeSet<String>,
@@ -214,9 +214,9 @@ pub struct ClientCache {
 
 impl ClientCache {
     /// Creates the cache of a client with these identities.
-    pub fn new(shared: Cache, discovery: Discovery, identities: Vec<Identity>) -> ClientCache {
+    pub fn new(shared: Cache, directory: Directory, identities: Vec<Identity>) -> ClientCache {
         let (client, namespaces, snapshots, named) = Default::default();
-        ClientCache { shared, discovery, identities, client, namespaces, snapshots, named }
+        ClientCache { shared, directory, identities, client, namespaces, snapshots, named }
     }
 
     /// Records the client's type, zone, TLS files and namespaces from the xDS `Node` message that it sent, and
@@ -257,7 +257,7 @@ impl ClientCache {
 
     /// Returns the names of all services that wildcard subscriptions [cover](Self::covers).
     pub fn covered_services(&self) -> BTreeSet<ServiceName> {
-        let services = self.discovery.services();
+        let services = self.directory.services();
         services.iter().map(|service| service.name()).filter(|name| self.covers(name)).cloned().collect()
     }
 
@@ -288,10 +288,10 @@ impl ClientCache {
         if is_wildcard && self.namespaces.len() > NAMESPACES_CHECKED_MAX {
             return Ok(());
         }
-        let (discovery, identities) = (&self.discovery, &self.identities);
+        let (directory, identities) = (&self.directory, &self.identities);
         let namespaces = self.namespaces.iter().filter(|_| is_wildcard);
-        let mut results = namespaces.map(|namespace| discovery.check_namespace(namespace, identities)).chain(
-            self.named.iter().map(|name| discovery.check_access(&discovery.service(name), identities)),
+        let mut results = namespaces.map(|namespace| directory.check_namespace(namespace, identities)).chain(
+            self.named.iter().map(|name| directory.check_access(&directory.service(name), identities)),
         );
         match results.next() {
             Some(Err(denied)) if results.all(|result| result.is_err()) => Err(denied),
@@ -312,18 +312,18 @@ impl ClientCache {
     }
 
     fn load(&self, name: &ServiceName) -> Snapshot {
-        let service = self.discovery.service(name);
-        let entries = self.discovery.visible(name, service.entries(), &self.identities);
+        let service = self.directory.service(name);
+        let entries = self.directory.visible(name, service.entries(), &self.identities);
         let entries: Vec<_> = entries.into_iter().cloned().collect();
         let is_denied =
-            entries.is_empty() && self.discovery.check_access(&service, &self.identities).is_err();
+            entries.is_empty() && self.directory.check_access(&service, &self.identities).is_err();
         let is_policy_hidden =
-            service.policy_entry().is_some() && !self.discovery.may_read_policy(name, &self.identities);
+            service.policy_entry().is_some() && !self.directory.may_read_policy(name, &self.identities);
         let is_complete = entries.len() == service.entries().len();
         let is_listed = service.version() > Zxid(0)
             && self.covers(name)
             && (is_complete || !entries.is_empty())
-            && self.discovery.check_readable(name, &self.identities).is_ok();
+            && self.directory.check_readable(name, &self.identities).is_ok();
         let (policy, routes) = match is_policy_hidden {
             true => (Policy::default(), Vec::new()),
             false => (service.policy(), service.routes().to_vec()),

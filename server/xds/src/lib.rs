@@ -66,14 +66,14 @@ impl XdsService {
     ) -> Result<Response<Streamed<V::Response>>, Status> {
         let caller = caller_of(&request);
         let identities = self.context.identities_of(&request);
-        let discovery = self.context.discovery.clone();
+        let directory = self.context.discovery.directory().clone();
         // Catch up with the leader first, or fail. A lagging member could report a service as having no
         // instances, and the client would then stop sending traffic to it.
-        discovery.wait_directory(Consistency::Linearizable).await.map_err(to_status)?;
+        directory.wait_fresh(Consistency::Linearizable).await.map_err(to_status)?;
         let client = self.clients.register(caller.address);
-        let notifications = discovery.subscribe_all();
-        let grace = discovery.restore_grace().map(|grace| grace.left);
-        let cache = ClientCache::new(self.cache.clone(), discovery, identities);
+        let notifications = directory.subscribe_all();
+        let grace = directory.restore_grace().map(|grace| grace.left);
+        let cache = ClientCache::new(self.cache.clone(), directory, identities);
         let backlog = self.context.coordinator.backlog().for_client(caller.address.map(|own| own.ip()));
         let stream = XdsStream::<V>::new(cache, notifications, client, backlog, grace, request.into_inner());
         let responses = unfold(Some(stream), |stream| async move {

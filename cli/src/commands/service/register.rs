@@ -223,11 +223,11 @@ async fn register_persistent(
         let features = context
             .api
             .registry(Call::Read, async |client| client.get_features(v1::GetFeaturesRequest {}).await);
-        let is_extended = match features.await {
+        let supports_tags_and_checks = match features.await {
             Err(failure) if failure.is(ErrorKind::Unimplemented) => false,
             features => features?.into_inner().extended,
         };
-        registration::check_supported(instance, is_extended)
+        registration::check_supported(instance, supports_tags_and_checks)
             .map_err(|error| Failure::from_cluster(&error, ""))?;
     }
     request.request_id = context.api.request_id().await?;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use quorate_core::registry::{Alias, Instance, ServiceName};
+use quorate_core::registry::{Alias, Instance, InstanceState, ServiceName};
 use quorate_proto::v1;
 use serde::Serialize;
 
@@ -89,13 +89,15 @@ impl Exclusion {
         }
     }
 
-    fn explain(self) -> &'static str {
+    fn explain(self, state: InstanceState) -> String {
         match self {
-            Exclusion::Health => "no traffic (health): its status excludes it",
-            Exclusion::Port => "no traffic (port): it lacks the port that the policy names",
-            Exclusion::Nearness => "no traffic (nearness): another cluster, priority or zone comes first",
-            Exclusion::Staleness => "no traffic (staleness): it is only the last resort",
-            Exclusion::Split => "no traffic (split): its release has no weight",
+            Exclusion::Health => format!("no traffic (health): {state}"),
+            Exclusion::Port => "no traffic (port): it lacks the port that the policy names".into(),
+            Exclusion::Nearness => {
+                "no traffic (nearness): another cluster, priority or zone comes first".into()
+            }
+            Exclusion::Staleness => "no traffic (staleness): it is only the last resort".into(),
+            Exclusion::Split => "no traffic (split): its release has no weight".into(),
         }
     }
 }
@@ -146,6 +148,8 @@ pub struct InstanceJson {
     changed_zxid: u64,
     session: String,
     #[serde(skip)]
+    state: InstanceState,
+    #[serde(skip)]
     endpoint: String,
 }
 
@@ -156,7 +160,7 @@ impl InstanceJson {
     }
 
     fn is_usable(&self) -> bool {
-        matches!(self.status, "passing" | "warning")
+        self.state.status().is_usable()
     }
 }
 
@@ -167,6 +171,7 @@ pub fn instance(mut wire: v1::Instance) -> Outcome<InstanceJson> {
     let instance = Instance::try_from(wire).map_err(Failure::invalid_response)?;
     Ok(InstanceJson {
         status: instance.status().name(),
+        state: InstanceState::from(&instance),
         endpoint: instance.endpoint(""),
         maintenance_reason: instance.maintenance_reason().into(),
         no_panic: !instance.allows_panic(),
@@ -319,13 +324,21 @@ fn table_of(instances: &[InstanceJson], shows_traffic: bool) -> Table {
 }
 
 fn note(instance: &InstanceJson) -> String {
-    let mut parts: Vec<String> = instance.excluded_by.iter().map(|step| step.explain().into()).collect();
-    parts.push(instance.maintenance_reason.clone());
-    parts.extend(instance.stale.then(|| format!("cluster {} is unreachable", instance.cluster)));
-    parts.push(instance.reason.clone());
-    let failures = instance.checks.iter().filter_map(CheckJson::failure);
-    let failures = failures.filter(|(_, output)| !instance.reason.ends_with(output));
-    parts.extend(failures.map(|(check, output)| format!("(check {check}: {output})")));
+    let mut clauses = Vec::from_iter(instance.excluded_by.map(|step| step.explain(instance.state)));
+    clauses.push(instance.maintenance_reason.clone());
+    clauses.extend(instance.stale.then(|| format!("cluster {} is unreachable", instance.cluster)));
+    let failures = Vec::from_iter(instance.checks.iter().filter_map(CheckJson::failure));
+    if instance.state.has_never_passed() {
+        // The exclusion has already named the state.
+        clauses.extend(instance.excluded_by.is_none().then(|| instance.state.to_string()));
+    } else if failures.is_empty() {
+        // The stored reason is older than any failure that the leader knows.
+        clauses.push(instance.reason.clone());
+    }
+    clauses.extend(failures.iter().map(|(check, output)| format!("check {check}: {output}")));
+    clauses.retain(|clause| !clause.is_empty());
+
+    let mut parts = vec![clauses.join("; ")];
     parts.extend(
         instance.alias.as_ref().map(|alias| format!("(registered as {} on {})", alias.id, alias.node)),
     );

@@ -133,6 +133,7 @@ pub(crate) async fn record_boot(
         if let Some(known) = known
             && known.number >= number
         {
+            tracing::debug!(number, "this member's start is recorded in the Raft log");
             // The replicated boot counter may be higher than any that a peer has reported. Check again whether
             // this member was started from an outdated copy of its data directory.
             return boots.check_rollback(known);

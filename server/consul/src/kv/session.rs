@@ -131,12 +131,12 @@ async fn bind_checks(
     }
     check_count("Checks", ids.len(), CHECKS_MAX)?;
     options.has_node_check = ids.extract_if(.., |id| id == NODE_CHECK).count() > 0;
-    let discovery = call.discovery();
+    let directory = call.directory();
     if !ids.is_empty() {
-        discovery.wait_directory(Consistency::Linearizable).await?;
+        directory.wait_fresh(Consistency::Linearizable).await?;
     }
     for id in ids {
-        let found = in_namespace(call, discovery.find_by_check(&options.node, &id));
+        let found = in_namespace(call, directory.aliases().find_by_check(&options.node, &id));
         let (service, entry) = found
             .first()
             .ok_or_else(|| Failure::internal(format!("Missing check {} registration", quoted(&id))))?;

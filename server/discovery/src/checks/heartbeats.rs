@@ -7,16 +7,15 @@ use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::operations::request::Consistency;
-use quorate_core::registry::{CheckState, Health, HealthCheck, ParsedEntry, ServiceName, registration};
+use quorate_core::registry::{CheckState, Health, HealthCheck, ParsedEntry, ServiceName, plan};
 use quorate_runtime::backoff::Backoff;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
-use super::is_change;
-use super::operations::find_check;
-use super::peers::{PEER_TIMEOUT, PeerRequest};
-use crate::Discovery;
-use crate::registrar::no_instance;
+use super::leader::SharedScheduler;
+use super::mailbox::Mailbox;
+use super::peers::{PEER_TIMEOUT, PeerRequest, Peers};
+use crate::writer::Writer;
 
 /// Maximum number of batches of heartbeats in flight. Further heartbeats join the next batch.
 const BATCHES_MAX: usize = 2;
@@ -30,7 +29,21 @@ pub(super) struct Heartbeat {
     state: CheckState,
 }
 
-impl Discovery {
+/// Accepts heartbeats, and passes them to the leader.
+#[derive(Debug)]
+pub struct Heartbeats {
+    /// The response is whether the leader has recorded the heartbeat.
+    outgoing: Mailbox<Heartbeat, bool>,
+    scheduler: SharedScheduler,
+    peers: Peers,
+    writer: Writer,
+}
+
+impl Heartbeats {
+    pub(super) fn new(scheduler: SharedScheduler, peers: Peers, writer: Writer) -> Heartbeats {
+        Heartbeats { outgoing: Mailbox::default(), scheduler, peers, writer }
+    }
+
     /// Records a heartbeat of a TTL check, with the health and output that the instance reports. Long output
     /// is truncated. Returns the zxid of the change of health, or 0 if nothing was written.
     ///
@@ -41,7 +54,7 @@ impl Discovery {
     /// Returns `NoNode` if the instance or check does not exist, and `BadArguments` if the check is not a TTL
     /// check. Returns `NoAuth` if the caller lacks READ or WRITE on the instance, and `Unavailable` if there
     /// is no leader.
-    pub async fn report_check(
+    pub async fn report(
         &self,
         service: &ServiceName,
         id: &str,
@@ -50,17 +63,24 @@ impl Discovery {
         output: &str,
         identities: &[Identity],
     ) -> Result<Zxid, Error> {
-        self.check_readable(service, identities)?;
+        self.writer.directory.check_readable(service, identities)?;
         let find = || {
-            let entry = self.service(service).parsed(id).cloned().ok_or_else(|| no_instance(service, id))?;
-            self.check_changeable(service, &entry, identities)?;
-            let checks = entry.checks();
-            Ok::<_, Error>(checks[find_ttl_check(checks, id, check)?].id.clone())
+            let entry = self
+                .writer
+                .directory
+                .service(service)
+                .parsed(id)
+                .cloned()
+                .ok_or_else(|| plan::no_instance(service, id))?;
+            self.writer.directory.check_changeable(service, &entry, identities)?;
+            Ok::<_, Error>(find_ttl_check(&entry, check)?.id.clone())
         };
         let check = match find() {
             Ok(check) => check,
             // The instance may have just registered through another member.
-            Err(_) => self.wait_directory(Consistency::Linearizable).await.and_then(|_| find())?,
+            Err(_) => {
+                self.writer.directory.wait_fresh(Consistency::Linearizable).await.and_then(|_| find())?
+            }
         };
         let state = CheckState::new(health, output);
         let heartbeat = Heartbeat {
@@ -69,7 +89,7 @@ impl Discovery {
             check: check.clone(),
             state: state.clone(),
         };
-        let limit = self.coordinator.replica().timing().of_quorum().new_leader();
+        let limit = self.writer.coordinator.replica().timing().of_quorum().new_leader();
         timeout(limit, self.deliver(heartbeat)).await.map_err(|_| {
             Error::new(
                 ErrorKind::Unavailable,
@@ -77,27 +97,27 @@ impl Discovery {
             )
         })?;
         let change = |entry: &ParsedEntry| {
-            let (mut instance, mut checks) = (entry.instance.clone(), entry.checks().to_vec());
-            let index = find_ttl_check(&checks, id, &check)?;
-            if !is_change(&checks[index], &state) {
+            let stored = find_ttl_check(entry, &check)?;
+            if !plan::is_state_change(stored, &state) {
                 return Ok(None);
             }
-            checks[index].state = state.clone();
-            instance.set_checks(&checks);
-            registration::change(service, entry, &instance).map(Some)
+            let mut result = stored.clone();
+            result.state = state.clone();
+            plan::update(service, entry, &plan::with_check_states(entry, &[result])).map(Some)
         };
-        self.change_current_entry(service, id, identities, change).await
+        self.writer.change_current_entry(service, id, identities, change).await
     }
 
     /// Sends a TTL check's heartbeat to the leader. Retries until the leader has recorded the heartbeat and a
     /// quorum has then confirmed that the same member is still the leader.
     async fn deliver(&self, heartbeat: Heartbeat) {
-        let leadership = self.coordinator.replica().leadership();
+        let leadership = self.writer.coordinator.replica().leadership();
         let mut backoff = Backoff::default();
         loop {
             let before = *leadership.borrow();
-            let is_recorded = self.shared.checks.heartbeats.call(heartbeat.clone()).await == Some(true);
-            let is_confirmed = is_recorded && self.wait_directory(Consistency::Linearizable).await.is_ok();
+            let is_recorded = self.outgoing.call(heartbeat.clone()).await == Some(true);
+            let is_confirmed =
+                is_recorded && self.writer.directory.wait_fresh(Consistency::Linearizable).await.is_ok();
             if is_confirmed && before == *leadership.borrow() {
                 return;
             }
@@ -106,32 +126,32 @@ impl Discovery {
     }
 
     /// Passes this member's heartbeats to the leader.
-    pub(super) async fn forward_heartbeats(&self) {
-        self.shared.checks.heartbeats.serve(BATCHES_MAX, |heartbeats| self.forward(heartbeats)).await;
+    pub(super) async fn run(&self) {
+        self.outgoing.serve(BATCHES_MAX, |heartbeats| self.forward(heartbeats)).await;
     }
 
     async fn forward(&self, heartbeats: Vec<Heartbeat>) -> Vec<bool> {
         let count = heartbeats.len();
-        let mut leadership = self.coordinator.replica().leadership();
+        let mut leadership = self.writer.coordinator.replica().leadership();
         leadership.mark_unchanged();
-        let Some(leader) = self.remote_leader() else {
-            return vec![self.record_heartbeats(heartbeats).is_some(); count];
+        let Some(leader) = self.peers.remote_leader() else {
+            return vec![self.record(heartbeats).is_some(); count];
         };
         let request = PeerRequest::Heartbeats(heartbeats);
         let is_recorded = tokio::select! {
             // A deposed leader may never respond.
             _ = leadership.changed() => false,
-            response = self.call_peer::<()>(leader, &request, PEER_TIMEOUT) => matches!(response, Ok(Some(()))),
+            response = self.peers.call::<()>(leader, &request, PEER_TIMEOUT) => matches!(response, Ok(Some(()))),
         };
         vec![is_recorded; count]
     }
 
     /// Restarts the deadlines of TTL checks. Returns `None` if this member does not run the checks.
-    pub(super) fn record_heartbeats(&self, heartbeats: Vec<Heartbeat>) -> Option<()> {
+    pub(super) fn record(&self, heartbeats: Vec<Heartbeat>) -> Option<()> {
         heartbeats.into_iter().try_for_each(|Heartbeat { service, instance, check, state }| {
             let service = service.parse().ok()?;
-            self.shared.checks.with_scheduler(|scheduler| {
-                let service = self.service(&service);
+            self.scheduler.with(|scheduler| {
+                let service = self.writer.directory.service(&service);
                 let (key, now) = ((service.name().clone(), instance), Instant::now());
                 scheduler.sync_service(&service, now);
                 scheduler.record_heartbeat(&key, &check, state, now);
@@ -140,11 +160,12 @@ impl Discovery {
     }
 }
 
-/// Returns the index of the TTL check `id`, or of the only TTL check if `id` is empty.
-fn find_ttl_check(checks: &[HealthCheck], instance: &str, id: &str) -> Result<usize, Error> {
+/// Returns the TTL check `id`, or the only TTL check if `id` is empty.
+fn find_ttl_check<'a>(entry: &'a ParsedEntry, id: &str) -> Result<&'a HealthCheck, Error> {
+    let instance = &entry.instance.id;
     let rejected = |detail: String| Err(Error::new(ErrorKind::BadArguments, detail));
     if id.is_empty() {
-        let found: Vec<usize> = (0..checks.len()).filter(|index| checks[*index].ttl_ms().is_some()).collect();
+        let found: Vec<_> = entry.checks().iter().filter(|check| check.ttl_ms().is_some()).collect();
         return match found[..] {
             [only] => Ok(only),
             [] => rejected(format!("instance {instance} has no TTL check")),
@@ -153,9 +174,9 @@ fn find_ttl_check(checks: &[HealthCheck], instance: &str, id: &str) -> Result<us
             }
         };
     }
-    let index = find_check(checks, instance, id)?;
-    match checks[index].ttl_ms() {
-        Some(_) => Ok(index),
+    let check = &entry.checks()[plan::find_check(entry, id)?];
+    match check.ttl_ms() {
+        Some(_) => Ok(check),
         None => rejected(format!("check {id:?} of instance {instance} is not a TTL check")),
     }
 }

@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::peers::{PEER_TIMEOUT, PeerRequest};
+use super::mailbox::Mailbox;
+use super::peers::{PEER_TIMEOUT, PeerRequest, Peers};
 use super::scheduler::{DueProbe, milliseconds};
-use crate::Discovery;
 
 /// The maximum timeout of a probe that another member repeats to confirm a failure. It is capped because such
 /// probes are batched, and a batch takes as long as its slowest probe.
@@ -106,7 +106,18 @@ impl Target {
     }
 }
 
-impl Discovery {
+/// Has other members repeat the probes that fail on the leader.
+#[derive(Debug)]
+pub(super) struct Confirmations {
+    failed: Mailbox<Target, Option<ProbeResult>>,
+    peers: Peers,
+}
+
+impl Confirmations {
+    pub(super) fn new(peers: Peers) -> Confirmations {
+        Confirmations { failed: Mailbox::default(), peers }
+    }
+
     /// Runs a probe on the leader. If it fails, asks other members to repeat it to confirm the failure.
     pub(super) async fn run_probe(&self, prober: &dyn Prober, probe: DueProbe) -> (DueProbe, ProbeResult) {
         let mut target =
@@ -122,25 +133,24 @@ impl Discovery {
             return (probe, result);
         }
         target.check.timeout_ms = target.check.timeout_ms.min(CONFIRMATION_TIMEOUT_MS);
-        let overruling =
-            self.shared.checks.confirmations.call(target).await.unwrap_or(Some(ProbeResult::Skipped));
+        let overruling = self.failed.call(target).await.unwrap_or(Some(ProbeResult::Skipped));
         (probe, overruling.unwrap_or(result))
     }
 
     /// Runs the background task that asks other members to repeat the probes that failed on the leader. The
-    /// task takes the probes from the `confirmations` queue. It responds to each with `None` if the failure
+    /// task takes the probes from the `failed` queue. It responds to each with `None` if the failure
     /// is confirmed, or else with the result to use instead.
-    pub(super) async fn request_confirmations(&self, probes_max: usize) {
+    pub(super) async fn run(&self, probes_max: usize) {
         // Each batch occupies one of the calls to a peer. Their limit also follows from the limit on open files,
         // and this leaves half of them to others.
         let batches_max = (probes_max / 32).clamp(2, BATCHES_MAX);
-        self.shared.checks.confirmations.serve(batches_max, |targets| self.confirm(targets)).await;
+        self.failed.serve(batches_max, |targets| self.confirm(targets)).await;
     }
 
     async fn confirm(&self, targets: Vec<Target>) -> Vec<Option<ProbeResult>> {
-        let mut others = self.coordinator.replica().members();
-        others.retain(|member| member.id != self.coordinator.member());
-        let healthy = self.coordinator.replica().healthy_followers();
+        let mut others = self.peers.coordinator.replica().members();
+        others.retain(|member| member.id != self.peers.coordinator.member());
+        let healthy = self.peers.coordinator.replica().healthy_followers();
         others.sort_by_key(|member| (!healthy.contains(&member.id), !member.is_voter));
         // Waiting for a member that is down would delay every result.
         let count = others.iter().filter(|member| healthy.contains(&member.id)).count();
@@ -150,7 +160,7 @@ impl Discovery {
         let limit: Duration = milliseconds(slowest) + PEER_TIMEOUT;
         let (count, request) = (targets.len(), PeerRequest::Probe(targets));
         let calls =
-            others.iter().map(|member| self.call_peer::<Vec<ProbeResult>>(member.id, &request, limit));
+            others.iter().map(|member| self.peers.call::<Vec<ProbeResult>>(member.id, &request, limit));
         let responses = join_all(calls).await;
         // A member that runs an older release cannot repeat probes, so the leader must decide alone.
         let is_required = is_required && !responses.iter().any(|response| matches!(response, Ok(None)));

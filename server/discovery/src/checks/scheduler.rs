@@ -12,13 +12,16 @@ use std::time::Duration;
 
 use quorate_coordination::outages::{OnOutage, Outage};
 use quorate_core::id::Zxid;
-use quorate_core::registry::{CheckState, Entry, Health, HealthCheck, Mode, Service, ServiceName};
+use quorate_core::registry::plan::is_state_change;
+use quorate_core::registry::{
+    CheckState, Entry, Health, HealthCheck, Mode, ParsedEntry, Service, ServiceName,
+};
 use quorate_core::ring::hash_key;
 use tokio::time::Instant;
 
 use super::removal::{Failures, RemovalGuard};
 use super::tracked::{TrackedCheck, TrackedInstance, is_same_target};
-use super::{InstanceKey, ProbeResult, is_change};
+use super::{InstanceKey, ProbeResult};
 
 /// How long after a TTL check expires the leader checks that the new health was stored, and retries if it was
 /// not.
@@ -77,7 +80,7 @@ struct TrackedService {
 #[derive(Clone, Debug)]
 pub(super) struct DueProbe {
     pub(super) key: InstanceKey,
-    pub(super) entry: Arc<Entry>,
+    pub(super) entry: ParsedEntry,
     pub(super) check: HealthCheck,
 }
 
@@ -169,7 +172,7 @@ impl Scheduler {
             let Some(ttl_ms) = check.stored.ttl_ms() else { continue };
             let state =
                 CheckState::new(Health::Critical, &format!("TTL expired: no heartbeat for {ttl_ms} ms"));
-            let is_change = is_change(&check.stored, &state);
+            let is_change = is_state_change(&check.stored, &state);
             check.unwritten = is_change.then(|| state.clone());
             if check.last.as_ref().is_none_or(|(last, _)| *last != state) {
                 check.last = Some((state, now));
@@ -286,7 +289,7 @@ impl Scheduler {
                     continue;
                 }
                 let removal = service.guard.admit(instance, now).then_some(instance.entry.changed);
-                if removal.is_some() || may_withhold && instance.entry.instance.awaits_withholding() {
+                if removal.is_some() || may_withhold && instance.awaits_withholding() {
                     instance.has_pending_update = true;
                     self.updates.push_back(((name.clone(), id.clone()), removal));
                 }
@@ -312,7 +315,7 @@ impl Scheduler {
                 Some(changed)
             });
             let states = states.collect();
-            return Some((key, Update::States(instance.entry.clone(), states)));
+            return Some((key, Update::States(instance.entry.entry().clone(), states)));
         }
     }
 

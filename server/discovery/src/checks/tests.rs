@@ -2,12 +2,16 @@
 //! service registry.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use quorate_coordination::outages::Outage;
-use quorate_core::registry::{Catalog, Health, Instance, Mode, Probe};
+use quorate_core::id::Zxid;
+use quorate_core::registry::{Catalog, CheckState, Health, HealthCheck, Instance, Mode, Probe};
 use quorate_core::tree::znode::Stat;
+use tokio::time::Instant;
 
-use super::scheduler::{DueProbe, jitter};
+use super::probe_queue::ProbeQueue;
+use super::scheduler::{DueProbe, Scheduler, Update, jitter};
 use super::*;
 
 /// A scheduler, and the registry that it writes to.

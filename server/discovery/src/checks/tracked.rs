@@ -1,10 +1,8 @@
 //! What the leader knows about one instance and its checks, beyond the stored record.
 
-use std::sync::Arc;
-
 use quorate_coordination::outages::OnOutage;
 use quorate_core::registry::health_check::CHECKS_MAX;
-use quorate_core::registry::{CheckState, Entry, Health, HealthCheck, Mode, ParsedEntry};
+use quorate_core::registry::{CheckState, Entry, Health, HealthCheck, HealthState, Mode, ParsedEntry};
 use tokio::time::Instant;
 
 use super::ProbeResult;
@@ -14,7 +12,7 @@ use super::removal::Failures;
 /// down) and must be removed after a deadline.
 #[derive(Debug)]
 pub(super) struct TrackedInstance {
-    pub(super) entry: Arc<Entry>,
+    pub(super) entry: ParsedEntry,
     pub(super) checks: Vec<TrackedCheck>,
     /// Whether an update for this instance is queued or being written.
     pub(super) has_pending_update: bool,
@@ -94,18 +92,17 @@ impl TrackedInstance {
             checks.push(check);
         }
         let (draining_since, counted) = (is_draining.then_some(drained), Failures::default());
-        Some(TrackedInstance {
-            entry: entry.entry().clone(),
-            checks,
-            has_pending_update,
-            draining_since,
-            counted,
-        })
+        Some(TrackedInstance { entry: entry.clone(), checks, has_pending_update, draining_since, counted })
     }
 
     /// Returns whether the instance has checks, and has passed them since it registered.
     pub(super) fn is_established(&self) -> bool {
-        !self.checks.is_empty() && !self.entry.instance.has_never_passed()
+        !self.checks.is_empty() && !self.entry.state().has_never_passed()
+    }
+
+    /// Returns whether the leader has yet to move the instance to [`HealthState::Starting`].
+    pub(super) fn awaits_withholding(&self) -> bool {
+        self.entry.state().health == HealthState::Unchecked && self.entry.instance.has_checks()
     }
 
     /// Returns whether the leader's periodic scans must examine the instance. They must if the instance may
@@ -113,7 +110,7 @@ impl TrackedInstance {
     /// mark it as excluded from load balancing.
     pub(super) fn needs_attention(&self) -> bool {
         self.draining_since.is_some()
-            || self.entry.instance.awaits_withholding()
+            || self.awaits_withholding()
             || self.checks.iter().any(|check| check.is_failing() && check.stored.remove_after_ms > 0)
     }
 }

@@ -1,14 +1,14 @@
 //! This member's in-memory copy of the service registry, called the catalog. All clients share it, and a
 //! watch on the registry's znodes keeps it up to date.
 //!
-//! [`Discovery::service`] returns a service and [`Discovery::subscribe`] subscribes to it. Records are
+//! [`Directory::service`] returns a service and [`Directory::subscribe`] subscribes to it. Records are
 //! decoded once and shared by all subscribers. A slow subscriber skips versions, but always gets the latest
 //! one.
 //!
 //! Invariants:
 //! - Watch events are queued while the state machine is locked. A refresh of the catalog after a read barrier
 //!   therefore includes every write that the barrier covers.
-//! - The znodes are read as the superuser. [`Discovery::visible`] applies the caller's permissions when an
+//! - The znodes are read as the superuser. [`Directory::visible`] applies the caller's permissions when an
 //!   instance is delivered, using the ACLs at that time.
 //! - The catalog's lock is always taken before the state machine's lock.
 
@@ -19,31 +19,33 @@ mod tests;
 mod views;
 
 use std::collections::HashMap;
-use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use quorate_core::access::acl::{Identity, Permissions};
+use quorate_coordination::Coordinator;
+use quorate_core::access::acl::Identity;
 use quorate_core::error::Error;
 use quorate_core::id::Zxid;
 use quorate_core::operations::reply::ReadResult;
 use quorate_core::operations::request::{Consistency, ReadRequest, WatchId, WatchKind};
-use quorate_core::registry::{Catalog, Delta, Entry, ParsedEntry, Service, ServiceName, layout};
+use quorate_core::registry::names::check_label;
+use quorate_core::registry::{Catalog, Delta, Service, ServiceName, layout};
 use quorate_core::state::{Caller, State};
 use quorate_core::tree::znode::Stat;
 use quorate_core::watches::WatcherId;
 use quorate_core::watches::change::{EventKind, Value};
+use quorate_runtime::opaque::Opaque;
+use quorate_state::local_state::LocalState;
+use quorate_state::sessions::outbox::{OutboxReader, OutboxSignal, Outgoing, outbox};
 use tokio::sync::{Notify, broadcast, watch};
 
-pub use self::aliases::Found;
+pub use self::aliases::{AliasLookup, Found};
 pub use self::views::build_rings;
 
 use self::aliases::Aliases;
-use crate::Discovery;
-use quorate_state::local_state::LocalState;
-use quorate_state::sessions::outbox::{OutboxReader, OutboxSignal, Outgoing, outbox};
+use crate::restore_grace::{Grace, RestorePoint};
 
 /// Maximum number of watch events taken in one batch.
 const EVENT_BATCH_MAX: usize = 4096;
@@ -66,9 +68,16 @@ pub enum RegistryChange {
     Service(ServiceName),
 }
 
-/// This member's in-memory copy of the service registry, and the subscribers to its changes.
+/// This member's in-memory copy of the service registry, and the subscribers to its changes. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Directory {
+    shared: Opaque<Shared>,
+    coordinator: Coordinator,
+}
+
 #[derive(Debug, Default)]
-pub(super) struct Directory {
+struct Shared {
+    restore_point: RestorePoint,
     inner: Mutex<Inner>,
     first_use: Notify,
 }
@@ -97,7 +106,7 @@ struct Inner {
 #[derive(Debug)]
 struct Subscription {
     now: watch::Sender<Arc<Service>>,
-    /// Caches the last result of `Discovery::delta` for this service: the old version, the new version and
+    /// Caches the last result of `Directory::delta` for this service: the old version, the new version and
     /// the changes between them.
     compared: Option<(Arc<Service>, Arc<Service>, Arc<Delta>)>,
 }
@@ -138,10 +147,19 @@ impl RegistryWatch {
     }
 }
 
-impl Discovery {
+impl Directory {
+    pub(crate) fn new(coordinator: Coordinator) -> Directory {
+        Directory { shared: Opaque::new(Shared::default()), coordinator }
+    }
+
+    /// Returns the coordinator that stores the registry.
+    pub fn coordinator(&self) -> &Coordinator {
+        &self.coordinator
+    }
+
     /// Returns this member's current view of a service. An unknown service has no instances.
     pub fn service(&self, name: &ServiceName) -> Arc<Service> {
-        self.directory().service(name)
+        self.refreshed().service(name)
     }
 
     /// Returns a service as of `version`.
@@ -149,14 +167,14 @@ impl Discovery {
     /// # Errors
     /// `WatchGap` if the catalog does not retain that version.
     pub fn service_at(&self, name: &ServiceName, version: Zxid) -> Result<Arc<Service>, Error> {
-        let inner = self.directory();
+        let inner = self.refreshed();
         let found = inner.catalog.service_at(name, version)?;
         Ok(found.cloned().unwrap_or_else(|| Arc::new(Service::empty(name.clone(), Zxid(0)))))
     }
 
     /// Returns all services, sorted by name.
     pub fn services(&self) -> Vec<Arc<Service>> {
-        self.directory().catalog.services().cloned().collect()
+        self.refreshed().catalog.services().cloned().collect()
     }
 
     /// Returns a zxid that increases whenever a service changes or is removed. It never decreases on one member,
@@ -164,22 +182,22 @@ impl Discovery {
     pub fn registry_version(&self) -> Zxid {
         // The watch reports nothing while the registry's root is missing.
         let root = self.coordinator.view().with_state(|state| state.children_changed(layout::ROOT));
-        self.directory().version.max(root)
+        self.refreshed().version.max(root)
     }
 
     /// Waits until this member's copy of the service registry is fresh enough for a read at `consistency`.
     /// Returns the zxid that the copy has reached.
-    pub async fn wait_directory(&self, consistency: Consistency) -> Result<Zxid, Error> {
+    pub async fn wait_fresh(&self, consistency: Consistency) -> Result<Zxid, Error> {
         self.coordinator.reads().wait_fresh(consistency).await?;
         let applied = self.coordinator.local().progress_now().zxid;
-        let mut inner = self.directory();
+        let mut inner = self.refreshed();
         inner.catalog.advance(applied);
         Ok(inner.catalog.zxid())
     }
 
     /// Subscribes to a service. The receiver starts with the current version.
     pub fn subscribe(&self, name: &ServiceName) -> watch::Receiver<Arc<Service>> {
-        let mut inner = self.directory();
+        let mut inner = self.refreshed();
         if inner.subscriptions.len() >= inner.sweep_at {
             inner.subscriptions.retain(|_, subscription| subscription.now.receiver_count() > 0);
             inner.sweep_at = 2 * inner.subscriptions.len() + 64;
@@ -195,7 +213,7 @@ impl Discovery {
     /// Returns the changes between two versions of a service. The result is cached, because subscribers
     /// usually compare the same pair.
     pub fn delta(&self, old: &Arc<Service>, new: &Arc<Service>) -> Arc<Delta> {
-        let mut inner = self.shared.directory.lock();
+        let mut inner = self.shared.inner.lock();
         let Some(subscription) = inner.subscriptions.get_mut(new.name()) else {
             return Arc::new(new.since(old));
         };
@@ -211,108 +229,56 @@ impl Discovery {
 
     /// Subscribes to change notifications for all services.
     pub fn subscribe_all(&self) -> broadcast::Receiver<RegistryChange> {
-        self.directory().notifications.subscribe()
+        self.refreshed().notifications.subscribe()
     }
 
-    /// Returns the services that roles allow the caller to read, sorted by name.
-    pub fn readable_services(&self, identities: &[Identity]) -> Vec<Arc<Service>> {
-        let mut services = self.services();
-        self.coordinator.authorizer().audit_read("list_services", layout::ROOT, identities, None);
-        services.retain(|service| self.check_roles(service.name(), identities).is_ok());
-        services
+    /// Returns the index of the names under which instances were registered through Consul's API.
+    pub fn aliases(&self) -> AliasLookup<'_> {
+        AliasLookup(self)
     }
 
-    /// Checks that roles allow the caller to read a service. This check protects data that has no ACL of its
-    /// own: the service's name, its demand reports and its removed instances.
+    /// Returns the current grace period after a restore, if there is one.
+    pub fn restore_grace(&self) -> Option<Grace> {
+        self.shared.restore_point.grace(self.coordinator.view())
+    }
+
+    /// Checks that a result without instances can be trusted.
     ///
     /// # Errors
-    /// `NoAuth` if roles deny access.
-    pub fn check_readable(&self, name: &ServiceName, identities: &[Identity]) -> Result<(), Error> {
-        self.check_roles(name, identities)
-            .inspect_err(|_| self.coordinator.authorizer().audit_registry_read(|| name.path(), identities))
-    }
-
-    fn check_roles(&self, name: &ServiceName, identities: &[Identity]) -> Result<(), Error> {
-        self.coordinator
-            .view()
-            .with_state(|state| state.check_role_permissions(&name.path(), Permissions::READ, identities))
-    }
-
-    /// Filters `entries` down to the instances that the caller may READ.
-    pub fn visible<'a, E: Deref<Target = Entry>>(
-        &self,
-        name: &ServiceName,
-        entries: impl IntoIterator<Item = &'a E>,
-        identities: &[Identity],
-    ) -> Vec<&'a E> {
-        self.coordinator.authorizer().audit_registry_read(|| name.path(), identities);
-        self.readable_entries(name, entries, identities)
-    }
-
-    /// Filters `entries` down to the instances that every client may read. The read is not audited, because it is
-    /// not made on behalf of a client.
-    pub fn public_entries<'a>(&self, name: &ServiceName, entries: &'a [ParsedEntry]) -> Vec<&'a ParsedEntry> {
-        match self.check_roles(name, &[]) {
-            Ok(()) => self.readable_entries(name, entries, &[]),
-            Err(_) => Vec::new(),
-        }
-    }
-
-    fn readable_entries<'a, E: Deref<Target = Entry>>(
-        &self,
-        name: &ServiceName,
-        entries: impl IntoIterator<Item = &'a E>,
-        identities: &[Identity],
-    ) -> Vec<&'a E> {
-        let caller = Caller { identities, session: None };
-        self.coordinator.view().with_state(|state| {
-            let may_read = |entry: &&E| {
-                let path = entry.path(name);
-                // The read also fails for an instance that was just removed. Omit it, because its ACL is no
-                // longer known; the service's next version reports the removal.
-                state.read(&ReadRequest::Exists { path, watch: None }, &caller).is_ok()
-            };
-            entries.into_iter().filter(may_read).collect()
-        })
-    }
-
-    /// Returns whether the service has a znode with a traffic policy, and the caller has READ permission on
-    /// it.
-    pub fn may_read_policy(&self, name: &ServiceName, identities: &[Identity]) -> bool {
-        let caller = Caller { identities, session: None };
-        let exists = ReadRequest::Exists { path: name.policy_path(), watch: None };
-        self.coordinator.view().with_state(|state| state.read(&exists, &caller)).is_ok()
+    /// `Unavailable` during the grace period.
+    pub fn check_absence(&self) -> Result<(), Error> {
+        self.restore_grace().map_or(Ok(()), |grace| Err(grace.into()))
     }
 
     /// Brings the catalog (this member's in-memory index of all services) up to date, and runs `inspect` on
     /// it.
     pub(crate) fn with_catalog<T>(&self, inspect: impl FnOnce(&Catalog) -> T) -> T {
-        inspect(&self.directory().catalog)
+        inspect(&self.refreshed().catalog)
     }
 
     /// Returns a counter that increases whenever a service changes, or `None` while the registry is not being
     /// watched.
-    pub(super) fn directory_changes(&self) -> Option<u64> {
-        let is_watching = self.shared.directory.lock().registry_watch.is_some();
-        is_watching.then(|| self.directory().changes)
+    pub(super) fn changes(&self) -> Option<u64> {
+        let is_watching = self.shared.inner.lock().registry_watch.is_some();
+        is_watching.then(|| self.refreshed().changes)
     }
 
     /// Runs the background task that keeps this member's in-memory copy of the service registry up to date.
     /// The task stays idle until a service is registered or a client queries the registry.
-    pub async fn run_directory(self) {
+    pub(crate) async fn run(&self) {
         loop {
-            let signal = self.shared.directory.lock().signal();
+            let signal = self.shared.inner.lock().signal();
             match signal {
                 Some(signal) => {
                     signal.ready().await;
-                    drop(self.directory());
+                    drop(self.refreshed());
                 }
                 None => {
-                    if self.has_registry() && self.directory().registry_watch.is_some() {
+                    if self.stat(layout::ROOT).is_some() && self.refreshed().registry_watch.is_some() {
                         continue;
                     }
                     tokio::select! {
-                        () = self.shared.directory.first_use.notified() => {}
+                        () = self.shared.first_use.notified() => {}
                         () = self.coordinator.replica().ticker().next(POLL_INTERVAL) => {}
                     }
                 }
@@ -320,29 +286,29 @@ impl Discovery {
         }
     }
 
-    fn has_registry(&self) -> bool {
-        let exists = ReadRequest::Exists { path: layout::ROOT.into(), watch: None };
-        let identities = [Identity::superuser()];
-        let caller = Caller { identities: &identities, session: None };
-        self.coordinator.view().with_state(|state| state.read(&exists, &caller)).is_ok()
+    /// Returns the stat of a node of the registry, whatever its ACL.
+    pub(crate) fn stat(&self, path: &str) -> Option<Stat> {
+        self.coordinator.view().with_state(|state| read_node(state, path)).map(|(_, stat)| stat)
+    }
+
+    /// Returns the data of an instance's [maintenance node](ServiceName::maintenance_path), if it has one.
+    pub(crate) fn maintenance_marker(&self, service: &ServiceName, id: &str) -> Option<Bytes> {
+        check_label("id", id).ok()?;
+        let (data, _) =
+            self.coordinator.view().with_state(|state| read_node(state, &service.maintenance_path(id)))?;
+        Some(data.unwrap_or_default())
     }
 
     /// Locks this member's in-memory copy of the service registry, and updates it with all writes that the
     /// member has applied.
-    fn directory(&self) -> MutexGuard<'_, Inner> {
-        let mut inner = self.shared.directory.lock();
+    fn refreshed(&self) -> MutexGuard<'_, Inner> {
+        let mut inner = self.shared.inner.lock();
         let is_first = inner.registry_watch.is_none();
         inner.refresh(self.coordinator.local());
         if is_first {
-            self.shared.directory.first_use.notify_one();
+            self.shared.first_use.notify_one();
         }
         inner
-    }
-}
-
-impl Directory {
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock()
     }
 }
 

@@ -9,12 +9,12 @@ use quorate_core::registry::shards::{Queue, Shard, ShardMap, ShardTable, shard_o
 use quorate_core::state::Caller;
 use quorate_runtime::threads::long_work;
 
-use crate::Discovery;
+use crate::Directory;
 
 /// The number of shards that are read while the state is locked once.
 const SHARDS_PER_LOCK: usize = 128;
 
-impl Discovery {
+impl Directory {
     /// Returns a key's shard, or `None` if the service is not sharded.
     ///
     /// # Errors

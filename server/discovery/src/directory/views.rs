@@ -2,18 +2,121 @@
 //! each restricted to what the caller may read.
 
 use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::sync::Arc;
 
 use quorate_core::access::acl::{Identity, Permissions};
 use quorate_core::error::{Error, ErrorKind};
+use quorate_core::operations::request::ReadRequest;
 use quorate_core::registry::locality::Locale;
 use quorate_core::registry::ownership::Warning;
 use quorate_core::registry::{Entry, ParsedEntry, Policy, PolicyEntry, Service, ServiceName, layout};
+use quorate_core::state::Caller;
 use quorate_runtime::threads::long_work;
 
-use crate::Discovery;
+use crate::Directory;
 
-impl Discovery {
+impl Directory {
+    /// Returns the services that roles allow the caller to read, sorted by name.
+    pub fn readable_services(&self, identities: &[Identity]) -> Vec<Arc<Service>> {
+        let mut services = self.services();
+        self.coordinator.authorizer().audit_read("list_services", layout::ROOT, identities, None);
+        services.retain(|service| self.check_roles(service.name(), identities).is_ok());
+        services
+    }
+
+    /// Checks that roles allow the caller to read a service. This check protects data that has no ACL of its
+    /// own: the service's name, its demand reports and its removed instances.
+    ///
+    /// # Errors
+    /// `NoAuth` if roles deny access.
+    pub fn check_readable(&self, name: &ServiceName, identities: &[Identity]) -> Result<(), Error> {
+        self.check_roles(name, identities)
+            .inspect_err(|_| self.coordinator.authorizer().audit_registry_read(|| name.path(), identities))
+    }
+
+    fn check_roles(&self, name: &ServiceName, identities: &[Identity]) -> Result<(), Error> {
+        self.coordinator
+            .view()
+            .with_state(|state| state.check_role_permissions(&name.path(), Permissions::READ, identities))
+    }
+
+    /// Filters `entries` down to the instances that the caller may READ.
+    pub fn visible<'a, E: Deref<Target = Entry>>(
+        &self,
+        name: &ServiceName,
+        entries: impl IntoIterator<Item = &'a E>,
+        identities: &[Identity],
+    ) -> Vec<&'a E> {
+        self.coordinator.authorizer().audit_registry_read(|| name.path(), identities);
+        self.readable_entries(name, entries, identities)
+    }
+
+    /// Filters `entries` down to the instances that every client may read. The read is not audited, because it is
+    /// not made on behalf of a client.
+    pub fn public_entries<'a>(&self, name: &ServiceName, entries: &'a [ParsedEntry]) -> Vec<&'a ParsedEntry> {
+        match self.check_roles(name, &[]) {
+            Ok(()) => self.readable_entries(name, entries, &[]),
+            Err(_) => Vec::new(),
+        }
+    }
+
+    fn readable_entries<'a, E: Deref<Target = Entry>>(
+        &self,
+        name: &ServiceName,
+        entries: impl IntoIterator<Item = &'a E>,
+        identities: &[Identity],
+    ) -> Vec<&'a E> {
+        let caller = Caller { identities, session: None };
+        self.coordinator.view().with_state(|state| {
+            let may_read = |entry: &&E| {
+                let path = entry.path(name);
+                // The read also fails for an instance that was just removed. Omit it, because its ACL is no
+                // longer known; the service's next version reports the removal.
+                state.read(&ReadRequest::Exists { path, watch: None }, &caller).is_ok()
+            };
+            entries.into_iter().filter(may_read).collect()
+        })
+    }
+
+    /// Returns whether the service has a znode with a traffic policy, and the caller has READ permission on
+    /// it.
+    pub fn may_read_policy(&self, name: &ServiceName, identities: &[Identity]) -> bool {
+        let caller = Caller { identities, session: None };
+        let exists = ReadRequest::Exists { path: name.policy_path(), watch: None };
+        self.coordinator.view().with_state(|state| state.read(&exists, &caller)).is_ok()
+    }
+
+    /// Checks that the caller has the READ and WRITE permissions needed to update an instance's record. The
+    /// state machine checks permissions only when it applies a write, so call this for a request whose write
+    /// is deferred, or which may need no write at all.
+    pub(crate) fn check_changeable(
+        &self,
+        service: &ServiceName,
+        entry: &Entry,
+        identities: &[Identity],
+    ) -> Result<(), Error> {
+        let path = entry.path(service);
+        let is_permitted = self.coordinator.view().with_state(|state| {
+            // If the instance no longer exists, the caller learns that later.
+            let may = |permissions| state.permits_path(&path, permissions, identities).unwrap_or(true);
+            may(Permissions::READ) && may(Permissions::WRITE)
+        });
+        if is_permitted { Ok(()) } else { Err(Error::new(ErrorKind::NoAuth, path)) }
+    }
+
+    /// Returns `error` unchanged if the caller's roles permit access to `service`, and replaces it with
+    /// `NoAuth` otherwise. This keeps error messages from revealing the service's instances to unauthorized
+    /// callers.
+    pub(crate) fn disclose(&self, error: Error, service: &ServiceName, identities: &[Identity]) -> Error {
+        let path = service.path();
+        let permitted = self
+            .coordinator
+            .view()
+            .with_state(|state| state.check_role_permissions(&path, Permissions::ALL, identities));
+        permitted.err().unwrap_or(error)
+    }
+
     /// Checks a request that names a service, so that a denial is not mistaken for a service without instances.
     ///
     /// # Errors
@@ -108,7 +211,7 @@ impl Discovery {
     }
 
     /// Checks that the caller may read all instances in `shown`, which are those that a response reveals. An
-    /// instance that is no longer registered has no ACL, so call [`Discovery::check_readable`] first.
+    /// instance that is no longer registered has no ACL, so call [`Directory::check_readable`] first.
     ///
     /// # Errors
     /// Returns `NoAuth` if the caller lacks permission.

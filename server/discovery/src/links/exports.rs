@@ -14,6 +14,7 @@ use quorate_core::id::Zxid;
 use quorate_core::operations::command::{Create, Operation};
 use quorate_core::operations::request::Consistency;
 use quorate_core::registry::names::check_label;
+use quorate_core::registry::plan::with_modes;
 use quorate_core::registry::{Entry, Service, ServiceName, configuration};
 use quorate_core::tree::znode::CreateMode;
 use quorate_proto::v1;
@@ -48,17 +49,20 @@ impl Links {
         check_label("to", to)?;
         let path = service.export_path(to);
         if stop {
-            self.discovery.wait_directory(Consistency::Linearizable).await?;
+            self.writer.directory.wait_fresh(Consistency::Linearizable).await?;
             let exports = self.exports();
             self.revoke_export(path, identities).await?;
             let is_exported = exports.values().any(|services| services.contains(service));
-            let is_readable = self.discovery.check_readable(service, identities).is_ok();
+            let is_readable = self.writer.directory.check_readable(service, identities).is_ok();
             return match is_exported && is_readable && !exports.contains_key(to) {
                 true => Err(unknown_importer(&service.to_string(), to)),
                 false => Ok(()),
             };
         }
-        self.discovery.create_parents(service.export_parents(), identities).await?;
+        self.coordinator()
+            .writes()
+            .create_missing_nodes(with_modes(&service.export_parents()), identities)
+            .await?;
         let create = Create { path, data: None, acl: AclEntry::open(), mode: CreateMode::Persistent };
         match self
             .coordinator()
@@ -75,7 +79,7 @@ impl Links {
     /// Returns the exported services, keyed by the name of the importing cluster.
     pub fn exports(&self) -> BTreeMap<String, Vec<ServiceName>> {
         let mut exports: BTreeMap<String, Vec<ServiceName>> = BTreeMap::new();
-        self.discovery.with_catalog(|catalog| {
+        self.writer.directory.with_catalog(|catalog| {
             for service in catalog.services() {
                 for to in catalog.exports(service.name()) {
                     exports.entry(to.to_owned()).or_default().push(service.name().clone());
@@ -173,7 +177,7 @@ impl ExportStream {
             }
         }
         Ok(ExportStream {
-            notifications: links.discovery.subscribe_all(),
+            notifications: links.writer.directory.subscribe_all(),
             links,
             name: request.name,
             identities,
@@ -233,8 +237,9 @@ impl ExportStream {
     /// Queues what has changed since the last comparison.
     async fn compare(&mut self) -> Result<(), Error> {
         self.notifications = self.notifications.resubscribe();
-        self.links.discovery.wait_directory(Consistency::Linearizable).await?;
-        (self.withheld, self.restored) = (0, self.links.discovery.restore_grace().map(|grace| grace.zxid));
+        self.links.writer.directory.wait_fresh(Consistency::Linearizable).await?;
+        (self.withheld, self.restored) =
+            (0, self.links.writer.directory.restore_grace().map(|grace| grace.zxid));
         self.compare_services().await;
         self.compare_values();
         std::mem::take(&mut self.known).into_keys().for_each(|item| self.queue.remove(item));
@@ -243,8 +248,11 @@ impl ExportStream {
     }
 
     async fn compare_services(&mut self) {
-        let services: Vec<Arc<Service>> =
-            self.links.discovery.with_catalog(|catalog| catalog.exported(&self.name).cloned().collect());
+        let services: Vec<Arc<Service>> = self
+            .links
+            .writer
+            .directory
+            .with_catalog(|catalog| catalog.exported(&self.name).cloned().collect());
         // A change of a role or an ACL does not change the version of a service.
         let is_recheck_due = self.rechecked.elapsed() >= RECHECK_INTERVAL;
         if is_recheck_due {

@@ -14,6 +14,7 @@ use quorate_core::operations::reply::ReadResult;
 use quorate_core::operations::request::ReadRequest;
 use quorate_core::registry::catalog::ImportState;
 use quorate_core::registry::import::{node_name, parse_node_name};
+use quorate_core::registry::plan::Plan;
 use quorate_core::registry::{Import, ServiceName};
 use quorate_core::tree::znode::CreateMode;
 
@@ -28,8 +29,6 @@ const BYTES_MAX: usize = 1 << 20;
 /// How many bytes of a write request are reserved for paths and ACLs. The data of an imported service may
 /// fill the rest of the request size limit.
 const REQUEST_OVERHEAD_BYTES: usize = 4096;
-/// Maximum attempts for a transaction that conflicts with concurrent writes.
-const ATTEMPTS_MAX: usize = 8;
 /// A linked cluster's instances are removed after they have been stale for this long.
 const REMOVE_AFTER: Duration = Duration::from_secs(24 * 3600);
 
@@ -73,13 +72,13 @@ impl Links {
         let of_link = |(name, other, state): (&ServiceName, &str, &ImportState)| {
             (other == link).then(|| (name.clone(), state.clone()))
         };
-        self.discovery.with_catalog(|catalog| catalog.imports().filter_map(of_link).collect())
+        self.writer.directory.with_catalog(|catalog| catalog.imports().filter_map(of_link).collect())
     }
 
     /// Counts the services and instances imported through `link`.
     pub fn import_counts(&self, link: &str) -> ImportCounts {
         let mut counts = ImportCounts::default();
-        self.discovery.with_catalog(|catalog| {
+        self.writer.directory.with_catalog(|catalog| {
             for (_, _, state) in catalog.imports().filter(|(_, other, _)| *other == link) {
                 counts.services += 1;
                 counts.instances += state.instances;
@@ -108,6 +107,7 @@ impl Links {
             };
             match change {
                 Change::Put(import, acl) => {
+                    tracing::debug!(%service, link, "importing {} instances", import.instances.len());
                     let (parts, problem) = self.split(&service, import, &stored);
                     incomplete.extend(problem.map(|problem| (service.clone(), problem)));
                     for (part, import) in parts {
@@ -204,34 +204,15 @@ impl Links {
     }
 
     async fn write_batch(&self, batch: &[NodeChange]) -> Result<(), Error> {
-        let mut last = Error::from(ErrorKind::Overloaded);
-        for _ in 0..ATTEMPTS_MAX {
+        let plan = || {
             let mut made = BTreeSet::new();
-            let operations: Vec<MultiOperation> =
-                batch.iter().flat_map(|change| self.operations(change, &mut made)).collect();
-            if operations.is_empty() {
-                return Ok(());
-            }
-            let write = self.coordinator().writes().write(
-                vec![Identity::superuser()],
-                Operation::Multi(operations),
-                None,
-            );
-            match write.await.and_then(|reply| reply.result) {
-                Ok(_) => return Ok(()),
-                // A concurrent registration or removal changed the tree, so rebuild the transaction.
-                Err(error)
-                    if matches!(
-                        error.kind,
-                        ErrorKind::NoNode | ErrorKind::NodeExists | ErrorKind::NotEmpty
-                    ) =>
-                {
-                    last = error;
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        Err(last)
+            let operations =
+                Vec::from_iter(batch.iter().flat_map(|change| self.operations(change, &mut made)));
+            // A concurrent registration or removal may create or delete a service's parents.
+            let conflicts = &[ErrorKind::NoNode, ErrorKind::NodeExists, ErrorKind::NotEmpty];
+            Ok((!operations.is_empty()).then(|| Plan::new(Operation::Multi(operations), conflicts)))
+        };
+        self.writer.commit(&[Identity::superuser()], None, plan).await.map(drop)
     }
 
     /// Returns the operations that apply `change` to the current tree. `made` tracks the parent nodes that
@@ -307,7 +288,7 @@ impl Links {
                 || since.is_some_and(|since| now - since.0 > REMOVE_AFTER.as_millis() as i64)
         };
         let mut expired: BTreeMap<String, BTreeMap<ServiceName, Change>> = BTreeMap::new();
-        self.discovery.with_catalog(|catalog| {
+        self.writer.directory.with_catalog(|catalog| {
             for (name, link, _) in catalog.imports().filter(|(_, link, state)| is_expired(link, state)) {
                 expired.entry(link.to_owned()).or_default().insert(name.clone(), Change::Remove);
             }

@@ -55,6 +55,8 @@ use self::lags::LinkLags;
 use self::record::{Link, StoredStatus};
 use self::stream::LinkConnector;
 use crate::Discovery;
+use crate::admission::wait_first_upgrade;
+use crate::writer::Writer;
 
 /// How often the leader checks for added, changed and removed links.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -63,14 +65,15 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// clone.
 #[derive(Clone, Debug)]
 pub struct Links {
-    discovery: Discovery,
+    writer: Writer,
     lags: Arc<LinkLags>,
 }
 
 impl Links {
     /// Creates the handle. The caller spawns [`Links::run`].
     pub fn new(discovery: Discovery) -> Links {
-        Links { discovery, lags: Arc::default() }
+        let writer = Writer::new(discovery.coordinator().clone(), discovery.directory().clone());
+        Links { writer, lags: Arc::default() }
     }
 
     /// Creates a link to another cluster. With `replace`, overwrites an existing link of the same name.
@@ -80,7 +83,7 @@ impl Links {
     pub async fn create_link(&self, link: Link, replace: bool) -> Result<(), Error> {
         let mut link = link.complete()?;
 
-        self.discovery.wait_first_upgrade().await;
+        wait_first_upgrade(self.coordinator()).await;
         if !self.coordinator().view().cluster_version().supports_links() {
             let detail = "the current cluster version does not support links; run: quorate cluster upgrade";
             return Err(Error::new(ErrorKind::Unimplemented, detail));
@@ -123,7 +126,7 @@ impl Links {
     }
 
     fn coordinator(&self) -> &Coordinator {
-        self.discovery.coordinator()
+        &self.writer.coordinator
     }
 
     fn authorizes_links(&self) -> bool {
@@ -202,7 +205,7 @@ impl Links {
     pub async fn run(self, connector: impl LinkConnector) {
         let connector: Arc<dyn LinkConnector> = Arc::new(connector);
         let _route = self.serve_lags();
-        let fenced = |leader| Links { discovery: self.discovery.fenced(leader), lags: self.lags.clone() };
+        let fenced = |leader| Links { writer: self.writer.fenced(leader), lags: self.lags.clone() };
         self.coordinator()
             .system()
             .while_leader(|leader| fenced(leader).follow_links(connector.clone()))

@@ -28,7 +28,7 @@ use quorate_core::access::acl::Identity;
 use quorate_core::error::Error;
 use quorate_core::operations::request::Consistency;
 use quorate_core::registry::{Service, ServiceName};
-use quorate_discovery::Discovery;
+use quorate_discovery::Directory;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
@@ -44,7 +44,7 @@ pub struct LinkerdService {
 
 /// One proxy's subscription to a service.
 struct Subscription {
-    discovery: Discovery,
+    directory: Directory,
     identities: Vec<Identity>,
     services: watch::Receiver<Arc<Service>>,
 }
@@ -65,26 +65,26 @@ impl LinkerdService {
     /// Waits until this member's registry is up to date. A lagging member could report a service as having no
     /// instances, and the proxy would then stop sending traffic to it.
     async fn wait_current(&self) -> Result<(), Status> {
-        let waited = self.context.discovery.wait_directory(Consistency::Linearizable).await;
+        let waited = self.context.discovery.directory().wait_fresh(Consistency::Linearizable).await;
         waited.map(drop).map_err(to_status)
     }
 
     /// Subscribes to a service that the caller may read. An unknown service is treated as having no instances yet.
     fn follow(&self, name: &ServiceName, identities: Vec<Identity>) -> Result<Subscription, Status> {
-        let discovery = self.context.discovery.clone();
-        discovery.check_access(&discovery.service(name), &identities).map_err(to_status)?;
-        Ok(Subscription { services: discovery.subscribe(name), discovery, identities })
+        let directory = self.context.discovery.directory().clone();
+        directory.check_access(&directory.service(name), &identities).map_err(to_status)?;
+        Ok(Subscription { services: directory.subscribe(name), directory, identities })
     }
 
     /// Returns the view of the instance at `address`, if the caller may read one. Of several services at one address,
     /// one with an identity is preferred.
     fn instance_at(&self, address: SocketAddr, identities: &[Identity]) -> Option<View> {
-        let discovery = &self.context.discovery;
-        let mut services = discovery.services();
+        let directory = self.context.discovery.directory();
+        let mut services = directory.services();
         services
             .retain(|service| service.entries().iter().any(|entry| has_address(&entry.instance, address)));
         services.sort_by_key(|service| service.identity().is_none());
-        services.into_iter().find_map(|service| View::new(discovery, service, identities).at_address(address))
+        services.into_iter().find_map(|service| View::new(directory, service, identities).at_address(address))
     }
 
     async fn watch_policy(&self, request: Request<TrafficSpec>) -> Result<PolicyWatch, Status> {
@@ -113,7 +113,7 @@ impl Subscription {
     /// Returns the service's current version.
     fn view(&mut self) -> View {
         let service = self.services.borrow_and_update().clone();
-        View::new(&self.discovery, service, &self.identities)
+        View::new(&self.directory, service, &self.identities)
     }
 
     /// Waits for the next update of the endpoints of `name`. `sent` holds those that the proxy has, and is `None`
@@ -128,8 +128,8 @@ impl Subscription {
             let now = view.endpoints(name);
             if now.is_empty() {
                 // The service may only look empty, because of a denial or a recent restore.
-                let access = self.discovery.check_access(&view.service, &self.identities);
-                if let Err(error) = access.and_then(|()| self.discovery.check_absence()) {
+                let access = self.directory.check_access(&view.service, &self.identities);
+                if let Err(error) = access.and_then(|()| self.directory.check_absence()) {
                     return Some(Err(error));
                 }
             }
@@ -220,8 +220,8 @@ impl Destination for LinkerdService {
         let mut profile = DestinationProfile::default();
         match target {
             Target::Service(Name { service, .. }) => {
-                let discovery = &self.context.discovery;
-                discovery.check_access(&discovery.service(&service), &identities).map_err(to_status)?;
+                let directory = self.context.discovery.directory();
+                directory.check_access(&directory.service(&service), &identities).map_err(to_status)?;
                 profile.fully_qualified_name = format!("{}.svc", service.host());
             }
             Target::Address(address) => {

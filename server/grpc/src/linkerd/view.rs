@@ -11,7 +11,7 @@ use quorate_core::access::acl::Identity;
 use quorate_core::registry::locality::Locale;
 use quorate_core::registry::routes::Route;
 use quorate_core::registry::{Entry, Instance, Policy, Selection, Service};
-use quorate_discovery::Discovery;
+use quorate_discovery::Directory;
 
 use super::names::Name;
 
@@ -62,10 +62,10 @@ pub struct View {
 
 impl View {
     /// Creates the view of a caller with `identities`, at the policy's port.
-    pub fn new(discovery: &Discovery, service: Arc<Service>, identities: &[Identity]) -> View {
-        let entries = discovery.visible(service.name(), service.entries(), identities);
+    pub fn new(directory: &Directory, service: Arc<Service>, identities: &[Identity]) -> View {
+        let entries = directory.visible(service.name(), service.entries(), identities);
         let entries = entries.into_iter().cloned().collect();
-        let stored = discovery.visible_policy(&service, identities);
+        let stored = directory.visible_policy(&service, identities);
         let (policy, routes) =
             stored.map(|entry| (entry.policy.clone(), service.routes().to_vec())).unwrap_or_default();
         View { policy_port: policy.port.clone(), service, policy, routes, entries }

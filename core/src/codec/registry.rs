@@ -7,8 +7,9 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{Import, Instance, Policy};
+use super::instance_state::{restore_from_stored, to_stored};
 use crate::error::{Error, ErrorKind};
+use crate::registry::{Import, Instance, Policy};
 
 /// The format version that this code writes.
 const FORMAT: u8 = 1;
@@ -21,7 +22,7 @@ const IMPORT_BYTES_MAX: usize = 64 << 20;
 impl Instance {
     /// Encodes the instance as znode data.
     pub fn encode(&self) -> Bytes {
-        encode(&self.to_stored())
+        encode(&to_stored(self))
     }
 
     /// Reads and validates a znode's data.
@@ -32,7 +33,7 @@ impl Instance {
     pub fn decode(bytes: &[u8]) -> Result<Instance, Error> {
         let mut instance: Instance = decode(bytes, "instance", BYTES_MAX)?;
         instance.validate()?;
-        instance.restore_from_stored();
+        restore_from_stored(&mut instance);
         Ok(instance)
     }
 }
@@ -59,7 +60,7 @@ impl Import {
     pub fn encode(&self) -> Bytes {
         let mut stored = self.clone();
         for imported in stored.instances.iter_mut().filter(|imported| imported.instance.is_withheld()) {
-            imported.instance = imported.instance.to_stored().into_owned();
+            imported.instance = to_stored(&imported.instance).into_owned();
         }
         encode(&stored)
     }
@@ -72,17 +73,17 @@ impl Import {
         let mut import: Import = decode(bytes, "import", IMPORT_BYTES_MAX)?;
         for imported in &mut import.instances {
             imported.instance.validate()?;
-            imported.instance.restore_from_stored();
+            restore_from_stored(&mut imported.instance);
         }
         Ok(import)
     }
 }
 
-pub(super) fn encode(record: &impl Serialize) -> Bytes {
+pub(crate) fn encode(record: &impl Serialize) -> Bytes {
     postcard::to_extend(record, vec![FORMAT]).expect("a record is always serializable").into()
 }
 
-pub(super) fn decode<T: DeserializeOwned>(
+pub(crate) fn decode<T: DeserializeOwned>(
     bytes: &[u8],
     record_kind: &str,
     bytes_max: usize,
@@ -103,9 +104,9 @@ pub(super) fn decode<T: DeserializeOwned>(
 
 #[cfg(test)]
 mod tests {
-    use super::super::import::Imported;
-    use super::super::instance::{Check, CheckKind, Mode};
     use super::*;
+    use crate::registry::import::Imported;
+    use crate::registry::instance::{Check, CheckKind, Mode};
 
     #[test]
     fn records_survive_their_encoding() {

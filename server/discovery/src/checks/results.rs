@@ -1,19 +1,19 @@
-//! Adds and removes the checks of a registered instance, and reads their results. Works on any member.
+//! Reads the last results of checks, which only the leader keeps. Works on any member.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use quorate_core::access::acl::Identity;
-use quorate_core::error::{Error, ErrorKind};
-use quorate_core::id::Zxid;
-use quorate_core::registry::{
-    CheckState, Health, HealthCheck, Instance, ParsedEntry, ServiceName, registration,
-};
+use quorate_core::registry::{Health, HealthCheck, ParsedEntry, ServiceName};
 use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::peers::{PEER_TIMEOUT, PeerRequest};
-use crate::Discovery;
+use super::leader::SharedScheduler;
+use super::peers::{PEER_TIMEOUT, PeerRequest, Peers};
+
+/// Maximum number of concurrent requests that fetch the latest health check results from the leader. Further
+/// requests wait.
+const RESULT_REQUESTS_MAX: usize = 8;
 
 /// A check with its stored state, and its last result.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,79 +41,23 @@ pub struct LastResult {
 /// Last results by instance id and check id.
 type LastResults = BTreeMap<String, BTreeMap<String, LastResult>>;
 
-impl Discovery {
-    /// Adds a check to a registered instance. A check with the same id, ignoring case, is replaced but keeps its
-    /// state.
-    ///
-    /// # Errors
-    /// `NoNode` if the instance is not registered; `BadArguments` and `TooLarge`, which name the field.
-    pub async fn put_check(
-        &self,
-        service: &ServiceName,
-        id: &str,
-        mut check: HealthCheck,
-        identities: &[Identity],
-    ) -> Result<Zxid, Error> {
-        check.state = CheckState::initial(check.initial_health);
-        self.change_checks(service, id, identities, |checks| {
-            let mut check = check.clone();
-            match find_check(checks, id, &check.id) {
-                Ok(index) => {
-                    check.state = checks[index].state.clone();
-                    checks[index] = check;
-                }
-                Err(_) => checks.push(check),
-            }
-            Ok(())
-        })
-        .await
-    }
+/// Fetches the last results from the leader.
+#[derive(Debug)]
+pub struct Results {
+    requests: Semaphore,
+    scheduler: SharedScheduler,
+    peers: Peers,
+}
 
-    /// Removes a health check from the instance `id`. `check` is the check's id, which is case-insensitive.
-    ///
-    /// # Errors
-    /// Returns `NoNode` if the instance or the check does not exist.
-    pub async fn remove_check(
-        &self,
-        service: &ServiceName,
-        id: &str,
-        check: &str,
-        identities: &[Identity],
-    ) -> Result<Zxid, Error> {
-        self.change_checks(service, id, identities, |checks| {
-            checks.remove(find_check(checks, id, check)?);
-            Ok(())
-        })
-        .await
-    }
-
-    async fn change_checks(
-        &self,
-        service: &ServiceName,
-        id: &str,
-        identities: &[Identity],
-        edit: impl Fn(&mut Vec<HealthCheck>) -> Result<(), Error>,
-    ) -> Result<Zxid, Error> {
-        self.check_readable(service, identities)?;
-        let change = |entry: &ParsedEntry| {
-            self.check_changeable(service, entry, identities)?;
-            let (mut instance, mut checks): (Instance, _) = (entry.instance.clone(), entry.checks().to_vec());
-            edit(&mut checks)?;
-            instance.set_checks(&checks);
-            self.check_acceptable(&instance)?;
-            registration::change(service, entry, &instance).map(Some)
-        };
-        self.change_entry(service, id, identities, change).await
+impl Results {
+    pub(super) fn new(scheduler: SharedScheduler, peers: Peers) -> Results {
+        Results { requests: Semaphore::new(RESULT_REQUESTS_MAX), scheduler, peers }
     }
 
     /// Returns the health checks of each instance in `entries`, with their latest results, which are fetched
-    /// from the leader. The caller must have [checked](Discovery::visible) that the client may read these
+    /// from the leader. The caller must have [checked](crate::Directory::visible) that the client may read these
     /// instances. To get only the stored states, without a request to the leader, use [`ParsedEntry::checks`].
-    pub async fn check_results(
-        &self,
-        service: &ServiceName,
-        entries: &[&ParsedEntry],
-    ) -> Vec<Vec<CheckResult>> {
+    pub async fn of(&self, service: &ServiceName, entries: &[&ParsedEntry]) -> Vec<Vec<CheckResult>> {
         let checked: Vec<_> = entries.iter().filter(|entry| entry.instance.has_checks()).collect();
         let mut last = match checked[..] {
             [] => LastResults::new(),
@@ -129,21 +73,21 @@ impl Discovery {
     }
 
     async fn fetch_last_results(&self, service: &ServiceName, instance: Option<&str>) -> LastResults {
-        let Some(leader) = self.remote_leader() else {
+        let Some(leader) = self.peers.remote_leader() else {
             return self.last_results(service, instance).unwrap_or_default();
         };
         let request =
             PeerRequest::Results { service: service.to_string(), instance: instance.map(Into::into) };
-        let Ok(_permit) = timeout(PEER_TIMEOUT, self.shared.checks.result_requests.acquire()).await else {
+        let Ok(_permit) = timeout(PEER_TIMEOUT, self.requests.acquire()).await else {
             return LastResults::new();
         };
-        self.call_peer(leader, &request, PEER_TIMEOUT).await.ok().flatten().unwrap_or_default()
+        self.peers.call(leader, &request, PEER_TIMEOUT).await.ok().flatten().unwrap_or_default()
     }
 
     /// Returns the last results of a service or one of its instances, or `None` if this member does not run the
     /// checks.
     pub(super) fn last_results(&self, service: &ServiceName, only: Option<&str>) -> Option<LastResults> {
-        self.shared.checks.with_scheduler(|scheduler| {
+        self.scheduler.with(|scheduler| {
             let mut results = LastResults::new();
             let Some((instances, is_suspended)) = scheduler.instances(service) else { return results };
             let bound = only.map_or(Bound::Unbounded, Bound::Included);
@@ -164,12 +108,4 @@ impl Discovery {
             results
         })
     }
-}
-
-/// Returns the index of the check `id`, ignoring case.
-pub(super) fn find_check(checks: &[HealthCheck], instance: &str, id: &str) -> Result<usize, Error> {
-    checks.iter().position(|check| check.id.eq_ignore_ascii_case(id)).ok_or_else(|| {
-        let id = &id[..id.floor_char_boundary(quorate_core::registry::instance::TEXT_BYTES_MAX)];
-        Error::new(ErrorKind::NoNode, format!("instance {instance} has no check {id:?}"))
-    })
 }

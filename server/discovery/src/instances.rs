@@ -1,0 +1,161 @@
+//! Changes and removes registered instances: their weight, mode and health checks.
+//!
+//! An instance in maintenance stays in maintenance when it registers again. An ephemeral instance's znode disappears when
+//! its process restarts, so maintenance is also recorded in a [persistent node](ServiceName::maintenance_path).
+
+use quorate_core::access::acl::Identity;
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::id::Zxid;
+use quorate_core::operations::command::Operation;
+use quorate_core::registry::{HealthCheck, Instance, Mode, ParsedEntry, ServiceName, plan, registration};
+
+use crate::admission::check_acceptable;
+use crate::writer::Writer;
+
+/// Changes registered instances with a caller's rights.
+#[derive(Debug)]
+pub struct Instances {
+    writer: Writer,
+}
+
+impl Instances {
+    pub(crate) fn new(writer: Writer) -> Instances {
+        Instances { writer }
+    }
+
+    /// Removes an instance from a service. Returns the zxid of the removal, or 0 if the instance was not
+    /// registered. If the same id is registered again during the call, the new registration is kept.
+    pub async fn deregister(
+        &self,
+        service: &ServiceName,
+        id: &str,
+        identities: &[Identity],
+    ) -> Result<Zxid, Error> {
+        let mut registered_at = None;
+        let removal = |entry: &ParsedEntry| {
+            let is_same = *registered_at.get_or_insert(entry.registered) == entry.registered;
+            Ok(is_same.then(|| plan::deregister(service, entry)))
+        };
+        let zxid = match self.writer.change_entry(service, id, identities, removal).await {
+            Err(error) if error.kind == ErrorKind::NoNode => Zxid(0),
+            outcome => outcome?,
+        };
+        Ok(self.delete_maintenance_marker(service, id, identities).await?.unwrap_or(zxid))
+    }
+
+    /// Changes an instance's weight.
+    ///
+    /// # Errors
+    /// `NoNode` if the instance is not registered; `BadArguments` if the weight is out of range.
+    pub async fn set_weight(
+        &self,
+        service: &ServiceName,
+        id: &str,
+        weight: u32,
+        identities: &[Identity],
+    ) -> Result<Zxid, Error> {
+        let change = |entry: &ParsedEntry| {
+            let instance = Instance { weight, ..entry.instance.clone() };
+            plan::update(service, entry, &instance).map(Some)
+        };
+        self.writer.change_entry(service, id, identities, change).await
+    }
+
+    /// Changes an instance's mode. `reason` is stored if the mode is [`Mode::Maintenance`].
+    ///
+    /// An ephemeral instance remains in maintenance after its registration has ended. Setting
+    /// [`Mode::Serving`] ends the maintenance even in that case.
+    ///
+    /// # Errors
+    /// Returns `NoNode` if the instance is not registered, except in the case described above. Returns
+    /// `BadArguments` or `TooLarge` if `reason` is invalid.
+    pub async fn set_mode(
+        &self,
+        service: &ServiceName,
+        id: &str,
+        mode: Mode,
+        reason: &str,
+        identities: &[Identity],
+    ) -> Result<Zxid, Error> {
+        let change = |entry: &ParsedEntry| {
+            let mut instance = entry.instance.clone();
+            instance.set_mode(mode, reason);
+            if !reason.is_empty() {
+                registration::check_supported(
+                    &instance,
+                    self.writer.cluster_version().supports_tags_and_checks(),
+                )?;
+            }
+            let has_marker = self.writer.directory.maintenance_marker(service, id).is_some();
+            plan::change_mode(service, entry, &instance, has_marker).map(Some)
+        };
+        match self.writer.change_entry(service, id, identities, change).await {
+            Err(error) if error.kind == ErrorKind::NoNode && mode == Mode::Serving => {
+                self.delete_maintenance_marker(service, id, identities).await?.ok_or(error)
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Adds a check to a registered instance. A check with the same id, ignoring case, is replaced but keeps its
+    /// state.
+    ///
+    /// # Errors
+    /// `NoNode` if the instance is not registered; `BadArguments` and `TooLarge`, which name the field.
+    pub async fn put_check(
+        &self,
+        service: &ServiceName,
+        id: &str,
+        check: HealthCheck,
+        identities: &[Identity],
+    ) -> Result<Zxid, Error> {
+        self.change_checks(service, id, identities, |entry| Ok(plan::with_check(entry, check.clone()))).await
+    }
+
+    /// Removes a health check from the instance `id`. `check` is the check's id, which is case-insensitive.
+    ///
+    /// # Errors
+    /// Returns `NoNode` if the instance or the check does not exist.
+    pub async fn remove_check(
+        &self,
+        service: &ServiceName,
+        id: &str,
+        check: &str,
+        identities: &[Identity],
+    ) -> Result<Zxid, Error> {
+        self.change_checks(service, id, identities, |entry| plan::without_check(entry, check)).await
+    }
+
+    async fn change_checks(
+        &self,
+        service: &ServiceName,
+        id: &str,
+        identities: &[Identity],
+        edit: impl Fn(&ParsedEntry) -> Result<Instance, Error>,
+    ) -> Result<Zxid, Error> {
+        self.writer.directory.check_readable(service, identities)?;
+        let change = |entry: &ParsedEntry| {
+            self.writer.directory.check_changeable(service, entry, identities)?;
+            let instance = edit(entry)?;
+            check_acceptable(&self.writer.coordinator, &instance)?;
+            plan::update(service, entry, &instance).map(Some)
+        };
+        self.writer.change_entry(service, id, identities, change).await
+    }
+
+    /// Deletes the persistent znode that records that an instance is in maintenance. Returns the zxid of the
+    /// deletion, or `None` if the znode does not exist or the caller may not delete it.
+    async fn delete_maintenance_marker(
+        &self,
+        service: &ServiceName,
+        id: &str,
+        identities: &[Identity],
+    ) -> Result<Option<Zxid>, Error> {
+        if self.writer.directory.maintenance_marker(service, id).is_none() {
+            return Ok(None);
+        }
+        let delete = Operation::Delete { path: service.maintenance_path(id), version: -1 };
+        let reply = self.writer.coordinator.writes().write(identities.to_vec(), delete, None).await?;
+        Ok(reply.result.is_ok().then_some(reply.zxid))
+    }
+}

@@ -1,0 +1,158 @@
+//! Commits the [plans](plan) of the registry's changes.
+//!
+//! A member has applied a failed write when it learns of the failure. So the next plan sees whatever caused the
+//! conflict, without a read barrier.
+
+use quorate_coordination::Coordinator;
+use quorate_coordination::connection::Connection;
+use quorate_core::access::acl::Identity;
+use quorate_core::cluster::version::ClusterVersion;
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::id::Zxid;
+use quorate_core::operations::command::Operation;
+use quorate_core::operations::reply::WriteReply;
+use quorate_core::operations::request::Consistency;
+use quorate_core::registry::plan::{self, ATTEMPTS_MAX, Plan};
+use quorate_core::registry::{ParsedEntry, ServiceName};
+use quorate_state::sessions::inbox::Incoming;
+use quorate_state::sessions::outbox::Outgoing;
+
+use crate::Directory;
+
+/// A plan, or `None` if there is nothing to change.
+type Planned = Result<Option<Plan>, Error>;
+
+/// Writes to the registry through `coordinator`, given what `directory` shows. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct Writer {
+    pub(crate) coordinator: Coordinator,
+    pub(crate) directory: Directory,
+}
+
+impl Writer {
+    pub(crate) fn new(coordinator: Coordinator, directory: Directory) -> Writer {
+        Writer { coordinator, directory }
+    }
+
+    /// Returns a writer whose writes go through `leader`, and therefore take effect only in that leader's term.
+    pub(crate) fn fenced(&self, leader: Coordinator) -> Writer {
+        Writer::new(leader, self.directory.clone())
+    }
+
+    pub(crate) fn cluster_version(&self) -> ClusterVersion {
+        self.coordinator.view().cluster_version()
+    }
+
+    /// Commits the result of `plan`, in the session of `lease` if there is one, and plans again after a conflict with
+    /// another client. Returns the zxid, or 0 if there was nothing to change.
+    pub(crate) async fn commit(
+        &self,
+        identities: &[Identity],
+        mut lease: Option<&mut Connection>,
+        mut plan: impl FnMut() -> Planned,
+    ) -> Result<Zxid, Error> {
+        let mut last = Error::from(ErrorKind::Overloaded);
+        for _ in 0..ATTEMPTS_MAX {
+            let Some(current) = plan()? else { return Ok(Zxid(0)) };
+            let mut outcome = self.write(identities, lease.as_deref_mut(), current.operation()).await;
+            if let Some(fallback) =
+                outcome.as_ref().err().and_then(|error| current.fallback_after(error.kind))
+            {
+                outcome = self.write(identities, lease.as_deref_mut(), fallback).await;
+            }
+            let Err(error) = outcome else { return outcome };
+            // Creating a node can be denied although it exists, so a denial is final only if the plan is still right.
+            let is_outdated = match error.kind {
+                ErrorKind::NoAuth => matches!(plan(), Ok(Some(next)) if next != current),
+                kind => current.is_conflict(kind),
+            };
+            if !is_outdated {
+                return Err(error);
+            }
+            self.coordinator
+                .writes()
+                .create_missing_nodes(current.parents_after(error.kind), identities)
+                .await?;
+            last = error;
+        }
+        Err(last)
+    }
+
+    /// Commits the plan that `change` makes for the latest record of a local instance.
+    pub(crate) async fn change_entry(
+        &self,
+        service: &ServiceName,
+        id: &str,
+        identities: &[Identity],
+        change: impl FnMut(&ParsedEntry) -> Planned,
+    ) -> Result<Zxid, Error> {
+        self.directory.wait_fresh(Consistency::Linearizable).await?;
+        self.change_current_entry(service, id, identities, change).await
+    }
+
+    /// Like [`Writer::change_entry`], for a caller that has just passed a read barrier.
+    pub(crate) async fn change_current_entry(
+        &self,
+        service: &ServiceName,
+        id: &str,
+        identities: &[Identity],
+        mut change: impl FnMut(&ParsedEntry) -> Planned,
+    ) -> Result<Zxid, Error> {
+        let plan = || {
+            let current = self.directory.service(service);
+            let entry = current.parsed(id).ok_or_else(|| plan::no_instance(service, id))?;
+            if entry.is_imported() {
+                let detail = format!(
+                    "instance {id} of {service} belongs to the linked cluster {} and is read-only here; change it there",
+                    entry.instance.cluster
+                );
+                return Err(self.directory.disclose(Error::bad_arguments(detail), service, identities));
+            }
+            change(entry)
+        };
+        self.commit(identities, None, plan).await
+    }
+
+    async fn write(
+        &self,
+        identities: &[Identity],
+        lease: Option<&mut Connection>,
+        operation: &Operation,
+    ) -> Result<Zxid, Error> {
+        let reply = match lease {
+            Some(lease) => self.write_in_lease(lease, operation.clone()).await?,
+            None => self.coordinator.writes().write(identities.to_vec(), operation.clone(), None).await?,
+        };
+        // The caller did not send a multi, so the index of the failed operation would mean nothing to it.
+        reply.result.map(|_| reply.zxid).map_err(|error| Error { operation: None, ..error })
+    }
+
+    /// Executes one write in a lease's session and waits for its reply.
+    async fn write_in_lease(
+        &self,
+        lease: &mut Connection,
+        operation: Operation,
+    ) -> Result<WriteReply, Error> {
+        self.coordinator.limits().check(&operation)?;
+        let acknowledged = lease.attachment.last_applied;
+        let number = acknowledged.next();
+        lease.attachment.last_applied = number;
+        let write = Incoming::Write { number, acknowledged, operation };
+        if lease.inbox.send(write).await.is_err() {
+            return Err(Error::new(
+                ErrorKind::Unavailable,
+                "cannot register the instance: the session that holds its lease was disconnected from this \
+                 member; retry",
+            ));
+        }
+        loop {
+            for outgoing in lease.outbox.take(16).await? {
+                if let Outgoing::Write { number: reply_number, reply } = outgoing
+                    && reply_number == number
+                {
+                    return Ok(reply);
+                }
+            }
+        }
+    }
+}
