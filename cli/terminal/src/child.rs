@@ -221,11 +221,13 @@ mod tests {
     async fn losing_the_lock_terminates_the_process_group() {
         let directory = tempfile::tempdir().expect("a directory");
         let mark = directory.path().join("mark");
-        let script = format!("trap 'touch {}; exit 0' TERM; sleep 600 & wait", mark.display());
-        let lost = async {
-            tokio::time::sleep(Duration::from_millis(300)).await;
-            Failure::unavailable("the lock is lost")
-        };
+        let ready = directory.path().join("ready");
+        let script = format!(
+            "trap 'touch {}; exit 0' TERM; sleep 600 & echo > {}; wait",
+            mark.display(),
+            ready.display()
+        );
+        let lost = lost_after(&ready);
         let failure =
             run(&Output::new(Format::Table), &shell(&script), &[], lost, None).await.expect_err("lost");
         assert_eq!(failure.exit_code(), 5);
@@ -242,7 +244,6 @@ mod tests {
     }
 
     /// Simulates losing the lock as soon as `file` is non-empty.
-    #[cfg(target_os = "linux")]
     async fn lost_after(file: &Path) -> Failure {
         while std::fs::read(file).unwrap_or_default().is_empty() {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -263,9 +264,14 @@ mod tests {
             run(&Output::new(Format::Table), &shell(&script), &[], lost, None).await.expect_err("lost");
         assert_eq!(failure.exit_code(), 5);
         assert!(begun.elapsed() >= GRACE, "SIGKILL should wait for the grace period");
-        // Give the kernel time to deliver SIGKILL.
-        tokio::time::sleep(Duration::from_millis(200)).await;
-        assert!(!is_running(&id), "no process should outlive the lock");
+        let ended = async {
+            while is_running(&id) {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), ended)
+            .await
+            .expect("no process should outlive the lock");
     }
 
     /// Checks that SIGHUP is not forwarded under `nohup`. The test starts a copy of the test binary with
@@ -275,10 +281,8 @@ mod tests {
     async fn an_ignored_sighup_is_not_forwarded() {
         const INNER_RUN: &str = "QUORATE_TEST_IGNORES_HANGUPS";
         if std::env::var_os(INNER_RUN).is_some() {
-            // The command sends SIGHUP to this process, which would normally forward it.
-            return run_shell("kill -HUP $PPID; sleep 0.5", &[])
-                .await
-                .expect("the command runs to completion");
+            // A handler in this process would reset the signal to its default in the command, which would then die.
+            return run_shell("kill -HUP $PPID $$", &[]).await.expect("the command runs to completion");
         }
         let name = "child::tests::an_ignored_sighup_is_not_forwarded";
         let test_binary = std::env::current_exe().expect("the test binary has a path");

@@ -35,6 +35,7 @@ pub struct Member {
     /// The addresses on which the member listens for gRPC clients, peers and ZooKeeper clients, in that
     /// order. They differ from the advertised addresses if the member is behind a fault injection proxy.
     pub(super) listens: [String; 3],
+    pub(super) log_filter: Option<String>,
     pub(super) namespace: Option<String>,
     pub(super) library: Option<PathBuf>,
     pub(super) faults: Option<Faults>,
@@ -73,6 +74,7 @@ impl Member {
             command.env("SYNC_DELAY_US", self.environment.sync.as_micros().to_string());
             command.env("SYNC_STALL_US", self.environment.sync_stall.as_micros().to_string());
         }
+        command.envs(self.log_filter.iter().map(|filter| ("RUST_LOG", filter)));
         let child = Process::spawn(command.args(arguments), &self.log).map_err(failed)?;
         let pid = child.id();
         self.child = Some(child);

@@ -62,6 +62,7 @@ pub struct Cluster {
     /// Declared first, so that the processes are killed before their resources are removed.
     members: Vec<Member>,
     flags: Vec<String>,
+    log_filter: Option<String>,
     /// The `--initial-cluster` value of each site. A site is a separate cluster on the same network.
     initial_clusters: BTreeMap<u64, String>,
     /// The number of initial members in each site. A site is a separate cluster on the same network.
@@ -167,6 +168,7 @@ impl Cluster {
         let mut cluster = Cluster {
             members: Vec::new(),
             flags: options.flags,
+            log_filter: options.log_filter,
             initial_clusters: BTreeMap::new(),
             site: options.members.div_ceil(options.sites).max(1),
             binaries,
@@ -314,6 +316,7 @@ impl Cluster {
             library: self.library.clone(),
             environment: self.environment,
             faults,
+            log_filter: self.log_filter.clone(),
             child: None,
             paused: false,
             is_removed: false,

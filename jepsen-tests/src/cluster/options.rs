@@ -18,6 +18,8 @@ pub struct Options {
     pub guest: bool,
     /// Extra flags for `quorated serve`, such as `--checkpoint-log-mb 1`.
     pub flags: Vec<String>,
+    /// The members' `RUST_LOG`, for a test that waits for a line in their logs.
+    pub log_filter: Option<String>,
     /// The directory in which to keep data and logs. The default is a temporary directory that is removed at
     /// the end.
     pub dir: Option<PathBuf>,
@@ -46,6 +48,7 @@ impl Options {
             sites: 1,
             guest: false,
             flags: Vec::new(),
+            log_filter: None,
             dir: None,
             network: false,
             faults: false,

@@ -30,6 +30,17 @@ async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     timeout(TIMEOUT, poll).await.unwrap_or_else(|_| panic!("timed out waiting until {what}"));
 }
 
+/// Makes the members log the steps that these tests wait for.
+fn verbose(members: u64) -> Options {
+    let filter = "info,openraft=warn,quorate_discovery=debug,quorate_consensus::peers::boots=debug";
+    Options { log_filter: Some(filter.into()), ..Options::members(members) }
+}
+
+async fn wait_logged(cluster: &Cluster, id: u64, text: &str) {
+    let is_logged = || std::fs::read_to_string(&cluster.member(id).log).is_ok_and(|log| log.contains(text));
+    wait_until(&format!("member {id} logs {text:?}"), async || is_logged()).await;
+}
+
 async fn channel(cluster: &Cluster, id: u64) -> Channel {
     admin::channel(&cluster.member(id).client).await.expect("the member accepts connections")
 }
@@ -71,8 +82,8 @@ async fn instances(cluster: &Cluster, id: u64) -> Vec<v1::Instance> {
 #[test]
 fn a_deposed_leaders_queued_import_does_not_replace_a_newer_one() -> Result<(), Failure> {
     run_local(async {
-        let west = Cluster::start(Options::members(1)).await?;
-        let mut east = Cluster::start(Options::members(3)).await?;
+        let west = Cluster::start(verbose(1)).await?;
+        let mut east = Cluster::start(verbose(3)).await?;
         let register = async |id: &str| {
             run(&west, &format!("service register billing {id} --port 80 --persistent")).await
         };
@@ -91,8 +102,7 @@ fn a_deposed_leaders_queued_import_does_not_replace_a_newer_one() -> Result<(), 
             let _ = timeout(POLL, znodes.clone().create(request)).await;
         }
         register("b").await;
-        // Wait for instance b to arrive: the exporting cluster sends each change within two seconds.
-        sleep(Duration::from_millis(2500)).await;
+        wait_logged(&east, old, "importing 2 instances").await;
         east.pause(old)?;
         followers.iter().try_for_each(|id| east.launch(*id))?;
         register("c").await;
@@ -109,7 +119,7 @@ fn a_deposed_leaders_queued_import_does_not_replace_a_newer_one() -> Result<(), 
 #[test]
 fn a_report_delayed_by_a_partition_does_not_replace_a_newer_one() -> Result<(), Failure> {
     run_local(async {
-        let mut cluster = Cluster::start(Options::members(3)).await?;
+        let mut cluster = Cluster::start(verbose(3)).await?;
         run(&cluster, "service register billing a --port 80 --persistent").await;
         let (leader, [cut_off, other]) = roles(&cluster).await?;
         let report = async |cluster: &Cluster, id: u64, health: Health| {
@@ -129,8 +139,7 @@ fn a_report_delayed_by_a_partition_does_not_replace_a_newer_one() -> Result<(), 
 
         [leader, other].iter().try_for_each(|id| cluster.pause(*id))?;
         report(&cluster, cut_off, Health::Critical).await;
-        // Keep the quorum down for longer than a member normally waits before it writes a health report.
-        sleep(Duration::from_millis(1500)).await;
+        wait_logged(&cluster, cut_off, "failed to write an instance report").await;
         cluster.pause(cut_off)?;
         [leader, other].iter().try_for_each(|id| cluster.resume(*id))?;
         write_through(&cluster, other).await;
@@ -141,13 +150,9 @@ fn a_report_delayed_by_a_partition_does_not_replace_a_newer_one() -> Result<(), 
         .await;
 
         cluster.resume(cut_off)?;
-        // The resumed member retries its outdated report once a second. Check for two seconds that it never
-        // overwrites the newer report.
-        for _ in 0..20 {
-            write_through(&cluster, cut_off).await;
-            assert_eq!(health(&cluster, cut_off).await, Some(Health::Warning));
-            sleep(2 * POLL).await;
-        }
+        wait_logged(&cluster, cut_off, "dropping an outdated instance report").await;
+        write_through(&cluster, cut_off).await;
+        assert_eq!(health(&cluster, cut_off).await, Some(Health::Warning));
         Ok(())
     })
 }
@@ -185,17 +190,7 @@ fn copy_with_boot_counter(cluster: &mut Cluster, id: u64, starts: &str) -> Resul
 /// Waits until member `id` has recorded its first boot in the Raft log, and all members have applied that
 /// entry.
 async fn wait_first_start(cluster: &Cluster, id: u64) -> Result<(), Failure> {
-    // Boots are recorded only from cluster version 2 on. Creating a link also requires that version, so wait
-    // until it succeeds.
-    run(cluster, "link create unused --endpoints 127.0.0.1:1 --as east --replace").await;
-    let file = cluster.member(id).data_dir.join("starts");
-    let is_counted = || std::fs::read_to_string(&file).is_ok_and(|text| text.contains("latest 1 "));
-    wait_until("the boot counter is written", async || is_counted()).await;
-    // The member checks every 20 ms whether it can propose its boot record. Allow time for several checks.
-    for _ in 0..3 {
-        write_through(cluster, id).await;
-        sleep(POLL).await;
-    }
+    wait_logged(cluster, id, "start is recorded in the Raft log").await;
     cluster.wait_digests_agree(TIMEOUT).await?;
     Ok(())
 }
@@ -215,7 +210,7 @@ async fn expect_rejected(cluster: &mut Cluster, id: u64, copy: &Path, message: &
 #[test]
 fn a_copy_from_during_bootstrap_does_not_vote_but_a_restart_during_bootstrap_works() -> Result<(), Failure> {
     run_local(async {
-        let mut cluster = Cluster::prepare(Options::members(3))?;
+        let mut cluster = Cluster::prepare(verbose(3))?;
         cluster.launch(2)?;
         let waiting = copy_with(&mut cluster, 2, "founding").await?;
         cluster.kill(2)?;
@@ -234,7 +229,7 @@ fn a_copy_from_during_bootstrap_does_not_vote_but_a_restart_during_bootstrap_wor
 #[test]
 fn a_copy_from_during_a_join_does_not_vote() -> Result<(), Failure> {
     run_local(async {
-        let mut cluster = Cluster::start(Options::members(1)).await?;
+        let mut cluster = Cluster::start(verbose(1)).await?;
         let joiner = cluster.add_slot(2, true)?;
         let add = format!("cluster add 2 --peer {} --client {}", joiner.peer, joiner.client);
         cluster.launch(2)?;
@@ -256,7 +251,7 @@ fn a_copy_from_during_a_join_does_not_vote() -> Result<(), Failure> {
 #[test]
 fn a_change_that_depends_on_a_member_that_just_died_is_rejected() -> Result<(), Failure> {
     run_local(async {
-        let mut cluster = Cluster::start(Options::members(3)).await?;
+        let mut cluster = Cluster::start(verbose(3)).await?;
         let learner = cluster.add_slot(4, true)?;
         let add = format!("cluster add 4 --peer {} --client {}", learner.peer, learner.client);
         cluster.launch(4)?;
@@ -298,12 +293,13 @@ fn a_change_that_depends_on_a_member_that_just_died_is_rejected() -> Result<(), 
 fn a_write_that_is_rejected_as_overloaded_does_not_execute_after_a_leader_change() -> Result<(), Failure> {
     const WRITERS: u64 = 48;
     run_local(async {
-        let cluster = Cluster::start(Options::members(3)).await?;
+        let cluster = Cluster::start(verbose(3)).await?;
         run(&cluster, "create /limited").await;
         // Only the leader tracks the write rate for a quota, so a new leader accepts writes that the old
         // leader rejected.
         run(&cluster, "quota set /limited --writes 50").await;
         let is_done = Cell::new(false);
+        let rejections = Cell::new(0);
         let write = async |writer: u64| {
             let mut znodes = ZnodesClient::new(channel(&cluster, writer % 3 + 1).await);
             let mut rejected = Vec::new();
@@ -318,15 +314,15 @@ fn a_write_that_is_rejected_as_overloaded_does_not_execute_after_a_leader_change
                     && error_from_status(&status).kind == ErrorKind::Overloaded
                 {
                     rejected.push(name);
+                    rejections.update(|count| count + 1);
                 }
             }
             rejected
         };
         let transfers = async {
             for _ in 0..8 {
-                // Give the writers time to use up the quota on the current leader before transferring
-                // leadership.
-                sleep(Duration::from_millis(400)).await;
+                rejections.set(0);
+                wait_until("this leader's quota is used up", async || rejections.get() >= WRITERS).await;
                 run(&cluster, "cluster transfer").await;
             }
             is_done.set(true);
