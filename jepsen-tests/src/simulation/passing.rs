@@ -94,26 +94,29 @@ async fn run_round(chaos: &mut Chaos, order: &[usize], copies: &[Vec<DiskCopy>])
 /// Often arranges that of the members that run next, only the first `count` in `order` have had the latest entries.
 async fn leave_latest_entries_to(chaos: &mut Chaos, order: &[usize], count: usize) {
     let is_repairing = order[..count].iter().any(|host| chaos.hosts[*host].is_repairing());
-    if is_repairing || chaos.random.bool() {
+    if is_repairing || chaos.random.u32(..3) == 0 {
         return;
     }
     let (quorum, minority) = order.split_at(order.len() / 2 + 1);
     minority.iter().for_each(|host| stop(&mut chaos.hosts[*host]));
-    let lag = pause(chaos, 300, 1500);
+    let lag = pause(chaos, 500, 2500);
     chaos.run(lag, false).await;
     for &host in quorum.iter().skip(count) {
         stop(&mut chaos.hosts[host]);
-        let downtime = pause(chaos, 1000, 3000);
+        let downtime = pause(chaos, 1500, 4000);
         chaos.schedule_after(downtime, Action::Start(host));
     }
     minority.iter().for_each(|host| chaos.schedule_after(Duration::ZERO, Action::Start(*host)));
 }
 
-/// Runs the cluster for a while, and sometimes only until a repair has begun.
+/// Runs the cluster for a while, or until a repair has begun, or until all repairs have ended.
 async fn let_members_react(chaos: &mut Chaos) {
     let limit = pause(chaos, 100, 3000);
-    let ends_in_repair = chaos.random.u32(..3) == 0;
-    chaos.run_until(limit, |chaos| ends_in_repair && chaos.hosts.iter().any(Host::is_repairing)).await;
+    match chaos.random.u32(..4) {
+        0 => chaos.run(limit, false).await,
+        1 => _ = chaos.run_until(limit, |chaos| chaos.hosts.iter().any(Host::is_repairing)).await,
+        _ => _ = chaos.run_until(3 * limit, |chaos| chaos.hosts.iter().all(Host::is_open)).await,
+    }
 }
 
 /// Gives a host one fault, and returns the file that it has replaced.
