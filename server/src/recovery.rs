@@ -73,13 +73,16 @@ fn document(log_end: &LogEnd, made: Option<(&Config, u64)>) -> serde_json::Value
 }
 
 fn to_text(log_end: &LogEnd, made: Option<(&Config, u64)>) -> String {
-    let LogEnd { member, cluster, term, index, unconfirmed, zxid, time, is_damaged } = log_end;
+    let LogEnd { member, cluster, term, index, unconfirmed, zxid, time, is_damaged, may_lack_writes } =
+        log_end;
     let time = time.in_utc();
     let mut text = format!(
         "Member {member} of cluster {cluster:032x} has data up to {time} UTC, transaction {zxid} (term {term}, log entry {index}).\n"
     );
-    if *is_damaged {
+    if *may_lack_writes {
         text += "Its directory was damaged, so it may lack writes that it has acknowledged; `quorated verify` has the details.\n";
+    } else if *is_damaged {
+        text += "Its log was damaged, but only in parts that the data does not need.\n";
     }
     if *unconfirmed > 0 {
         text += &format!(

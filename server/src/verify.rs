@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use quorate_consensus::repair::report::{self, Finding, Impact, Outlook, Report};
-use quorate_core::text::escape;
+use quorate_core::text::{escape, escape_bytes};
 use serde_json::json;
 
 use crate::config::Settings;
@@ -92,7 +92,7 @@ fn to_text(report: &Report, directory: &Path) -> String {
             &format!("They hold the data up to term {}, log entry {}.\n", last.leader_id.term, last.index);
     }
     if let Some(remedy) = remedy(report) {
-        text += &format!("Remedy: {}.\n", escape(&remedy));
+        text += &format!("Remedy: {}.\n", escape_bytes(remedy.as_bytes(), &['\n']));
     }
     text
 }
@@ -140,8 +140,8 @@ fn remedy(report: &Report) -> Option<String> {
             "mount this member's own volume, or move the other member's files away".into()
         }
         Outlook::NeedsReplacement => format!(
-            "{MOUNT} replace the member with `quorate cluster replace`, or with peers `quorate cluster reconcile`. \
-             If the other members have no quorum, {without_quorum}"
+            "{MOUNT} if this is the only voter or the others have no quorum, {without_quorum}. With a quorum, replace \
+             the member with `quorate cluster replace`, or with peers `quorate cluster reconcile`"
         ),
         Outlook::Exits(message) => format!("the member does not start: {message}"),
     })

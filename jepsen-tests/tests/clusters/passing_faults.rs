@@ -11,7 +11,7 @@ use jepsen_tests::scenarios::Failure;
 use crate::fencing::copy_directory;
 use crate::refused_starts::{assert_unchanged, contents};
 use crate::repair::{
-    SEGMENT, TIMEOUT, file, output, refusal, start, wait_for_status, wait_until, write_until_purged,
+    SEGMENT, TIMEOUT, corrupt, file, output, refusal, start, wait_for_status, wait_until, write_until_purged,
 };
 
 /// Leaves an empty mount point in place of a member's subdirectory `name`.
@@ -243,5 +243,53 @@ fn the_last_release_opens_a_repaired_directory_but_not_its_old_log() -> Result<(
         kill_all(&mut cluster)?;
         mount(&cluster, 3, "log")?;
         begin_released_repair(&mut cluster, 3).await
+    })
+}
+
+#[test]
+#[ignore = "needs the released binaries in QUORATE_RELEASED"]
+fn a_directory_that_both_releases_have_repaired_is_intact() -> Result<(), Failure> {
+    run_local(async {
+        let mut cluster = start_released().await?;
+        for build in [Build::Current, Build::Released(Release::numbered("0.5.0"))] {
+            cluster.kill(3)?;
+            corrupt(&file(&cluster, 3, SEGMENT))?;
+            cluster.install(3, build);
+            cluster.restart(3).await?;
+        }
+        kill_all(&mut cluster)?;
+        upgrade(&mut cluster, &[2, 3])?;
+        assert!(has_node(&cluster, "kept").await, "member 3 votes without another repair");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_member_waits_for_the_target_of_a_link_although_it_has_a_leader() -> Result<(), Failure> {
+    run_local(async {
+        let mut cluster = start(Options::members(3)).await?;
+        cluster.kill(3)?;
+        let [unmounted, target] = ["unmounted", "target"].map(|name| cluster.base_dir().join(name));
+        fs::rename(file(&cluster, 3, "log"), &unmounted)?;
+        std::os::unix::fs::symlink(&target, file(&cluster, 3, "log"))?;
+        cluster.launch(3)?;
+        wait_for_status(&cluster, 3, "is a link to a directory that is missing").await;
+        fs::rename(unmounted, target)?;
+        cluster.wait_all_ready().await?;
+        assert!(!file(&cluster, 3, "repairs").exists());
+        Ok(())
+    })
+}
+
+#[test]
+fn an_only_voter_waits_for_its_synced_end() -> Result<(), Failure> {
+    run_local(async {
+        let mut cluster = Cluster::start(Options::members(1)).await?;
+        wait_until("the log has an owner", async || file(&cluster, 1, "log/OWNER").exists()).await;
+        cluster.kill(1)?;
+        fs::remove_file(file(&cluster, 1, "log.synced"))?;
+        cluster.launch(1)?;
+        wait_for_status(&cluster, 1, "log.synced is missing").await;
+        Ok(())
     })
 }

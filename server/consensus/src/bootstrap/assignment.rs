@@ -149,8 +149,9 @@ impl<'a> Peers<'a> {
     }
 }
 
-const NOT_ADDED: &str = "this member is not in the cluster yet; run `quorate cluster reconcile`, or restore the \
-     cluster if a majority of its disks is lost";
+const NOT_ADDED: &str = "this member is not in the cluster yet; if its data directory should not be empty, mount the \
+     volume and restart it. Otherwise run `quorate cluster reconcile`, or restore the cluster if a majority of its \
+     disks is lost";
 
 /// Returns the configuration with which an empty member bootstraps or joins, or what it waits for.
 fn choose(

@@ -52,6 +52,12 @@ pub enum RepairError {
         /// The file.
         path: PathBuf,
     },
+    /// The log's or the checkpoint's directory is a symbolic link to nothing.
+    #[error("{} is a link to a directory that is missing; mount its volume, or create that directory", path.display())]
+    DanglingLink {
+        /// The link.
+        path: PathBuf,
+    },
     /// The cluster has lost writes that this member has.
     #[error(
         "the cluster has lost acknowledged writes that this member still has: {evidence}. Another member has probably \

@@ -44,8 +44,8 @@ pub enum FaultKind {
     Corrupt,
     /// The log or the checkpoint is missing, unreadable or outdated. It may come back, or the peers replace it.
     Unavailable,
-    /// The member's identity is missing or unreadable. It may come back, but no peer has a copy.
-    NoIdentity,
+    /// The member's identity, or the target of a link, is missing or unreadable. It may come back, but no peer can help.
+    Irreplaceable,
     /// The files are another member's, which a repair must not touch.
     Foreign,
 }
@@ -69,16 +69,18 @@ impl Inspection {
 
         let log_directory = directory.join(LOG);
         let checkpoint_directory = directory.join(CHECKPOINT);
+        check_links(files, directory)?;
+        let log =
+            InspectedLog::read(startup::log_options(&log_directory, disk, metrics), record.generation > 0);
         let [log_generation, checkpoint_generation] =
-            read_generations(files, [&log_directory, &checkpoint_directory], &record)?;
+            read_generations(files, directory, &record, log.as_ref().ok())?;
         check_generation(&log_directory, log_generation, &record)?;
         // A checkpoint that is gone altogether has no generation, and can often be rebuilt.
         if checkpoint_generation.is_some() {
             check_generation(&checkpoint_directory, checkpoint_generation, &record)?;
         }
 
-        let log =
-            InspectedLog::read(startup::log_options(&log_directory, disk, metrics), record.generation > 0)?;
+        let log = log?;
         let checkpoint = startup::inspect_checkpoint(directory, disk, log.purged(), index_seed)?;
         if checkpoint.stored_meta().is_some() {
             check_generation(&checkpoint_directory, checkpoint_generation, &record)?;
@@ -109,7 +111,7 @@ impl Fault {
     /// Returns the fault that `error` shows. Returns `None` if neither time nor a repair ends the error, as with a
     /// missing permission or a newer release's files.
     pub fn of(error: &StorageError) -> Option<Fault> {
-        use FaultKind::{Corrupt, Foreign, NoIdentity, Unavailable};
+        use FaultKind::{Corrupt, Foreign, Irreplaceable, Unavailable};
         let (what, kind) = match error {
             StorageError::Log(error @ (LogError::Missing { .. } | LogError::Io { .. })) => {
                 (error.damage()?, Unavailable)
@@ -128,10 +130,10 @@ impl Fault {
                         if_unreadable(source, Unavailable)?
                     }
                     RepairError::Foreign { .. } => Foreign,
-                    RepairError::NoIdentity { .. } => NoIdentity,
+                    RepairError::NoIdentity { .. } | RepairError::DanglingLink { .. } => Irreplaceable,
                     RepairError::BootstrapFile(BootstrapFileError::Io { source, .. })
                     | RepairError::BootCounter(BootCounterFileError::Io { source, .. }) => {
-                        if_unreadable(source, NoIdentity)?
+                        if_unreadable(source, Irreplaceable)?
                     }
                     _ => return None,
                 };
@@ -141,6 +143,18 @@ impl Fault {
         };
         Some(Fault { what, kind })
     }
+}
+
+/// Fails if the log's or the checkpoint's directory is a link to a volume that is absent. A repair could not write there.
+fn check_links(files: &dyn Files, directory: &Path) -> Result<(), RepairError> {
+    let names = files.list(directory).unwrap_or_default();
+    for name in names.iter().filter(|name| [LOG, CHECKPOINT].contains(&name.as_str())) {
+        let path = directory.join(name);
+        if files.list(&path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+            return Err(RepairError::DanglingLink { path });
+        }
+    }
+    Ok(())
 }
 
 fn check_boot_counter(file: &BootCounterFile, record: &BootstrapRecord) -> Result<(), StorageError> {
@@ -154,20 +168,27 @@ fn check_boot_counter(file: &BootCounterFile, record: &BootstrapRecord) -> Resul
     }
 }
 
-/// Returns the generation in each directory's owner file. Another member's files outrank every other fault, because a
-/// repair would set them aside.
+/// Returns the generations in the owner files of the log and the checkpoint. Another member's files outrank every other
+/// fault, because a repair would set them aside.
 pub(super) fn read_generations(
     files: &dyn Files,
-    directories: [&Path; 2],
+    data_dir: &Path,
     record: &BootstrapRecord,
+    log: Option<&InspectedLog>,
 ) -> Result<[Option<u64>; 2], RepairError> {
-    let owners = directories.map(|directory| Owner::read(files, directory));
+    let directories = [LOG, CHECKPOINT].map(|name| data_dir.join(name));
+    let owners = directories.each_ref().map(|directory| Owner::read(files, directory));
     for (directory, owner) in directories.iter().zip(&owners) {
         if let Ok(Some(owner)) = owner
             && owner.incarnation_id != record.incarnation_id
         {
             return Err(RepairError::Foreign { directory: directory.into(), member: owner.member });
         }
+    }
+    // A repair by release 0.5.0, after a rollback, drops the generation from the bootstrap file and the log, but leaves
+    // the owner files. The member writes those again.
+    if record.generation == 0 && log.is_some_and(|log| !log.has_generation()) {
+        return Ok([None, None]);
     }
     let [first, second] = owners.map(|owner| match owner {
         // The member does not depend on the file yet, and writes it again.

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use quorate_core::id::MemberId;
 use quorate_runtime::metrics::Metrics;
-use quorate_storage::damaged_files;
 use quorate_storage::log_store::LogStore;
 use quorate_storage::owner_file::Owner;
 use quorate_storage::types::Vote;
+use quorate_storage::{checkpoint, damaged_files};
 
 use super::identity::{self, Identity};
 use super::inherited::{self, Inherited};
@@ -40,6 +40,9 @@ pub(super) enum Evidence {
     Fault,
     /// Since that attempt, a quorum without this member has confirmed this leader.
     Leader(MemberId),
+    /// Like `Leader`, but this start has begun a repair already. A fault of the new files is the disk's, and another
+    /// repair would only use up the week's limit.
+    LeaderAfterRepair(MemberId),
 }
 
 /// The outcome of an attempt that does not end the start.
@@ -55,6 +58,8 @@ pub(super) enum Attempt {
 pub(super) struct Wait {
     pub fault: Fault,
     pub remedy: Remedy,
+    /// Whether the attempt has written a temporary copy of the checkpoint.
+    pub is_costly: bool,
 }
 
 /// What ends a fault if the files do not come back.
@@ -84,14 +89,19 @@ impl DataDirectory {
         let remedy = self.remedy(&fault, is_continued);
         // Wrong bytes do not come back, so there is nothing to wait for.
         let is_final = fault.kind == FaultKind::Corrupt && evidence != Evidence::None;
-        match (remedy, evidence) {
-            (Remedy::Peers(vote), Evidence::Leader(leader)) => {
+        let leader = match evidence {
+            Evidence::Leader(leader) => Some(leader),
+            Evidence::LeaderAfterRepair(leader) => Some(leader).filter(|_| is_continued),
+            Evidence::None | Evidence::Fault => None,
+        };
+        match (remedy, leader) {
+            (Remedy::Peers(vote), Some(leader)) => {
                 self.begin_repair(&fault, vote, leader, is_continued)?;
                 Ok(Attempt::Changed)
             }
             (Remedy::Operator, _) if is_final => Err(error),
             (Remedy::NewDisk, _) if is_final => Err(self.history.too_many(fault.what).into()),
-            _ => Ok(Attempt::Waiting(Wait { fault, remedy })),
+            _ => Ok(Attempt::Waiting(Wait { fault, remedy, is_costly: self.has_copied_checkpoint(&error) })),
         }
     }
 
@@ -105,6 +115,7 @@ impl DataDirectory {
             return Ok(Attempt::Waiting(Wait {
                 fault: Fault { what, kind: FaultKind::Unavailable },
                 remedy: Remedy::Local,
+                is_costly: false,
             }));
         }
         // A repair from the peers has been counted already.
@@ -122,7 +133,7 @@ impl DataDirectory {
     }
 
     pub(super) fn remedy(&self, fault: &Fault, is_continued: bool) -> Remedy {
-        if matches!(fault.kind, FaultKind::NoIdentity | FaultKind::Foreign) {
+        if matches!(fault.kind, FaultKind::Irreplaceable | FaultKind::Foreign) {
             return Remedy::Operator;
         }
         match LogStore::copied_vote(&self.disk.files, &self.history.directory.join(LOG)) {
@@ -130,6 +141,11 @@ impl DataDirectory {
             Some(_) if self.history.is_full() && !is_continued => Remedy::NewDisk,
             Some(vote) => Remedy::Peers(vote),
         }
+    }
+
+    fn has_copied_checkpoint(&self, error: &StorageError) -> bool {
+        matches!(error, StorageError::Checkpoint(_))
+            && checkpoint::has_database(self.disk.files.as_ref(), &self.history.directory.join(CHECKPOINT))
     }
 
     /// Returns whether `error` is what a crash at the beginning of a repair leaves. That is not new damage.

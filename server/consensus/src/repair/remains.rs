@@ -75,7 +75,12 @@ impl Remains {
         let log_directory = directory.join(LOG);
 
         let options = startup::log_options(&log_directory, disk, &Metrics::new());
-        let (purged, log_error) = match InspectedLog::read(options, has_vote_file) {
+        let inspected = InspectedLog::read(options, has_vote_file);
+        let owner_error = record.as_ref().and_then(|record| {
+            let generations = read_generations(files, directory, record, inspected.as_ref().ok());
+            generations.and_then(|[of_log, _]| check_generation(&log_directory, of_log, record)).err()
+        });
+        let (purged, log_error) = match inspected {
             Ok(log) => (log.purged(), None),
             Err(error) if error.damage().is_some() => (None, Some(error)),
             Err(error) => return Err(error.into()),
@@ -94,10 +99,6 @@ impl Remains {
                 log = kept;
             }
         }
-        let owner_error = record.as_ref().and_then(|record| {
-            let generations = read_generations(files, [&log_directory, &directory.join(CHECKPOINT)], record);
-            generations.and_then(|[of_log, _]| check_generation(&log_directory, of_log, record)).err()
-        });
         Ok(Remains { record, base, log, log_error, checkpoint_error, owner_error, _lock: lock })
     }
 

@@ -22,6 +22,8 @@ use crate::startup::{LOG, Opened, StorageError};
 
 /// A pause is at least this many times as long as the attempt before it, which reads all files.
 const PAUSE_FACTOR: u32 = 2;
+/// After an attempt that has written megabytes, the pause grows with the whole wait, up to this.
+const COSTLY_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// Opens an existing member's data directory. While its files have a fault, waits until they are back or until the
 /// peers can repair them, and reports that through `switch`.
@@ -41,6 +43,8 @@ pub async fn open(
     let mut search = LeaderSearch::new(config, cluster, transport);
     let mut status = Status::new(switch);
     let mut evidence = Evidence::None;
+    let mut has_begun_repair = false;
+    let first_began = Instant::now();
     let mut backoff = Backoff::BACKGROUND;
     loop {
         let began = Instant::now();
@@ -51,6 +55,7 @@ pub async fn open(
                 return Ok(*opened);
             }
             Attempt::Changed => {
+                has_begun_repair |= matches!(evidence, Evidence::Leader(_));
                 evidence = Evidence::Fault;
                 continue;
             }
@@ -60,14 +65,24 @@ pub async fn open(
         status.set(&waits_for);
         switch.set(search.handler(waits_for, directory.history.summary()));
 
-        let next_attempt = Instant::now() + pause(&mut backoff, began);
+        let pause = backoff.next_delay().max(PAUSE_FACTOR * began.elapsed());
+        let costly_pause = (first_began.elapsed() / 4).min(COSTLY_PAUSE_MAX);
+        let next_attempt = Instant::now() + if wait.is_costly { pause.max(costly_pause) } else { pause };
         evidence = Evidence::Fault;
-        if matches!(wait.remedy, Remedy::Peers(_))
-            && let Ok(leader) = timeout_at(next_attempt, search.confirmed_leader()).await
-        {
-            evidence = Evidence::Leader(leader);
+        // Only a leader ends a long pause early.
+        while evidence == Evidence::Fault && Instant::now() < next_attempt {
+            let next_search = next_attempt.min(Instant::now() + pause);
+            if matches!(wait.remedy, Remedy::Peers(_))
+                && let Ok(leader) = timeout_at(next_search, search.confirmed_leader()).await
+            {
+                evidence = if has_begun_repair {
+                    Evidence::LeaderAfterRepair(leader)
+                } else {
+                    Evidence::Leader(leader)
+                };
+            }
+            sleep_until(next_search).await;
         }
-        sleep_until(next_attempt).await;
     }
 }
 
@@ -83,8 +98,9 @@ pub async fn wait_for_identity(config: &ReplicaConfig, files: &Arc<dyn Files>, s
             return status.end(false);
         };
         status.set(&describe(&Wait {
-            fault: Fault { what, kind: FaultKind::NoIdentity },
+            fault: Fault { what, kind: FaultKind::Irreplaceable },
             remedy: Remedy::Operator,
+            is_costly: false,
         }));
         sleep(backoff.next_delay()).await;
     }
@@ -103,12 +119,8 @@ fn identity_fault(files: &dyn Files, directory: &std::path::Path) -> Option<Stri
     }
 }
 
-fn pause(backoff: &mut Backoff, began: Instant) -> Duration {
-    backoff.next_delay().max(PAUSE_FACTOR * began.elapsed())
-}
-
 /// Completes the sentence "the member waits for".
-fn describe(Wait { fault, remedy }: &Wait) -> String {
+fn describe(Wait { fault, remedy, .. }: &Wait) -> String {
     const REPLACE: &str =
         "replace the member with `quorate cluster replace`, or with peers `quorate cluster reconcile`";
     let what = &fault.what;

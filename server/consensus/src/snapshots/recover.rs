@@ -43,8 +43,10 @@ pub struct LogEnd {
     pub zxid: Zxid,
     /// The timestamp of the recovered state, according to the leader's clock as recorded in the log entries.
     pub time: Timestamp,
-    /// Whether the log or the checkpoint was damaged, so that the state may lack entries that the member has acknowledged.
+    /// Whether the log was damaged, or the state may lack writes for another reason.
     pub is_damaged: bool,
+    /// Whether the state may lack writes that the member has acknowledged.
+    pub may_lack_writes: bool,
 }
 
 /// Loads the checkpoint in `directory`, and applies the log to it up to the first lost entry. Temporary files go to
@@ -55,7 +57,8 @@ pub struct LogEnd {
 pub fn survivor(directory: &Path, spare_scratch: Option<PathBuf>) -> Result<Survivor, StorageError> {
     let disk = read_only_disk(ReadOnlyFiles::skipping_unreadable(), spare_scratch);
     let remains = Remains::read(directory, &disk)?;
-    let is_damaged = remains.log_error.is_some() || remains.impact() != Impact::None;
+    let may_lack_writes = remains.impact() != Impact::None;
+    let is_damaged = may_lack_writes || remains.log_error.is_some();
     let Some(last) = remains.last() else {
         let cause = remains.checkpoint_error.and_then(|error| error.damage());
         return Err(StorageError::State(format!(
@@ -89,6 +92,7 @@ pub fn survivor(directory: &Path, spare_scratch: Option<PathBuf>) -> Result<Surv
         zxid: state.zxid(),
         time: state.time(),
         is_damaged,
+        may_lack_writes,
     };
     Ok(Survivor { state, log_end })
 }

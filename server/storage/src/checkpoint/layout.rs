@@ -41,6 +41,11 @@ pub(super) fn parse_name(name: &str) -> Option<u64> {
     name.strip_prefix("checkpoint-").filter(|digits| digits.len() == 10)?.parse().ok()
 }
 
+/// Returns whether `directory` has a database, which each inspection copies.
+pub fn has_database(files: &dyn Files, directory: &Path) -> bool {
+    files.list(directory).is_ok_and(|names| names.iter().any(|name| parse_name(name).is_some()))
+}
+
 pub(super) fn checkpoints_in(directory: &Path) -> Result<BTreeMap<u64, PathBuf>, CheckpointError> {
     let names = DiskFiles.list(directory).map_err(CheckpointError::io("list", directory))?;
     let found = names.iter().filter_map(|name| Some((parse_name(name)?, directory.join(name))));

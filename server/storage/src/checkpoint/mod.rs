@@ -41,6 +41,7 @@ pub use checkpointer::{Checkpointer, FrozenSource, WorkMode};
 pub use compaction::FullSource;
 pub use error::CheckpointError;
 pub use inspection::{InspectedCheckpoint, OpenStore, ReadOnlySled};
+pub use layout::has_database;
 pub(crate) use load::check_state;
 pub use load::{check_covers_purged, load_state, store_state};
 pub use manifest::Manifest;

@@ -17,6 +17,7 @@ use super::writer::{Job, Writer, begin_segment};
 use super::{LogOptions, LogStore, TaskHooks, Worker, WriterMode, segment};
 use crate::damaged_files;
 use crate::files::{self, Files};
+use crate::owner_file;
 use crate::types::{LogId, Vote};
 
 /// Capacity of the writer's job queue. When it is full, `append` waits.
@@ -62,7 +63,9 @@ impl InspectedLog {
     /// and the remedy.
     pub fn read(options: LogOptions, has_vote_file: bool) -> Result<InspectedLog, LogError> {
         let side_files = Arc::new(SideFiles::new(&options.files, &options.directory));
-        let synced = side_files.read_synced_end(has_vote_file)?;
+        // An only voter has no vote file. Its owner file shows that it has created the synced end.
+        let has_owner = options.files.open_for_reading(&options.directory.join(owner_file::NAME)).is_ok();
+        let synced = side_files.read_synced_end(has_vote_file || has_owner)?;
         let found =
             recovery::recover(options.files.as_ref(), &options.directory, options.growth_bytes, synced)?;
         let recovered = found.ok_or_else(|| LogError::Missing {
@@ -90,6 +93,11 @@ impl InspectedLog {
     /// Returns whether a repair has created this log, as far as its remaining segments show.
     pub fn is_replacement(&self) -> bool {
         self.recovered.is_replacement
+    }
+
+    /// Returns whether a repair that has raised the generation has created this log. Release 0.5.0 raises none.
+    pub fn has_generation(&self) -> bool {
+        self.recovered.next_sequence >> GENERATION_SHIFT > 0
     }
 
     /// Returns the damage to the vote file, which [`InspectedLog::open`] rewrites from the log.

@@ -40,12 +40,12 @@ impl SideFiles {
         }
     }
 
-    /// Returns the last batch that is known to have been synced, or 0. A member that has ever had a vote file
-    /// must have this file too.
-    pub fn read_synced_end(&self, has_vote_file: bool) -> Result<u64, LogError> {
+    /// Returns the last batch that is known to have been synced, or 0. The file must exist if the caller knows that
+    /// it `was_created`, or if there is a vote file.
+    pub fn read_synced_end(&self, was_created: bool) -> Result<u64, LogError> {
         match self.synced_end.read()? {
             Some([sequence]) => Ok(sequence),
-            None if !has_vote_file && matches!(self.vote.read(), Ok(None)) => Ok(0),
+            None if !was_created && matches!(self.vote.read(), Ok(None)) => Ok(0),
             None => Err(LogError::Missing {
                 path: self.synced_end.path().into(),
                 what: "without it, a log that has lost its end looks complete".into(),
