@@ -79,7 +79,7 @@ fn unreachable(view: &ClusterView, member: &MemberView) -> Option<Finding> {
     let likely_cause = match member.timed_out {
         // A starting member binds its ports first, and responds only once it has loaded its files.
         true => "the member is still loading its data, frozen, powered off or cut off from the network",
-        false => "the member is down or cut off from the network",
+        false => "the member is down or cut off from the network, or waits for its data directory",
     };
     let mut what =
         format!("member {id} does not respond at {} or {}: {likely_cause}", member.client, member.peer);
@@ -103,7 +103,7 @@ fn disk(member: &MemberView) -> Option<Finding> {
 }
 
 fn repair(member: &MemberView) -> Option<Finding> {
-    let waits_for = Some(&member.diagnostics()?.repairs.waits_for).filter(|wait| !wait.is_empty())?;
+    let waits_for = member.repair_wait()?;
     let what = format!("member {} is repairing damaged files, and does not vote meanwhile", member.id);
     let received = member.diagnostics()?.snapshot_received_bytes;
     let progress = received.map_or(String::new(), |bytes| format!(", and has received {}", size(bytes)));

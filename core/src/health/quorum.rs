@@ -31,6 +31,8 @@ impl Quorum {
         let Quorum { leader, needed, voters, up } = *self;
         let critical =
             |what: String, remedy: &str| Finding::new(Severity::Critical, Cause::NoQuorum, what, remedy);
+        let intact =
+            view.voters().filter(|member| view.is_up(member) && member.repair_wait().is_none()).count();
         let mut findings = Vec::new();
         if voters == 0 {
             let id = view.reporter;
@@ -46,7 +48,7 @@ impl Quorum {
             findings.push(critical(
                 format!("there is no quorum: {up} of {voters} voters respond, {needed} are required; writes are unavailable"),
                 "check the unreachable members on their own hosts, because they may be running behind a partition \
-                 or a firewall; start those that are down; if their disks are permanently lost, use `quorated recover`",
+                 or a firewall, or waiting for a volume; start those that are down; if their disks are permanently lost, use `quorated recover`",
             ));
             if view.members.iter().all(|member| member.id == view.reporter || !view.is_up(member)) {
                 let id = view.reporter;
@@ -58,6 +60,12 @@ impl Quorum {
                 let cut_off = Finding::new(Severity::Critical, Cause::Partitioned, what, remedy);
                 findings.push(Finding { member: Some(id), ..cut_off });
             }
+        } else if leader.is_none() && intact < needed {
+            findings.push(critical(
+                "there is no leader: writes are unavailable".into(),
+                "too few voters have intact files; restore the files of the members that are repairing, and start those \
+                 that are down",
+            ));
         } else if leader.is_none() {
             findings.push(critical(
                 "there is no leader: writes are unavailable".into(),

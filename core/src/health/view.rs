@@ -204,6 +204,11 @@ impl ClusterView {
 }
 
 impl MemberView {
+    /// Returns what the member waits for, if its files are damaged or missing.
+    pub(super) fn repair_wait(&self) -> Option<&str> {
+        Some(self.diagnostics()?.repairs.waits_for.as_str()).filter(|wait| !wait.is_empty())
+    }
+
     pub(super) fn diagnostics(&self) -> Option<&Diagnostics> {
         self.report.as_ref()?.diagnostics.as_ref()
     }

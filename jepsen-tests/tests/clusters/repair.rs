@@ -107,7 +107,9 @@ fn a_member_with_a_shortened_log_waits_for_the_one_that_has_its_writes() -> Resu
             let check = ["cluster", "check"];
             wait_until("the repair is reported", async || {
                 let report = output(&cluster, &check).await;
-                report.contains("member 3 is repairing") && report.contains("there is no leader")
+                report.contains("member 3 is repairing")
+                    && report.contains("there is no leader")
+                    && report.contains("too few voters have intact files")
             })
             .await;
             let (code, reason) = http_get(&cluster.member(3).http, "/readyz").await.expect("it responds");
