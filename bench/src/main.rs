@@ -10,6 +10,7 @@
 //! - `scale` measures how costs change when the number of sessions, watches or other resources grows tenfold.
 //! - `followers` measures the cost of pushing a service change to many subscribers.
 //! - `shards` measures hand-overs, balance and idle cost of a sharded service.
+//! - `recipes` measures how the cost of the SDK's recipes grows with the number of contenders.
 //! - `backup` measures backup and restore of a large tree, and the overhead of a continuous backup.
 //! - `age` measures disk space, writes and memory while the same amount of data is rewritten again and again.
 //! - `inspect` measures the CLI's commands on large trees, and the cost of `quorate top`.
@@ -30,6 +31,7 @@ mod inspect;
 mod instructions;
 mod isolation;
 mod progress;
+mod recipes;
 mod report;
 mod scale;
 mod shards;
@@ -102,6 +104,8 @@ enum Command {
     Followers(Followers),
     /// Measure hand-overs, balance and idle cost of a sharded service.
     Shards(shards::Options),
+    /// Measure the bytes and writes of one operation of each recipe, at N and 10 × N contenders.
+    Recipes(recipes::Options),
     /// Measure backup and restore of a large tree, and the overhead of a continuous backup.
     Backup(Backups),
     /// Measure disk space, writes and memory while the data is overwritten, deleted and refilled.
@@ -208,6 +212,9 @@ async fn run(command: Command) -> Outcome<ExitCode> {
         Command::Age(age) => age.run().await.map(|()| ExitCode::SUCCESS),
         Command::Shards(shards) => {
             Ok(if shards.run().await? { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+        }
+        Command::Recipes(recipes) => {
+            Ok(if recipes.run().await? { ExitCode::SUCCESS } else { ExitCode::FAILURE })
         }
         Command::Train => training::run().await.map(|()| ExitCode::SUCCESS),
         Command::Floor { seconds } => {

@@ -14,6 +14,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use quorate_core::error::ErrorKind;
 use quorate_core::id::Zxid;
 use quorate_core::operations::command::{CONTENDER, queue_number};
@@ -48,21 +50,27 @@ impl Contender {
     /// Joins the wait queue of a lock or election by creating an ephemeral sequential node under `parent`.
     /// Creates `parent` and its ancestors if they are missing.
     pub(super) async fn join(client: &Client, parent: &str, data: Bytes) -> Result<Contender> {
-        let prefix = join(parent, CONTENDER);
         loop {
-            let create = client.create(&prefix, data.clone()).mode(CreateMode::EphemeralSequential);
-            let create_request = PendingCreate { client: client.clone(), pending: Some(create.send()) };
-            match create_request.await_created().await {
-                Ok(created) => {
-                    let (client, parent) = (client.clone(), parent.to_string());
-                    return Ok(Contender { client, parent, created, is_deleted: false.into() });
-                }
+            match Contender::create(client, parent, CONTENDER, data.clone()).await {
                 Err(error) if error.kind() == ErrorKind::NoNode => {
                     client.ensure_node(parent, CreateMode::LOCK).await?
                 }
-                Err(error) => return Err(error),
+                joined => return joined,
             }
         }
+    }
+
+    /// Creates an ephemeral sequential child of `parent` whose name starts with `prefix`.
+    pub(super) async fn create(
+        client: &Client,
+        parent: &str,
+        prefix: &str,
+        data: Bytes,
+    ) -> Result<Contender> {
+        let create = client.create(&join(parent, prefix), data).mode(CreateMode::EphemeralSequential);
+        let created =
+            PendingCreate { client: client.clone(), pending: Some(create.send()) }.await_created().await?;
+        Ok(Contender { client: client.clone(), parent: parent.into(), created, is_deleted: false.into() })
     }
 
     pub(super) fn client(&self) -> &Client {
@@ -77,16 +85,16 @@ impl Contender {
         self.created.stat.czxid
     }
 
-    fn name(&self) -> &str {
+    pub(super) fn name(&self) -> &str {
         self.created.path.rsplit('/').next().expect("a path has a last element")
     }
 
-    /// Returns the names of the nodes that are ahead of this one in the wait queue, in queue order. Includes
-    /// their data if `with_data` is set.
+    /// Returns the names of the nodes that are ahead of this one in the wait queue, in queue order.
     ///
     /// The read need not be linearizable: a member that has this contender's node also has all earlier ones.
-    pub(super) async fn before(&self, with_data: bool) -> Result<Vec<(String, Option<Bytes>)>> {
-        let (queue, check_own_node) = (self.queue(with_data), self.check_own_node());
+    async fn before(&self) -> Result<Vec<String>> {
+        let queue = self.client.list(&self.parent).consistency(Consistency::Session).into_future();
+        let check_own_node = self.check_own_node();
         let queue = queue.await?;
         check_own_node.await?;
         self.before_in(queue)
@@ -95,26 +103,23 @@ impl Contender {
     /// Returns the names of the nodes directly ahead of this one in the wait queue, in queue order: at least
     /// two, unless fewer exist. The read requests are issued immediately, before the future is polled.
     pub(super) fn nearest(&self) -> impl Future<Output = Result<Vec<String>>> {
-        let pending = self.number().map(|own| (own, nearest::list_pages(&self.client, &self.parent, own)));
+        self.ahead(2)
+    }
+
+    /// Like [`Contender::nearest`], but returns at least `count` names, unless fewer exist.
+    pub(super) fn ahead(&self, count: u32) -> impl Future<Output = Result<Vec<String>>> {
+        let pending =
+            self.number().map(|own| (own, nearest::list_pages(&self.client, &self.parent, own, count)));
         let check_own_node = self.check_own_node();
         async move {
             let (own, lists) = pending?;
             let lists = lists.await?;
             check_own_node.await?;
-            if let Some(before) = nearest::predecessors_in(&lists, own) {
+            if let Some(before) = nearest::predecessors_in(&lists, own, count) {
                 return Ok(before);
             }
-            let before = self.before(false).await?;
-            Ok(before.into_iter().map(|(name, _)| name).collect())
+            self.before().await
         }
-    }
-
-    fn queue(&self, with_data: bool) -> Pending<Children> {
-        let mut list = self.client.list(&self.parent).consistency(Consistency::Session);
-        if with_data {
-            list = list.with_data();
-        }
-        list.into_future()
     }
 
     /// Issues a read that checks that this client's node in the wait queue still exists, with the same czxid.
@@ -134,13 +139,13 @@ impl Contender {
         Ok(parent.is_none_or(|stat| stat.czxid > self.token()))
     }
 
-    fn before_in(&self, queue: Children) -> Result<Vec<(String, Option<Bytes>)>> {
+    fn before_in(&self, queue: Children) -> Result<Vec<String>> {
         let own = self.number()?;
         let numbered =
             queue.children.into_iter().filter_map(|child| Some((queue_number(&child.name)?, child)));
         let mut before: Vec<(u32, Child)> = numbered.filter(|(number, _)| *number < own).collect();
         before.sort_unstable_by_key(|(number, _)| *number);
-        Ok(before.into_iter().map(|(_, child)| (child.name, child.data)).collect())
+        Ok(before.into_iter().map(|(_, child)| child.name).collect())
     }
 
     /// Waits until this contender is first in the wait queue, and therefore holds the lock or leadership.
@@ -197,19 +202,13 @@ impl Contender {
         deadline.saturating_duration_since(Instant::now() + self.client.session_timeout() / 10)
     }
 
-    /// Returns how many nodes are ahead of this one in the wait queue, and a one-shot watch that fires when
-    /// any node joins or leaves the queue.
-    pub(super) async fn count_and_watch(&self) -> Result<(usize, OneShot)> {
-        let list = self.client.list(&self.parent).consistency(Consistency::Session);
-        let (list, check_own_node) = (list.and_watch().into_future(), self.check_own_node());
-        let (list, change) = list.await?;
-        check_own_node.await?;
-        let own = self.number()?;
-        let numbers = list.children.iter().filter_map(|child| queue_number(&child.name));
-        Ok((numbers.filter(|number| *number < own).count(), change))
+    /// Waits until one of the predecessors called `names` has been deleted.
+    pub(super) async fn wait_for_any_deletion(&self, names: &[String]) -> Result<()> {
+        let mut waits: FuturesUnordered<_> = names.iter().map(|name| self.wait_for_deletion(name)).collect();
+        waits.next().await.unwrap_or(Ok(()))
     }
 
-    fn number(&self) -> Result<u32> {
+    pub(super) fn number(&self) -> Result<u32> {
         queue_number(self.name()).ok_or_else(|| lost(self.token()))
     }
 

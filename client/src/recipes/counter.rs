@@ -1,7 +1,10 @@
 //! An atomic counter: a node that holds a decimal number, updated by compare-and-set on its version.
 
 use quorate_core::error::ErrorKind;
+use tokio::task::JoinSet;
 
+use super::line::{Place, Recipe};
+use super::turn::Turn;
 use crate::calls::Node;
 use crate::client::Client;
 use crate::error::{Error, Result};
@@ -49,8 +52,8 @@ impl Counter {
 
     /// Adds `delta` exactly once, and returns the new value.
     ///
-    /// The call reads the value, and repeats if another client writes first. A client that is much more distant
-    /// than another busy one may therefore never finish. Let such clients take turns with a [`Lock`](super::Lock).
+    /// The call reads the value, and repeats if another client writes first. Clients that lose such a race take
+    /// turns, as ephemeral children of the counter's node, and the tasks of one client always do.
     ///
     /// # Errors
     /// Fails in the same cases as [`Counter::value`]. Also fails with `BadArguments` if the sum overflows,
@@ -59,6 +62,29 @@ impl Counter {
     /// # Cancel safety
     /// If the future is dropped, `delta` may or may not have been added.
     pub async fn add(&self, delta: i64) -> Result<i64> {
+        // In a task of its own, a call whose future is not being polled cannot block the others.
+        let counter = self.clone();
+        let mut task = JoinSet::new();
+        task.spawn_on(async move { counter.add_in_turn(delta).await }, self.client.handle.runtime());
+        task.join_next().await.and_then(|joined| joined.ok()).unwrap_or(Err(Error::Closed))
+    }
+
+    async fn add_in_turn(&self, delta: i64) -> Result<i64> {
+        let _place = Place::wait(&self.client, Recipe::Counter, &self.path, None).await;
+        if let Some(sum) = self.try_add(delta).await? {
+            return Ok(sum);
+        }
+        let turn = Turn::wait(&self.client, &self.path).await;
+        loop {
+            if let Some(sum) = self.try_add(delta).await? {
+                turn.finish();
+                return Ok(sum);
+            }
+        }
+    }
+
+    /// Returns the new value, or `None` if another client has written first.
+    async fn try_add(&self, delta: i64) -> Result<Option<i64>> {
         loop {
             let node = match self.client.get(&self.path).await {
                 Ok(node) => node,
@@ -72,8 +98,10 @@ impl Counter {
                 .checked_add(delta)
                 .ok_or_else(|| Error::BadArguments(format!("counter {} would overflow", self.path)))?;
             match self.client.set(&self.path, sum.to_string()).version(node.stat.version).await {
-                Ok(_) => return Ok(sum),
-                Err(error) if matches!(error.kind(), ErrorKind::BadVersion | ErrorKind::NoNode) => {}
+                Ok(_) => return Ok(Some(sum)),
+                Err(error) if matches!(error.kind(), ErrorKind::BadVersion | ErrorKind::NoNode) => {
+                    return Ok(None);
+                }
                 Err(error) => return Err(error),
             }
         }

@@ -9,11 +9,14 @@
 use bytes::Bytes;
 use quorate_core::error::ErrorKind;
 use quorate_core::id::Zxid;
+use quorate_core::operations::command::{CONTENDER, queue_number};
+use quorate_core::operations::reply::Child;
 use quorate_core::operations::request::Consistency;
 use quorate_core::tree::path::join;
 use quorate_core::tree::znode::Stat;
 
 use super::contender::{Contender, wait_for_event};
+use super::nearest::is_sdk_name;
 use crate::client::Client;
 use crate::error::Result;
 
@@ -67,9 +70,9 @@ impl DoubleBarrier {
                 end_round(&self.client, &members, &ready, round).await?;
                 continue;
             }
-            // The last participant to enter has all the others as predecessors, so it creates the `ready`
-            // node.
-            if member.before(false).await?.len() + 1 >= self.members {
+            let entered = self.client.exists(&members).consistency(Consistency::Session).into_future();
+            member.check_own_node().await?;
+            if entered.await?.is_some_and(|stat| stat.num_children as usize >= self.members) {
                 match self.client.create(&ready, Bytes::new()).await {
                     Ok(_) => {}
                     Err(error) if error.kind() == ErrorKind::NodeExists => {}
@@ -113,17 +116,35 @@ impl DoubleBarrierGuard {
 /// lost their sessions, then deletes that node. `round` is the zxid at which `ready` was created.
 async fn end_round(client: &Client, members: &str, ready: &str, round: Zxid) -> Result<()> {
     loop {
-        let list = client.list(members).with_stat().consistency(Consistency::Session);
-        let (list, changed) = match list.and_watch().await {
-            Err(error) if error.kind() == ErrorKind::NoNode => break,
-            list => list?,
+        let name = match any_participant(client, members, round).await {
+            Ok(Some(name)) => name,
+            Err(error) if error.kind() != ErrorKind::NoNode => return Err(error),
+            _ => break,
         };
-        let is_of_round = |stat: Stat| stat.czxid < round;
-        if !list.children.iter().any(|child| child.stat.is_some_and(is_of_round)) {
-            break;
+        let path = join(members, &name);
+        let (stat, changed) = client.exists(&path).consistency(Consistency::Session).and_watch().await?;
+        if stat.is_some_and(|stat| stat.czxid < round) {
+            wait_for_event(changed).await?;
         }
-        wait_for_event(changed).await?;
     }
     // Another participant may already have deleted the node.
     client.delete_own(ready, round).await
+}
+
+/// Returns the name of a random participant of `round` that has not left. On average, half of the others leave
+/// before it, so a waiter wakes only a few times in whichever order they leave.
+async fn any_participant(client: &Client, members: &str, round: Zxid) -> Result<Option<String>> {
+    let list = || client.list(members).with_stat().consistency(Consistency::Session);
+    let is_of_round = |child: &Child| child.stat.is_some_and(|stat| stat.czxid < round);
+    let front = list().limit(1).await?;
+    let Some(first) = front.children.first() else { return Ok(None) };
+    let others = match queue_number(&first.name) {
+        Some(number) if is_sdk_name(&first.name) && first.stat.is_some() => {
+            let number = number.saturating_add(fastrand::u32(..=front.stat.num_children.unsigned_abs()));
+            list().after(format!("{CONTENDER}{number:010}")).limit(1).await?
+        }
+        // The first name is not known to be the oldest participant's.
+        _ => list().await?,
+    };
+    Ok(others.children.into_iter().chain(front.children).find(is_of_round).map(|child| child.name))
 }

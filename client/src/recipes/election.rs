@@ -5,15 +5,18 @@ use bytes::Bytes;
 use quorate_core::error::ErrorKind;
 use quorate_core::id::Zxid;
 use quorate_core::operations::command::queue_number;
+use quorate_core::operations::reply::Child;
 use quorate_core::operations::request::Consistency;
 use quorate_core::tree::path::join;
 use quorate_core::tree::znode::CreateMode;
 
 use super::MonitoredGuard;
-use super::contender::{Contender, require_stat};
+use super::contender::{Contender, require_stat, wait_for_event};
+use super::nearest::{AFTER_ALL, is_sdk_name};
+use crate::calls::lists;
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::watch::Watch;
+use crate::watch::OneShot;
 
 /// An election at a path. It is compatible with the server's `Elections` gRPC service.
 ///
@@ -87,7 +90,8 @@ impl Election {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn leader(&self) -> Result<Option<Leader>> {
-        self.leader_at(Consistency::Linearizable).await
+        self.client.sync("/").await?;
+        self.known_leader().await
     }
 
     /// Returns an observer that reports changes of the leader and its value.
@@ -99,20 +103,56 @@ impl Election {
     /// This method is cancel safe: dropping the future releases everything that it acquired.
     pub async fn observe(&self) -> Result<LeaderObserver> {
         self.client.ensure_node(&self.path, CreateMode::LOCK).await?;
-        let watch = self.client.watch(&self.path).recursive().await?;
-        Ok(LeaderObserver { election: self.clone(), watch, last: None })
+        // This checks the permission, and brings the member up to date.
+        self.client.exists(&self.path).await?;
+        Ok(LeaderObserver { election: self.clone(), last: None })
     }
 
-    async fn leader_at(&self, consistency: Consistency) -> Result<Option<Leader>> {
-        let list = self.client.list(&self.path).with_stat().with_data().consistency(consistency).await;
-        let children = match list {
-            Ok(list) => list.children,
+    /// Returns the first candidate, or all if other libraries take part, whose names do not sort by age.
+    async fn front(&self) -> Result<Vec<Child>> {
+        let list = || self.client.list(&self.path).with_stat().with_data().consistency(Consistency::Session);
+        let pages = lists(&self.client, &[list().limit(1), list().after(AFTER_ALL).limit(1)]).await?;
+        let front: Vec<Child> = pages.into_iter().flat_map(|page| page.children).collect();
+        if front.iter().all(|child| is_sdk_name(&child.name)) {
+            return Ok(front);
+        }
+        Ok(list().await?.children)
+    }
+
+    /// Returns a watch that fires when `leader` is no longer current. Candidates that come and go do not fire it.
+    async fn watch(&self, leader: Option<&Leader>) -> Result<OneShot> {
+        let Some(leader) = leader else {
+            loop {
+                match self
+                    .client
+                    .list(&self.path)
+                    .limit(1)
+                    .consistency(Consistency::Session)
+                    .and_watch()
+                    .await
+                {
+                    Err(error) if error.kind() == ErrorKind::NoNode => {}
+                    listed => return Ok(listed?.1),
+                }
+                let exists = self.client.exists(&self.path).consistency(Consistency::Session);
+                if let (None, created) = exists.and_watch().await? {
+                    return Ok(created);
+                }
+            }
+        };
+        Ok(self.client.exists(&leader.path).consistency(Consistency::Session).and_watch().await?.1)
+    }
+
+    /// Returns the leader that this client's member knows.
+    async fn known_leader(&self) -> Result<Option<Leader>> {
+        let children = match self.front().await {
+            Ok(children) => children,
             Err(error) if error.kind() == ErrorKind::NoNode => return Ok(None),
             Err(error) => return Err(error),
         };
         let queued = children.into_iter().filter_map(|child| Some((queue_number(&child.name)?, child)));
         let first = queued.min_by_key(|(number, _)| *number).map(|(_, child)| child);
-        let leader = |first: quorate_core::operations::reply::Child| {
+        let leader = |first: Child| {
             let path = join(&self.path, &first.name);
             let token = require_stat(&path, first.stat)?.czxid;
             Ok(Leader { path, token, value: first.data })
@@ -125,7 +165,6 @@ impl Election {
 #[derive(Debug)]
 pub struct LeaderObserver {
     election: Election,
-    watch: Watch,
     last: Option<Option<Leader>>,
 }
 
@@ -140,15 +179,13 @@ impl LeaderObserver {
     /// This method is cancel safe.
     pub async fn changed(&mut self) -> Result<Option<Leader>> {
         loop {
-            let leader = self.election.leader_at(Consistency::Session).await?;
+            let changed = self.election.watch(self.last.as_ref().and_then(Option::as_ref)).await?;
+            let leader = self.election.known_leader().await?;
             if self.last.as_ref() != Some(&leader) {
                 self.last = Some(leader.clone());
                 return Ok(leader);
             }
-            match self.watch.next().await {
-                Some(event) => drop(event?),
-                None => return Err(Error::Closed),
-            }
+            wait_for_event(changed).await?;
         }
     }
 }

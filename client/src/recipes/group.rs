@@ -7,11 +7,10 @@ use quorate_core::operations::request::Consistency;
 use quorate_core::tree::path::join;
 use quorate_core::tree::znode::CreateMode;
 
-use super::MonitoredGuard;
 use super::contender::{Contender, require_stat};
+use super::{MonitoredGuard, TreeCache};
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::watch::Watch;
 
 /// A group at a path.
 ///
@@ -71,24 +70,8 @@ impl Group {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn members(&self) -> Result<Vec<Member>> {
-        self.members_at(Consistency::Linearizable).await
-    }
-
-    /// Returns an observer that reports changes of the members and their data.
-    ///
-    /// # Errors
-    /// Fails if the session has ended, or with `NoAuth` if the client may not read the group's nodes.
-    ///
-    /// # Cancel safety
-    /// This method is cancel safe: dropping the future releases everything that it acquired.
-    pub async fn observe(&self) -> Result<GroupObserver> {
-        self.client.ensure_node(&self.path, CreateMode::LOCK).await?;
-        let watch = self.client.watch(&self.path).recursive().await?;
-        Ok(GroupObserver { group: self.clone(), watch, last: None })
-    }
-
-    async fn members_at(&self, consistency: Consistency) -> Result<Vec<Member>> {
-        let list = self.client.list(&self.path).with_stat().with_data().consistency(consistency).await;
+        let list =
+            self.client.list(&self.path).with_stat().with_data().consistency(Consistency::Linearizable).await;
         let children = match list {
             Ok(list) => list.children,
             Err(error) if error.kind() == ErrorKind::NoNode => Vec::new(),
@@ -101,13 +84,28 @@ impl Group {
         };
         children.into_iter().map(member).collect()
     }
+
+    /// Returns an observer that reports changes of the members and their data.
+    ///
+    /// # Errors
+    /// Fails if the session has ended, or with `NoAuth` if the client may not read the group's nodes.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe: dropping the future releases everything that it acquired.
+    pub async fn observe(&self) -> Result<GroupObserver> {
+        self.client.ensure_node(&self.path, CreateMode::LOCK).await?;
+        // A cache would omit the members that this client may not read, instead of reporting the denial.
+        self.members().await?;
+        Ok(GroupObserver { group: self.clone(), cache: None, last: None })
+    }
 }
 
 /// Reports changes of a group's members. Returned by [`Group::observe`].
 #[derive(Debug)]
 pub struct GroupObserver {
     group: Group,
-    watch: Watch,
+    /// Started by the first call, which therefore sees the client's earlier writes.
+    cache: Option<TreeCache>,
     last: Option<Vec<Member>>,
 }
 
@@ -121,16 +119,26 @@ impl GroupObserver {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn changed(&mut self) -> Result<Vec<Member>> {
+        let cache = match &mut self.cache {
+            Some(cache) => cache,
+            None => self.cache.insert(TreeCache::start(&self.group.client, &self.group.path).await?),
+        };
         loop {
-            let members = self.group.members_at(Consistency::Session).await?;
+            if let Some(error) = cache.error() {
+                return Err(error);
+            }
+            let prefix = join(&self.group.path, "");
+            let is_member = |path: &str| {
+                path.strip_prefix(&prefix).is_some_and(|name| !name.is_empty() && !name.contains('/'))
+            };
+            let nodes = cache.snapshot().into_iter().filter(|(path, _)| is_member(path));
+            let members: Vec<Member> =
+                nodes.map(|(path, node)| Member { path, token: node.stat.czxid, data: node.data }).collect();
             if self.last.as_ref() != Some(&members) {
                 self.last = Some(members.clone());
                 return Ok(members);
             }
-            match self.watch.next().await {
-                Some(event) => drop(event?),
-                None => return Err(Error::Closed),
-            }
+            cache.changed().await?;
         }
     }
 }

@@ -13,20 +13,17 @@ use crate::calls::{Children, lists};
 use crate::client::Client;
 use crate::pending::Pending;
 
-/// The number of nodes to list from the front of a lock's wait queue: enough for this client's own node and
-/// two nodes ahead of it.
-const FIRST: u32 = 3;
 /// How far back a client that waits for a lock searches for the two nodes just ahead of its own, counted in
 /// sequence numbers.
-const NEAR: u32 = 32;
+pub(super) const NEAR: u32 = 32;
 /// A name that sorts after every name that this SDK gives to the nodes in a lock's wait queue (`lock-`
 /// followed by digits).
-const AFTER_ALL: &str = "lock-:";
+pub(super) const AFTER_ALL: &str = "lock-:";
 
 /// Queues an atomic read that lists a few short ranges of the lock's wait queue under `parent`.
 /// `predecessors_in` uses the result to find the nodes just ahead of the node with sequence number `own`.
-pub(super) fn list_pages(client: &Client, parent: &str, own: u32) -> Pending<Vec<Children>> {
-    lists(client, &pages(own).map(|(after, limit)| client.list(parent).after(after).limit(limit)))
+pub(super) fn list_pages(client: &Client, parent: &str, own: u32, count: u32) -> Pending<Vec<Children>> {
+    lists(client, &pages(own, count).map(|(after, limit)| client.list(parent).after(after).limit(limit)))
 }
 
 /// Returns the three ranges of a lock's wait queue that must be listed to find the nodes just ahead of
@@ -34,15 +31,16 @@ pub(super) fn list_pages(client: &Client, parent: &str, own: u32) -> Pending<Vec
 /// - the front of the queue;
 /// - names that sort after all of this SDK's names, which reveal nodes from other client libraries;
 /// - the nodes just before `own`.
-fn pages(own: u32) -> [(String, u32); 3] {
-    let near = format!("{CONTENDER}{:010}", own.saturating_sub(NEAR + 1));
-    [(String::new(), FIRST), (AFTER_ALL.to_owned(), 1), (near, NEAR)]
+fn pages(own: u32, count: u32) -> [(String, u32); 3] {
+    let span = NEAR.max(count.saturating_mul(2));
+    let near = format!("{CONTENDER}{:010}", own.saturating_sub(span).saturating_sub(1));
+    [(String::new(), count.saturating_add(1)), (AFTER_ALL.to_owned(), 1), (near, span)]
 }
 
-/// Returns the names of the two nodes just ahead of sequence number `own` in a lock's wait queue, or fewer if
+/// Returns the names of the `count` nodes just ahead of sequence number `own` in a lock's wait queue, or fewer if
 /// fewer are ahead. `lists` holds the responses to `list_pages`. Returns `None` if they are not enough to
 /// find them, in which case the caller must read the whole queue.
-pub(super) fn predecessors_in(lists: &[Children], own: u32) -> Option<Vec<String>> {
+pub(super) fn predecessors_in(lists: &[Children], own: u32, count: u32) -> Option<Vec<String>> {
     let [first, foreign, near] = lists else { return None };
     if !first.children.first().is_some_and(|child| is_sdk_name(&child.name)) || !foreign.children.is_empty() {
         return None;
@@ -56,10 +54,11 @@ pub(super) fn predecessors_in(lists: &[Children], own: u32) -> Option<Vec<String
         return Some(at_front);
     }
     let mut near = before(near);
-    (near.len() >= 2).then(|| near.split_off(near.len() - 2))
+    let surplus = near.len().checked_sub(count as usize)?;
+    Some(near.split_off(surplus))
 }
 
-fn is_sdk_name(name: &str) -> bool {
+pub(super) fn is_sdk_name(name: &str) -> bool {
     let number = name.strip_prefix(CONTENDER);
     number.is_some_and(|number| number.len() == 10 && number.bytes().all(|byte| byte.is_ascii_digit()))
 }
@@ -80,7 +79,7 @@ mod tests {
             let children = names.map(|name| Child { name: name.clone(), stat: None, data: None }).collect();
             Children { children, stat: Stat::default(), more: false, zxid: Zxid(1) }
         };
-        predecessors_in(&pages(own).map(page), own)
+        predecessors_in(&pages(own, 2).map(page), own, 2)
     }
 
     fn sdk_names(numbers: impl IntoIterator<Item = u32>) -> Vec<String> {

@@ -11,14 +11,14 @@ use quorate_core::tree::znode::CreateMode;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::contender::wait_for_event;
+use super::line::{Place, Recipe};
+use super::turn::Turn;
 use crate::SessionState;
 use crate::client::Client;
 use crate::error::Result;
+use crate::watch::OneShot;
 
 const PREFIX: &str = "item-";
-/// The number of items to read at once. If another consumer takes the first item, this consumer can try the
-/// next one without reading again.
-const PREFETCH: u32 = 16;
 
 /// A queue at a path. Every item is a node, so use it for thousands of items, not millions.
 ///
@@ -86,12 +86,12 @@ impl Queue {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn peek(&self) -> Result<Item> {
-        Ok(self.first_items(None).await?.swap_remove(0))
+        Ok(self.peek_until(None).await?.expect("only a deadline ends the wait without an item"))
     }
 
     /// Like [`Queue::peek`], but returns `None` if the queue is still empty, or unreachable, after `limit`.
     pub async fn peek_within(&self, limit: Duration) -> Result<Option<Item>> {
-        Ok(self.first_items(Instant::now().checked_add(limit)).await?.into_iter().next())
+        self.peek_until(Instant::now().checked_add(limit)).await
     }
 
     /// Waits for an item and removes it, so that no other consumer gets it. If this process crashes before
@@ -114,25 +114,53 @@ impl Queue {
         self.take_until(Instant::now().checked_add(limit)).await
     }
 
-    async fn take_until(&self, deadline: Option<Instant>) -> Result<Option<Item>> {
+    async fn peek_until(&self, deadline: Option<Instant>) -> Result<Option<Item>> {
         loop {
-            let items = self.first_items(deadline).await?;
-            if items.is_empty() {
-                return Ok(None);
-            }
-            for item in items {
-                match self.client.delete(&item.path).await {
-                    Ok(_) => return Ok(Some(item)),
-                    // Another consumer took the item first.
-                    Err(error) if error.kind() == ErrorKind::NoNode => {}
-                    Err(error) => return Err(error),
-                }
+            match self.next(deadline).await? {
+                Next::Item(item) => return Ok(Some(item)),
+                Next::Missed => {}
+                Next::TimedOut => return Ok(None),
             }
         }
     }
 
-    /// Waits until there are items, and returns the first ones. Returns none at the deadline.
-    async fn first_items(&self, deadline: Option<Instant>) -> Result<Vec<Item>> {
+    async fn take_until(&self, deadline: Option<Instant>) -> Result<Option<Item>> {
+        // At its deadline a consumer tries out of turn, so that it never reports a queue with items as empty.
+        let _place = until(deadline, Place::wait(&self.client, Recipe::Queue, &self.path, None)).await;
+        let mut turn: Option<Turn> = None;
+        loop {
+            match self.next(deadline).await? {
+                Next::Item(item) => match self.client.delete(&item.path).await {
+                    Ok(_) => {
+                        turn.unwrap_or_default().finish();
+                        return Ok(Some(item));
+                    }
+                    Err(error) if error.kind() == ErrorKind::NoNode => {}
+                    Err(error) => return Err(error),
+                },
+                Next::Missed => {}
+                Next::TimedOut => return Ok(None),
+            }
+            // Another consumer took the item first.
+            if turn.is_none() {
+                turn = Some(until(deadline, Turn::wait(&self.client, &self.path)).await.unwrap_or_default());
+            }
+        }
+    }
+
+    /// Returns the first item. If there is none, waits for one change of the queue.
+    async fn next(&self, deadline: Option<Instant>) -> Result<Next> {
+        let next = async {
+            let changed = match self.first(Consistency::Linearizable).await? {
+                (Some(item), _) => return Ok(Next::Item(item)),
+                (None, changed) => changed,
+            };
+            if until(deadline, wait_for_event(changed)).await.transpose()?.is_none() {
+                return Ok(Next::TimedOut);
+            }
+            // The member that has reported the change also has it.
+            Ok(self.first(Consistency::Session).await?.0.map_or(Next::Missed, Next::Item))
+        };
         // A read may outlast the deadline, so that a short one still finds an item. A reconnect may not.
         let suspended = async {
             sleep_until(deadline?).await;
@@ -140,15 +168,16 @@ impl Queue {
         };
         tokio::select! {
             biased;
-            items = self.wait_for_items(deadline) => items,
-            Some(()) = suspended => Ok(Vec::new()),
+            next = next => next,
+            Some(()) = suspended => Ok(Next::TimedOut),
         }
     }
 
-    async fn wait_for_items(&self, deadline: Option<Instant>) -> Result<Vec<Item>> {
-        let (mut consistency, mut limit) = (Consistency::Linearizable, PREFETCH);
+    /// Returns the first item that this client may read, and a watch on the queue.
+    async fn first(&self, consistency: Consistency) -> Result<(Option<Item>, OneShot)> {
+        let mut limit = 1u32;
         loop {
-            let list = self.client.list(&self.path).limit(limit).with_stat().with_data();
+            let list = self.client.list(&self.path).after(PREFIX).limit(limit).with_stat().with_data();
             let (list, changed) = match list.consistency(consistency).and_watch().await {
                 Ok(found) => found,
                 Err(error) if error.kind() == ErrorKind::NoNode => {
@@ -157,37 +186,35 @@ impl Queue {
                 }
                 Err(error) => return Err(error),
             };
-            let items: Vec<Item> = list
-                .children
-                .into_iter()
-                .filter(|child| child.name.starts_with(PREFIX))
-                // Skip items that this client has no permission to read.
-                .filter_map(|item| {
-                    Some(Item {
-                        path: join(&self.path, &item.name),
-                        token: item.stat?.czxid,
-                        data: item.data.unwrap_or_default(),
-                    })
-                })
-                .collect();
-            if !items.is_empty() {
-                return Ok(items);
+            for child in list.children {
+                if !child.name.starts_with(PREFIX) {
+                    return Ok((None, changed));
+                }
+                if let Some(stat) = child.stat {
+                    let path = join(&self.path, &child.name);
+                    let item = Item { path, token: stat.czxid, data: child.data.unwrap_or_default() };
+                    return Ok((Some(item), changed));
+                }
             }
-            if list.more {
-                // Every listed child was skipped, but items may follow them.
-                limit = limit.saturating_mul(2);
-                continue;
+            if !list.more {
+                return Ok((None, changed));
             }
-            let event = match deadline {
-                Some(deadline) => timeout_at(deadline, wait_for_event(changed)).await.ok(),
-                None => Some(wait_for_event(changed).await),
-            };
-            if event.transpose()?.is_none() {
-                return Ok(Vec::new());
-            }
-            // Only the first read must be linearizable. The watch has reported every change since then, so
-            // later reads can use session consistency.
-            consistency = Consistency::Session;
+            limit = limit.saturating_mul(4);
         }
+    }
+}
+
+/// The outcome of one wait for an item.
+enum Next {
+    Item(Item),
+    /// The queue has changed, but is empty.
+    Missed,
+    TimedOut,
+}
+
+async fn until<T>(deadline: Option<Instant>, wait: impl Future<Output = T>) -> Option<T> {
+    match deadline {
+        Some(deadline) => timeout_at(deadline, wait).await.ok(),
+        None => Some(wait.await),
     }
 }

@@ -1,11 +1,21 @@
 //! A fair distributed lock for many readers or one writer.
 
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
 use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Shared, WeakShared};
 use quorate_core::id::Zxid;
+use quorate_core::operations::command::{CONTENDER, queue_number};
 use quorate_core::operations::contenders::READER;
+use quorate_core::operations::reply::Child;
+use quorate_core::operations::request::Consistency;
 
 use super::MonitoredGuard;
 use super::contender::Contender;
+use super::nearest::{AFTER_ALL, NEAR, is_sdk_name};
+use crate::calls::{Children, lists};
 use crate::client::Client;
 use crate::error::{Error, Result};
 
@@ -49,7 +59,7 @@ impl ReadWriteLock {
     /// Dropping the future removes this contender from the wait queue.
     pub async fn read(&self) -> Result<ReadGuard> {
         let contender = Contender::join(&self.client, &self.path, Bytes::from_static(READER)).await?;
-        while let Some(writer) = last_writer_before(&contender).await? {
+        while let Some(writer) = self.writer_before(&contender).await? {
             contender.wait_for_deletion(&writer).await?;
         }
         Ok(ReadGuard { contender })
@@ -58,7 +68,7 @@ impl ReadWriteLock {
     /// Like [`ReadWriteLock::read`], but returns `None` instead of waiting for a writer.
     pub async fn try_read(&self) -> Result<Option<ReadGuard>> {
         let contender = Contender::join(&self.client, &self.path, Bytes::from_static(READER)).await?;
-        if last_writer_before(&contender).await?.is_none() {
+        if self.writer_before(&contender).await?.is_none() {
             return Ok(Some(ReadGuard { contender }));
         }
         contender.leave().await.map(|()| None)
@@ -86,11 +96,69 @@ impl ReadWriteLock {
         }
         contender.leave().await.map(|()| None)
     }
+
+    /// Returns the name of a writer that is ahead of `reader`, preferably the nearest.
+    async fn writer_before(&self, reader: &Contender) -> Result<Option<String>> {
+        let own = reader.number()?;
+        let near =
+            own.checked_sub(NEAR + 1).map_or(CONTENDER.into(), |number| format!("{CONTENDER}{number:010}"));
+        let page = |after: &str, limit| self.client.list(&self.path).after(after).limit(limit).with_data();
+        let pages = lists(&self.client, &[page("", 1), page(AFTER_ALL, 1), page(&near, NEAR)]);
+        reader.check_own_node().await?;
+        let pages = pages.await?;
+        let writer = last_writer(pages.iter().flat_map(|page| &page.children), own);
+        let mut names = pages.iter().flat_map(|page| page.names());
+        let is_complete = names.all(|name| is_sdk_name(name) && name > near.as_str());
+        if writer.is_some() || is_complete {
+            return Ok(writer);
+        }
+        // Only the whole queue shows that a long run of readers has no writer before it.
+        let seen = pages.iter().map(|page| page.zxid).fold(reader.token(), Ord::max);
+        loop {
+            let writers = self.scan().await?;
+            if writers.zxid >= seen {
+                reader.check_own_node().await?;
+                return Ok(last_writer(writers.children.iter(), own));
+            }
+        }
+    }
+
+    /// Lists all writers, or joins such a read that the session has in flight.
+    fn scan(&self) -> Shared<Scan> {
+        let session = self.client.handle.shared();
+        let mut scans = session.writer_scans.0.lock().unwrap_or_else(PoisonError::into_inner);
+        scans.retain(|_, scan| scan.upgrade().is_some_and(|scan| scan.peek().is_none()));
+        let path = self.client.chroot.to_server_path(&self.path);
+        if let Some(scan) = scans.get(&path).and_then(WeakShared::upgrade) {
+            return scan;
+        }
+        let list = self.client.list(&self.path).with_data().consistency(Consistency::Session).into_future();
+        let scan = async move {
+            let mut list = list.await?;
+            list.children.retain(is_writer);
+            Ok(Arc::new(list))
+        };
+        let scan = scan.boxed().shared();
+        scans.extend(scan.downgrade().map(|scan| (path, scan)));
+        scan
+    }
 }
 
-async fn last_writer_before(contender: &Contender) -> Result<Option<String>> {
-    let mut before = contender.before(true).await?.into_iter();
-    Ok(before.rfind(|(_, data)| data.as_deref() != Some(READER)).map(|(name, _)| name))
+type Scan = BoxFuture<'static, Result<Arc<Children>>>;
+
+/// A session's reads of whole queues that are in flight, by path.
+#[derive(Debug, Default)]
+pub(crate) struct WriterScans(Mutex<HashMap<String, WeakShared<Scan>>>);
+
+fn is_writer(child: &Child) -> bool {
+    child.data.as_deref() != Some(READER)
+}
+
+/// Returns the name of the last writer among `children` whose sequence number is below `own`.
+fn last_writer<'a>(children: impl Iterator<Item = &'a Child>, own: u32) -> Option<String> {
+    let writers = children.filter(|child| is_writer(child));
+    let numbered = writers.filter_map(|child| Some((queue_number(&child.name)?, &child.name)));
+    numbered.filter(|(number, _)| *number < own).max().map(|(_, name)| name.clone())
 }
 
 macro_rules! guard {

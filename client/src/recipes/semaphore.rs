@@ -2,11 +2,16 @@
 
 use quorate_core::id::Zxid;
 use quorate_core::operations::contenders::semaphore_data;
+use quorate_core::operations::request::Consistency;
 
 use super::MonitoredGuard;
 use super::contender::{Contender, wait_for_event};
+use super::line::{Place, Recipe};
 use crate::client::Client;
 use crate::error::{Error, Result};
+
+/// With more permits than this, a waiter watches the whole queue instead of single nodes.
+const WATCHES_MAX: usize = 128;
 
 /// A semaphore at a path. All clients must use the same number of permits.
 ///
@@ -49,13 +54,38 @@ impl Semaphore {
         }
         let contender =
             Contender::join(&self.client, &self.path, semaphore_data(self.permits).into()).await?;
-        loop {
-            let (before, changed) = contender.count_and_watch().await?;
-            if before < self.permits {
-                return Ok(Permit { contender });
-            }
-            wait_for_event(changed).await?;
+        if self.blockers(&contender).await?.is_none() {
+            return Ok(Permit { contender });
         }
+        // Permits are granted in order, so this task cannot get one before the session's earlier tasks.
+        let _place = Place::wait(&self.client, Recipe::Semaphore, &self.path, Some(contender.token())).await;
+        tokio::select! {
+            granted = self.wait(&contender) => granted?,
+            error = contender.lost() => return Err(error),
+        }
+        Ok(Permit { contender })
+    }
+
+    async fn wait(&self, contender: &Contender) -> Result<()> {
+        loop {
+            let mut changed = None;
+            if self.permits > WATCHES_MAX {
+                let list = self.client.list(&self.path).limit(1).consistency(Consistency::Session);
+                changed = Some(list.and_watch().await?.1);
+            }
+            match (self.blockers(contender).await?, changed) {
+                (None, _) => return Ok(()),
+                (Some(_), Some(changed)) => drop(wait_for_event(changed).await?),
+                (Some(blockers), None) => contender.wait_for_any_deletion(&blockers).await?,
+            }
+        }
+    }
+
+    /// Returns as many of the nearest predecessors as there are permits, or `None` if there are fewer. At least
+    /// one of them must leave before the contender has a permit.
+    async fn blockers(&self, contender: &Contender) -> Result<Option<Vec<String>>> {
+        let mut ahead = contender.ahead(u32::try_from(self.permits).unwrap_or(u32::MAX)).await?;
+        Ok(ahead.len().checked_sub(self.permits).map(|surplus| ahead.split_off(surplus)))
     }
 
     /// Takes a permit if one is free, and returns `None` otherwise.
@@ -68,7 +98,7 @@ impl Semaphore {
     pub async fn try_acquire(&self) -> Result<Option<Permit>> {
         let contender =
             Contender::join(&self.client, &self.path, semaphore_data(self.permits).into()).await?;
-        if contender.before(false).await?.len() < self.permits {
+        if self.blockers(&contender).await?.is_none() {
             return Ok(Some(Permit { contender }));
         }
         contender.leave().await?;

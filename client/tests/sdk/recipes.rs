@@ -810,11 +810,79 @@ async fn an_election_survives_the_deletion_of_its_node() -> Result<(), Error> {
     let mut observer = election.observe().await?;
     let first = election.campaign("one").await?;
     let deletion = async {
-        wait_until(|| fake.member.watches() == 3).await;
+        wait_until(|| fake.member.watches() == 2).await;
         client.delete_recursive("/e").await
     };
     let (second, _) = with_timeout(async { tokio::try_join!(election.campaign("two"), deletion) }).await?;
     assert_eq!(first.lost().await.kind(), ErrorKind::GuardFailed);
     assert_eq!(observer.changed().await?.map(|leader| leader.token), Some(second.token()));
+    Ok(())
+}
+
+#[tokio::test]
+async fn contended_counters_and_queues_take_a_few_writes_for_each_operation() -> quorate::Result<()> {
+    use futures_util::future::{join_all, try_join_all};
+    let fake = Fake::start().await;
+    let clients = join_all((0..20).map(|_| fake.client())).await;
+    let tasks = || clients.iter().cycle().take(60);
+    let mut sums =
+        try_join_all(tasks().map(async |client| Counter::new(client, "/counter").add(1).await)).await?;
+    sums.sort_unstable();
+    assert!(sums.into_iter().eq(1..=60));
+    try_join_all(tasks().map(async |client| Queue::new(client, "/queue").put("").await)).await?;
+    let items = try_join_all(tasks().map(async |client| Queue::new(client, "/queue").take().await)).await?;
+    assert_eq!(items.iter().map(|item| item.token).collect::<std::collections::BTreeSet<_>>().len(), 60);
+    let writes = fake.member.received_writes().len();
+    assert!(writes <= 60 * 14, "{writes}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_turn_of_a_crashed_client_does_not_block_a_counter() -> quorate::Result<()> {
+    let fake = Fake::start().await;
+    let clients = [fake.client().await, fake.client().await];
+    clients[0].create("/counter", "").await?;
+    let dead = clients[0]
+        .create("/counter/quorate-turn-", "")
+        .mode(quorate::CreateMode::EphemeralSequential)
+        .await?;
+    let [one, other] = clients.each_ref().map(|client| Counter::new(client, "/counter"));
+    let race = async {
+        while clients[0].exists(&dead.path).await?.is_some() {
+            tokio::try_join!(one.add(1), other.add(1))?;
+        }
+        Ok(())
+    };
+    tokio::time::timeout(Duration::from_secs(60), race).await.expect("the loser overtakes")
+}
+
+#[tokio::test]
+async fn waiters_notice_a_holder_that_is_far_ahead_in_the_queue() -> quorate::Result<()> {
+    use futures_util::future::try_join_all;
+    let fake = Fake::start().await;
+    let client = fake.client().await;
+    // One permit serves all waiters while the others stay taken.
+    for permits in [3, 130] {
+        let semaphore = Semaphore::new(&client, format!("/semaphore-{permits}"), permits);
+        let _kept = try_join_all((1..permits).map(|_| semaphore.acquire())).await?;
+        let inside = std::cell::Cell::new(false);
+        let pass = async |_| {
+            let permit = semaphore.acquire().await?;
+            assert!(!inside.replace(true));
+            client.sync("/").await?;
+            inside.set(false);
+            permit.release().await
+        };
+        try_join_all((0..40).map(pass)).await?;
+    }
+
+    client.create("/lock", "").await?;
+    let join =
+        |data| client.create("/lock/lock-", data).mode(quorate::CreateMode::EphemeralSequential).send();
+    let queue = try_join_all((0..50).map(|place| join(if place == 1 { "w" } else { "r" }))).await?;
+    let lock = ReadWriteLock::new(&client, "/lock");
+    assert!(lock.try_read().await?.is_none());
+    client.delete(&queue[1].path).await?;
+    assert!(lock.try_read().await?.is_some());
     Ok(())
 }
