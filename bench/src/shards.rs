@@ -10,7 +10,7 @@ use clap::Args;
 use futures_util::StreamExt;
 use futures_util::stream::{LocalBoxStream, SelectAll, unfold};
 use quorate::Client;
-use quorate::registry::{Instance, ManagedRegistration, ShardEvent, Shards, shard_key};
+use quorate::registry::{Instance, ManagedRegistration, ShardEvent, ShardOptions, Shards};
 
 use crate::cluster::{Cluster, Programs};
 use crate::failure::Outcome;
@@ -36,6 +36,9 @@ pub struct Options {
     /// Number of times that one more instance joins and drains.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=1000))]
     rounds: u16,
+    /// Use even placement instead of the ring.
+    #[arg(long)]
+    even: bool,
 }
 
 impl Options {
@@ -50,7 +53,9 @@ impl Options {
 
     async fn measure(&self, instances: u16) -> Outcome<bool> {
         let mut cluster = Cluster::start(Protocol::Quorate, &Programs::find()?).await?;
+        let options = ShardOptions::new(self.shards.get());
         let mut fleet = Fleet {
+            options: if self.even { options.with_even_placement() } else { options },
             client: connect(&cluster).await?,
             members: Vec::new(),
             events: SelectAll::new(),
@@ -100,12 +105,13 @@ impl Options {
         println!(
             "  lease_for  {each:?} with the cluster stopped; {wrong} of {LOOKUPS} keys without exactly one lease"
         );
-        Ok(is_quick && needless == 0 && writes == 0 && wrong == 0)
+        Ok(is_quick && (!self.even || max - min <= 1) && needless == 0 && writes == 0 && wrong == 0)
     }
 }
 
 /// The instances of the service.
 struct Fleet {
+    options: ShardOptions,
     client: Client,
     members: Vec<(ManagedRegistration, Arc<Shards>)>,
     events: SelectAll<LocalBoxStream<'static, (usize, quorate::Result<ShardEvent>)>>,
@@ -119,7 +125,7 @@ impl Fleet {
         let index = self.members.len();
         let instance = Instance::new(index.to_string(), "127.0.0.1", 10_000 + u16::try_from(index)?);
         let me = connect(cluster).await?.registry().keep_registered(SERVICE, instance).await?;
-        let shards = Arc::new(me.shards(u32::try_from(self.holders.len())?).await?);
+        let shards = Arc::new(me.shards(self.options).await?);
         let events = unfold(shards.clone(), move |shards| async move {
             let event = shards.next().await?;
             Some(((index, event), shards))
@@ -129,10 +135,19 @@ impl Fleet {
         Ok(index)
     }
 
-    /// Handles events until the holders match the ring. Returns the time from each release to the next grant.
+    /// Handles events until the holders match the placement. Returns the time from each release to the next grant.
     async fn settle(&mut self) -> Outcome<Vec<Duration>> {
-        let ring = self.client.registry().service(SERVICE).await?.ring();
-        let owner = |shard| ring.locate(shard_key(shard).as_bytes(), 1).first()?.instance.id.parse().ok();
+        let mut service = self.client.registry().follow(SERVICE).await?;
+        let map = loop {
+            // The placement is final once the newest instance takes part.
+            let usable = service.ring().entries.len();
+            match service.shards().filter(|map| map.participant_count() == usable) {
+                Some(map) => break map,
+                None => drop(service.changed().await?),
+            }
+        };
+        drop(service);
+        let owner = |shard| map.proposed(shard)?.instance.id.parse().ok();
         let expected: Vec<Option<usize>> = (0..).take(self.holders.len()).map(owner).collect();
         let mut misplaced =
             self.holders.iter().zip(&expected).filter(|(holder, owner)| holder != owner).count();

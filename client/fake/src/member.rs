@@ -443,6 +443,8 @@ impl Member {
                             inner.connections[&id].send(reply_to_write(number, reply).into());
                         }
                         CommandOutcome::Reply(_) | CommandOutcome::Repeat(_) => {}
+                        // The write was in flight when its session ended, which the client has been told.
+                        CommandOutcome::Stale(error) if error.kind == ErrorKind::SessionExpired => continue,
                         other => panic!("unexpected result of write {}: {other:?}", number.0),
                     }
                 }

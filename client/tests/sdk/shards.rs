@@ -6,6 +6,7 @@ mod sharded_counter;
 
 use std::cell::Cell;
 use std::num::NonZeroU32;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -209,6 +210,100 @@ async fn instances_that_take_no_shards_leave_none_without_a_holder() {
     let c = Process::start(&fake, "c", 32).await;
     drop(a.shards);
     until(|| c.shards.leases().len() == 32).await;
+}
+
+/// Starts an instance that releases each revoked shard at once.
+async fn diligent(fake: &Fake, id: &str, options: ShardOptions) -> Arc<Process> {
+    let process = Arc::new(Process::with(fake.client().await, id, options).await);
+    let shared = process.clone();
+    tokio::spawn(async move {
+        while let Some(Ok(event)) = shared.shards.next().await {
+            if let ShardEvent::Revoked(lease) = event {
+                lease.release();
+            }
+        }
+    });
+    process
+}
+
+fn held(process: &Process) -> Vec<u32> {
+    process.shards.leases().iter().map(Lease::shard).collect()
+}
+
+#[tokio::test]
+async fn an_instance_gets_a_few_shards_at_a_time_and_none_that_is_obsolete() {
+    let fake = Fake::start().await;
+    let options = ShardOptions::new(64).with_explicit_confirmation().with_revocation_timeout(LONG);
+    let slow = Process::with(fake.client().await, "a", options).await;
+    let service = slow.client.registry().follow("store").await.expect("a follower");
+    let unheld = || service.shards().map(|map| map.summary().unheld);
+    let first = slow.expect(ShardEvent::Acquired).await;
+    until(|| unheld() == Some(60)).await;
+    first.confirm();
+    until(|| unheld() == Some(59)).await;
+    slow.me.drain(LONG).await.expect("a drain");
+    until(|| unheld() == Some(63)).await;
+    assert_eq!(slow.expect(ShardEvent::Revoked).await.shard(), first.shard());
+    assert!(slow.shards.next().now_or_never().is_none());
+}
+
+#[tokio::test]
+async fn an_instance_that_dies_while_loading_is_passed_over_for_a_growing_time() -> quorate::Result<()> {
+    let fake = Fake::start_on_simulated_time().await;
+    let healthy = diligent(&fake, "a", 16.into()).await;
+    let mut delays = Vec::new();
+    for _ in 0..3 {
+        until(|| held(&healthy).len() == 16).await;
+        let began = tokio::time::Instant::now();
+        let client = fake.client().await;
+        let me = client.registry().register("store", Instance::new("b", "127.0.0.1", 2)).await?;
+        let shards = me.shards(16).await?;
+        soon(shards.next()).await.expect("a grant")?;
+        delays.push(began.elapsed().as_secs() / 10);
+        fake.member.expire(client.session_id());
+    }
+    assert_eq!(delays, [0, 1, 2]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn even_placement_returns_an_instances_shards_and_yields_to_the_ring() -> quorate::Result<()> {
+    let fake = Fake::start().await;
+    let options = ShardOptions::new(64).with_even_placement();
+    let mut all = Vec::new();
+    for (id, share) in [("a", 64), ("b", 32), ("c", 21)] {
+        let process = diligent(&fake, id, options).await;
+        until(|| held(&process).len() == share).await;
+        all.push(process);
+    }
+    let before: Vec<_> = all.iter().map(|process| held(process)).collect();
+    all[1].shards.leave().await;
+    until(|| held(&all[0]).len() == 32 && held(&all[2]).len() == 32).await;
+    all[1] = diligent(&fake, "b", options).await;
+    until(|| all.iter().map(|process| held(process)).eq(before.clone())).await;
+    all[0].me.update(|instance| instance.weight = 2).await?;
+    until(|| all.iter().map(|process| held(process).len()).eq([32, 16, 16])).await;
+
+    let other = diligent(&fake, "d", 64.into()).await;
+    let ring = other.client.registry().follow("store").await?;
+    let is_of_a = |shard: &u32| ring.locate(shard_key(*shard)).is_some_and(|owner| owner.instance.id == "a");
+    until(|| (0..64).filter(is_of_a).eq(held(&all[0]))).await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_instances_abandoned_session_does_not_delay_its_return() {
+    // The fake never expires a session by itself.
+    let fake = Fake::start().await;
+    let a = Process::with(fake.client_with_timeout(Duration::from_secs(2)).await, "a", 1.into()).await;
+    a.expect(ShardEvent::Acquired).await;
+    for is_down in [true, false] {
+        fake.member.faults.reject_connects.store(is_down, Ordering::SeqCst);
+        fake.member.faults.ignore_heartbeats.store(is_down, Ordering::SeqCst);
+        soon(a.client.ended()).await;
+    }
+    a.expect(ShardEvent::Lost).await;
+    a.expect(ShardEvent::Acquired).await;
 }
 
 #[tokio::test]

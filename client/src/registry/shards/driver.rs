@@ -205,7 +205,14 @@ impl<'a> Driver<'a> {
         let Some(claim) = self.claims.get_mut(&queue).filter(|_| view.session.is_live()) else { return };
         let path = queue.path(&self.writer.service);
         let changed = self.holdings.changed.clone();
-        let lease = Lease::new(shard, claim.node.token, path, view.session.clone(), changed, claim.exists.subscribe());
+        let lease = Lease::new(
+            shard,
+            claim.node.token,
+            path,
+            view.session.clone(),
+            changed,
+            claim.exists.subscribe(),
+        );
         if self.holdings.grant(&lease) {
             claim.phase = Phase::Held(lease);
         }
@@ -237,7 +244,8 @@ impl<'a> Driver<'a> {
         let timeout = self.writer.options.revocation_timeout;
         for (queue, claim) in &mut self.claims {
             let is_undeclared = view.shards.is_none() && claim.node.token <= view.table.zxid();
-            let is_void = self.error.is_some() || is_undeclared || view.table.is_deleted(*queue, claim.node.token);
+            let is_void =
+                self.error.is_some() || is_undeclared || view.table.is_deleted(*queue, claim.node.token);
             claim.phase = match &claim.phase {
                 Phase::Waiting if is_void => Phase::Ended(now),
                 Phase::Held(lease) | Phase::Revoked(lease, _) if is_void || !lease.is_held() => {
@@ -269,7 +277,8 @@ impl<'a> Driver<'a> {
         if self.deleting.len() == DELETIONS_MAX {
             return;
         }
-        let ended = self.claims.values_mut().filter(|claim| matches!(claim.phase, Phase::Ended(due) if due <= now));
+        let ended =
+            self.claims.values_mut().filter(|claim| matches!(claim.phase, Phase::Ended(due) if due <= now));
         let mut batch = Vec::new();
         for claim in ended.take(BATCH_MAX) {
             claim.phase = Phase::Deleting;

@@ -23,7 +23,10 @@ struct Inner {
     session: Liveness,
     end: OnceLock<End>,
     is_revoked: AtomicBool,
-    /// Wakes the participant.
+    is_confirmed: AtomicBool,
+    /// Whether the application has received the lease, from an event or a lookup.
+    is_seen: AtomicBool,
+    /// Wakes the driver.
     changed: Arc<Notify>,
     /// Closed when the claim no longer exists.
     claim: watch::Receiver<()>,
@@ -52,6 +55,8 @@ impl Lease {
             session,
             end: OnceLock::new(),
             is_revoked: false.into(),
+            is_confirmed: false.into(),
+            is_seen: false.into(),
             changed,
             claim,
         }))
@@ -83,6 +88,14 @@ impl Lease {
         self.0.is_revoked.load(Ordering::Acquire)
     }
 
+    /// Reports that the instance can serve the shard, and so is ready for another one. Reading the next event does
+    /// the same, unless the instance uses [explicit confirmation](super::ShardOptions::with_explicit_confirmation).
+    pub fn confirm(&self) {
+        if !self.0.is_confirmed.swap(true, Ordering::AcqRel) {
+            self.0.changed.notify_one();
+        }
+    }
+
     /// Ends the lease, and frees the shard in the background. If the shard need not move, the instance gets a new
     /// lease on it. Has no effect on a lease that has ended.
     pub fn release(&self) {
@@ -98,6 +111,20 @@ impl Lease {
     pub async fn released(&self) {
         // Nothing is ever sent, so this returns when the channel closes.
         let _ = self.0.claim.clone().changed().await;
+    }
+
+    pub(super) fn is_confirmed(&self) -> bool {
+        self.0.is_confirmed.load(Ordering::Acquire)
+    }
+
+    /// Returns a clone for the application.
+    pub(super) fn hand_out(&self) -> Lease {
+        self.0.is_seen.store(true, Ordering::Release);
+        self.clone()
+    }
+
+    pub(super) fn is_seen(&self) -> bool {
+        self.0.is_seen.load(Ordering::Acquire)
     }
 
     pub(super) fn revoke(&self) {

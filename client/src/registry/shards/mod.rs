@@ -1,14 +1,14 @@
-//! Exclusive ownership of keys: the ring proposes an instance for each shard, and a lock grants it.
+//! Exclusive ownership of keys: a placement proposes an instance for each shard, and a lock grants it.
 //!
 //! - [`lease`]: one grant of one shard; [`holdings`]: the leases and events that the application sees;
-//! - [`participant`]: claims and releases shards for one registration, in one session;
+//! - [`driver`]: claims and releases shards for one registration, in one session;
 //! - [`writes`]: the transactions that it sends.
 //!
-//! `quorate_core::registry::shards` defines the nodes.
+//! `quorate_core::registry::shards` defines the nodes, and makes the decisions.
 
+mod driver;
 mod holdings;
 mod lease;
-mod participant;
 mod writes;
 
 use std::num::NonZeroU32;
@@ -17,7 +17,8 @@ use std::time::Duration;
 
 use quorate_core::error::ErrorKind;
 use quorate_core::id::Zxid;
-use quorate_core::registry::shards::check_count;
+use quorate_core::registry::shards::planner::REVOCATION_TIMEOUT;
+use quorate_core::registry::shards::{ShardPlacement, check_count};
 use tokio::sync::watch;
 
 pub use lease::Lease;
@@ -25,12 +26,14 @@ pub use lease::Lease;
 use super::{ManagedRegistration, Registration, RegistrationState, Registry, ServiceName, Shard, shard_of};
 use crate::error::{Error, Result};
 use crate::failover::Backoff;
+use driver::Driver;
 use holdings::Holdings;
-use participant::Participant;
 use writes::Writer;
 
 /// The response header that marks a request as rejected, without effect, by an instance that lacks its shard.
 pub(crate) const SHARD_HEADER: &str = "quorate-shard";
+/// The number of earlier sessions whose claims an instance deletes. Older ones are left to expire.
+const EARLIER_SESSIONS_MAX: usize = 16;
 
 /// How an instance takes shards. A number of shards converts to the default options.
 #[derive(Clone, Copy, Debug)]
@@ -38,12 +41,31 @@ pub(crate) const SHARD_HEADER: &str = "quorate-shard";
 pub struct ShardOptions {
     count: u32,
     revocation_timeout: Duration,
+    placement: ShardPlacement,
+    confirms_explicitly: bool,
 }
 
 impl ShardOptions {
     /// Returns the default options for `count` shards, from 1 to 65,536.
     pub fn new(count: u32) -> ShardOptions {
-        ShardOptions { count, revocation_timeout: Duration::from_secs(10) }
+        ShardOptions {
+            count,
+            revocation_timeout: REVOCATION_TIMEOUT,
+            placement: ShardPlacement::Ring,
+            confirms_explicitly: false,
+        }
+    }
+
+    /// Asks for shards in proportion to the instances' weights, instead of by the ring. This applies while all
+    /// instances that take shards ask for it. The service's policy must not balance by key, because xDS callers
+    /// would follow the ring.
+    pub fn with_even_placement(self) -> ShardOptions {
+        ShardOptions { placement: ShardPlacement::Even, ..self }
+    }
+
+    /// Makes only [`Lease::confirm`] confirm a shard, for an application that loads shards in the background.
+    pub fn with_explicit_confirmation(self) -> ShardOptions {
+        ShardOptions { confirms_explicitly: true, ..self }
     }
 
     /// Sets how long a revoked lease stays held if it is not released: 10 s by default. The time counts from
@@ -147,7 +169,9 @@ impl Shards {
     }
 
     /// Waits for the next event. Returns `None` once the instance has left, or was deregistered or replaced, and
-    /// all its leases have ended. A reader that falls far behind skips leases that ended before it saw them.
+    /// all its leases have ended. It skips leases that ended before the application saw them.
+    ///
+    /// The call [confirms](Lease::confirm) the shard of the previous event.
     ///
     /// # Errors
     /// Fails once, as the last item, if the instance cannot go on, for example after a denial.
@@ -166,12 +190,12 @@ impl Shards {
 
     /// Returns the lease on a shard if this instance holds it.
     pub fn lease(&self, shard: u32) -> Option<Lease> {
-        self.holdings.lease(shard).filter(Lease::is_held)
+        self.holdings.lease(shard)
     }
 
     /// Returns all leases that this instance holds, in the order of their shards.
     pub fn leases(&self) -> Vec<Lease> {
-        self.holdings.leases().into_iter().filter(Lease::is_held).collect()
+        self.holdings.leases()
     }
 
     /// Returns a key's shard with its last known holder, or `None` while the service's shards are deleted.
@@ -241,18 +265,17 @@ async fn start(
     let (registry, registered) = latest.borrow_and_update().clone();
     let count = check_count(options.count).map_err(|error| registry.rejected(error))?;
     let runtime = registry.client.handle.runtime().clone();
-    let mut writer = Writer { registry, service, id, registered, count };
+    let mut writer =
+        Writer { registry, service, id, registered, count, options, earlier_sessions: Vec::new() };
     let follower = writer.prepare().await?;
-    let holdings = Arc::new(Holdings::new(count, follower.view.load_full()));
+    let holdings = Arc::new(Holdings::new(count, options.confirms_explicitly, follower.view.load_full()));
     let shards = Shards { count, holdings: holdings.clone() };
     // The task ends after `shards` is dropped, once its claims are deleted or the session has ended.
     runtime.spawn(async move {
         let mut prepared = Ok(follower);
         let error = loop {
             let error = match prepared {
-                Ok(follower) => {
-                    Participant::new(&writer, &holdings, options.revocation_timeout).run(follower).await
-                }
+                Ok(follower) => Driver::new(&writer, &holdings).run(follower).await,
                 Err(error) => Some(error),
             };
             let Some(state) = state.as_ref().filter(|_| error.as_ref().is_none_or(is_expiry)) else {
@@ -275,6 +298,8 @@ async fn start(
 /// Waits until the instance is registered again, and prepares that registration. Returns `None` if there will be none.
 async fn prepare_next(writer: &mut Writer, latest: &mut Latest) -> Option<Result<super::ServiceFollower>> {
     latest.changed().await.ok()?;
+    writer.earlier_sessions.insert(0, writer.registry.client.session_id());
+    writer.earlier_sessions.truncate(EARLIER_SESSIONS_MAX);
     (writer.registry, writer.registered) = latest.borrow_and_update().clone();
     let mut backoff = Backoff::default();
     loop {

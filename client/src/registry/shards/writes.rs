@@ -1,20 +1,35 @@
 //! The writes of an instance that takes shards.
 
 use std::num::NonZeroU32;
+use std::sync::Arc;
 
 use futures_util::future::join_all;
 use quorate_core::error::ErrorKind;
-use quorate_core::id::Zxid;
-use quorate_core::operations::command::{CONTENDER, Operation};
-use quorate_core::registry::routes;
-use quorate_core::registry::shards::{Queue, check_same_count, check_unsplit, decode_count, encode_count};
+use quorate_core::id::{SessionId, Zxid};
+use quorate_core::operations::command::MultiOperation;
+use quorate_core::registry::shards::planner::BATCH_MAX;
+use quorate_core::registry::shards::{Queue, check_placement, check_same_count, declaration, decode_count};
 
+use super::ShardOptions;
 use crate::error::{Error, Result};
 use crate::failover::Backoff;
-use crate::registry::{
-    Balancing, KeyOptions, PointsPerWeight, Policy, Registry, ServiceFollower, ServiceName, follower,
-};
-use crate::{AclEntry, CreateMode, Created, WriteResult};
+use crate::registry::{Registry, ServiceFollower, ServiceName, View, follower};
+use crate::transaction::Transaction;
+use crate::{AclEntry, CreateMode, WriteResult};
+
+/// The node of one of the instance's claims.
+#[derive(Clone)]
+pub(super) struct ClaimNode {
+    pub(super) queue: Queue,
+    pub(super) token: Zxid,
+    path: String,
+}
+
+/// A committed transaction, and the claims that it has made.
+pub(super) struct Written {
+    pub(super) zxid: Zxid,
+    pub(super) claims: Vec<ClaimNode>,
+}
 
 /// Writes on behalf of one registration, in its session.
 pub(super) struct Writer {
@@ -23,6 +38,9 @@ pub(super) struct Writer {
     pub(super) id: String,
     pub(super) registered: Zxid,
     pub(super) count: NonZeroU32,
+    pub(super) options: ShardOptions,
+    /// The latest sessions in which this process took shards before. All their leases have ended.
+    pub(super) earlier_sessions: Vec<SessionId>,
 }
 
 impl Writer {
@@ -32,7 +50,13 @@ impl Writer {
         self.declare().await?;
         // A restore drops all locks, while their holders may still trust their sessions.
         tokio::time::sleep(self.registry.restore_grace().await?.min(client.session_timeout())).await;
-        ServiceFollower::start(client.clone(), self.service.clone()).await
+        let follower = ServiceFollower::start(client.clone(), self.service.clone()).await?;
+        // A running instance falls back on the ring if the policy was changed during an outage.
+        if self.earlier_sessions.is_empty() {
+            check_placement(&self.service, &follower.current().policy(), self.options.placement)
+                .map_err(|error| self.registry.rejected(error))?;
+        }
+        Ok(follower)
     }
 
     pub(super) fn check_count(&self, stored: Option<NonZeroU32>) -> Result<()> {
@@ -41,78 +65,72 @@ impl Writer {
     }
 
     /// Checks or stores the number of shards, and returns the transaction that stored it.
-    async fn declare(&self) -> Result<Zxid> {
-        let (client, path) = (&self.registry.client, self.service.shards_path());
+    pub(super) async fn declare(&self) -> Result<Written> {
+        let client = &self.registry.client;
+        let mut has_conflicted = false;
         loop {
-            match client.get(&path).await {
+            match client.get(&self.service.shards_path()).await {
                 Ok(node) => {
-                    return self
-                        .check_count(node.data.as_deref().and_then(decode_count))
-                        .map(|()| node.stat.mzxid);
+                    self.check_count(node.data.as_deref().and_then(decode_count))?;
+                    return Ok(Written { zxid: node.stat.mzxid, claims: Vec::new() });
                 }
-                Err(error) if error.kind() == ErrorKind::NoNode => self.prepare_policy().await?,
+                Err(error) if error.kind() == ErrorKind::NoNode => {}
                 Err(error) => return Err(error),
             }
-            match client.create(&path, encode_count(self.count)).await {
-                Err(error) if error.kind() == ErrorKind::NodeExists => {}
-                created => return created.map(|created| created.stat.mzxid),
+            let service = follower::read_once(client.clone(), self.service.clone()).await?;
+            let mut operations = declaration(&service, self.count, self.options.placement)
+                .map_err(|error| self.registry.rejected(error))?;
+            if has_conflicted {
+                // The policy's node exists, even if this client cannot read it.
+                operations.drain(..operations.len() - 1);
+            }
+            match self.commit(operations, Vec::new()).await {
+                Err(error) if error.kind() == ErrorKind::NodeExists => has_conflicted = true,
+                written => return written,
             }
         }
     }
 
-    /// Rejects a policy with a split. If there is no policy, stores one under which xDS clients follow the ring.
-    async fn prepare_policy(&self) -> Result<()> {
-        let service = follower::read_once(self.registry.client.clone(), self.service.clone()).await?;
-        if let Some(entry) = service.policy_entry() {
-            let is_split = !entry.policy.split.is_empty() || !service.routes().is_empty();
-            return check_unsplit(&self.service, is_split).map_err(|error| self.registry.rejected(error));
-        }
-        let policy = Policy { balancing: Balancing::RingHash, ..Policy::default() };
-        let keys = KeyOptions::default().with_points_per_weight(PointsPerWeight::Current);
-        let creation =
-            routes::creation(&self.service, policy.encode(), &[(self.service.keys_path(), keys.encode())]);
-        match self.registry.write(Operation::Multi(creation)).await {
-            Err(error) if error.kind() != ErrorKind::NodeExists => Err(error),
-            _ => Ok(()),
-        }
-    }
-
-    /// Joins `queues` in one transaction, provided that the registration and the number of shards are unchanged.
-    pub(super) async fn claim(
+    /// Commits a transaction whose last operations join `queues`.
+    pub(super) async fn commit(
         &self,
+        operations: Vec<MultiOperation>,
         queues: Vec<Queue>,
-        declared: Option<Zxid>,
-    ) -> Result<Vec<(Queue, Created)>> {
-        let client = &self.registry.client;
-        let declared = match declared {
-            Some(declared) => declared,
-            None => self.declare().await?,
-        };
-        let parents: Vec<String> = queues.iter().map(|queue| queue.path(&self.service)).collect();
-        let mut transaction = client
-            .transaction()
-            .guard_created(&self.service.instance_path(&self.id), self.registered)
-            .guard_modified(&self.service.shards_path(), declared);
-        for parent in &parents {
-            transaction = transaction.create_with(
-                &format!("{parent}/{CONTENDER}"),
-                self.id.clone(),
-                CreateMode::EphemeralSequential,
-                AclEntry::open(),
-            );
-        }
+    ) -> Result<Written> {
+        let transaction = operations.into_iter().fold(self.registry.client.transaction(), Transaction::and);
         let committed = match transaction.clone().await {
-            Err(error) if error.kind() == ErrorKind::NoNode => {
+            Err(error) if error.kind() == ErrorKind::NoNode && !queues.is_empty() => {
+                let parents: Vec<String> = queues.iter().map(|queue| queue.path(&self.service)).collect();
                 self.create_missing(&parents).await?;
                 transaction.await?
             }
             committed => committed?,
         };
-        let created = committed.results.into_iter().filter_map(|result| match result {
-            WriteResult::Created { path, stat } => Some(Created { path, stat }),
+        let results = queues.into_iter().rev().zip(committed.results.into_iter().rev());
+        let claims = results.filter_map(|(queue, result)| match result {
+            WriteResult::Created { path, stat } => Some(ClaimNode { queue, token: stat.czxid, path }),
             _ => None,
         });
-        Ok(queues.into_iter().zip(created).collect())
+        Ok(Written { zxid: committed.zxid, claims: claims.collect() })
+    }
+
+    /// Deletes and returns the claims of this instance's earlier sessions. After an outage, the cluster would keep
+    /// them for another session timeout.
+    pub(super) async fn delete_abandoned(&self, view: Arc<View>) -> Vec<ClaimNode> {
+        let mut abandoned = Vec::new();
+        for (queue, claim) in view.table.all_claims() {
+            if self.earlier_sessions.contains(&claim.session) && *claim.id == self.id {
+                abandoned.push(ClaimNode {
+                    queue,
+                    token: claim.token,
+                    path: claim.path(&self.service, queue),
+                });
+            }
+        }
+        for batch in abandoned.chunks(BATCH_MAX) {
+            self.delete(batch.to_vec()).await;
+        }
+        abandoned
     }
 
     async fn create_missing(&self, parents: &[String]) -> Result<()> {
@@ -127,25 +145,25 @@ impl Writer {
         transaction.await.map(drop)
     }
 
-    /// Deletes claims, and returns their queues. Retries until it succeeds, so drop the future when the session ends.
-    pub(super) async fn delete(&self, claims: Vec<(Queue, Created)>) -> Vec<Queue> {
+    /// Deletes claims, and returns them. Retries until it succeeds, so drop the future when the session ends.
+    pub(super) async fn delete(&self, claims: Vec<ClaimNode>) -> Vec<ClaimNode> {
         let mut transaction = self.registry.client.transaction();
-        for (_, claim) in &claims {
-            transaction = transaction.guard_created(&claim.path, claim.stat.czxid).delete(&claim.path);
+        for claim in &claims {
+            transaction = transaction.guard_created(&claim.path, claim.token).delete(&claim.path);
         }
         // One missing node or a limit fails the whole transaction.
         if transaction.await.is_err() {
-            join_all(claims.iter().map(|(_, claim)| self.delete_one(claim))).await;
+            join_all(claims.iter().map(|claim| self.delete_one(claim))).await;
         }
-        claims.into_iter().map(|(queue, _)| queue).collect()
+        claims
     }
 
-    async fn delete_one(&self, claim: &Created) {
+    async fn delete_one(&self, claim: &ClaimNode) {
         let (client, mut backoff) = (&self.registry.client, Backoff::default());
-        while let Err(error) = client.delete_own(&claim.path, claim.stat.czxid).await {
+        while let Err(error) = client.delete_own(&claim.path, claim.token).await {
             if error.kind() == ErrorKind::NoAuth {
                 // A denied cleanup closes the session, which frees the shard.
-                client.queue_delete_own(&claim.path, claim.stat.czxid);
+                client.queue_delete_own(&claim.path, claim.token);
             }
             backoff.wait().await;
         }

@@ -1,10 +1,10 @@
 //! Relates the claims on a service's shards to its instances and its ring.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::sync::{Arc, OnceLock};
 
-use super::{Claim, Queue, ShardTable, shard_key, shard_of, shard_of_hash};
+use super::{Attempt, Claim, Queue, ShardPlacement, ShardTable, even, shard_key, shard_of, shard_of_hash};
 use crate::id::Zxid;
 use crate::registry::{Entry, Service};
 use crate::ring::{Placement, hash_key};
@@ -15,7 +15,10 @@ pub struct ShardMap {
     service: Arc<Service>,
     table: ShardTable,
     count: NonZeroU32,
-    participants: OnceLock<BTreeSet<usize>>,
+    /// The indexes of the ring's members that take shards, with the placement that each asks for.
+    participants: OnceLock<BTreeMap<usize, ShardPlacement>>,
+    /// The index of the ring's member that is proposed for each shard.
+    proposals: OnceLock<Arc<[Option<usize>]>>,
 }
 
 /// The state of one shard.
@@ -26,7 +29,7 @@ pub struct Shard {
     pub number: u32,
     /// The holder of the shard's lock.
     pub holder: Option<Holder>,
-    /// The instance that the ring proposes, unless it is the holder.
+    /// The instance that should hold the shard, unless it is the holder.
     pub moving_to: Option<Arc<Entry>>,
 }
 
@@ -52,12 +55,20 @@ pub struct ShardSummary {
     pub moves: Vec<Shard>,
     /// The number of shards without a holder.
     pub unheld: u32,
+    /// The registered instances that are loading shards or are passed over, by id.
+    pub attempts: BTreeMap<Arc<str>, Attempt>,
 }
 
 impl ShardMap {
     /// Returns the map of a service, or `None` if it is not sharded.
     pub fn new(service: Arc<Service>, table: ShardTable) -> Option<ShardMap> {
-        Some(ShardMap { service, count: table.count()?, table, participants: OnceLock::new() })
+        Some(ShardMap {
+            service,
+            count: table.count()?,
+            table,
+            participants: OnceLock::new(),
+            proposals: OnceLock::new(),
+        })
     }
 
     /// Returns the number of shards.
@@ -65,17 +76,52 @@ impl ShardMap {
         self.count.get()
     }
 
-    /// Returns the shard of a key.
+    /// Returns the service.
+    pub fn service(&self) -> &Arc<Service> {
+        &self.service
+    }
+
+    /// Returns the number of instances over which the shards are spread.
+    pub fn participant_count(&self) -> usize {
+        self.participants().len()
+    }
+
+    /// Returns the claims.
+    pub fn table(&self) -> &ShardTable {
+        &self.table
+    }
+
+    /// Returns the placement in effect. An instance of release 0.5.0 knows only the ring, and keeps what the ring
+    /// gives it, so all must ask for even placement.
+    pub fn placement(&self) -> ShardPlacement {
+        let is_unanimous = self.participants().values().all(|asked| *asked == ShardPlacement::Even);
+        if is_unanimous && self.has_participants() && !self.service.policy().balancing.is_keyed() {
+            ShardPlacement::Even
+        } else {
+            ShardPlacement::Ring
+        }
+    }
+
+    /// Returns the shard of a key. It needs only that shard's claims, and so reports a move of the even placement
+    /// only once the successor is waiting.
     pub fn locate(&self, key: impl AsRef<[u8]>) -> Shard {
-        self.shard(shard_of(key, self.count))
+        let number = shard_of(key, self.count);
+        if self.placement() == ShardPlacement::Ring {
+            return self.shard(number);
+        }
+        let newest = self.table.claims(Queue::Shard(number)).last();
+        self.describe(number, newest.and_then(|claim| self.entry(claim)).cloned())
     }
 
     /// Returns a shard by its number.
     pub fn shard(&self, number: u32) -> Shard {
+        self.describe(number, self.proposed(number))
+    }
+
+    fn describe(&self, number: u32, proposed: Option<Arc<Entry>>) -> Shard {
         let claim = self.table.claims(Queue::Shard(number)).next();
         let entry = claim.and_then(|claim| self.entry(claim));
-        let moving_to =
-            self.proposed(number).filter(|to| entry.is_none_or(|from| from.instance.id != to.instance.id));
+        let moving_to = proposed.filter(|to| entry.is_none_or(|from| from.instance.id != to.instance.id));
         let holder =
             claim.map(|claim| Holder { id: claim.id.clone(), token: claim.token, entry: entry.cloned() });
         Shard { number, holder, moving_to }
@@ -86,16 +132,24 @@ impl ShardMap {
         self.entry(self.table.claims(Queue::Shard(shard_of_hash(hash, self.count))).next()?)
     }
 
-    /// Returns the instance that should hold a shard: the first one on the ring, from the shard's key, that takes
-    /// shards.
+    /// Returns the instance that should hold a shard.
     pub fn proposed(&self, shard: u32) -> Option<Arc<Entry>> {
-        let (ring, participants) = (self.service.ring(), self.participants());
-        if participants.is_empty() || shard >= self.count() {
+        if shard >= self.count() {
             return None;
         }
-        let member =
-            ring.ring.walk(hash_key(shard_key(shard))).find(|member| participants.contains(member))?;
-        Some(ring.entries[member].clone())
+        let member = if self.proposals.get().is_none() && self.placement() == ShardPlacement::Ring {
+            self.on_ring(shard)
+        } else {
+            self.proposals()[shard as usize]
+        };
+        Some(self.service.ring().entries[member?].clone())
+    }
+
+    /// Takes over the proposals that `earlier` has computed, if they still apply.
+    pub fn reuse_proposals(&self, earlier: &ShardMap) {
+        if let Some(proposals) = earlier.proposals.get().filter(|_| self.proposes_like(earlier)) {
+            self.proposals.get_or_init(|| proposals.clone());
+        }
     }
 
     /// Returns whether [`ShardMap::proposed`] is certain to name the same instances in both maps.
@@ -103,6 +157,7 @@ impl ShardMap {
         self.count == other.count
             && Arc::ptr_eq(&self.service.ring().ring, &other.service.ring().ring)
             && self.participants() == other.participants()
+            && [self.placement(), other.placement()] == [ShardPlacement::Ring; 2]
     }
 
     /// Groups the shards by holder, and finds the pending moves.
@@ -117,21 +172,87 @@ impl ShardMap {
                 summary.moves.push(shard);
             }
         }
+        for entry in self.service.entries() {
+            if let Some((attempt, _)) = self.table.attempt(&entry.instance.id) {
+                summary.attempts.insert(entry.instance.id.as_str().into(), *attempt);
+            }
+        }
         summary
     }
 
-    /// Returns the indexes of the ring's members that take shards.
-    fn participants(&self) -> &BTreeSet<usize> {
-        self.participants.get_or_init(|| {
-            let ring = self.service.ring();
-            let entries = self.table.claims(Queue::Participants).filter_map(|claim| self.entry(claim));
-            let index = |id| ring.entries.binary_search_by(|member| member.instance.id.cmp(id)).ok();
-            entries.filter_map(|entry| index(&entry.instance.id)).collect()
+    /// Returns the shards that instance `id` should hold, in ascending order.
+    pub(super) fn proposed_for(&self, id: &str) -> Vec<u32> {
+        let Some(member) = self.member(id) else { return Vec::new() };
+        (0..).zip(self.proposals()).filter(|(_, to)| **to == Some(member)).map(|(shard, _)| shard).collect()
+    }
+
+    /// Returns whether the status of instance `id` lets it take new work.
+    pub(super) fn is_usable(&self, id: &str) -> bool {
+        self.member(id).is_some()
+    }
+
+    pub(super) fn has_participants(&self) -> bool {
+        !self.participants().is_empty()
+    }
+
+    fn proposals(&self) -> &[Option<usize>] {
+        self.proposals.get_or_init(|| match self.placement() {
+            ShardPlacement::Ring => (0..self.count()).map(|shard| self.on_ring(shard)).collect(),
+            ShardPlacement::Even => self.place_evenly(),
         })
     }
 
+    /// Returns the first member on the ring, from the shard's key, that takes shards.
+    fn on_ring(&self, shard: u32) -> Option<usize> {
+        if !self.has_participants() {
+            return None;
+        }
+        self.service
+            .ring()
+            .ring
+            .walk(hash_key(shard_key(shard)))
+            .find(|member| self.participants().contains_key(member))
+    }
+
+    fn place_evenly(&self) -> Arc<[Option<usize>]> {
+        let ring = self.service.ring();
+        let members: Vec<usize> = self.participants().keys().copied().collect();
+        let instances: Vec<_> = members.iter().map(|member| &ring.entries[*member].instance).collect();
+        let mut newest = vec![None; self.count() as usize];
+        let mut last = 0;
+        for (queue, claim) in self.table.all_claims() {
+            // Claims count by their id, so that a replacement gets the shards of its predecessor. Neighbouring
+            // shards often have one holder, which saves the search.
+            if instances[last].id != *claim.id {
+                let Ok(found) = instances.binary_search_by(|each| each.id.as_str().cmp(&claim.id)) else {
+                    continue;
+                };
+                last = found;
+            }
+            if let Queue::Shard(shard) = queue
+                && let Some(slot) = newest.get_mut(shard as usize)
+            {
+                *slot = Some((last, claim.token));
+            }
+        }
+        let weights: Vec<u32> = instances.iter().map(|instance| instance.weight.max(1)).collect();
+        even::place(&weights, &newest).into_iter().map(|index| Some(members[index])).collect()
+    }
+
+    fn participants(&self) -> &BTreeMap<usize, ShardPlacement> {
+        self.participants.get_or_init(|| {
+            let current = self.table.claims(Queue::Participants).filter(|claim| self.entry(claim).is_some());
+            current.filter_map(|claim| Some((self.member(&claim.id)?, claim.placement()))).collect()
+        })
+    }
+
+    /// Returns the index of instance `id` among the ring's members.
+    fn member(&self, id: &str) -> Option<usize> {
+        self.service.ring().entries.binary_search_by(|member| member.instance.id.as_str().cmp(id)).ok()
+    }
+
     /// Returns the registration that made a claim. A later one with the same id does not inherit the claim.
-    fn entry(&self, claim: &Claim) -> Option<&Arc<Entry>> {
+    pub fn entry(&self, claim: &Claim) -> Option<&Arc<Entry>> {
         self.service
             .entry(&claim.id)
             .filter(|entry| entry.owner == claim.session && entry.registered < claim.token)

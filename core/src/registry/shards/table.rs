@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use super::decode_count;
+use super::{Attempt, ShardPlacement, attempt, decode_count};
 use crate::error::{Error, ErrorKind};
-use crate::id::{SessionId, Zxid};
+use crate::id::{SessionId, Timestamp, Zxid};
 use crate::operations::command::queue_number;
 use crate::operations::reply::{Child, ReadResult};
 use crate::operations::request::ReadRequest;
@@ -66,6 +66,25 @@ pub struct Claim {
     pub token: Zxid,
     /// The session that owns the node.
     pub session: SessionId,
+    /// When a member revoked the shard, which it records by rewriting the node's data. SDKs do not record it.
+    pub revoked: Option<Timestamp>,
+    name: Arc<str>,
+}
+
+impl Claim {
+    /// Returns the path of the claim's node.
+    pub fn path(&self, service: &ServiceName, queue: Queue) -> String {
+        format!("{}/{}", queue.path(service), self.name)
+    }
+
+    /// Returns the placement that a participant asks for.
+    pub(super) fn placement(&self) -> ShardPlacement {
+        if self.name.starts_with(ShardPlacement::Even.prefix()) {
+            ShardPlacement::Even
+        } else {
+            ShardPlacement::Ring
+        }
+    }
 }
 
 /// A claim's queue, sequence number and token. The token distinguishes nodes that had the same name.
@@ -78,6 +97,7 @@ pub struct ShardTable {
     root: Arc<str>,
     count: Option<(NonZeroU32, Zxid)>,
     chunks: BTreeMap<Option<u32>, Arc<BTreeMap<Key, Claim>>>,
+    attempts: Arc<BTreeMap<Arc<str>, (Attempt, Stat)>>,
     zxid: Zxid,
 }
 
@@ -85,7 +105,14 @@ impl ShardTable {
     /// Creates an empty table, to be filled from a state at or after `zxid`.
     pub fn new(service: &ServiceName, zxid: Zxid) -> ShardTable {
         let root = service.shards_path().into();
-        ShardTable { service: service.clone(), root, count: None, chunks: BTreeMap::new(), zxid }
+        ShardTable {
+            service: service.clone(),
+            root,
+            count: None,
+            chunks: BTreeMap::new(),
+            attempts: Arc::default(),
+            zxid,
+        }
     }
 
     /// Reads the number of shards, without any claims.
@@ -128,9 +155,11 @@ impl ShardTable {
             Err(error) => return Err(error),
         };
         for Child { name, data, stat, .. } in children {
-            let Some(number) = queue_number(&name) else { continue };
-            let stat = stat.ok_or_else(|| Error::new(ErrorKind::NoAuth, queue.path(&self.service)))?;
-            self.insert((queue, number, stat.czxid), data.as_deref(), &stat);
+            match stat {
+                Some(stat) => self.insert(queue, &name, data.as_deref(), &stat),
+                None if queue_number(&name).is_none() => {}
+                None => return Err(Error::new(ErrorKind::NoAuth, queue.path(&self.service))),
+            }
         }
         Ok(())
     }
@@ -139,8 +168,9 @@ impl ShardTable {
     pub fn put(&mut self, path: &str, data: Option<&[u8]>, stat: &Stat) {
         if path == &*self.root {
             self.count = data.and_then(decode_count).map(|count| (count, stat.mzxid));
-        } else if let Some(key) = self.key(path, stat) {
-            self.insert(key, data, stat);
+            self.zxid = self.zxid.max(stat.mzxid);
+        } else if let Some((queue, name)) = self.split(path) {
+            self.insert(queue, name, data, stat);
         }
     }
 
@@ -149,11 +179,28 @@ impl ShardTable {
         self.zxid = self.zxid.max(zxid);
         if path == &*self.root {
             self.count = None;
-        } else if let Some(key) = self.key(path, stat)
-            && let Some(chunk) = self.chunks.get_mut(&key.0.chunk())
-        {
-            Arc::make_mut(chunk).remove(&key);
         }
+        let Some((queue, name)) = self.split(path) else { return };
+        if let Some(id) = attempt_id(queue, name) {
+            Arc::make_mut(&mut self.attempts).remove(id);
+        } else if let Some((number, chunk)) = queue_number(name).zip(self.chunks.get_mut(&queue.chunk())) {
+            Arc::make_mut(chunk).remove(&(queue, number, stat.czxid));
+        }
+    }
+
+    /// Returns the last transaction that the table is known to include.
+    pub fn zxid(&self) -> Zxid {
+        self.zxid
+    }
+
+    /// Returns an instance's unfinished attempt to take over shards, and the metadata of its record.
+    pub fn attempt(&self, id: &str) -> Option<&(Attempt, Stat)> {
+        self.attempts.get(id)
+    }
+
+    /// Returns the claims of all queues, in order.
+    pub fn all_claims(&self) -> impl Iterator<Item = (Queue, &Claim)> {
+        self.chunks.values().flat_map(|chunk| chunk.iter()).map(|(key, claim)| (key.0, claim))
     }
 
     /// Returns the number of shards, or `None` if the service is not sharded.
@@ -178,16 +225,35 @@ impl ShardTable {
         token <= self.zxid && self.claims(queue).all(|claim| claim.token != token)
     }
 
-    fn insert(&mut self, key: Key, data: Option<&[u8]>, stat: &Stat) {
-        let id = data.and_then(|data| str::from_utf8(data).ok()).filter(|id| check_label("id", id).is_ok());
-        let claim =
-            Claim { id: id.unwrap_or_default().into(), token: stat.czxid, session: stat.ephemeral_owner };
-        Arc::make_mut(self.chunks.entry(key.0.chunk()).or_default()).insert(key, claim);
-        self.zxid = self.zxid.max(stat.czxid);
+    fn insert(&mut self, queue: Queue, name: &str, data: Option<&[u8]>, stat: &Stat) {
+        let data = data.unwrap_or_default();
+        self.zxid = self.zxid.max(stat.mzxid);
+        if let Some(id) = attempt_id(queue, name) {
+            // A record that cannot be decoded still has to be replaced, and counts as one failure.
+            let attempt = serde_json::from_slice(data).unwrap_or_default();
+            Arc::make_mut(&mut self.attempts).insert(id.into(), (attempt, *stat));
+        } else if let Some(number) = queue_number(name) {
+            let id = str::from_utf8(data).ok().filter(|id| check_label("id", id).is_ok());
+            let claim = Claim {
+                id: id.unwrap_or_default().into(),
+                token: stat.czxid,
+                session: stat.ephemeral_owner,
+                revoked: (stat.version != 0).then_some(stat.mtime),
+                name: name.into(),
+            };
+            Arc::make_mut(self.chunks.entry(queue.chunk()).or_default())
+                .insert((queue, number, stat.czxid), claim);
+        }
     }
 
-    fn key(&self, path: &str, stat: &Stat) -> Option<Key> {
+    /// Splits the path of a queue's child into the queue and the child's name.
+    fn split<'a>(&self, path: &'a str) -> Option<(Queue, &'a str)> {
         let (queue, name) = path.strip_prefix(&*self.root)?.strip_prefix('/')?.rsplit_once('/')?;
-        Some((Queue::parse(queue)?, queue_number(name)?, stat.czxid))
+        Some((Queue::parse(queue)?, name))
     }
+}
+
+/// Returns the instance's id, if `name` is that of an [`Attempt`]'s record.
+fn attempt_id(queue: Queue, name: &str) -> Option<&str> {
+    name.strip_suffix(attempt::SUFFIX).filter(|_| queue == Queue::Participants)
 }

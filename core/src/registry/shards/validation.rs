@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU32;
 
-use super::{SHARDS_MAX, decode_count};
+use super::{Queue, SHARDS_MAX, ShardPlacement, ShardTable, decode_count};
 use crate::access::acl::Identity;
 use crate::error::Error;
 use crate::operations::command::Operation;
@@ -58,6 +58,24 @@ pub fn check_unsplit(service: &ServiceName, is_split: bool) -> Result<(), Error>
     )))
 }
 
+/// Rejects even placement under a policy that makes xDS callers follow the ring.
+///
+/// # Errors
+/// `BadArguments`, with the remedy.
+pub fn check_placement(
+    service: &ServiceName,
+    policy: &Policy,
+    placement: ShardPlacement,
+) -> Result<(), Error> {
+    if placement == ShardPlacement::Ring || !policy.balancing.is_keyed() {
+        return Ok(());
+    }
+    Err(Error::bad_arguments(format!(
+        "{service} cannot both place its shards evenly and balance by key, because xDS callers would miss the \
+         holders; use the ring's placement, or run: quorate service policy {service} --balancing round-robin"
+    )))
+}
+
 /// Returns whether [`check_write`] could reject `operation`, without reading the state.
 pub fn needs_check(operation: &Operation) -> bool {
     operation.written_data().any(|(path, _)| path.starts_with(ROOT))
@@ -79,6 +97,14 @@ pub fn check_write(state: &State, operation: &Operation, identities: &[Identity]
     let has_routes = |data: &[u8]| !routes::decode(data).unwrap_or_default().is_empty();
     operation.written_data().try_for_each(|(path, data)| match classify(path) {
         RegistryPath::Policy(service) if count(&service).is_some() => {
+            let mut table = ShardTable::new(&service, state.zxid());
+            if table.read_queue(Queue::Participants, state, &caller).is_ok()
+                && let Ok(policy) = Policy::decode(data)
+            {
+                for claim in table.claims(Queue::Participants) {
+                    check_placement(&service, &policy, claim.placement())?;
+                }
+            }
             check_unsplit(&service, has_split(data))
         }
         RegistryPath::Routes(service) if count(&service).is_some() => {
