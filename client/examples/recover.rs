@@ -11,15 +11,19 @@ async fn main() -> quorate::Result<()> {
     let endpoints = if given.is_empty() { vec!["127.0.0.1:7400".into()] } else { given };
     let mut client = Client::builder().endpoints(endpoints).connect().await?;
 
-    loop {
-        client.ensure_path("/examples/workers").await?;
-        let node = client.create("/examples/workers/w-", "").mode(CreateMode::EphemeralSequential).await?;
-        println!("created {} in session {}", node.path, client.session_id());
-
-        match client.ended().await {
-            Error::Closed => return Ok(()),
-            error => println!("{error}; opening a new session"),
+    while let Err(error) = work(&client).await {
+        if !matches!(error, Error::SessionExpired | Error::OutcomeUnknown) {
+            return Err(error);
         }
-        client = client.ensure_session().await?;
+        println!("{error}; opening a new session");
+        client = client.wait_for_session().await?;
     }
+    client.close().await
+}
+
+async fn work(client: &Client) -> quorate::Result<()> {
+    client.ensure_path("/examples/workers").await?;
+    let node = client.create("/examples/workers/w-", "").mode(CreateMode::EphemeralSequential).await?;
+    println!("created {} in session {}", node.path, client.session_id());
+    Err(client.ended().await)
 }

@@ -329,6 +329,23 @@ impl Client {
         Ok(Client { handle: self.handle.ensure_session().await?, ..self.clone() })
     }
 
+    /// Like [`Client::ensure_session`], but keeps trying for as long as no member is reachable.
+    ///
+    /// # Errors
+    /// Fails if the client was closed, or if the cluster rejects it.
+    ///
+    /// # Cancel safety
+    /// Same as [`Client::ensure_session`].
+    pub async fn wait_for_session(&self) -> Result<Client> {
+        let mut backoff = crate::failover::Backoff::default();
+        loop {
+            match self.ensure_session().await {
+                Err(Error::Connect(_)) => backoff.wait().await,
+                outcome => return outcome,
+            }
+        }
+    }
+
     /// The former name of [`Client::ensure_session`].
     #[deprecated(since = "0.3.0", note = "renamed to `ensure_session`")]
     pub async fn successor(&self) -> Result<Client> {

@@ -33,7 +33,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A `quorated dev` process with one member on free loopback ports. Dropping it stops the process and deletes
-/// its data.
+/// its data. The process also stops if this one is killed.
 #[derive(Debug)]
 pub struct DevCluster {
     endpoint: String,
@@ -112,6 +112,7 @@ impl DevCluster {
             .args(["dev", "--members", "1", "--consul-port", "0", "--port", &port, "--data-dir"])
             .arg(path.join("data"))
             .env_remove("QUORATE_DEV_LISTEN")
+            .env("QUORATE_DEV_PARENT", std::process::id().to_string())
             .stdin(Stdio::null())
             .stdout(File::create(path.join("stdout")).map_err(unwritable)?)
             .stderr(File::create(path.join("stderr")).map_err(unwritable)?)

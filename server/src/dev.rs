@@ -12,6 +12,7 @@ use quorate_runtime::environment::Environment;
 use quorate_runtime::logging;
 use quorate_transport::security::development::Development;
 use quorate_transport::security::{AdminAccess, TlsMode};
+use rustix::process::{Pid, getppid, test_kill_process};
 use tokio::sync::{oneshot, watch};
 
 use crate::config::Settings;
@@ -72,6 +73,22 @@ fn reserve_consul_port() -> Option<UdpSocket> {
 pub fn parse_listen(text: &str) -> Result<IpAddr, &'static str> {
     let address = text.parse::<IpAddr>().ok().filter(|ip| ip.is_unspecified() || *ip == Ipv4Addr::LOCALHOST);
     address.ok_or("expected 127.0.0.1, 0.0.0.0 or ::")
+}
+
+/// Completes when the process whose id is in `QUORATE_DEV_PARENT` has ended, and never without that variable. The
+/// SDKs' test fixture sets it. Linux's signal for a parent's death cannot serve, because it follows one thread.
+async fn parent_exit() {
+    let parent =
+        std::env::var("QUORATE_DEV_PARENT").ok().and_then(|id| Pid::from_raw(id.parse::<i32>().ok()?.max(0)));
+    // Behind a wrapper that starts a container, the process is not visible.
+    let Some(parent) = parent.filter(|parent| test_kill_process(*parent).is_ok()) else {
+        return std::future::pending().await;
+    };
+    // A process that is not reaped yet still exists, but has lost its children.
+    let direct = getppid();
+    while getppid() == direct && test_kill_process(parent).is_ok() {
+        tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+    }
 }
 
 /// Runs a cluster of `members` members until SIGINT or SIGTERM. If `tls` is set, the members require TLS.
@@ -168,7 +185,12 @@ pub fn run(
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(ServerError::Runtime)?;
     runtime.block_on(async {
-        let mut stop = std::pin::pin!(process::stop_signal());
+        let mut stop = std::pin::pin!(async {
+            tokio::select! {
+                () = process::stop_signal() => {}
+                () = parent_exit() => {}
+            }
+        });
         // Wait for all members concurrently: one that fails to start can keep the others from becoming ready.
         tokio::select! {
             all = try_join_all(readies) => if all.is_ok() {

@@ -28,6 +28,7 @@ from ._blocking import (
     Watch,
     connect,
 )
+from ._checks import Check
 from ._errors import (
     AuthFailedError,
     BadArgumentsError,
@@ -86,6 +87,7 @@ __all__ = [
     "Barrier",
     "CacheChange",
     "CacheUpdate",
+    "Check",
     "Client",
     "ClosedError",
     "Config",

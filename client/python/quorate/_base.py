@@ -13,6 +13,7 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Generic, Literal, TypeVar
 
 from . import _native
+from ._checks import Check
 from ._errors import BadArgumentsError, ClosedError, Error, LockLostError
 from ._native import Call
 from ._types import Acl, Event, Instance, Leader, Node, Shard, Stat
@@ -212,10 +213,13 @@ class Client:
         generation: int = 0,
         tags: Sequence[str] = (),
         metadata: Mapping[str, str] | None = None,
+        checks: Sequence[Check] = (),
+        no_panic: bool = False,
     ) -> Call[_native.Registration]:
         """Register an instance until it or the client is closed. It registers again after a session expiry.
 
         `port` may map names to ports. Raises NodeExistsError if `id` is taken, unless this `generation` is higher.
+        With `no_panic`, a critical instance gets no traffic and no shards even if too few others are healthy.
         """
         if isinstance(tags, str):
             raise TypeError("tags must be a list of strings, not a string")
@@ -234,6 +238,8 @@ class Client:
             "generation": generation,
             "tags": tags,
             "metadata": dict(metadata or {}),
+            "checks": list(checks),
+            "no_panic": no_panic,
         }
         return self._native.register(service, instance)
 
@@ -374,13 +380,30 @@ class Registration:
         """Change the given fields and metadata keys. A `load` of 1 is the instance's capacity."""
         return self._native.update(weight, health, None if load is None else round(load * 1000), dict(metadata or {}))
 
-    def _shards(self, count: int, *, revocation_timeout: float = 10) -> Call[_native.Shards]:
+    def _report(
+        self, health: Literal["passing", "warning", "critical"] = "passing", output: str = "", *, check: str = "ttl"
+    ) -> Call[None]:
+        """Report the result of the TTL check with the id `check`."""
+        return self._native.report(check, health, output)
+
+    def _shards(
+        self,
+        count: int,
+        *,
+        revocation_timeout: float = 10,
+        placement: Literal["ring", "even"] = "ring",
+        auto_confirm: bool = True,
+    ) -> Call[_native.Shards]:
         """Take this instance's part of the service's `count` shards, also after a session expiry.
 
         Raises BadArgumentsError if the service has another count. A revoked lease that is not released within
-        `revocation_timeout` seconds is lost.
+        `revocation_timeout` seconds is lost. Further shards arrive as earlier ones are confirmed: by `lease.confirm()`,
+        and with `auto_confirm` also by asking for the next event.
         """
-        return self._native.shards(in_range("count", count, 1, SHARDS_MAX), revocation_timeout)
+        if placement not in ("ring", "even"):
+            raise BadArgumentsError(f"placement must be ring or even, not {placement!r}")
+        count = in_range("count", count, 1, SHARDS_MAX)
+        return self._native.shards(count, revocation_timeout, placement == "even", auto_confirm)
 
     def _drain(self, window: float) -> Call[None]:
         """Stop new work from arriving. The cluster removes the instance after `window` seconds."""

@@ -180,6 +180,7 @@ class Registration(_base.Registration, _Closing):
 
     update = _blocking(_base.Registration._update)
     shards = _opening(_base.Registration._shards, Shards)
+    report = _blocking(_base.Registration._report)
     drain = _blocking(_base.Registration._drain)
     close = _blocking(_base.Registration._close)
 

@@ -221,6 +221,7 @@ class Registration(_base.Registration, _Closing):
 
     update = _awaitable(_base.Registration._update)
     shards = _opening(_base.Registration._shards, Shards)
+    report = _awaitable(_base.Registration._report)
     drain = _awaitable(_base.Registration._drain)
     close = _awaitable(_base.Registration._close)
 

@@ -13,7 +13,7 @@ use quorate::recipes::{
     self, Election, LockGuard, MonitoredGuard, Permit, ReadGuard, ReadWriteLock, Semaphore, TreeCache,
     WriteGuard,
 };
-use quorate::registry::{ManagedRegistration, Shards};
+use quorate::registry::{Instance, ManagedRegistration, Probe, Shards};
 use quorate::{ErrorKind, Position, Rejection, WatchEvent, Zxid};
 
 use crate::cache::Cache;
@@ -22,7 +22,7 @@ use crate::error::{Error, Result};
 use crate::lock::Lock;
 use crate::process::{Process, locked};
 use crate::recipes::DoubleBarrier;
-use crate::registry::{NewInstance, Registration, Service, deregister};
+use crate::registry::{NewInstance, Registration, Service, TtlChecks, deregister};
 use crate::resource::Resource;
 use crate::shards::{Lease, release_all};
 use crate::stream::Stream;
@@ -325,14 +325,20 @@ impl Client {
 
     fn register(&self, service: String, instance: NewInstance) -> Result<Call> {
         let (registry, session) = (self.sdk()?.registry(), self.0.clone());
+        let instance = Instance::try_from(instance)?;
+        let mut checks = TtlChecks::new();
+        for check in instance.checks().into_iter().filter(|check| matches!(check.probe, Probe::Ttl { .. })) {
+            let reporter = registry.ttl_check(&service, &instance.id, &check.id)?;
+            checks.insert(check.id, Arc::new(reporter.into()));
+        }
         self.call(async move {
             // A task finishes even if the call is cancelled. Its result is then dropped, which deregisters.
-            let task = tokio::spawn(async move { registry.keep_registered(&service, instance.into()).await });
+            let task = tokio::spawn(async move { registry.keep_registered(&service, instance).await });
             let registration = Arc::new(Resource::new(task.await.unwrap_or(Err(quorate::Error::Closed))?));
             let mut registrations = locked(&session.registrations);
             registrations.retain(|each| each.get().is_ok());
             registrations.push(registration.clone());
-            Ok(Registration(registration, Arc::downgrade(&session)))
+            Ok(Registration(registration, Arc::downgrade(&session), ProcessLocal::new(checks)))
         })
     }
 

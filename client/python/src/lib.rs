@@ -5,6 +5,7 @@
 
 mod cache;
 mod call;
+mod checks;
 mod client;
 mod config;
 mod connect;

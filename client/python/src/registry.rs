@@ -8,10 +8,11 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use pyo3::prelude::*;
 use quorate::balance::{self, Resolver};
 use quorate::registry::{
-    self, Entry, Health, Instance, ManagedRegistration, RegistrationState, Shard, ShardOptions,
+    self, Entry, HealthCheck, Instance, ManagedRegistration, RegistrationState, Shard, ShardOptions, TtlCheck,
 };
 
 use crate::call::{Call, NONE};
+use crate::checks::{NewCheck, parse_health};
 use crate::client::{Session, track};
 use crate::error::{Error, Result};
 use crate::process::ProcessLocal;
@@ -34,22 +35,35 @@ pub struct NewInstance {
     generation: u64,
     tags: Vec<String>,
     metadata: BTreeMap<String, String>,
+    checks: Vec<NewCheck>,
+    no_panic: bool,
 }
 
-impl From<NewInstance> for Instance {
-    fn from(new: NewInstance) -> Instance {
+impl TryFrom<NewInstance> for Instance {
+    type Error = Error;
+
+    fn try_from(new: NewInstance) -> Result<Instance> {
         let NewInstance { ports, protocol, weight, version, priority, generation, metadata, .. } = new;
         let defaults = Instance::new(new.id, new.address, 0);
         let mut instance =
             Instance { ports, protocol, weight, version, priority, generation, metadata, ..defaults };
         instance.locality.zone = new.zone;
         instance.set_tags(new.tags);
-        instance
+        instance.set_checks(&new.checks.into_iter().map(HealthCheck::try_from).collect::<Result<Vec<_>>>()?);
+        instance.set_allows_panic(!new.no_panic);
+        Ok(instance)
     }
 }
 
 #[pyclass(frozen, module = "quorate._native")]
-pub struct Registration(pub Arc<Resource<ManagedRegistration>>, pub Weak<Session>);
+pub struct Registration(
+    pub Arc<Resource<ManagedRegistration>>,
+    pub Weak<Session>,
+    pub ProcessLocal<TtlChecks>,
+);
+
+/// A registration's TTL checks by id. Each sends one report at a time, so that they arrive in order.
+pub type TtlChecks = BTreeMap<String, Arc<tokio::sync::Mutex<TtlCheck>>>;
 
 /// Closes a registration. If a call is still using it, the instance is removed when that call ends.
 pub fn deregister(registration: &Resource<ManagedRegistration>) -> impl Future<Output = Result<()>> + use<> {
@@ -86,13 +100,7 @@ impl Registration {
         load: Option<u32>,
         metadata: BTreeMap<String, String>,
     ) -> Result<Call> {
-        let health = match health {
-            None => None,
-            Some("passing") => Some(Health::Passing),
-            Some("warning") => Some(Health::Warning),
-            Some("critical") => Some(Health::Critical),
-            Some(_) => return Err(Error::bad_arguments("health must be passing, warning or critical")),
-        };
+        let health = health.map(parse_health).transpose()?;
         let change = move |instance: &mut Instance| {
             instance.weight = weight.unwrap_or(instance.weight);
             instance.health = health.unwrap_or(instance.health);
@@ -103,14 +111,31 @@ impl Registration {
         Ok(Call::new(async move { Ok(registration.update(change).await.map(|()| NONE)?) }))
     }
 
+    fn report(&self, check: &str, health: &str, output: String) -> Result<Call> {
+        let health = parse_health(health)?;
+        let unknown =
+            || Error::bad_arguments(format!("this instance has no TTL check with the id {check:?}"));
+        let check = self.2.get()?.get(check).ok_or_else(unknown)?.clone();
+        Ok(Call::new(self.0.until_closed(async move {
+            Ok(check.lock().await.report(health, &output).await.map(|()| NONE)?)
+        })?))
+    }
+
     fn drain(&self, window: f64) -> Result<Call> {
         let (registration, window) = (self.0.get()?, seconds("window", window)?);
         Ok(Call::new(async move { Ok(registration.drain(window).await.map(|()| NONE)?) }))
     }
 
-    fn shards(&self, count: u32, revocation_timeout: f64) -> Result<Call> {
+    fn shards(&self, count: u32, revocation_timeout: f64, is_even: bool, auto_confirm: bool) -> Result<Call> {
         let timeout = seconds("revocation_timeout", revocation_timeout)?;
-        let start = self.0.get()?.shards(ShardOptions::new(count).with_revocation_timeout(timeout));
+        let mut options = ShardOptions::new(count).with_revocation_timeout(timeout);
+        if is_even {
+            options = options.with_even_placement();
+        }
+        if !auto_confirm {
+            options = options.with_explicit_confirmation();
+        }
+        let start = self.0.get()?.shards(options);
         let session = self.1.clone();
         Ok(Call::new(async move {
             let shards = Arc::new(start.await?);

@@ -110,6 +110,11 @@ impl Lease {
         Ok(self.lease.get()?.is_revoked())
     }
 
+    /// Report that the instance can serve the shard, and so is ready for another one.
+    fn confirm(&self) -> Result<()> {
+        self.lease.get().map(registry::Lease::confirm)
+    }
+
     /// End the lease at once, unless it has ended. The shard is freed in the background.
     fn release(&self) -> Result<()> {
         self.lease.get().map(registry::Lease::release)

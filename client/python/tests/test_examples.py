@@ -11,9 +11,11 @@ from contextlib import ExitStack, closing, suppress
 from http.client import HTTPConnection
 from pathlib import Path
 
-from support import TIMEOUT, line, run, until
+import pytest
+from cluster import Cluster
+from support import ROOT, TIMEOUT, frozen, line, run, until
 
-from quorate import Client
+from quorate import Client, UnavailableError, connect
 
 EXAMPLES = Path(__file__).parents[1] / "examples"
 
@@ -83,3 +85,21 @@ def test_a_rolling_restart_of_the_counter_loses_no_increment_and_fails_no_reques
             each.result()
         last = dict(map(str.split, run(sys.executable, program, "increment", *values).splitlines()))
     assert all(seen and sorted(seen) == list(range(1, int(last[key]))) for key, seen in values.items())
+
+
+def test_the_tutorial_s_worker_survives_an_outage_that_outlasts_its_session() -> None:
+    worker = (ROOT / "docs/tutorials/shards.md").read_text().split("<<'END'\n")[1].split("\nEND\n")[0]
+    command = [sys.executable, "-c", worker.replace("connect()", "connect(session_timeout=4)"), "a", "1"]
+    with Cluster(1) as cluster, connect(cluster.endpoints, session_timeout=4) as client:
+        environment = os.environ | {"QUORATE_ENDPOINTS": cluster.endpoints[0]}
+        pipe = subprocess.PIPE
+        with subprocess.Popen(command, env=environment, stdout=pipe, stderr=pipe, text=True) as process:
+            try:
+                until(lambda: client.exists("/orders/7") and client.get("/orders/7").data)
+                with frozen(*cluster.processes):
+                    until(lambda: line(process) == "lost 7")
+                    pytest.raises(UnavailableError, connect, cluster.endpoints, connect_timeout=2)
+                client.ensure_session()
+                until(lambda: client.get("/orders/7").stat.version > 1)
+            finally:
+                process.kill()

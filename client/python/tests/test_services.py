@@ -79,3 +79,17 @@ def test_a_registered_command_ends_when_its_instance_is_denied(name: str) -> Non
             assert process.returncode > 0
         finally:
             process.kill()
+
+
+def test_checks_decide_a_registration_s_status(client: Client, name: str) -> None:
+    port = int(os.environ["QUORATE_ENDPOINTS"].rsplit(":", 1)[1])
+    checks = [quorate.Check("grpc", interval=1, rise=1), quorate.Check("ttl", interval=600)]
+    me = client.register(name, "a", "127.0.0.1", port, checks=checks, no_panic=True)
+    with me, client.follow(name) as service:
+        assert service.locate("key") is None
+        me.report()
+        until(lambda: service.locate("key"))
+        me.report("critical", "the disk is full")
+        until(lambda: service.locate("key") is None)
+        pytest.raises(quorate.BadArgumentsError, me.report, check="grpc")
+    pytest.raises(quorate.BadArgumentsError, client.register, name, "b", "127.0.0.1", 1, checks=checks * 2)

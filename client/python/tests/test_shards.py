@@ -5,7 +5,7 @@ import os
 import signal
 
 import pytest
-from support import TIMEOUT, line, script
+from support import TIMEOUT, cli, line, script
 
 import quorate
 from quorate import Client, aio
@@ -73,3 +73,12 @@ def test_an_asyncio_caller_waits_for_the_holder(name: str) -> None:
 def test_keys_map_to_shards_as_documented() -> None:
     assert (quorate.shard_of("", 1000), quorate.shard_key(17)) == (0xEF46DB3751D8E999 % 1000, "shard-17")
     pytest.raises(quorate.BadArgumentsError, quorate.shard_of, "", 0).match("count must be between 1 and 65536")
+
+
+def test_shards_can_be_placed_evenly_and_confirmed_explicitly(client: Client, name: str) -> None:
+    with client.register(name, "a", "127.0.0.1", 1) as me, me.shards(8, placement="even", auto_confirm=False) as shards:
+        leases = [shards.next(TIMEOUT).lease for _ in range(4)]
+        pytest.raises(TimeoutError, shards.next, 0.3)
+        leases[0].confirm()
+        assert shards.next(TIMEOUT).kind == "acquired"
+        assert '"even"' in cli(f"-o json ring show {name}")

@@ -1,10 +1,12 @@
 """The fixtures for applications' tests, and what an expiry does."""
 
 import os
+import socket
+import sys
 from pathlib import Path
 
 import pytest
-from support import TIMEOUT, until
+from support import TIMEOUT, run, until
 
 import quorate
 from quorate import Client
@@ -42,3 +44,15 @@ def test_a_cluster_leaves_nothing_behind(tmp_path: Path, monkeypatch: pytest.Mon
     pytest.raises(quorate.BadArgumentsError, DevCluster, tmp_path / "quorated").match("cannot run .* set QUORATED")
     pytest.raises(quorate.UnavailableError, DevCluster, os.environ["QUORATE"]).match("did not become ready: .*dev")
     assert not list(tmp_path.iterdir())
+
+
+def test_a_cluster_ends_with_its_parent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    code = "import os, quorate; cluster = quorate.testing.DevCluster(); print(cluster.endpoint); os._exit(0)"
+    host, port = run(sys.executable, "-uc", code).split(":")
+
+    def is_closed() -> bool:
+        with socket.socket() as probe:
+            return probe.connect_ex((host, int(port))) != 0
+
+    until(is_closed)
