@@ -1,4 +1,4 @@
-//! Checks that every Rust block in docs/ is an excerpt of an example, so that it is known to compile.
+//! Checks that every Rust and Go block in docs/ is an excerpt of an example, so that it is known to compile.
 
 use std::fs;
 use std::path::Path;
@@ -20,16 +20,20 @@ fn texts(directory: &str, extension: &str) -> Vec<(String, String)> {
 }
 
 #[test]
-fn every_rust_block_in_the_docs_is_part_of_an_example() {
-    let examples = texts("examples", "rs");
+fn every_rust_and_go_block_in_the_docs_is_part_of_an_example() {
+    check("rust", &texts("examples", "rs"));
+    check("go", &texts("examples/go", "go"));
+}
+
+fn check(language: &str, examples: &[(String, String)]) {
     let mut blocks = 0;
     for (page, text) in texts("../docs", "md") {
-        for block in text.split("```rust\n").skip(1) {
+        for block in text.split(&format!("```{language}\n")).skip(1) {
             let code = block.split("```").next().unwrap_or_default();
             blocks += 1;
             let is_in_example = examples.iter().any(|(_, example)| example.contains(code));
             assert!(is_in_example, "{page}: no file in client/examples has these lines:\n{code}");
         }
     }
-    assert!(blocks > 0, "the docs contain no Rust blocks");
+    assert!(blocks > 0, "the docs contain no {language} blocks");
 }

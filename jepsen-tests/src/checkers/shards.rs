@@ -42,6 +42,11 @@ impl Checker for Ownership {
         let mut hand_overs = 0;
         for pair in owners.windows(2).filter(|pair| pair[0].0 == pair[1].0) {
             let ((shard, _, end, old, first), (_, from, until, new, second)) = (pair[0], pair[1]);
+            // A caller of `Shards.Renew` keeps its token if a late renewal finds that its lease has not expired.
+            let is_same_process = history.entries[first].process == history.entries[second].process;
+            if old.is_some() && new == old && is_same_process {
+                continue;
+            }
             hand_overs += 1;
             if from < end {
                 let what = format!("shard {shard} had two owners for {} ms", (end.min(until) - from) / 1000);

@@ -134,6 +134,7 @@ pub fn all() -> Vec<Box<dyn Workload>> {
         Box::new(watch::Watch::default()),
         Box::new(registry::Registry::default()),
         Box::new(shards::Shards::default()),
+        Box::new(shards::Shards::even()),
         Box::new(linked::Linked),
         Box::new(consul::ConsulRegister),
         Box::new(consul::ConsulLock),

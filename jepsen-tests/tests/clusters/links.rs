@@ -59,7 +59,7 @@ async fn register(cluster: &Cluster, id: &str) -> Result<(), Failure> {
         .map(drop)
 }
 
-async fn restore(cluster: &mut Cluster, snapshot: &str) -> Result<(), Failure> {
+pub async fn restore(cluster: &mut Cluster, snapshot: &str) -> Result<(), Failure> {
     cluster.kill(1)?;
     cluster.wipe(1)?;
     let restored = Command::new(Binaries::find()?.quorated)

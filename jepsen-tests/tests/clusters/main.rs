@@ -55,6 +55,8 @@ mod stale_member;
 mod stalled_disk;
 mod stalled_links;
 mod stalled_member;
+mod stub_examples;
+mod stub_leases;
 mod subtree_restore;
 mod traffic_agreement;
 mod verify;

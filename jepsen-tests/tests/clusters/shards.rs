@@ -5,11 +5,13 @@ use std::time::Duration;
 use jepsen_tests::checkers::shards::Ownership;
 use jepsen_tests::checkers::{Checker, Verdict};
 use jepsen_tests::cluster::{Binaries, Cluster, Options};
-use jepsen_tests::history::{History, Operation};
+use jepsen_tests::history::{History, Operation, Recorder};
 use jepsen_tests::observation::Observation;
 use jepsen_tests::run::{HISTORY_FILE, Plan, RunError, run};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
+use jepsen_tests::workloads::shards::Shards;
+use jepsen_tests::workloads::{Workload, WorkloadContext};
 use quorate::registry::{Instance, Route, ShardOptions};
 use quorate::{Client, ErrorKind};
 use serde_json::{Value, json};
@@ -58,6 +60,43 @@ fn leases_are_exclusive_under_faults() -> Result<(), RunError> {
 }
 
 #[test]
+fn leases_are_exclusive_across_a_restore_with_either_placement() -> Result<(), Failure> {
+    let check = async |workload: Shards| {
+        let mut cluster = Cluster::start(Options::members(1)).await?;
+        let context = WorkloadContext {
+            protocol: Default::default(),
+            endpoints: cluster.endpoints(),
+            guest: None,
+            topology: Default::default(),
+            recorder: Recorder::start(None).expect("it needs no file"),
+            workers: 6,
+            rate: 10.0,
+            stop: Default::default(),
+        };
+        workload.prepare(context.clone()).await?;
+        let work =
+            |process| workload.work(context.clone(), process, fastrand::Rng::with_seed(process as u64));
+        let faults = async {
+            let snapshot = cluster.base_dir().join("snapshot").display().to_string();
+            tokio::time::sleep(Duration::from_secs(3)).await;
+            assert!(
+                cluster.quorate(&["snapshot", "save", &snapshot]).await.expect("it runs").status.success()
+            );
+            tokio::time::sleep(Duration::from_secs(4)).await;
+            crate::links::restore(&mut cluster, &snapshot).await.expect("a restore");
+            tokio::time::sleep(Duration::from_secs(6)).await;
+            context.stop.set(true);
+        };
+        tokio::join!(futures_util::future::join_all((1..=6).map(work)), faults);
+        workload.finish(context.clone()).await?;
+        let verdict = Ownership.check(&context.recorder.finish().expect("a history"));
+        assert!(verdict.is_valid(), "{}: {verdict:?}", workload.name());
+        Ok(())
+    };
+    run_local(async { tokio::try_join!(check(Shards::default()), check(Shards::even())).map(drop) })
+}
+
+#[test]
 fn the_checker_finds_two_owners_without_leases() -> Result<(), RunError> {
     assert_finds(&history_of("may-own", "none")?, "two owners");
     Ok(())
@@ -91,7 +130,10 @@ fn operators_see_holders_and_moves_and_cannot_split_a_sharded_service() -> Resul
         assert_eq!(located["shard"], shard);
         assert_eq!((&located["holder"]["id"], &located["owners"][0]["id"]), (&json!("a"), &json!("b")));
         let expected = json!({"count": 1, "holders": {"a": [0]}, "unheld": 0, "moving": 1, "moves": [shard]});
-        assert_eq!(json("ring show store").await["shards"], expected);
+        let shown = json("ring show store").await;
+        for (field, value) in expected.as_object().expect("an object") {
+            assert_eq!(&shown["shards"][field], value);
+        }
 
         for line in
             ["service policy store --split v1=1", r#"set /quorate/registry/default/store/shards {"count":2}"#]

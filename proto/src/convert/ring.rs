@@ -1,7 +1,7 @@
 //! Converts a service's consistent hash ring, and the options and warnings that concern it.
 
 use quorate_core::registry::ownership::Warning;
-use quorate_core::registry::shards::{Shard, ShardMap, shard_key};
+use quorate_core::registry::shards::{Shard, ShardMap, ShardPlacement, shard_key};
 use quorate_core::registry::{KeyOptions, PointsPerWeight, Service, Status};
 use quorate_core::ring::Placement;
 
@@ -41,7 +41,21 @@ impl From<&ShardMap> for v1::ShardSummary {
     fn from(map: &ShardMap) -> v1::ShardSummary {
         let summary = map.summary();
         let holders = summary.held.into_iter();
+        let (passed_over, loading): (Vec<_>, Vec<_>) =
+            summary.attempts.iter().partition(|(_, attempt)| attempt.is_passed_over);
+        let passed_over = passed_over.into_iter().map(|(id, attempt)| v1::PassedOverInstance {
+            instance_id: id.to_string(),
+            failures: attempt.failures,
+            delay_ms: attempt.delay().as_millis() as u32,
+        });
+        let placement = match map.placement() {
+            ShardPlacement::Even => v1::ShardPlacement::Even,
+            _ => v1::ShardPlacement::Ring,
+        };
         v1::ShardSummary {
+            placement: placement.into(),
+            loading: loading.into_iter().map(|(id, _)| id.to_string()).collect(),
+            passed_over: passed_over.collect(),
             count: map.count(),
             holders: holders
                 .map(|(id, shards)| v1::ShardHolder { instance_id: id.to_string(), shards })

@@ -6,6 +6,7 @@
 //!   from [`restore_grace`] when instances may be missing after a restore.
 //! - `writer` commits the changes that [core plans](quorate_core::registry::plan), and retries them on conflicts.
 //! - [`registrar`] registers instances, and [`instances`] changes and removes them. `admission` validates for both.
+//! - [`leases`] holds locks and shards for the callers that the registrar has given a lease.
 //! - [`policies`] writes traffic policies.
 //! - [`reports`] stores the load and health that instances report, and [`checks`] runs health checks.
 //! - [`demand`] counts the requests that are waiting for a service, for scaling it up from zero.
@@ -17,6 +18,7 @@ pub mod demand;
 pub mod directory;
 pub mod instances;
 mod lease_locks;
+pub mod leases;
 pub mod links;
 pub mod policies;
 pub mod registrar;
@@ -35,6 +37,7 @@ pub use self::links::Links;
 use self::checks::{Checks, Prober};
 use self::demand::Demand;
 use self::instances::Instances;
+use self::leases::ShardMaps;
 use self::policies::Policies;
 use self::registrar::Registrar;
 use self::reports::Reports;
@@ -55,6 +58,8 @@ struct Parts {
     reports: Reports,
     checks: Checks,
     demand: Demand,
+    shard_maps: ShardMaps,
+    writer: Writer,
 }
 
 impl Discovery {
@@ -68,7 +73,9 @@ impl Discovery {
             instances: Instances::new(writer.clone()),
             policies: Policies::new(writer.clone()),
             reports: Reports::new(writer.clone()),
-            checks: Checks::new(writer),
+            checks: Checks::new(writer.clone()),
+            shard_maps: ShardMaps::default(),
+            writer,
             demand: Demand::new(coordinator, directory.clone()),
             directory,
         };
@@ -113,6 +120,14 @@ impl Discovery {
     /// Returns the part that counts waiting requests.
     pub fn demand(&self) -> &Demand {
         &self.parts.demand
+    }
+
+    fn shard_maps(&self) -> &ShardMaps {
+        &self.parts.shard_maps
+    }
+
+    fn writer(&self) -> &Writer {
+        &self.parts.writer
     }
 
     /// Waits briefly until a new cluster has set its cluster version, which it does after its first election.

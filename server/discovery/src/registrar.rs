@@ -15,8 +15,9 @@ use quorate_core::operations::command::RequestId;
 use quorate_core::operations::request::Consistency;
 pub use quorate_core::registry::plan::Inheritance;
 use quorate_core::registry::plan::Register;
-use quorate_core::registry::{Instance, ServiceName, registration};
+use quorate_core::registry::{Instance, Mode, ServiceName, registration};
 use quorate_runtime::rate_limit::{Rate, RateLimiter};
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::admission::{check_acceptable, check_supported, wait_first_upgrade};
 use crate::lease_locks::LeaseLocks;
@@ -195,8 +196,9 @@ impl Registrar {
         let mut lease = match lifetime {
             Lifetime::Persistent => None,
             Lifetime::Shared { session, password } => {
-                _permit = self.lease_locks.acquire((session, password)).await;
-                Some(self.connect_lease(Some((session, password)), 0, &identities).await?)
+                let connection;
+                (_permit, connection) = self.attach(session, password, &identities).await?;
+                Some(connection)
             }
             Lifetime::Leased { ttl_ms } => {
                 let resume = match request.clone() {
@@ -209,13 +211,20 @@ impl Registrar {
                     ),
                     None => None,
                 };
+                if let Some((session, password)) = resume
+                    && self.has_written(session)
+                {
+                    let resumed = self.resume(service, &instance, (session, password), &identities).await?;
+                    return resumed.ok_or_else(|| removed(service, &instance.id));
+                }
                 let lease = self.connect_lease(resume, ttl_ms, &identities).await?;
                 guard = Some(SessionGuard::new(&self.writer.coordinator, &lease, request.as_ref()));
                 Some(lease)
             }
         };
-        let registered =
-            self.register_with(service, &instance, inheritance, lease.as_mut(), &identities).await;
+        let registered = self
+            .register_with(service, &instance, inheritance, lease.as_mut(), request.as_ref(), &identities)
+            .await;
         if let Some(guard) = &mut guard {
             guard.disarm_on_success(&registered);
         }
@@ -225,12 +234,60 @@ impl Registrar {
         Ok(Registered { zxid, lease })
     }
 
+    /// Renews a lease, and returns its registration of `instance` without changing it. Returns `None` if the lease
+    /// has no such registration, or one of a lower generation.
+    ///
+    /// # Errors
+    /// `SessionExpired` if the lease has ended, and `NoAuth` if the caller may no longer register the instance.
+    pub async fn resume(
+        &self,
+        service: &ServiceName,
+        instance: &Instance,
+        (session, password): (SessionId, [u8; 16]),
+        identities: &[Identity],
+    ) -> Result<Option<Registered>, Error> {
+        let coordinator = &self.writer.coordinator;
+        let path = service.instance_path(&instance.id);
+        coordinator
+            .view()
+            .with_state(|state| state.check_role_permissions(&path, Permissions::CREATE, identities))?;
+        let ttl_ms = coordinator.sessions().keep_alive(session, password).await?;
+        let current = self.writer.directory.service(service);
+        let own = current
+            .entry(&instance.id)
+            .filter(|entry| entry.owner == session && entry.instance.generation >= instance.generation);
+        Ok(own.map(|entry| Registered { zxid: entry.registered, lease: Some((session, password, ttl_ms)) }))
+    }
+
+    /// Returns whether an earlier attempt has registered its instance in `session`.
+    fn has_written(&self, session: SessionId) -> bool {
+        let replies =
+            self.writer.coordinator.view().with_state(|state| state.replies_after(session, WriteNumber(0)));
+        replies.iter().any(|(_, reply)| reply.result.is_ok())
+    }
+
+    /// Takes over a lease's session in order to write in it. Other calls on this member wait for the permit.
+    pub(crate) async fn attach(
+        &self,
+        session: SessionId,
+        password: [u8; 16],
+        identities: &[Identity],
+    ) -> Result<(OwnedSemaphorePermit, Connection), Error> {
+        let permit = self.lease_locks.acquire((session, password)).await;
+        // A member that does not know the session yet would attach with another timeout.
+        if self.writer.coordinator.view().with_state(|state| state.session(session).is_none()) {
+            self.writer.directory.wait_fresh(Consistency::Linearizable).await?;
+        }
+        Ok((permit, self.connect_lease(Some((session, password)), 0, identities).await?))
+    }
+
     async fn register_with(
         &self,
         service: &ServiceName,
         instance: &Instance,
         inheritance: Inheritance,
         lease: Option<&mut Connection>,
+        request_id: Option<&RequestId>,
         identities: &[Identity],
     ) -> Result<Zxid, Error> {
         let directory = &self.writer.directory;
@@ -244,6 +301,13 @@ impl Registrar {
         };
         let plan = || {
             let existing = directory.service(service).entry(&instance.id).cloned();
+            // An instance that updates itself through its lease does not end a drain. Only `SetMode` does.
+            let is_update = existing.as_ref().is_some_and(|entry| {
+                Some(entry.owner) == request.session && entry.instance.generation == instance.generation
+            });
+            let inheritance =
+                if is_update && instance.mode == Mode::Serving { Inheritance::Mode } else { inheritance };
+            let request = Register { inheritance, ..request };
             if let Some(merged) = request.with_inherited_checks(existing.as_deref()) {
                 check_acceptable(&self.writer.coordinator, &merged)?;
             }
@@ -253,7 +317,7 @@ impl Registrar {
                 .map_err(|conflict| directory.disclose(conflict, service, identities))?;
             Ok(Some(plan.with_parents(&self.missing_parents(service))))
         };
-        self.writer.commit(identities, lease, plan).await
+        self.writer.commit_once(identities, lease, request_id, plan).await
     }
 
     /// Returns the ancestors of an instance's node that this member does not have, as [`ServiceName::parents`] does.
@@ -289,4 +353,14 @@ impl Registrar {
         };
         self.writer.coordinator.sessions().connect(connect).await
     }
+}
+
+/// Returns the error for resuming a registration that has ended.
+pub fn removed(service: &ServiceName, id: &str) -> Error {
+    Error::new(
+        ErrorKind::NoNode,
+        format!(
+            "instance {id} of {service} was deregistered or replaced; to undo that, register it with a new lease"
+        ),
+    )
 }

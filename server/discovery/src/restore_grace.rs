@@ -14,6 +14,8 @@ use quorate_core::state::State;
 
 /// Long enough to reconnect, and to pass two checks at the default interval.
 const GRACE_MS: i64 = 30_000;
+/// The length of the period.
+pub(crate) const GRACE: Duration = Duration::from_millis(GRACE_MS.unsigned_abs());
 
 /// The result of [`State::restore_point`], once it is complete.
 #[derive(Debug, Default)]

@@ -9,7 +9,7 @@ use quorate_core::access::acl::Identity;
 use quorate_core::cluster::version::ClusterVersion;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
-use quorate_core::operations::command::Operation;
+use quorate_core::operations::command::{Operation, RequestId};
 use quorate_core::operations::reply::WriteReply;
 use quorate_core::operations::request::Consistency;
 use quorate_core::registry::plan::{self, ATTEMPTS_MAX, Plan};
@@ -48,17 +48,34 @@ impl Writer {
     pub(crate) async fn commit(
         &self,
         identities: &[Identity],
+        lease: Option<&mut Connection>,
+        plan: impl FnMut() -> Planned,
+    ) -> Result<Zxid, Error> {
+        self.commit_once(identities, lease, None, plan).await
+    }
+
+    /// Like [`Writer::commit`]. Without a lease, a retry with the same `request` gets the first call's outcome.
+    pub(crate) async fn commit_once(
+        &self,
+        identities: &[Identity],
         mut lease: Option<&mut Connection>,
+        request: Option<&RequestId>,
         mut plan: impl FnMut() -> Planned,
     ) -> Result<Zxid, Error> {
         let mut last = Error::from(ErrorKind::Overloaded);
-        for _ in 0..ATTEMPTS_MAX {
+        for attempt in 0..ATTEMPTS_MAX {
+            // A conflict is remembered too, so each attempt needs its own id. A retry replays them in order.
+            let request = request.cloned().map(|mut request| {
+                request.nonce.iter_mut().for_each(|byte| *byte ^= attempt as u8);
+                request
+            });
             let Some(current) = plan()? else { return Ok(Zxid(0)) };
-            let mut outcome = self.write(identities, lease.as_deref_mut(), current.operation()).await;
+            let mut outcome =
+                self.write(identities, lease.as_deref_mut(), current.operation(), request).await;
             if let Some(fallback) =
                 outcome.as_ref().err().and_then(|error| current.fallback_after(error.kind))
             {
-                outcome = self.write(identities, lease.as_deref_mut(), fallback).await;
+                outcome = self.write(identities, lease.as_deref_mut(), fallback, None).await;
             }
             let Err(error) = outcome else { return outcome };
             // Creating a node can be denied although it exists, so a denial is final only if the plan is still right.
@@ -113,15 +130,17 @@ impl Writer {
         self.commit(identities, None, plan).await
     }
 
-    async fn write(
+    /// Commits one operation, without a retry.
+    pub(crate) async fn write(
         &self,
         identities: &[Identity],
         lease: Option<&mut Connection>,
         operation: &Operation,
+        request: Option<RequestId>,
     ) -> Result<Zxid, Error> {
         let reply = match lease {
             Some(lease) => self.write_in_lease(lease, operation.clone()).await?,
-            None => self.coordinator.writes().write(identities.to_vec(), operation.clone(), None).await?,
+            None => self.coordinator.writes().write(identities.to_vec(), operation.clone(), request).await?,
         };
         // The caller did not send a multi, so the index of the failed operation would mean nothing to it.
         reply.result.map(|_| reply.zxid).map_err(|error| Error { operation: None, ..error })
@@ -141,8 +160,7 @@ impl Writer {
         if lease.inbox.send(write).await.is_err() {
             return Err(Error::new(
                 ErrorKind::Unavailable,
-                "cannot register the instance: the session that holds its lease was disconnected from this \
-                 member; retry",
+                "the lease's session was disconnected from this member; retry",
             ));
         }
         loop {

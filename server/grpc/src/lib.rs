@@ -4,6 +4,7 @@
 //! - [`znodes`]: the same operations as individual calls;
 //! - [`leases`], [`locks`], [`elections`]: locks and leader election for callers without a session stream;
 //! - [`registry`], [`ring`]: service discovery and consistent hashing;
+//! - [`shards`]: one renewal for a registration, its locks and its shards;
 //! - [`linkerd`], [`scaler`]: the APIs that Linkerd's proxies and KEDA call;
 //! - [`prober`]: the network I/O of health checks;
 //! - [`links`]: links to other clusters;
@@ -42,6 +43,7 @@ pub mod ring;
 pub mod scaler;
 mod service_watch;
 pub mod session;
+pub mod shards;
 mod stale_streams;
 pub mod startup;
 pub mod znodes;
@@ -95,7 +97,7 @@ const STREAMS_MAX: u32 = 4096;
 /// The HTTP/2 receive window of a client's stream: the most that is buffered while the stream is not read.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// The names for which health is reported: the whole server, and each service.
-const HEALTH_SERVICES: [&str; 9] = [
+const HEALTH_SERVICES: [&str; 10] = [
     "",
     v1::session_server::SERVICE_NAME,
     v1::znodes_server::SERVICE_NAME,
@@ -103,6 +105,7 @@ const HEALTH_SERVICES: [&str; 9] = [
     v1::elections_server::SERVICE_NAME,
     v1::registry_server::SERVICE_NAME,
     v1::ring_server::SERVICE_NAME,
+    v1::shards_server::SERVICE_NAME,
     v1::links_server::SERVICE_NAME,
     v1::cluster_server::SERVICE_NAME,
 ];
@@ -154,6 +157,7 @@ pub async fn serve(
             registry::RegistryService::new(context.clone())
         ))
         .add_service(limited!(v1::ring_server::RingServer, ring::RingService::new(context.clone())))
+        .add_service(limited!(v1::shards_server::ShardsServer, shards::ShardsService::new(context.clone())))
         .add_service(limited!(
             v1::bulk_server::BulkServer,
             bulk::BulkService::new(context.clone(), administration.clone())

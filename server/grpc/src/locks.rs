@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use quorate_core::access::acl::Identity;
+use quorate_core::id::Zxid;
+use quorate_discovery::leases::Lease;
 use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 
@@ -62,6 +65,26 @@ impl v1::locks_server::Locks for LocksService {
         Ok(Response::new(v1::ExtendResponse { ttl_ms }))
     }
 
+    async fn enqueue(
+        &self,
+        request: Request<v1::EnqueueRequest>,
+    ) -> Result<Response<v1::EnqueueResponse>, Status> {
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
+        let lease = lease(&self.context, message.lease.as_ref(), &identities)?;
+        let token = lease.enqueue(&message.path, message.data).await.map_err(to_status)?;
+        Ok(Response::new(v1::EnqueueResponse { token: token.0 }))
+    }
+
+    async fn dequeue(
+        &self,
+        request: Request<v1::DequeueRequest>,
+    ) -> Result<Response<v1::DequeueResponse>, Status> {
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
+        let lease = lease(&self.context, message.lease.as_ref(), &identities)?;
+        let zxid = lease.dequeue(&message.path, Zxid(message.token)).await.map_err(to_status)?;
+        Ok(Response::new(v1::DequeueResponse { zxid: zxid.0 }))
+    }
+
     type ObserveStream = Observed<v1::ObserveResponse>;
 
     async fn observe(
@@ -74,4 +97,14 @@ impl v1::locks_server::Locks for LocksService {
         });
         Ok(Response::new(observed.await.map_err(to_status)?))
     }
+}
+
+/// Returns the lease that a request names.
+pub(super) fn lease<'a>(
+    context: &'a ServiceContext,
+    wire: Option<&v1::Lease>,
+    identities: &'a [Identity],
+) -> Result<Lease<'a>, Status> {
+    let (session, password) = leases::key(wire).map_err(to_status)?;
+    Ok(Lease { discovery: &context.discovery, session, password, identities })
 }

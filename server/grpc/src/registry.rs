@@ -11,7 +11,7 @@ use quorate_core::registry::extensions::{is_reserved_key, reserved_key_error};
 use quorate_core::registry::{Filter, Instance, KeyOptions, Service, ServiceIdentity, ServiceName};
 use quorate_discovery::checks::CheckResult;
 use quorate_discovery::policies::{Expected, PolicyParts};
-use quorate_discovery::registrar::{Lifetime, Registered};
+use quorate_discovery::registrar::{Lifetime, Registered, removed};
 use quorate_discovery::reports::Report;
 use quorate_discovery::{Directory, Discovery};
 use quorate_proto::convert::consistency_or_default;
@@ -44,6 +44,7 @@ impl RegistryService {
     async fn register_one(
         &self,
         request: Request<v1::RegisterRequest>,
+        may_resume: bool,
     ) -> Result<v1::RegisterResponse, Status> {
         let (message, identities) = self.context.open(request, |message| &message.credentials)?;
         let service = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
@@ -68,6 +69,19 @@ impl RegistryService {
             .directory()
             .effective_policy(&self.context.discovery.directory().service(&service), &identities);
         let warnings = Vec::from_iter(instance.limitation(&policy.port));
+        if may_resume && let Lifetime::Shared { session, password } = lifetime {
+            let discovery = &self.context.discovery;
+            let resumed =
+                discovery.registrar().resume(&service, &instance, (session, password), &identities).await;
+            if let Some(registered) = resumed.map_err(to_status)? {
+                return Ok(register_response(registered, path, warnings));
+            }
+            // The lease was granted for this instance, and has outlived it.
+            let owner = discovery.directory().service(&service).entry(&instance.id).map(|entry| entry.owner);
+            if owner != Some(session) && message.lease.is_some_and(|lease| lease.path == path) {
+                return Err(to_status(removed(&service, &instance.id)));
+            }
+        }
         let registered = self
             .context
             .discovery
@@ -84,7 +98,7 @@ impl v1::registry_server::Registry for RegistryService {
         &self,
         request: Request<v1::RegisterRequest>,
     ) -> Result<Response<v1::RegisterResponse>, Status> {
-        Ok(Response::new(self.register_one(request).await?))
+        Ok(Response::new(self.register_one(request, false).await?))
     }
 
     type KeepStream = Streamed<v1::KeepResponse>;
@@ -99,7 +113,7 @@ impl v1::registry_server::Registry for RegistryService {
                 "ttl_ms: the Keep call requires an instance with a lease; set ttl_ms or lease",
             )));
         }
-        let registered = self.register_one(request).await?;
+        let registered = self.register_one(request, true).await?;
         let first = v1::KeepResponse { lease: registered.lease, zxid: registered.zxid };
         let renewer = LeaseRenewer::new(self.context.discovery.clone(), first).map_err(to_status)?;
         Ok(Response::new(Box::pin(futures_util::stream::unfold(Some(renewer), |renewer| async move {

@@ -106,7 +106,10 @@ impl v1::ring_server::Ring for RingService {
             _ => None,
         };
         let mut warnings = warnings(directory, &service, &identities);
-        if shards.is_some()
+        // These warnings concern xDS callers, which an even placement excludes.
+        if shards
+            .as_ref()
+            .is_some_and(|shards: &v1::ShardSummary| shards.placement() == v1::ShardPlacement::Ring)
             && (service.policy_entry().is_none() || directory.may_read_policy(&name, &identities))
         {
             warnings.extend(service.shard_warnings().iter().map(Into::into));

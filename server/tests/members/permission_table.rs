@@ -174,6 +174,12 @@ fn locks(lease: &v1::Lease) -> Vec<Row> {
         row("Locks/Acquire", PathRole, message!(AcquireRequest, path: "/closed/b", ttl_ms: 40_000_u32)),
         row("Locks/Observe", PathRole, message!(ObserveRequest, path: "/closed/lock")),
         row("Locks/Extend", Lease, message!(ExtendRequest, lease: lease.clone())),
+        row("Locks/Enqueue", Lease, message!(EnqueueRequest, lease: lease.clone(), path: "/closed/b")),
+        row(
+            "Locks/Dequeue",
+            Lease,
+            message!(DequeueRequest, lease: lease.clone(), path: "/closed/b", token: 1_u64),
+        ),
         row("Locks/Release", Lease, message!(ReleaseRequest, lease: lease.clone())),
         row("Elections/Campaign", PathRole, message!(CampaignRequest, path: "/closed/c", ttl_ms: 40_000_u32)),
         row("Elections/Leader", PathRole, message!(LeaderRequest, path: "/closed/lock")),
@@ -188,6 +194,8 @@ fn registry(lease: &v1::Lease) -> Vec<Row> {
     vec![
         row("Ring/GetRing", PathRole, of_web!(GetRingRequest)),
         row("Ring/WatchRing", PathRole, of_web!(WatchRingRequest)),
+        row("Shards/Renew", Lease, message!(RenewRequest, lease: lease.clone())),
+        row("Shards/Watch", PathRole, of_web!(WatchShardsRequest)),
         row("Ring/Locate", PathRole, of_web!(LocateRequest)),
         row("Links/Export", PathRole, of_web!(ExportRequest, to: "east")),
         row("Links/Follow", PathRoleToSee, message!(FollowRequest, name: "west")),

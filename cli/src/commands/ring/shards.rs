@@ -41,11 +41,33 @@ pub(super) struct ShardsJson {
     unheld: u32,
     moving: u32,
     moves: Vec<ShardJson>,
+    placement: &'static str,
+    loading: Vec<String>,
+    passed_over: Vec<PassedOverJson>,
+}
+
+#[derive(Debug, Serialize)]
+struct PassedOverJson {
+    id: String,
+    failures: u32,
+    delay_ms: u32,
 }
 
 impl From<v1::ShardSummary> for ShardsJson {
     fn from(summary: v1::ShardSummary) -> ShardsJson {
+        let placement = match summary.placement() {
+            v1::ShardPlacement::Ring => "ring",
+            v1::ShardPlacement::Even => "even",
+        };
+        let passed_over = summary.passed_over.into_iter().map(|instance| PassedOverJson {
+            id: instance.instance_id,
+            failures: instance.failures,
+            delay_ms: instance.delay_ms,
+        });
         ShardsJson {
+            placement,
+            loading: summary.loading,
+            passed_over: passed_over.collect(),
             count: summary.count,
             holders: summary.holders.into_iter().map(|holder| (holder.instance_id, holder.shards)).collect(),
             unheld: summary.unheld,
@@ -68,6 +90,16 @@ impl ShardsJson {
         let totals =
             format!("{} shards, {} without a holder, {} moving\n", self.count, self.unheld, self.moving);
         text += &if self.unheld > 0 { style.warn(&totals) } else { style.dim(&totals) };
+        text += &style.dim(&format!("placement: {}\n", self.placement));
+        if !self.loading.is_empty() {
+            text += &style.dim(&format!("still loading shards: {}\n", self.loading.join(", ")));
+        }
+        for PassedOverJson { id, failures, delay_ms } in &self.passed_over {
+            text += &style.warn(&format!(
+                "{id} died while loading shards ({failures} in a row), and is passed over for {} s after its start\n",
+                delay_ms / 1000
+            ));
+        }
         if !self.moves.is_empty() {
             let mut table = Table::new(&["SHARD", "HOLDER", "MOVING TO"]);
             for shard in self.moves.iter().take(MOVES_MAX) {

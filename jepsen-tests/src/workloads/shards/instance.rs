@@ -2,27 +2,37 @@
 //!
 //! It has its own thread and runtime. Blocking the thread pauses the SDK like a stopped process, and dropping the
 //! runtime ends it without cleanup, like a crash. Its connections pass through relays that can stall.
+//!
+//! An instance uses the SDK, only [stubs](super::stub), or a released SDK in a process of its own.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::process::Stdio;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use parking_lot::{Mutex, MutexGuard};
-use quorate::registry::{Instance, Lease, ManagedRegistration, ShardEvent, ShardOptions, shard_key};
+use quorate::registry::{Instance, ManagedRegistration, ShardEvent, ShardOptions, shard_key};
 use quorate::{Client, balance};
-use tokio::io::copy_bidirectional;
+use quorate_proto::v1;
+use quorate_proto::v1::registry_client::RegistryClient;
+use tokio::io::{AsyncBufReadExt, BufReader, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::sleep;
+use tonic::transport::Channel;
 
+use super::{Variant, stub};
 use crate::history::Process;
 use crate::workloads::SESSION_TIMEOUT;
 
 pub(super) const SHARDS: u32 = 32;
 /// The worker whose instance starts alone, and is cut off while the others join.
 pub(super) const FIRST: Process = 1;
-const SERVICE: &str = "store";
+/// The variable that names the program of released/build-sdk.sh.
+const RELEASED_VARIABLE: &str = "QUORATE_RELEASED_SHARDS";
+pub(super) const SERVICE: &str = "store";
 /// How often an instance checks what it owns.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -31,7 +41,7 @@ type Outcome = Result<(), Box<dyn std::error::Error>>;
 /// An interval in which every check confirmed the ownership of a shard.
 pub(super) struct Owned {
     pub(super) shard: u32,
-    pub(super) lease: Option<Lease>,
+    pub(super) token: Option<u64>,
     pub(super) from: Instant,
     pub(super) until: Instant,
 }
@@ -40,7 +50,7 @@ pub(super) struct Owned {
 struct State {
     owned: BTreeMap<u32, Owned>,
     ended: Vec<Owned>,
-    last_leases: BTreeMap<u32, Lease>,
+    last_tokens: BTreeMap<u32, u64>,
     was_cut_off: bool,
     must_heal: bool,
     is_healed: bool,
@@ -66,11 +76,11 @@ impl Runner {
     pub(super) fn start(
         process: Process,
         members: Vec<String>,
-        is_advisory: bool,
+        variant: Variant,
         mut random: fastrand::Rng,
     ) -> Runner {
         let (shared, (stop, mut stopped)) = (Shared::default(), watch::channel(()));
-        let mut life = Incarnation { process, generation: 0, members, is_advisory, shared: shared.clone() };
+        let mut life = Incarnation { process, generation: 0, members, variant, shared: shared.clone() };
         let thread = std::thread::spawn(move || {
             while stopped.has_changed().is_ok() {
                 if life.generation > 0 {
@@ -96,8 +106,8 @@ impl Runner {
         std::mem::take(&mut self.shared.lock().ended)
     }
 
-    pub(super) fn last_lease(&self, shard: u32) -> Option<Lease> {
-        self.shared.lock().last_leases.get(&shard).cloned()
+    pub(super) fn last_token(&self, shard: u32) -> Option<u64> {
+        self.shared.lock().last_tokens.get(&shard).copied()
     }
 
     pub(super) fn was_cut_off(&self) -> bool {
@@ -127,7 +137,7 @@ struct Incarnation {
     process: Process,
     generation: u64,
     members: Vec<String>,
-    is_advisory: bool,
+    variant: Variant,
     shared: Shared,
 }
 
@@ -139,21 +149,127 @@ impl Incarnation {
             endpoints.push(listener.local_addr()?.to_string());
             tokio::spawn(relay(listener, member.clone(), is_cut.subscribe()));
         }
-        let client =
-            Client::builder().endpoints(endpoints).session_timeout(SESSION_TIMEOUT).connect().await?;
         // Nothing connects to this address. A new port gives each incarnation other shards.
         let id = format!("store-{}", self.process);
         let instance =
             Instance { generation: self.generation, ..Instance::new(&id, "127.0.0.1", random.u16(1..)) };
-        let me = client.registry().keep_registered(SERVICE, instance).await?;
-        if self.is_advisory {
-            let ring = balance::Builder::new(&client, SERVICE).resolver().await?;
-            let check = |shard| ring.may_own(&id, shard_key(shard)).then_some(None);
-            return self.inject_faults(&me, &is_cut, random, check).await;
+        match (self.process % 3, std::env::var_os(RELEASED_VARIABLE)) {
+            (2, _) if self.variant != Variant::Advisory => {
+                self.run_stubs(instance, endpoints, &is_cut, random).await
+            }
+            // The releases alternate, so that an even placement changes to the ring and back.
+            (0, Some(program)) if self.variant != Variant::Advisory && self.generation % 2 == 1 => {
+                self.run_released(program, instance, endpoints, &is_cut, random).await
+            }
+            _ => self.run_sdk(instance, endpoints, &is_cut, random).await,
         }
-        let shards =
-            me.shards(ShardOptions::new(SHARDS).with_revocation_timeout(Duration::from_millis(500))).await?;
-        let faults = self.inject_faults(&me, &is_cut, random.fork(), |shard| shards.lease(shard).map(Some));
+    }
+
+    async fn run_stubs(
+        &self,
+        instance: Instance,
+        endpoints: Vec<String>,
+        is_cut: &watch::Sender<bool>,
+        mut random: fastrand::Rng,
+    ) -> Outcome {
+        let mut members = Vec::new();
+        for endpoint in endpoints {
+            members.push(
+                Channel::from_shared(format!("http://{endpoint}"))?
+                    .timeout(SESSION_TIMEOUT / 3)
+                    .connect_lazy(),
+            );
+        }
+        let mut registry = RegistryClient::new(members[random.usize(..members.len())].clone());
+        let removal = v1::DeregisterRequest {
+            service: SERVICE.into(),
+            instance_id: instance.id.clone(),
+            ..Default::default()
+        };
+        let registration = v1::RegisterRequest {
+            service: SERVICE.into(),
+            instance: Some(instance.into()),
+            ttl_ms: SESSION_TIMEOUT.as_millis() as u32,
+            ..Default::default()
+        };
+        let placement =
+            if self.variant == Variant::Even { v1::ShardPlacement::Even } else { v1::ShardPlacement::Ring };
+        let request = v1::RenewRequest {
+            lease: registry.register(registration).await?.into_inner().lease,
+            shard_count: SHARDS,
+            placement: placement.into(),
+            wait_ms: 400,
+            revocation_timeout_ms: 500,
+            ..Default::default()
+        };
+        let holdings = stub::Holdings::default();
+        let leave = async {
+            registry.deregister(removal).await?;
+            std::future::pending().await
+        };
+        let sample = || self.sample(|shard| holdings.token(shard).map(Some));
+        tokio::select! {
+            ended = self.inject_faults(leave, is_cut, random.fork(), sample) => ended,
+            ended = holdings.renew(&members, request, random) => Ok(ended?),
+        }
+    }
+
+    async fn run_released(
+        &self,
+        program: OsString,
+        instance: Instance,
+        endpoints: Vec<String>,
+        is_cut: &watch::Sender<bool>,
+        mut random: fastrand::Rng,
+    ) -> Outcome {
+        let mut command = tokio::process::Command::new(program);
+        command
+            .args([instance.id, instance.generation.to_string(), random.u16(1..).to_string()])
+            .args(endpoints);
+        let mut child =
+            command.stdout(Stdio::piped()).kill_on_drop(true).spawn().expect("the released instance starts");
+        let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines();
+        // Each conversion errs towards a shorter ownership.
+        let (early, wall, late) = (Instant::now(), UNIX_EPOCH.elapsed()?, Instant::now());
+        let samples = async {
+            while let Some(line) = lines.next_line().await? {
+                let (before, after, tokens): (u64, u64, Vec<u64>) = serde_json::from_str(&line)?;
+                let before = early + Duration::from_micros(before).saturating_sub(wall);
+                let after = late + Duration::from_micros(after).saturating_sub(wall);
+                for (shard, token) in (0..).zip(tokens) {
+                    self.record(shard, before, (token != 0).then_some(Some(token)), after);
+                }
+            }
+            Ok(())
+        };
+        tokio::select! {
+            ended = self.inject_faults(async { Ok(()) }, is_cut, random, || {}) => ended,
+            ended = samples => ended,
+        }
+    }
+
+    async fn run_sdk(
+        &self,
+        instance: Instance,
+        endpoints: Vec<String>,
+        is_cut: &watch::Sender<bool>,
+        mut random: fastrand::Rng,
+    ) -> Outcome {
+        let client =
+            Client::builder().endpoints(endpoints).session_timeout(SESSION_TIMEOUT).connect().await?;
+        let id = instance.id.clone();
+        let me = client.registry().keep_registered(SERVICE, instance).await?;
+        if self.variant == Variant::Advisory {
+            let ring = balance::Builder::new(&client, SERVICE).resolver().await?;
+            let sample = || self.sample(|shard| ring.may_own(&id, shard_key(shard)).then_some(None));
+            return self.inject_faults(drain(&me), is_cut, random, sample).await;
+        }
+        let options = ShardOptions::new(SHARDS).with_revocation_timeout(Duration::from_millis(500));
+        let shards = me
+            .shards(if self.variant == Variant::Even { options.with_even_placement() } else { options })
+            .await?;
+        let sample = || self.sample(|shard| shards.lease(shard).map(|lease| Some(lease.token().0)));
+        let faults = self.inject_faults(drain(&me), is_cut, random.fork(), sample);
         let events = async {
             while let Some(event) = shards.next().await {
                 // Some revocations are ignored.
@@ -171,13 +287,13 @@ impl Incarnation {
         }
     }
 
-    /// Injects faults until one ends the instance. Meanwhile samples `check`, which returns `Some` for an owned shard.
+    /// Injects faults until one ends the instance. Meanwhile calls `sample`.
     async fn inject_faults(
         &self,
-        me: &ManagedRegistration,
+        leave: impl Future<Output = Outcome>,
         is_cut: &watch::Sender<bool>,
         mut random: fastrand::Rng,
-        check: impl Fn(u32) -> Option<Option<Lease>>,
+        sample: impl Fn(),
     ) -> Outcome {
         let cut_off = async |length| {
             is_cut.send_replace(true);
@@ -202,15 +318,11 @@ impl Incarnation {
                 let length = SESSION_TIMEOUT.mul_f64(0.25 + 1.25 * random.f64());
                 match random.u8(..5) {
                     0 => return Ok(()),
-                    1 => {
-                        me.drain(Duration::from_millis(500)).await?;
-                        me.state().wait_for(|state| state.is_final()).await?;
-                        return Ok(());
-                    }
+                    1 => return leave.await,
                     2 => {
                         std::thread::sleep(length);
                         // Check before the SDK's tasks have run.
-                        self.sample(&check);
+                        sample();
                     }
                     _ => cut_off(length).await,
                 }
@@ -220,26 +332,35 @@ impl Incarnation {
         loop {
             tokio::select! {
                 ended = &mut faults => return ended,
-                () = sleep(SAMPLE_INTERVAL) => self.sample(&check),
+                () = sleep(SAMPLE_INTERVAL) => sample(),
             }
         }
     }
 
-    fn sample(&self, check: &impl Fn(u32) -> Option<Option<Lease>>) {
-        let State { owned, ended, last_leases, .. } = &mut *self.shared.lock();
-        let token = |lease: &Option<Lease>| lease.as_ref().map(Lease::token);
+    /// Calls `check` for each shard. It returns `Some` for an owned shard, with the token if there is one.
+    fn sample(&self, check: impl Fn(u32) -> Option<Option<u64>>) {
         for shard in 0..SHARDS {
-            let (before, result, after) = (Instant::now(), check(shard), Instant::now());
-            match (owned.get_mut(&shard), result) {
-                (Some(known), Some(lease)) if token(&known.lease) == token(&lease) => known.until = before,
-                (_, Some(lease)) => {
-                    last_leases.extend(lease.clone().map(|lease| (shard, lease)));
-                    ended.extend(owned.insert(shard, Owned { shard, lease, from: after, until: after }));
-                }
-                (_, None) => ended.extend(owned.remove(&shard)),
-            }
+            self.record(shard, Instant::now(), check(shard), Instant::now());
         }
     }
+
+    fn record(&self, shard: u32, before: Instant, result: Option<Option<u64>>, after: Instant) {
+        let State { owned, ended, last_tokens, .. } = &mut *self.shared.lock();
+        match (owned.get_mut(&shard), result) {
+            (Some(known), Some(token)) if known.token == token => known.until = before,
+            (_, Some(token)) => {
+                last_tokens.extend(token.map(|token| (shard, token)));
+                ended.extend(owned.insert(shard, Owned { shard, token, from: after, until: after }));
+            }
+            (_, None) => ended.extend(owned.remove(&shard)),
+        }
+    }
+}
+
+async fn drain(me: &ManagedRegistration) -> Outcome {
+    me.drain(Duration::from_millis(500)).await?;
+    me.state().wait_for(|state| state.is_final()).await?;
+    Ok(())
 }
 
 /// Forwards connections to a member, except while the instance is cut off. Ends with the runtime.

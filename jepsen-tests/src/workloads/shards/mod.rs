@@ -3,28 +3,39 @@
 //! Each worker runs one [`instance`] at a time, records what it owned, and writes with its tokens, stale or not.
 
 mod instance;
+mod stub;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
-use quorate::Client;
+use quorate::{Client, Zxid};
+use quorate_core::registry::shards::Queue;
 
 use super::lock::RESOURCE;
 use super::{Recorded, Workload, WorkloadContext, prepare_path};
 use crate::checkers::{Checker, shards};
 use crate::history::{HARNESS_PROCESS, Operation, Process};
 use crate::observation::Observation;
-use instance::{FIRST, Runner, SHARDS};
+use instance::{FIRST, Runner, SERVICE, SHARDS};
 
 /// How long after the end of all faults each shard must have an owner.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// How the instances decide what they own.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Variant {
+    #[default]
+    Ring,
+    Even,
+    Advisory,
+}
+
 /// The workload that exercises leases on shards.
 #[derive(Default)]
 pub struct Shards {
-    is_advisory: bool,
+    variant: Variant,
     /// Whether the first instance was cut off, which lets the others start.
     may_join: Cell<bool>,
     /// The start of the history's clock.
@@ -36,17 +47,21 @@ pub struct Shards {
 impl Shards {
     /// Returns the same workload on `may_own`, which is not exclusive. It shows that the checker finds overlaps.
     pub fn advisory() -> Shards {
-        Shards { is_advisory: true, ..Shards::default() }
+        Shards { variant: Variant::Advisory, ..Shards::default() }
+    }
+
+    /// Returns the same workload with even placement.
+    pub fn even() -> Shards {
+        Shards { variant: Variant::Even, ..Shards::default() }
     }
 
     fn record(&self, context: &WorkloadContext, process: Process, runner: &Runner) {
         let epoch = *self.epoch.get_or_init(|| Instant::now() - context.recorder.elapsed());
         let micros = |time: Instant| time.duration_since(epoch).as_micros() as u64;
         for owned in runner.take_ended() {
-            let (shard, token) = (owned.shard, owned.lease.map(|lease| lease.token().0));
             let observation = Observation::Owned {
-                shard,
-                token,
+                shard: owned.shard,
+                token: owned.token,
                 from_us: micros(owned.from),
                 until_us: micros(owned.until),
             };
@@ -57,13 +72,22 @@ impl Shards {
 
 impl Workload for Shards {
     fn name(&self) -> &'static str {
-        if self.is_advisory { "may-own" } else { "shards" }
+        match self.variant {
+            Variant::Ring => "shards",
+            Variant::Even => "even-shards",
+            Variant::Advisory => "may-own",
+        }
     }
 
     fn about(&self) -> &'static str {
-        match self.is_advisory {
-            true => "the shards workload without leases, which is expected to fail (checker: ownership)",
-            false => "holders of shards join, drain, crash, pause and are cut off (checker: ownership)",
+        match self.variant {
+            Variant::Advisory => {
+                "the shards workload without leases, which is expected to fail (checker: ownership)"
+            }
+            Variant::Even => "the shards workload with even placement (checker: ownership)",
+            Variant::Ring => {
+                "holders of shards join, drain, crash, pause and are cut off (checker: ownership)"
+            }
         }
     }
 
@@ -84,7 +108,7 @@ impl Workload for Shards {
                 }
             };
             wait_until(&|| process == FIRST || self.may_join.get()).await;
-            let runner = Runner::start(process, context.endpoints.clone(), self.is_advisory, random.fork());
+            let runner = Runner::start(process, context.endpoints.clone(), self.variant, random.fork());
             wait_until(&|| process != FIRST || runner.was_cut_off()).await;
             self.may_join.set(true);
             while !context.stop.get() {
@@ -136,11 +160,12 @@ async fn operate(
     random: &mut fastrand::Rng,
 ) -> bool {
     let (key, writes) = (random.u32(..SHARDS), random.bool());
-    let (operation, call) = match runner.last_lease(key).filter(|_| writes) {
-        Some(lease) => {
-            let write = client.transaction().guard_lock(lease.path(), lease.token()).set(RESOURCE, "");
+    let (operation, call) = match runner.last_token(key).filter(|_| writes) {
+        Some(token) => {
+            let path = Queue::Shard(key).path(&SERVICE.parse().expect("a valid name"));
+            let write = client.transaction().guard_lock(&path, Zxid(token)).set(RESOURCE, "");
             (
-                Operation::Write { key, value: lease.token().0, version: None },
+                Operation::Write { key, value: token, version: None },
                 async { Ok(write.await?.zxid) }.boxed_local(),
             )
         }

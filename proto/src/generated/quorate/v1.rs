@@ -3722,6 +3722,52 @@ pub struct ReleaseResponse {
     #[prost(uint64, tag = "1")]
     pub zxid: u64,
 }
+/// The request for Locks.Enqueue.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct EnqueueRequest {
+    /// The lease that is to hold the lock.
+    #[prost(message, optional, tag = "1")]
+    pub lease: ::core::option::Option<Lease>,
+    /// The lock's node. If it does not exist, it is created with its parents.
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    /// The data of the contender's node, which other clients can see; absent means null.
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub data: ::core::option::Option<::prost::bytes::Bytes>,
+    /// Credentials of the caller.
+    #[prost(message, repeated, tag = "15")]
+    pub credentials: ::prost::alloc::vec::Vec<Credential>,
+}
+/// The lease is in the lock's queue.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EnqueueResponse {
+    /// The fencing token that the lease has once it holds the lock.
+    #[prost(uint64, tag = "1")]
+    pub token: u64,
+}
+/// The request for Locks.Dequeue.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DequeueRequest {
+    /// The lease that was passed to Enqueue.
+    #[prost(message, optional, tag = "1")]
+    pub lease: ::core::option::Option<Lease>,
+    /// The lock's node.
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    /// The token that Enqueue returned. It keeps a late retry from releasing a later grant.
+    #[prost(uint64, tag = "3")]
+    pub token: u64,
+    /// Credentials of the caller.
+    #[prost(message, repeated, tag = "15")]
+    pub credentials: ::prost::alloc::vec::Vec<Credential>,
+}
+/// The lease no longer has that place in the queue.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DequeueResponse {
+    /// The zxid of the removal; 0 if there was nothing to remove.
+    #[prost(uint64, tag = "1")]
+    pub zxid: u64,
+}
 /// Extends a lease.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExtendRequest {
@@ -3802,7 +3848,7 @@ pub mod locks_client {
             };
             self.unary(AT, request).await
         }
-        ///Releases a lock, or leaves its queue. Idempotent.
+        ///Releases a lock, or leaves its queue, by ending the whole lease. Idempotent.
         pub async fn release(
             &mut self,
             request: impl IntoRequest<super::ReleaseRequest>,
@@ -3839,6 +3885,31 @@ pub mod locks_client {
             };
             self.server_streaming(AT, request).await
         }
+        ///Adds an existing lease, such as a registration's, to the lock's queue, and returns without waiting.
+        ///Shards.Renew lists the lock once the lease holds it. Idempotent.
+        pub async fn enqueue(
+            &mut self,
+            request: impl IntoRequest<super::EnqueueRequest>,
+        ) -> Result<Response<super::EnqueueResponse>, Status> {
+            const AT: Path = Path {
+                service: "quorate.v1.Locks",
+                method: "Enqueue",
+                path: "/quorate.v1.Locks/Enqueue",
+            };
+            self.unary(AT, request).await
+        }
+        ///Releases a lock, or leaves its queue, but keeps the lease and whatever else it holds. Idempotent.
+        pub async fn dequeue(
+            &mut self,
+            request: impl IntoRequest<super::DequeueRequest>,
+        ) -> Result<Response<super::DequeueResponse>, Status> {
+            const AT: Path = Path {
+                service: "quorate.v1.Locks",
+                method: "Dequeue",
+                path: "/quorate.v1.Locks/Dequeue",
+            };
+            self.unary(AT, request).await
+        }
     }
 }
 /// The server side of Locks.
@@ -3857,7 +3928,7 @@ pub mod locks_server {
             &self,
             request: Request<super::AcquireRequest>,
         ) -> Result<Response<super::AcquireResponse>, Status>;
-        ///Releases a lock, or leaves its queue. Idempotent.
+        ///Releases a lock, or leaves its queue, by ending the whole lease. Idempotent.
         async fn release(
             &self,
             request: Request<super::ReleaseRequest>,
@@ -3877,6 +3948,17 @@ pub mod locks_server {
             &self,
             request: Request<super::ObserveRequest>,
         ) -> Result<Response<Self::ObserveStream>, Status>;
+        ///Adds an existing lease, such as a registration's, to the lock's queue, and returns without waiting.
+        ///Shards.Renew lists the lock once the lease holds it. Idempotent.
+        async fn enqueue(
+            &self,
+            request: Request<super::EnqueueRequest>,
+        ) -> Result<Response<super::EnqueueResponse>, Status>;
+        ///Releases a lock, or leaves its queue, but keeps the lease and whatever else it holds. Idempotent.
+        async fn dequeue(
+            &self,
+            request: Request<super::DequeueRequest>,
+        ) -> Result<Response<super::DequeueResponse>, Status>;
     }
     /// Serves an implementation of [`Locks`].
     pub type LocksServer<T> = Server<LocksMethods, T>;
@@ -3916,6 +3998,20 @@ pub mod locks_server {
                                     .observe(decode(request)?)
                                     .await?
                                     .map(OutgoingStream::new),
+                            )
+                        }))
+                    }
+                    "/quorate.v1.Locks/Enqueue" => {
+                        Method::Unary(|service, request| Box::pin(async move {
+                            Ok(
+                                service.enqueue(decode(request)?).await?.map(Outgoing::new),
+                            )
+                        }))
+                    }
+                    "/quorate.v1.Locks/Dequeue" => {
+                        Method::Unary(|service, request| Box::pin(async move {
+                            Ok(
+                                service.dequeue(decode(request)?).await?.map(Outgoing::new),
                             )
                         }))
                     }
@@ -5365,7 +5461,7 @@ pub mod registry_client {
     {
         ///Registers an instance, replacing any instance with the same id and a lower generation. If the existing
         ///instance has the same or a higher generation, the call fails with ALREADY_EXISTS, unless both have the
-        ///same lease. An instance in maintenance stays in maintenance.
+        ///same lease. An instance in maintenance stays in maintenance, and with the same lease a drain continues.
         pub async fn register(
             &mut self,
             request: impl IntoRequest<super::RegisterRequest>,
@@ -5378,7 +5474,8 @@ pub mod registry_client {
             self.unary(AT, request).await
         }
         ///Registers an instance, and keeps its lease alive while the stream is open. If the stream is interrupted,
-        ///call again with the lease, on any member, within `ttl_ms`; the instance then stays registered.
+        ///call again with the lease, on any member, within `ttl_ms`; that changes nothing in the instance, and fails
+        ///with NOT_FOUND if it was removed. Prefer Shards.Renew, because a client notices a frozen stream too late.
         pub async fn keep(
             &mut self,
             request: impl IntoRequest<super::RegisterRequest>,
@@ -5555,7 +5652,7 @@ pub mod registry_server {
     pub trait Registry: Send + Sync + 'static {
         ///Registers an instance, replacing any instance with the same id and a lower generation. If the existing
         ///instance has the same or a higher generation, the call fails with ALREADY_EXISTS, unless both have the
-        ///same lease. An instance in maintenance stays in maintenance.
+        ///same lease. An instance in maintenance stays in maintenance, and with the same lease a drain continues.
         async fn register(
             &self,
             request: Request<super::RegisterRequest>,
@@ -5565,7 +5662,8 @@ pub mod registry_server {
             + Send
             + 'static;
         ///Registers an instance, and keeps its lease alive while the stream is open. If the stream is interrupted,
-        ///call again with the lease, on any member, within `ttl_ms`; the instance then stays registered.
+        ///call again with the lease, on any member, within `ttl_ms`; that changes nothing in the instance, and fails
+        ///with NOT_FOUND if it was removed. Prefer Shards.Renew, because a client notices a frozen stream too late.
         async fn keep(
             &self,
             request: Request<super::RegisterRequest>,
@@ -6304,6 +6402,243 @@ pub mod links_server {
         }
     }
 }
+/// One grant of one shard.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShardGrant {
+    /// The shard's number. A key's shard is its XXH64 hash with seed 0, modulo the number of shards.
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    /// The fencing token, which is greater than that of every earlier grant of this shard.
+    #[prost(uint64, tag = "2")]
+    pub token: u64,
+    /// Output only: the shard must move. Finish its work, and release it.
+    #[prost(bool, tag = "3")]
+    pub revoked: bool,
+}
+/// The request for Shards.Renew.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RenewRequest {
+    /// The lease that Registry.Register returned, which also names the service and the instance. If `shard_count`
+    /// is 0, any lease.
+    #[prost(message, optional, tag = "1")]
+    pub lease: ::core::option::Option<Lease>,
+    /// The number of the service's shards, at most 65,536. The first instance stores it, and a different number is
+    /// rejected. 0 is for a caller that never takes shards.
+    #[prost(uint32, tag = "2")]
+    pub shard_count: u32,
+    /// The placement that this instance asks for. The first call of a registration decides.
+    #[prost(enumeration = "ShardPlacement", tag = "3")]
+    pub placement: i32,
+    /// All grants that the caller can serve. It gets further shards only as it confirms these. Omitting a grant
+    /// does not release it.
+    #[prost(message, repeated, tag = "4")]
+    pub confirmed: ::prost::alloc::vec::Vec<ShardGrant>,
+    /// The grants that the caller has stopped serving for good. Repeat each until a response no longer lists it.
+    #[prost(message, repeated, tag = "5")]
+    pub released: ::prost::alloc::vec::Vec<ShardGrant>,
+    /// The `digest` of the previous response, if there was one.
+    #[prost(fixed64, tag = "6")]
+    pub known_digest: u64,
+    /// How long to wait for a response with another digest: at most a third of the lease's TTL.
+    #[prost(uint32, tag = "7")]
+    pub wait_ms: u32,
+    /// How long the caller may take to release a revoked shard; 0 means 10 s. Afterwards this call does not renew
+    /// the lease until the shard is released.
+    #[prost(uint32, tag = "8")]
+    pub revocation_timeout_ms: u32,
+    /// Credentials of the caller.
+    #[prost(message, repeated, tag = "15")]
+    pub credentials: ::prost::alloc::vec::Vec<Credential>,
+}
+/// Everything that a lease holds.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RenewResponse {
+    /// The locks and shards are held for this long, measured on a monotonic clock from when the client sent the
+    /// request. It is less than the TTL, which leaves time to stop. It is 0 while a revocation is overdue.
+    #[prost(uint32, tag = "1")]
+    pub valid_ms: u32,
+    /// Whether the node in `lease.path` still belongs to the lease. It is false once the instance was deregistered
+    /// or replaced.
+    #[prost(bool, tag = "2")]
+    pub registered: bool,
+    /// The fencing token of each lock that the lease holds, by the lock's path.
+    #[prost(map = "string, uint64", tag = "3")]
+    pub locks: ::std::collections::HashMap<::prost::alloc::string::String, u64>,
+    /// The shards that the instance holds, in ascending order.
+    #[prost(message, repeated, tag = "4")]
+    pub shards: ::prost::alloc::vec::Vec<ShardGrant>,
+    /// A hash of `registered`, `locks` and `shards`.
+    #[prost(fixed64, tag = "5")]
+    pub digest: u64,
+    /// Why the instance gets no further shards for now, such as a quota. For logs.
+    #[prost(string, tag = "6")]
+    pub warning: ::prost::alloc::string::String,
+}
+/// The request for Shards.Watch.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WatchShardsRequest {
+    /// The namespace. Empty means `default`.
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    /// The service, which need not exist yet.
+    #[prost(string, tag = "2")]
+    pub service: ::prost::alloc::string::String,
+    /// Credentials of the caller.
+    #[prost(message, repeated, tag = "15")]
+    pub credentials: ::prost::alloc::vec::Vec<Credential>,
+}
+/// The shards whose holders have changed.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WatchShardsResponse {
+    /// The number of shards, or 0 if the service is not sharded.
+    #[prost(uint32, tag = "1")]
+    pub shard_count: u32,
+    /// The new holders. The first response, and one with another `shard_count`, lists every shard.
+    #[prost(message, repeated, tag = "2")]
+    pub routes: ::prost::alloc::vec::Vec<ShardRoute>,
+}
+/// Where to send the requests for some shards.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShardRoute {
+    /// The holder's id, or empty if these shards have no registered holder.
+    #[prost(string, tag = "1")]
+    pub instance_id: ::prost::alloc::string::String,
+    /// The holder's `address:port`, with IPv6 in brackets.
+    #[prost(string, tag = "2")]
+    pub endpoint: ::prost::alloc::string::String,
+    /// The numbers of the shards, in ascending order.
+    #[prost(uint32, repeated, tag = "3")]
+    pub shards: ::prost::alloc::vec::Vec<u32>,
+}
+/// How a service's shards are spread over its instances.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ShardPlacement {
+    /// By the service's hash ring, which xDS callers follow too.
+    Ring = 0,
+    /// In proportion to the instances' weights. It applies while all instances that take shards ask for it, and is
+    /// rejected if the service's policy balances by key.
+    Even = 1,
+}
+impl ShardPlacement {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Ring => "SHARD_PLACEMENT_RING",
+            Self::Even => "SHARD_PLACEMENT_EVEN",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SHARD_PLACEMENT_RING" => Some(Self::Ring),
+            "SHARD_PLACEMENT_EVEN" => Some(Self::Even),
+            _ => None,
+        }
+    }
+}
+/// The client of Shards.
+pub mod shards_client {
+    use crate::rpc::prelude::*;
+    /// Marker type that selects this service for [`Client`].
+    #[derive(Debug)]
+    pub enum ShardsMethods {}
+    ///Gives each shard of a service to one instance at a time.
+    pub type ShardsClient<T> = Client<ShardsMethods, T>;
+    impl<T> Client<ShardsMethods, T>
+    where
+        T: GrpcService<Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: HttpBody<Data = Bytes> + Send + 'static,
+        <T::ResponseBody as HttpBody>::Error: Into<StdError> + Send,
+    {
+        ///Renews a lease, and returns everything that it holds. Idempotent. Fails with FAILED_PRECONDITION and
+        ///ERROR_KIND_SESSION_EXPIRED if the lease has ended. To hand all shards over, drain or deregister the instance
+        ///by its id, and keep calling until none is left.
+        pub async fn renew(
+            &mut self,
+            request: impl IntoRequest<super::RenewRequest>,
+        ) -> Result<Response<super::RenewResponse>, Status> {
+            const AT: Path = Path {
+                service: "quorate.v1.Shards",
+                method: "Renew",
+                path: "/quorate.v1.Shards/Renew",
+            };
+            self.unary(AT, request).await
+        }
+        ///Streams the holders of a service's shards: first all, then the changes. Use it only for routing.
+        pub async fn watch(
+            &mut self,
+            request: impl IntoRequest<super::WatchShardsRequest>,
+        ) -> Result<Response<Streaming<super::WatchShardsResponse>>, Status> {
+            const AT: Path = Path {
+                service: "quorate.v1.Shards",
+                method: "Watch",
+                path: "/quorate.v1.Shards/Watch",
+            };
+            self.server_streaming(AT, request).await
+        }
+    }
+}
+/// The server side of Shards.
+pub mod shards_server {
+    use crate::rpc::prelude::*;
+    /// The service's full name.
+    pub const SERVICE_NAME: &str = "quorate.v1.Shards";
+    ///Gives each shard of a service to one instance at a time.
+    #[async_trait]
+    pub trait Shards: Send + Sync + 'static {
+        ///Renews a lease, and returns everything that it holds. Idempotent. Fails with FAILED_PRECONDITION and
+        ///ERROR_KIND_SESSION_EXPIRED if the lease has ended. To hand all shards over, drain or deregister the instance
+        ///by its id, and keep calling until none is left.
+        async fn renew(
+            &self,
+            request: Request<super::RenewRequest>,
+        ) -> Result<Response<super::RenewResponse>, Status>;
+        /// The response stream of [`Shards::watch`].
+        type WatchStream: Stream<Item = Result<super::WatchShardsResponse, Status>>
+            + Send
+            + 'static;
+        ///Streams the holders of a service's shards: first all, then the changes. Use it only for routing.
+        async fn watch(
+            &self,
+            request: Request<super::WatchShardsRequest>,
+        ) -> Result<Response<Self::WatchStream>, Status>;
+    }
+    /// Serves an implementation of [`Shards`].
+    pub type ShardsServer<T> = Server<ShardsMethods, T>;
+    /// The table of the service's methods.
+    #[derive(Debug)]
+    pub enum ShardsMethods {}
+    impl<T: Shards> Methods<T> for ShardsMethods {
+        const NAME: &'static str = SERVICE_NAME;
+        fn find(path: &str) -> Option<Method<T>> {
+            Some(
+                match path {
+                    "/quorate.v1.Shards/Renew" => {
+                        Method::Unary(|service, request| Box::pin(async move {
+                            Ok(service.renew(decode(request)?).await?.map(Outgoing::new))
+                        }))
+                    }
+                    "/quorate.v1.Shards/Watch" => {
+                        Method::ServerStreaming(|service, request| Box::pin(async move {
+                            Ok(
+                                service
+                                    .watch(decode(request)?)
+                                    .await?
+                                    .map(OutgoingStream::new),
+                            )
+                        }))
+                    }
+                    _ => return None,
+                },
+            )
+        }
+    }
+}
 /// The request for Ring.GetRing.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GetRingRequest {
@@ -6392,6 +6727,28 @@ pub struct ShardSummary {
     /// The first 1,000 shards that are moving.
     #[prost(message, repeated, tag = "5")]
     pub moves: ::prost::alloc::vec::Vec<Shard>,
+    /// The placement in effect.
+    #[prost(enumeration = "ShardPlacement", tag = "6")]
+    pub placement: i32,
+    /// The ids of the instances that have not confirmed all their shards yet.
+    #[prost(string, repeated, tag = "7")]
+    pub loading: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The instances that get no shards for now, because they died while loading some.
+    #[prost(message, repeated, tag = "8")]
+    pub passed_over: ::prost::alloc::vec::Vec<PassedOverInstance>,
+}
+/// An instance that waits before it takes shards.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PassedOverInstance {
+    /// The instance id.
+    #[prost(string, tag = "1")]
+    pub instance_id: ::prost::alloc::string::String,
+    /// How many times in a row it has died while loading shards.
+    #[prost(uint32, tag = "2")]
+    pub failures: u32,
+    /// How long it waits, counted from its start.
+    #[prost(uint32, tag = "3")]
+    pub delay_ms: u32,
 }
 /// An instance that holds shards.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -57,7 +57,7 @@ impl Directory {
         self.coordinator.view().with_state(|state| ShardTable::read(service.name(), state, caller))
     }
 
-    fn read_queues(
+    pub(crate) fn read_queues(
         &self,
         table: &mut ShardTable,
         queues: &[Queue],

@@ -1,0 +1,96 @@
+// Command instance registers, holds a lock and shards, and routes a key, with generated stubs only.
+//
+//	instance ID PORT MEMBER...
+package main
+
+import (
+	"context"
+	"fmt"
+	"log"
+	"os"
+	"strconv"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	pb "quorate/v1"
+)
+
+var members []grpc.ClientConnInterface
+
+// call sends a request to one member after another. It returns the response, or nil if the lease has ended, and
+// when the last attempt was sent.
+func call[C, Q, R any](stub func(grpc.ClientConnInterface) C,
+	method func(C, context.Context, Q, ...grpc.CallOption) (*R, error), request Q) (*R, time.Time) {
+	for {
+		sent := time.Now()
+		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
+		response, err := method(stub(members[0]), ctx, request)
+		cancel()
+		if err == nil || status.Code(err) == codes.FailedPrecondition {
+			return response, sent
+		}
+		log.Print(err)
+		members = append(members[1:], members[0])
+		time.Sleep(100 * time.Millisecond)
+	}
+}
+
+// serve runs until the lease ends, and returns true if an operator has removed the instance.
+func serve(instance *pb.Instance) bool {
+	instance.Generation = uint64(time.Now().UnixMilli())
+	registered, _ := call(pb.NewRegistryClient, pb.RegistryClient.Register,
+		&pb.RegisterRequest{Service: "orders", Instance: instance, TtlMs: 10000})
+	lease := registered.GetLease()
+	if lease == nil {
+		return false
+	}
+	call(pb.NewLocksClient, pb.LocksClient.Enqueue, &pb.EnqueueRequest{Lease: lease, Path: "/locks/orders"})
+	request := &pb.RenewRequest{Lease: lease, ShardCount: 64, WaitMs: 1000}
+	for {
+		held, sent := call(pb.NewShardsClient, pb.ShardsClient.Renew, request)
+		if held == nil {
+			return false
+		}
+		// Request handlers may use the lock and the confirmed shards until this time.
+		validUntil := sent.Add(time.Duration(held.ValidMs) * time.Millisecond)
+		request.KnownDigest, request.Confirmed, request.Released = held.Digest, nil, nil
+		for _, grant := range held.Shards {
+			if grant.Revoked {
+				request.Released = append(request.Released, grant) // once its requests have finished
+			} else {
+				request.Confirmed = append(request.Confirmed, grant) // once its state is loaded
+			}
+		}
+		if !held.Registered && len(held.Shards) == 0 {
+			call(pb.NewLocksClient, pb.LocksClient.Release, &pb.ReleaseRequest{Lease: lease})
+			return true
+		}
+		located, _ := call(pb.NewRingClient, pb.RingClient.Locate,
+			&pb.LocateRequest{Service: "orders", Key: []byte("customer-42")})
+		fmt.Printf("lock=%d shards=%d valid_ms=%d customer-42=%s\n", held.Locks["/locks/orders"],
+			len(request.Confirmed), time.Until(validUntil).Milliseconds(), located.GetHolder().GetId())
+	}
+}
+
+func main() {
+	if len(os.Args) < 4 {
+		log.Fatal("usage: instance ID PORT MEMBER...")
+	}
+	port, err := strconv.ParseUint(os.Args[2], 10, 16)
+	if err != nil {
+		log.Fatal(err)
+	}
+	for _, address := range os.Args[3:] {
+		member, err := grpc.Dial(address, grpc.WithInsecure(), grpc.WithBackoffMaxDelay(time.Second))
+		if err != nil {
+			log.Fatal(err)
+		}
+		members = append(members, member)
+	}
+	for !serve(&pb.Instance{Id: os.Args[1], Address: "127.0.0.1", Ports: map[string]uint32{"main": uint32(port)}}) {
+		log.Print("the lease has ended; registering again")
+	}
+}

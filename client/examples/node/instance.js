@@ -1,0 +1,80 @@
+// Registers, holds a lock and shards, and routes a key, with stubs only.
+//
+//   node instance.js ID PORT MEMBER...
+import { setTimeout as sleep } from "node:timers/promises";
+import { fileURLToPath } from "node:url";
+import { promisify } from "node:util";
+import grpc from "@grpc/grpc-js";
+import loader from "@grpc/proto-loader";
+
+const [id, port, ...addresses] = process.argv.slice(2);
+if (addresses.length === 0) throw new Error("usage: node instance.js ID PORT MEMBER...");
+const includeDirs = [fileURLToPath(new URL("../../../proto/proto", import.meta.url))];
+// Tokens have 64 bits, which a JavaScript number cannot hold.
+const definitions = loader.loadSync("quorate/v1/ring.proto", { includeDirs, longs: String, defaults: true });
+const { v1 } = /** @type {any} */ (grpc.loadPackageDefinition(definitions).quorate);
+const members = addresses.map((address) => {
+  const channel = [address, grpc.credentials.createInsecure(), { "grpc.max_reconnect_backoff_ms": 1000 }];
+  return Object.fromEntries(["Registry", "Locks", "Shards", "Ring"].map((name) => [name, new v1[name](...channel)]));
+});
+let current = 0;
+
+/**
+ * Sends a request to one member after another, and throws only if the lease has ended.
+ * @param {string} service
+ * @param {string} method
+ * @param {object} request
+ * @returns {Promise<[any, number]>} the response, and when the last attempt was sent
+ */
+async function call(service, method, request) {
+  for (;;) {
+    const stub = members[current][service];
+    const sent = performance.now();
+    try {
+      return [await promisify(stub[method]).call(stub, request, { deadline: Date.now() + 2000 }), sent];
+    } catch (error) {
+      if (hasEnded(error)) throw error;
+      console.error(String(error));
+      current = (current + 1) % members.length;
+      await sleep(100);
+    }
+  }
+}
+
+/** @param {unknown} error */
+function hasEnded(error) {
+  return /** @type {grpc.ServiceError} */ (error).code === grpc.status.FAILED_PRECONDITION;
+}
+
+/** Runs until an operator removes the instance. */
+async function serve() {
+  const instance = { id, address: "127.0.0.1", ports: { main: Number(port) }, generation: Date.now() };
+  const [{ lease }] = await call("Registry", "Register", { service: "orders", instance, ttlMs: 10000 });
+  await call("Locks", "Enqueue", { lease, path: "/locks/orders" });
+  let report = {};
+  for (;;) {
+    const [held, sent] = await call("Shards", "Renew", { lease, shardCount: 64, waitMs: 1000, ...report });
+    // Request handlers may use the lock and the confirmed shards until this time.
+    const validUntil = sent + held.validMs;
+    /** @type {{revoked: boolean}[]} */
+    const grants = held.shards;
+    const released = grants.filter((grant) => grant.revoked); // once their requests have finished
+    const confirmed = grants.filter((grant) => !grant.revoked); // once their state is loaded
+    report = { knownDigest: held.digest, confirmed, released };
+    if (!held.registered && grants.length === 0) return call("Locks", "Release", { lease });
+    const [{ holder }] = await call("Ring", "Locate", { service: "orders", key: Buffer.from("customer-42") });
+    const lock = held.locks["/locks/orders"] ?? 0;
+    const left = Math.floor(validUntil - performance.now());
+    console.log(`lock=${lock} shards=${confirmed.length} valid_ms=${left} customer-42=${holder?.id ?? ""}`);
+  }
+}
+
+for (;;) {
+  try {
+    await serve();
+    break;
+  } catch (error) {
+    if (!hasEnded(error)) throw error;
+    console.error("the lease has ended; registering again");
+  }
+}

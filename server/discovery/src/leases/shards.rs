@@ -1,0 +1,294 @@
+//! Carries out the plans of core's [`Participant`] for the instance of a lease.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_coordination::connection::Connection;
+use quorate_core::access::acl::AclEntry;
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::id::{Timestamp, Zxid};
+use quorate_core::operations::command::{Create, MultiOperation, Operation};
+use quorate_core::operations::request::Consistency;
+use quorate_core::registry::layout::{RegistryPath, classify};
+use quorate_core::registry::shards::planner::{BATCH_MAX, Pacing, Participant, Plan, Stage};
+use quorate_core::registry::shards::{
+    Claim, Queue, ShardMap, ShardPlacement, check_placement, check_same_count, declaration,
+};
+use quorate_core::registry::{Service, ServiceName};
+use quorate_core::tree::znode::CreateMode;
+
+use super::locks::{deletion, exists};
+use super::{Holdings, Lease};
+
+/// What a caller says about its shards.
+#[derive(Debug)]
+pub struct ShardReport {
+    /// The number of the service's shards.
+    pub count: NonZeroU32,
+    /// The placement that it asks for.
+    pub placement: ShardPlacement,
+    /// The shards that it can serve, with their tokens.
+    pub confirmed: BTreeSet<(u32, Zxid)>,
+    /// The shards that it has stopped serving, with their tokens.
+    pub released: BTreeSet<(u32, Zxid)>,
+    /// How long it may take to release a revoked shard.
+    pub revocation_timeout: Duration,
+}
+
+/// One grant of one shard.
+#[derive(Clone, Copy, Debug)]
+pub struct ShardGrant {
+    /// The shard's number.
+    pub shard: u32,
+    /// The fencing token.
+    pub token: Zxid,
+    /// Whether the holder must release it.
+    pub is_revoked: bool,
+}
+
+pub(super) struct ShardTaker<'a> {
+    lease: Lease<'a>,
+    pub(super) service: ServiceName,
+    id: &'a str,
+    report: &'a ShardReport,
+}
+
+impl<'a> ShardTaker<'a> {
+    pub(super) fn new(
+        lease: Lease<'a>,
+        path: &'a str,
+        report: &'a ShardReport,
+    ) -> Result<ShardTaker<'a>, Error> {
+        let RegistryPath::Instance(service, id) = classify(path) else {
+            return Err(Error::bad_arguments(
+                "lease.path: names no instance; pass the lease that Register returned",
+            ));
+        };
+        Ok(ShardTaker { lease, service, id, report })
+    }
+
+    /// Returns a revoked shard that the caller has not released in time.
+    pub(super) async fn overdue(&self) -> Result<Option<u32>, Error> {
+        let find = |map: Arc<ShardMap>| {
+            self.claims(&map).into_iter().find_map(|(queue, (claim, stage))| match (queue, stage) {
+                (Queue::Shard(shard), Stage::Revoked)
+                    if self.age(claim.revoked?) > self.report.revocation_timeout =>
+                {
+                    Some(shard)
+                }
+                _ => None,
+            })
+        };
+        if self.map().await?.and_then(find).is_none() {
+            return Ok(None);
+        }
+        // This member may not have applied the release yet.
+        self.lease.coordinator().reads().wait_fresh(Consistency::Linearizable).await?;
+        Ok(self.map().await?.and_then(find))
+    }
+
+    /// Takes one step, and updates `holdings`. Returns whether another step may follow at once.
+    pub(super) async fn advance(&self, holdings: &mut Holdings) -> Result<bool, Error> {
+        let is_busy = match self.step(holdings).await {
+            Ok(has_written) => has_written,
+            Err(error) => match error.kind {
+                // The change that caused the conflict also wakes this call.
+                ErrorKind::NoNode | ErrorKind::NodeExists | ErrorKind::GuardFailed => false,
+                // The caller must not lose what it holds because it cannot get more.
+                ErrorKind::QuotaExceeded
+                | ErrorKind::Throttled
+                | ErrorKind::Overloaded
+                | ErrorKind::TooLarge => {
+                    holdings.warning = Some(format!("cannot move shards: {error}"));
+                    false
+                }
+                _ => return Err(error),
+            },
+        };
+        let map = self.map().await?;
+        holdings.shards.clear();
+        for (queue, (claim, stage)) in map.iter().flat_map(|map| self.claims(map)) {
+            if let Queue::Shard(shard) = queue
+                && stage != Stage::Queued
+            {
+                // A release that is not committed yet stays listed, so that the caller repeats it.
+                let is_revoked = matches!(stage, Stage::Revoked | Stage::Ended);
+                holdings.shards.push(ShardGrant { shard, token: claim.token, is_revoked });
+            }
+        }
+        Ok(is_busy)
+    }
+
+    /// Commits the next plan, and returns whether it has written anything.
+    async fn step(&self, holdings: &mut Holdings) -> Result<bool, Error> {
+        let Some(map) = self.map().await? else {
+            let service = self.lease.discovery.directory().service(&self.service);
+            if self.registered(&service).is_none() {
+                return Ok(false);
+            }
+            return self.write(None, declaration(&service, self.report.count, self.report.placement)?).await;
+        };
+        check_same_count(&self.service, map.table().count(), Some(self.report.count))?;
+        let participant = self.participant(&map);
+        let plan = participant.plan(&map);
+        if plan.claim.contains(&Queue::Participants) {
+            check_placement(&self.service, &map.service().policy(), self.report.placement)?;
+        }
+        if let Some(delay) = plan.passed_over {
+            let seconds = delay.as_secs() + 1;
+            holdings.warning =
+                Some(format!("this instance died while loading shards, and gets none for {seconds} s"));
+        }
+        // This is a transaction of its own, so that a quota that blocks claims does not block releases.
+        let has_given_up = self.write(None, self.give_up(&map, &plan)).await?;
+        // Attaching would renew a lease that has an overdue revocation.
+        if holdings.validity.is_zero() {
+            return Ok(has_given_up);
+        }
+        let has_taken = if plan.claim.is_empty() {
+            self.write(None, participant.transaction(&map, &plan)).await?
+        } else {
+            self.claim().await?
+        };
+        Ok(has_given_up || has_taken)
+    }
+
+    /// Returns the transaction that deletes the released and withdrawn claims, and marks the revoked ones.
+    fn give_up(&self, map: &ShardMap, plan: &Plan) -> Vec<MultiOperation> {
+        let claims = self.claims(map);
+        // Each wave waits for the previous one, so that it has the whole timeout.
+        let may_revoke = claims.values().all(|(_, stage)| *stage != Stage::Revoked);
+        let changes = claims.into_iter().filter_map(|(queue, (claim, stage))| {
+            let path = || claim.path(&self.service, queue);
+            let is_withdrawn = plan.withdraw.binary_search(&queue).is_ok();
+            match queue {
+                Queue::Shard(_) if is_withdrawn => {
+                    // Once the holder is gone, another call may have granted this claim.
+                    let holder = map.table().claims(queue).next()?;
+                    let mut operations = vec![exists(holder.path(&self.service, queue), holder.token)];
+                    operations.extend(deletion(path(), claim.token));
+                    Some(operations)
+                }
+                _ if is_withdrawn || stage == Stage::Ended => Some(deletion(path(), claim.token).into()),
+                Queue::Shard(shard) if may_revoke && plan.revoke.binary_search(&shard).is_ok() => {
+                    let mark = MultiOperation::SetData {
+                        path: path(),
+                        data: Some(self.id.to_owned().into()),
+                        version: -1,
+                    };
+                    Some(vec![exists(path(), claim.token), mark])
+                }
+                _ => None,
+            }
+        });
+        changes.take(self.batch()).flatten().collect()
+    }
+
+    async fn claim(&self) -> Result<bool, Error> {
+        let Lease { discovery, session, password, identities } = self.lease;
+        let (_permit, mut connection) = discovery.registrar().attach(session, password, identities).await?;
+        let Some(map) = self.map().await? else { return Ok(false) };
+        check_same_count(&self.service, map.table().count(), Some(self.report.count))?;
+        let participant = self.participant(&map);
+        let mut plan = participant.plan(&map);
+        plan.claim.truncate(self.batch());
+        loop {
+            let queues = plan.claim.iter().map(|queue| queue.path(&self.service));
+            let missing = queues.filter(|path| discovery.directory().stat(path).is_none()).map(|path| {
+                MultiOperation::Create(Create {
+                    path,
+                    data: None,
+                    acl: AclEntry::open(),
+                    mode: CreateMode::Container,
+                })
+            });
+            let operations = missing.chain(participant.transaction(&map, &plan)).collect();
+            match self.write(Some(&mut connection), operations).await {
+                // Moves free nodes, so even one at a time gets through a tight quota.
+                Err(error) if error.kind == ErrorKind::QuotaExceeded && plan.claim.len() > 1 => {
+                    plan.claim.truncate(1)
+                }
+                written => return written,
+            }
+        }
+    }
+
+    fn participant(&self, map: &ShardMap) -> Participant<'a> {
+        let claims =
+            self.claims(map).into_iter().map(|(queue, (claim, stage))| (queue, (claim.token, stage)));
+        Participant {
+            id: self.id,
+            session: self.lease.session,
+            earlier_sessions: &[],
+            registered: self.registered(map.service()),
+            placement: self.report.placement,
+            claims: claims.collect(),
+            pacing: Pacing::All,
+            attempt_age: map
+                .table()
+                .attempt(self.id)
+                .map_or(Duration::ZERO, |(_, stat)| self.age(stat.mtime)),
+        }
+    }
+
+    fn claims<'m>(&self, map: &'m ShardMap) -> BTreeMap<Queue, (&'m Claim, Stage)> {
+        let mut claims = BTreeMap::new();
+        let mut previous = None;
+        for (queue, claim) in map.table().all_claims() {
+            let is_first = previous.replace(queue) != Some(queue);
+            if claim.session != self.lease.session || *claim.id != *self.id {
+                continue;
+            }
+            let stage = match queue {
+                Queue::Shard(_) if !is_first => Stage::Queued,
+                Queue::Shard(shard) if self.report.released.contains(&(shard, claim.token)) => Stage::Ended,
+                Queue::Shard(_) if claim.revoked.is_some() => Stage::Revoked,
+                Queue::Shard(shard) if self.report.confirmed.contains(&(shard, claim.token)) => {
+                    Stage::Serving
+                }
+                Queue::Shard(_) => Stage::Loading,
+                _ => Stage::Queued,
+            };
+            claims.entry(queue).or_insert((claim, stage));
+        }
+        claims
+    }
+
+    fn registered(&self, service: &Service) -> Option<Zxid> {
+        service.entry(self.id).filter(|entry| entry.owner == self.lease.session).map(|entry| entry.registered)
+    }
+
+    /// Returns how many claims one transaction changes. Each takes up to three operations.
+    fn batch(&self) -> usize {
+        (self.lease.coordinator().limits().transaction_operations / 4).clamp(1, BATCH_MAX)
+    }
+
+    fn age(&self, time: Timestamp) -> Duration {
+        let now = self.lease.coordinator().view().cluster_time();
+        Duration::from_millis(u64::try_from(now.0.saturating_sub(time.0)).unwrap_or(0))
+    }
+
+    async fn map(&self) -> Result<Option<Arc<ShardMap>>, Error> {
+        let Lease { discovery, identities, .. } = self.lease;
+        discovery.shard_maps().current(discovery.directory(), &self.service, identities).await
+    }
+
+    /// Commits `operations`, and returns whether there were any.
+    async fn write(
+        &self,
+        session: Option<&mut Connection>,
+        operations: Vec<MultiOperation>,
+    ) -> Result<bool, Error> {
+        if operations.is_empty() {
+            return Ok(false);
+        }
+        self.lease
+            .discovery
+            .writer()
+            .write(self.lease.identities, session, &Operation::Multi(operations), None)
+            .await?;
+        Ok(true)
+    }
+}
