@@ -19,11 +19,20 @@ done
 
 # The slowest tests of the fault harness, which .ci/run leaves to .ci/release.
 # shellcheck disable=SC2034
-slowest_tests=(members_move_to_tls_and_back below_the_reserve_backups_and_repairs distant_members_with_slow_disks
+slowest_tests=(programs_with_stubs leases_are_exclusive_across_a_restore
+  members_move_to_tls_and_back below_the_reserve_backups_and_repairs distant_members_with_slow_disks
   a_misconfigured_link_reports a_leader_whose_disk_hangs_exits a_restore_does_not_crash a_subtree_too_large
   a_member_cut_off_from_its_peers calls_prefer_the_local_cluster a_diverged_member_is_reported a_member_with_a_hung_fsync
   a_dropped_connection_is_replaced a_link_between_clusters_with_slow_disks on_a_slow_link_a_removal_overtakes
   earlier_releases_upgrade)
+
+# What compat-tests/stubs/build.sh needs for Go and for Java.
+# shellcheck disable=SC2034
+go_stubs=(golang-go protobuf-compiler protoc-gen-go protoc-gen-go-grpc golang-google-grpc-dev golang-google-protobuf-dev
+  golang-github-golang-protobuf-1-5-dev)
+# shellcheck disable=SC2034
+java_stubs=(protobuf-compiler-grpc-java-plugin libgrpc-java libprotobuf-java libperfmark-java libgoogle-gson-java
+  libnetty-java libguava-java libgeronimo-annotation-1.3-spec-java)
 
 steps=() name="" began=$SECONDS lints="" cluster=""
 finish_step() { if [[ -n $name ]]; then steps+=("$(printf '%5d s  %s' $((SECONDS - began)) "$name")"); fi; }

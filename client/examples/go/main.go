@@ -29,7 +29,8 @@ func call[C, Q, R any](stub func(grpc.ClientConnInterface) C,
 		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 		response, err := method(stub(members[0]), ctx, request)
 		cancel()
-		if err == nil || status.Code(err) == codes.FailedPrecondition {
+		// AlreadyExists means that the response to a registration was lost, and its lease with it.
+		if code := status.Code(err); err == nil || code == codes.FailedPrecondition || code == codes.AlreadyExists {
 			return response, sent
 		}
 		log.Print(err)

@@ -29,6 +29,8 @@ public final class OrdersInstance {
         return new Reply<>(ClientCalls.blockingUnaryCall(members.peek(), method, options, request), sent);
       } catch (StatusRuntimeException error) {
         if (error.getStatus().getCode() == Status.Code.FAILED_PRECONDITION) throw error;
+        // The response to a registration was lost, and its lease with it.
+        if (error.getStatus().getCode() == Status.Code.ALREADY_EXISTS) throw error;
         System.err.println(error.getMessage());
         members.peek().resetConnectBackoff();
         members.add(members.remove());

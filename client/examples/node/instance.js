@@ -43,7 +43,9 @@ async function call(service, method, request) {
 
 /** @param {unknown} error */
 function hasEnded(error) {
-  return /** @type {grpc.ServiceError} */ (error).code === grpc.status.FAILED_PRECONDITION;
+  const { code } = /** @type {grpc.ServiceError} */ (error);
+  // ALREADY_EXISTS means that the response to a registration was lost, and its lease with it.
+  return code === grpc.status.FAILED_PRECONDITION || code === grpc.status.ALREADY_EXISTS;
 }
 
 /** Runs until an operator removes the instance. */

@@ -183,6 +183,10 @@ impl<'a> Driver<'a> {
         };
         let mut plan = participant.plan(map);
         plan.claim.truncate(self.batch);
+        // If a registration has two drivers, the idle one deletes the record. This one must not keep recreating it.
+        if plan.claim.is_empty() && plan.grant.is_empty() && view.table.attempt(&writer.id).is_none() {
+            plan.attempt = None;
+        }
         let transaction = if may_write { participant.transaction(map, &plan) } else { Vec::new() };
         if !transaction.is_empty() {
             if let Some(delay) = plan.passed_over {
