@@ -20,7 +20,7 @@ use crate::cache::Cache;
 use crate::call::{Call, IntoOutput, NONE};
 use crate::error::{Error, Result};
 use crate::lock::Lock;
-use crate::process::{ProcessLocal, Process, locked};
+use crate::process::{Process, ProcessLocal, locked};
 use crate::recipes::DoubleBarrier;
 use crate::registry::{NewInstance, Registration, Service, TtlChecks, deregister};
 use crate::resource::Resource;

@@ -17,7 +17,9 @@ use crate::error::Result;
 
 const PREFIX: &str = "quorate-turn-";
 /// How far back a waiter searches for the turns just ahead of its own, counted in sequence numbers.
-const NEAR: u32 = 32;
+const SPAN_MIN: u32 = 4;
+/// A queue's items use up sequence numbers too, so the search widens up to this span.
+const SPAN_MAX: u32 = 256;
 /// After this time the second in line proceeds too, because the first may have crashed.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -47,11 +49,12 @@ impl Turn {
     async fn try_wait(client: &Client, path: &str) -> Result<Turn> {
         let node = Contender::create(client, path, PREFIX, Bytes::new()).await?;
         let number: u32 = node.name()[PREFIX.len()..].parse().unwrap_or(0);
-        let near = format!("{PREFIX}{:010}", number.saturating_sub(NEAR + 1));
+        let mut span = SPAN_MIN;
         let mut last = Vec::new();
         let overtaken = loop {
+            let near = format!("{PREFIX}{:010}", number.saturating_sub(span + 1));
             let pages =
-                [client.list(path).after(PREFIX).limit(2), client.list(path).after(&near).limit(NEAR)];
+                [client.list(path).after(PREFIX).limit(2), client.list(path).after(&near).limit(span)];
             let children = lists(client, &pages).await?.into_iter().flat_map(|page| page.children);
             let mut ahead: Vec<String> = children
                 .map(|child| child.name)
@@ -61,6 +64,11 @@ impl Turn {
             ahead.dedup();
             match &ahead[..] {
                 [] => break None,
+                // Many waiters would otherwise watch the front of the queue.
+                [.., before, _] if last.is_empty() && *before <= near && span < SPAN_MAX => {
+                    span *= 4;
+                    continue;
+                }
                 // A wait has ended although nothing was deleted, so these nodes are not earlier turns.
                 _ if ahead == last => break None,
                 [first] => match timeout(STALL_TIMEOUT, node.wait_for_deletion(first)).await {

@@ -170,6 +170,7 @@ fn znodes() -> Vec<Row> {
 }
 
 fn locks(lease: &v1::Lease) -> Vec<Row> {
+    let lock = lease.path.rsplit_once('/').map_or("", |(lock, _)| lock);
     vec![
         row("Locks/Acquire", PathRole, message!(AcquireRequest, path: "/closed/b", ttl_ms: 40_000_u32)),
         row("Locks/Observe", PathRole, message!(ObserveRequest, path: "/closed/lock")),
@@ -178,7 +179,7 @@ fn locks(lease: &v1::Lease) -> Vec<Row> {
         row(
             "Locks/Dequeue",
             Lease,
-            message!(DequeueRequest, lease: lease.clone(), path: "/closed/b", token: 1_u64),
+            message!(DequeueRequest, lease: lease.clone(), path: lock, token: lease.token),
         ),
         row("Locks/Release", Lease, message!(ReleaseRequest, lease: lease.clone())),
         row("Elections/Campaign", PathRole, message!(CampaignRequest, path: "/closed/c", ttl_ms: 40_000_u32)),

@@ -29,6 +29,7 @@ impl Lease<'_> {
     /// Joins the queue of the lock at `path`, unless the lease is in it. Returns the token of its place.
     pub async fn enqueue(self, path: &str, data: Option<Bytes>) -> Result<Zxid, Error> {
         self.check_lock_path(path)?;
+        self.authenticate().await?;
         let (_permit, mut connection) =
             self.discovery.registrar().attach(self.session, self.password, self.identities).await?;
         if let Some(contender) = self.contender(path)? {

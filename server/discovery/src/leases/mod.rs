@@ -168,9 +168,7 @@ impl Lease<'_> {
         if ttl().is_none() {
             self.coordinator().reads().wait_fresh(Consistency::Linearizable).await?;
         }
-        ttl().ok_or_else(|| {
-            Error::new(ErrorKind::SessionExpired, "the lease has ended, or its password is wrong")
-        })
+        ttl().ok_or_else(|| Error::new(ErrorKind::SessionExpired, "unknown session or wrong password"))
     }
 
     fn coordinator(&self) -> &Coordinator {
