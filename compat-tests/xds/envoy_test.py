@@ -45,6 +45,7 @@ def test_websockets_and_http2_callers_reach_an_http1_instance(proxy):
 
 def test_tls_instances_are_reached_beside_plain_ones_and_verified_on_request(proxy):
     certificate, trusted = self_signed("trusted")
+    trusted.minimum_version = ssl.TLSVersion.TLSv1_3
     backends = [register("mixed", "a", Backend(), "http"), register("mixed", "b", Backend(trusted), "https")]
     stranger = register("stranger", "a", Backend(self_signed("stranger")[1]), "https")
     ports = {backend.server_port for backend in backends}
@@ -53,6 +54,29 @@ def test_tls_instances_are_reached_beside_plain_ones_and_verified_on_request(pro
     with envoy(ENDPOINTS, "envoy-verifying", "--instance-ca", certificate, "--no-instance-name-check") as verifying:
         wait_for(ports, lambda: {get(verifying, "mixed") for _ in range(6)})
         assert get(verifying, "stranger") == "503"
+
+
+def test_a_release_without_instances_leaves_the_others_their_shares_and_keys(proxy):
+    backends = {release: Backend() for release in ("v1", "v2", "canary")}
+    ports = {release: backend.server_port for release, backend in backends.items()}
+    for release, port in ports.items():
+        options = ["--address=127.0.0.1", f"--port={port}", "--protocol=http", f"--release={release}", "--persistent"]
+        for service in ("keyed-canary", "canary"):
+            quorate(ENDPOINTS, "service", "register", service, release, *options)
+
+    def owners(service):
+        return [get(proxy, service, key=str(key)) for key in range(300)]
+
+    quorate(ENDPOINTS, "service", "policy", "canary", "--split=v1=9,v2=1,canary=90")
+    quorate(ENDPOINTS, "service", "policy", "keyed-canary", "--balancing=ring-hash", "--split=v1=45,v2=45,canary=10")
+    wait_for(True, lambda: 0 < owners("keyed-canary").count(ports["canary"]) < 50)
+    before = owners("keyed-canary")
+    for service in ("keyed-canary", "canary"):
+        quorate(ENDPOINTS, "service", "deregister", service, "canary")
+        wait_for({ports["v1"], ports["v2"]}, lambda service=service: set(owners(service)))
+    moved = {old for old, new in zip(before, owners("keyed-canary"), strict=True) if old != new}
+    assert moved == {ports["canary"]}, moved
+    assert 15 <= owners("canary").count(ports["v2"]) <= 50
 
 
 def test_the_rate_limit_applies(proxy):

@@ -95,7 +95,7 @@ def test_envoy_and_the_sdk_choose_the_release_by_the_key(registry: registry_pb2_
     for name, (_, port) in servers.items():
         instance = registry_pb2.Instance(id=name, address="127.0.0.1", ports={"main": port}, version=name[:2])
         registry.Register(registry_pb2.RegisterRequest(service=service, instance=instance), timeout=CALL_TIMEOUT)
-    quorate(ENDPOINT, "service", "policy", service, "--balancing", "ring-hash", "--split", "v0=75,v1=25")
+    quorate(ENDPOINT, "service", "policy", service, "--balancing", "ring-hash", "--split", "v0=60,absent=20,v1=20")
     command, keys = [os.environ["SDK_CALLER"], ENDPOINT, METHOD], " ".join([service, *KEYS])
     chosen = subprocess.run(command, input=keys, capture_output=True, text=True, check=True, timeout=60).stdout.split()
     assert 30 < sum(name.startswith("v1") for name in chosen) < 70 and set(chosen) == set(servers), chosen

@@ -38,11 +38,11 @@ class Handler(BaseHTTPRequestHandler):
         pass
 
 
-def get(proxy, host, path="/"):
+def get(proxy, host, path="/", key=None):
     """Returns the port of the backend that responded, or the HTTP status as a string if it is an error."""
     connection = http.client.HTTPConnection("127.0.0.1", proxy.port, timeout=60)
     try:
-        connection.request("GET", path, headers={"Host": host})
+        connection.request("GET", path, headers={"Host": host} | ({"quorate-key": key} if key else {}))
         response = connection.getresponse()
         return int(response.read()) if response.status == 200 else str(response.status)
     finally:

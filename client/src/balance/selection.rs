@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 pub use quorate_core::registry::locality::Locale;
+use quorate_core::registry::policy::Split;
 use quorate_core::registry::{Balancing, Policy, selection};
 use quorate_core::ring::{Maglev, Placement};
 
@@ -66,10 +67,11 @@ pub(super) type WeightedTarget = (Arc<Entry>, Arc<Target>, f64);
 /// An immutable view of the instances that are currently eligible.
 pub struct Selection {
     policy: Policy,
-    /// The groups of eligible instances, each with its relative share of the traffic. If the policy splits
-    /// traffic between versions of the service, each version has a group. Otherwise there is one group. Empty
+    /// The groups of eligible instances: one for each release if the policy splits the traffic, and otherwise one. Empty
     /// if no instance is available.
-    pools: Vec<(u32, Pool)>,
+    pools: Vec<Pool>,
+    /// The relative shares of the traffic, each after the index of its pool.
+    shares: Vec<(usize, u32)>,
     picker: Arc<dyn Picker>,
     /// Whether a key goes only to its owner. The pools then include instances that are not connected.
     pub(super) enforces_ownership: bool,
@@ -139,15 +141,20 @@ impl Selection {
             let (target, part) = *targets.get(entry.instance.id.as_str())?;
             Some(Candidate::new(entry, target, part))
         };
-        let among = |pools: Vec<selection::Pool<'_>>, routes| {
+        let among = |split: &[Split], pools: Vec<selection::Pool<'_>>, routes| {
+            let shares = match policy.balancing.is_keyed() {
+                true => selection::key_ranges(split, &pools),
+                false => pools.iter().map(|pool| pool.weight).enumerate().collect(),
+            };
             let pools = pools.into_iter().map(|pool| {
                 let candidates = pool.entries.into_iter().filter_map(candidate).collect();
-                (pool.weight, Pool::new(candidates, service, &policy))
+                Pool::new(candidates, service, &policy)
             });
             let picker = picker.cloned().unwrap_or_else(|| picker::of(policy.balancing));
             Selection {
                 policy: policy.clone(),
                 pools: pools.collect(),
+                shares,
                 picker,
                 enforces_ownership,
                 routes,
@@ -158,10 +165,10 @@ impl Selection {
         let selected = service.select(&policy, locale, service.entries(), is_reachable);
         let routes = service.routes().iter().filter_map(|route| {
             let pools = route.pools(&selected);
-            (!pools.is_empty()).then(|| (route.clone(), among(pools, Vec::new())))
+            (!pools.is_empty()).then(|| (route.clone(), among(&route.split, pools, Vec::new())))
         });
         let routes = routes.collect();
-        let selection = among(selected.pools, routes);
+        let selection = among(&policy.split, selected.pools, routes);
         Selection { known, ..selection }
     }
 
@@ -215,7 +222,7 @@ impl Selection {
 
     /// Returns the instances that may serve a request that matches none of the service's routing rules.
     pub fn candidates(&self) -> impl Iterator<Item = &Candidate> {
-        self.pools.iter().flat_map(|(_, pool)| &pool.candidates)
+        self.pools.iter().flat_map(|pool| &pool.candidates)
     }
 
     /// Picks an instance for a request whose key has this hash. Returns `None` if none is available.
@@ -242,13 +249,13 @@ impl Selection {
 
     /// Picks a release by weight. With a `hash`, picks the same one as Envoy, so that a key stays with its release.
     fn pool(&self, hash: Option<u64>) -> Option<&Pool> {
-        if let [(_, only)] = &self.pools[..] {
+        if let [only] = &self.pools[..] {
             return Some(only);
         }
-        let total: u64 = self.pools.iter().map(|(weight, _)| u64::from(*weight)).sum();
+        let total: u64 = self.shares.iter().map(|(_, weight)| u64::from(*weight)).sum();
         let mut point = hash.unwrap_or_else(|| fastrand::u64(..)) % total.max(1);
-        self.pools.iter().find_map(|(weight, pool)| match point.checked_sub((*weight).into()) {
-            None => Some(pool),
+        self.shares.iter().find_map(|(index, weight)| match point.checked_sub((*weight).into()) {
+            None => self.pools.get(*index),
             Some(rest) => {
                 point = rest;
                 None

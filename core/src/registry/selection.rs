@@ -178,19 +178,51 @@ fn pools<'a>(policy: &Policy, tier: &[&'a Arc<Entry>]) -> Vec<Pool<'a>> {
 /// Groups the instances in `tier` into one weighted pool for each software version in `split`. Leaves out
 /// versions that have weight 0 or no instances.
 pub(super) fn split_pools<'a>(split: &[Split], tier: &[&'a Arc<Entry>]) -> Vec<Pool<'a>> {
-    let mut pools: Vec<Pool<'a>> = Vec::new();
-    for part in split.iter().filter(|part| part.weight > 0) {
-        let version = Some(part.version.clone());
-        match pools.iter_mut().find(|pool| pool.version == version) {
-            Some(pool) => pool.weight = pool.weight.saturating_add(part.weight),
-            None => {
-                let entries = of_version(tier, version.as_deref());
-                pools.push(Pool { version, weight: part.weight, entries });
-            }
+    let pool = |(version, weight): (&str, u32)| Pool {
+        version: Some(version.into()),
+        weight,
+        entries: of_version(tier, Some(version)),
+    };
+    release_weights(split).into_iter().map(pool).filter(|pool| !pool.entries.is_empty()).collect()
+}
+
+/// Divides the hashes of keys, modulo the total weight, between the `pools` of `split`. Returns consecutive ranges, each
+/// as the index of its pool and its length.
+///
+/// The range of a release without instances is divided between the others. Leaving it out would change the modulus, and
+/// so move keys between the releases that remain.
+pub fn key_ranges(split: &[Split], pools: &[Pool<'_>]) -> Vec<(usize, u32)> {
+    if let [only] = pools {
+        return vec![(0, only.weight)];
+    }
+    let mut ranges = Vec::new();
+    for (version, weight) in release_weights(split) {
+        if let Some(index) = pools.iter().position(|pool| pool.version.as_deref() == Some(version)) {
+            ranges.push((index, weight));
+            continue;
+        }
+        let mut length_left = u64::from(weight);
+        let mut weight_left: u64 = pools.iter().map(|pool| u64::from(pool.weight)).sum();
+        for (index, pool) in pools.iter().enumerate() {
+            let length = (length_left * u64::from(pool.weight) + weight_left / 2) / weight_left;
+            ranges.extend((length > 0).then_some((index, length as u32)));
+            length_left -= length;
+            weight_left -= u64::from(pool.weight);
         }
     }
-    pools.retain(|pool| !pool.entries.is_empty());
-    pools
+    ranges
+}
+
+/// Returns each release that has weight in `split` once, with its total weight.
+pub fn release_weights(split: &[Split]) -> Vec<(&str, u32)> {
+    let mut weights: Vec<(&str, u32)> = Vec::new();
+    for part in split.iter().filter(|part| part.weight > 0) {
+        match weights.iter_mut().find(|(version, _)| *version == part.version) {
+            Some((_, weight)) => *weight = weight.saturating_add(part.weight),
+            None => weights.push((&part.version, part.weight)),
+        }
+    }
+    weights
 }
 
 fn of_version<'a>(entries: &[&'a Arc<Entry>], version: Option<&str>) -> Vec<&'a Arc<Entry>> {

@@ -1,5 +1,7 @@
 //! Tests the xDS protocol behaviour that clients rely on, using raw ADS streams.
 
+mod model;
+
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -356,4 +358,27 @@ async fn the_node_client_gets_one_assignment_for_each_acknowledgement() {
         assert_eq!(response.resources.iter().map(endpoints).collect::<Vec<_>>(), [(name.into(), 0)]);
         client.send_request(DiscoveryRequest { response_nonce: response.nonce, ..request.clone() }).await;
     }
+}
+
+#[tokio::test]
+async fn a_canarys_only_instance_changes_no_route_of_envoy() {
+    let member = start().await;
+    member.register("orders", "v1", "10.0.0.1").await;
+    let split =
+        [("v1", 9), ("v2", 1)].map(|(version, weight)| TrafficSplit { version: version.into(), weight });
+    member
+        .set_policy("orders", Some(Policy { split: split.into(), ..Policy::default() }))
+        .await
+        .expect("valid");
+    let mut client = Client::delta(&member).await;
+    for (url, names) in [(CLUSTER, &[][..]), (ENDPOINTS, &["orders@v1", "orders@v2"]), (ROUTES, &["quorate"])]
+    {
+        client.send_request(delta_request(url, names)).await;
+        assert_eq!(client.receive_next().await.type_url, url);
+    }
+    member.register("orders", "v2", "10.0.0.2").await;
+    assert_eq!(contents(&client.receive_next().await), (ENDPOINTS, vec!["orders@v2"]));
+    member.deregister("orders", "v2").await;
+    assert_eq!(contents(&client.receive_next().await), (ENDPOINTS, vec!["orders@v2"]));
+    client.expect_no_response().await;
 }

@@ -20,10 +20,11 @@ use quorate_discovery::Directory;
 use quorate_proto::xds;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::names::ClusterName;
+use super::names::{AssignmentName, ClusterName, Settings};
 use super::resources::{ClientInfo, Refusal, ServiceView};
 use super::routes::Routing;
 use super::security::ClientTls;
+use super::subset::{Subset, Transport};
 use super::{clusters, endpoints, routes, security};
 
 /// The node metadata key with which an Envoy selects the namespaces whose services it receives. The value is
@@ -74,7 +75,7 @@ pub struct ServiceResources {
 #[derive(Debug, Default)]
 struct ClusterResources {
     cluster: OnceLock<Arc<Resource>>,
-    assignment_name: OnceLock<String>,
+    settings: OnceLock<Settings>,
     assignment: OnceLock<Arc<Resource>>,
 }
 
@@ -99,11 +100,6 @@ impl ServiceResources {
         self.view.refusal()
     }
 
-    /// Returns the identity that the service's instances must prove.
-    pub fn identity(&self) -> Option<&quorate_core::registry::ServiceIdentity> {
-        self.view.service.identity()
-    }
-
     /// Returns [`security::secret_names`].
     pub fn secret_names(&self) -> Vec<&'static str> {
         security::secret_names(&self.view)
@@ -119,40 +115,44 @@ impl ServiceResources {
         self.routing.get_or_init(|| Arc::new(routes::routing(&self.view))).clone()
     }
 
-    /// Returns the encoded CDS resource for the xDS cluster `name`. `release` is the application version that
-    /// the cluster is restricted to, if any. The result is cached only if `name` is one of
-    /// [`Self::cluster_names`].
-    pub fn cluster(&self, name: &str, release: Option<&str>) -> Arc<Resource> {
-        let build = || Arc::new(Resource::from(clusters::cluster(&self.view, name, release).encode_to_vec()));
-        self.clusters.get(name).map_or_else(build, |cached| cached.cluster.get_or_init(build).clone())
+    /// Returns the encoded CDS resource `name`, or `None` if the name is malformed. The result is cached only if `name`
+    /// is one of [`Self::cluster_names`].
+    pub fn cluster(&self, name: &str) -> Option<Arc<Resource>> {
+        let parsed = ClusterName::parse(name)?;
+        let build = || {
+            let cluster = clusters::cluster(&self.view, name, Subset::of(&self.view, &parsed));
+            Arc::new(Resource::from(cluster.encode_to_vec()))
+        };
+        Some(self.clusters.get(name).map_or_else(build, |cached| cached.cluster.get_or_init(build).clone()))
+    }
+
+    /// Returns the current settings of the xDS cluster `cluster`.
+    pub fn settings(&self, cluster: &str) -> Settings {
+        let build = || match ClusterName::parse(cluster) {
+            Some(parsed) => clusters::settings(&self.view, Subset::of(&self.view, &parsed)),
+            None => Settings::default(),
+        };
+        self.clusters.get(cluster).map_or_else(build, |cached| *cached.settings.get_or_init(build))
     }
 
     /// Returns the name under which the xDS cluster `cluster` currently requests its endpoints.
     pub fn assignment_name(&self, cluster: &str) -> String {
-        let build = || clusters::assignment_name(&self.view, cluster, release_of(cluster).as_deref());
-        self.clusters
-            .get(cluster)
-            .map_or_else(build, |cached| cached.assignment_name.get_or_init(build).clone())
+        AssignmentName { cluster: cluster.into(), settings: self.settings(cluster) }.to_string()
     }
 
-    /// Returns the encoded EDS resource (endpoint assignment) `name`, with the current endpoints of the xDS cluster
-    /// `cluster`. The result is cached only under the [current name](Self::assignment_name).
-    pub fn assignment(&self, name: &str, cluster: &str) -> Arc<Resource> {
+    /// Returns the encoded EDS resource `name`, with the instances of `cluster` that can be called with `transport`.
+    /// The result is cached only under the [current name](Self::assignment_name).
+    pub fn assignment(&self, name: &str, cluster: &str, transport: Transport) -> Arc<Resource> {
         let build = || {
-            let release = release_of(cluster);
-            let value = endpoints::assignment(&self.view, name, release.as_deref()).encode_to_vec();
-            Arc::new(Resource {
-                left_out: endpoints::left_out(&self.view, release.as_deref()),
-                ..value.into()
-            })
+            let release = ClusterName::parse(cluster).and_then(|parsed| parsed.release);
+            let release = release.as_deref();
+            let value =
+                endpoints::assignment(&self.view, name, Subset { release, transport }).encode_to_vec();
+            Arc::new(Resource { left_out: endpoints::left_out(&self.view, release), ..value.into() })
         };
         let cached = self.clusters.get(cluster).filter(|_| self.assignment_name(cluster) == name);
         cached.map_or_else(build, |cached| cached.assignment.get_or_init(build).clone())
     }
-}
-
-fn release_of(cluster: &str) -> Option<String> {
-    ClusterName::parse(cluster)?.release
 }
 
 /// The resources that streams share. Cheap to clone.
@@ -207,6 +207,7 @@ pub struct ClientCache {
     identities: Vec<Identity>,
     client: ClientInfo,
     namespaces: BTreeSet<String>,
+    has_generated_bootstrap: bool,
     snapshots: BTreeMap<ServiceName, Snapshot>,
     /// The services that the client has requested by name, or has from an earlier stream.
     named: BTreeSet<ServiceName>,
@@ -215,8 +216,16 @@ pub struct ClientCache {
 impl ClientCache {
     /// Creates the cache of a client with these identities.
     pub fn new(shared: Cache, directory: Directory, identities: Vec<Identity>) -> ClientCache {
-        let (client, namespaces, snapshots, named) = Default::default();
-        ClientCache { shared, directory, identities, client, namespaces, snapshots, named }
+        ClientCache {
+            shared,
+            directory,
+            identities,
+            client: ClientInfo::default(),
+            namespaces: BTreeSet::new(),
+            has_generated_bootstrap: false,
+            snapshots: BTreeMap::new(),
+            named: BTreeSet::new(),
+        }
     }
 
     /// Records the client's type, zone, TLS files and namespaces from the xDS `Node` message that it sent, and
@@ -239,6 +248,7 @@ impl ClientCache {
                 checks_host: metadata(CHECK_NAME) == Some("true"),
             },
         };
+        self.has_generated_bootstrap = metadata(NAMESPACES).or(metadata(INSTANCE_CA)).is_some();
         let namespaces = metadata(NAMESPACES).unwrap_or("default").split(',');
         self.namespaces = namespaces.map(|name| name.trim().to_owned()).collect();
         self.snapshots.clear();
@@ -272,6 +282,16 @@ impl ClientCache {
         snapshot.is_listed |=
             snapshot.resources.is_denied() && self.covers(name) && self.named.contains(name);
         snapshot
+    }
+
+    /// Returns whether the client's metadata is that of `quorate xds bootstrap`, whose clients get their clusters by CDS.
+    pub fn has_generated_bootstrap(&self) -> bool {
+        self.has_generated_bootstrap
+    }
+
+    /// Returns whether the client has named `service`.
+    pub fn is_named(&self, service: &ServiceName) -> bool {
+        self.named.contains(service)
     }
 
     /// Records the services that the client has named.
@@ -363,7 +383,10 @@ mod tests {
         let (old, new) = (version(1), version(2));
         let first = resources(&old, true);
         let is_shared = |other: Arc<ServiceResources>| {
-            Arc::ptr_eq(&first.assignment("orders", "orders"), &other.assignment("orders", "orders"))
+            Arc::ptr_eq(
+                &first.assignment("orders", "orders", Transport::Plaintext),
+                &other.assignment("orders", "orders", Transport::Plaintext),
+            )
         };
         assert!(is_shared(resources(&old, true)));
         assert!(!is_shared(resources(&old, false)));

@@ -9,11 +9,12 @@ use prost_types::Any;
 use quorate_core::registry::Balancing;
 use quorate_proto::xds;
 
-use super::endpoints::{ring, tiers};
-use super::names::AssignmentName;
+use super::endpoints::ring;
+use super::names::{AssignmentName, Settings};
 use super::protocols::{HTTP_OPTIONS, HttpVersion};
 use super::resources::{ServiceView, ads_source, duration};
 use super::security;
+use super::subset::Subset;
 
 /// The highest circuit breaker limit on a client's in-flight requests to a service. This value is also the
 /// default if the service's policy sets no limit, because the clients' own default is only 1,024.
@@ -22,15 +23,15 @@ const IN_FLIGHT_MAX: u32 = 1_000_000;
 /// clients do not support ejection after a number of consecutive failures.
 const FAILURE_PERCENT: u32 = 50;
 
-/// Builds the xDS cluster `name`. It covers the service's instances that run the application version
-/// `release`, or all of them if `release` is `None`.
-pub fn cluster(view: &ServiceView, name: &str, release: Option<&str>) -> xds::Cluster {
+/// Builds the xDS cluster `name`, which calls `subset`.
+pub fn cluster(view: &ServiceView, name: &str, subset: Subset<'_>) -> xds::Cluster {
     let mut cluster = xds::Cluster {
         name: name.into(),
         r#type: xds::DiscoveryType::Eds.into(),
         eds_cluster_config: Some(xds::EdsClusterConfig {
             eds_config: ads_source(),
-            service_name: assignment_name(view, name, release),
+            service_name: AssignmentName { cluster: name.into(), settings: settings(view, subset) }
+                .to_string(),
         }),
         connect_timeout: Some(duration(5_000)),
         outlier_detection: outlier_detection(view),
@@ -38,28 +39,30 @@ pub fn cluster(view: &ServiceView, name: &str, release: Option<&str>) -> xds::Cl
         common_lb_config: Some(xds::CommonLbConfig {
             healthy_panic_threshold: Some(xds::Percent { value: 0.0 }),
         }),
-        load_balancing_policy: balancers(view, release),
+        load_balancing_policy: balancers(view, subset),
         ..xds::Cluster::default()
     };
     match view.client.is_envoy {
-        true => configure_envoy(&mut cluster, view, release),
-        false => configure_grpc(&mut cluster, view, release),
+        true => configure_envoy(&mut cluster, view, subset),
+        false => configure_grpc(&mut cluster, view, subset),
     }
-    security::configure(&mut cluster, view, release);
+    security::configure(&mut cluster, view, subset.transport);
     cluster
 }
 
-/// Returns the name under which the cluster `name` requests its endpoints.
-///
-/// A client builds a ring from the cluster's ring size and from the endpoints, which arrive separately. With the
-/// size in the name, it keeps its old ring until it has both parts of the new one.
-pub fn assignment_name(view: &ServiceView, name: &str, release: Option<&str>) -> String {
-    AssignmentName { cluster: name.into(), ring_size: view.is_keyed().then(|| ring(view, release).size) }
-        .to_string()
+/// Returns the settings that the name of the cluster's endpoints has.
+pub fn settings(view: &ServiceView, subset: Subset<'_>) -> Settings {
+    // A release's cluster may switch between its own instances and those that it stands in for.
+    let may_switch = view.client.is_envoy && subset.release.is_some();
+    Settings {
+        transport: subset.transport,
+        http: if may_switch { HttpVersion::of(view, subset.release) } else { HttpVersion::default() },
+        ring_size: view.is_keyed().then(|| ring(view, subset).size),
+    }
 }
 
-fn configure_envoy(cluster: &mut xds::Cluster, view: &ServiceView, release: Option<&str>) {
-    let version = HttpVersion::of(view, release);
+fn configure_envoy(cluster: &mut xds::Cluster, view: &ServiceView, subset: Subset<'_>) {
+    let version = HttpVersion::of(view, subset.release);
     let budget = view.policy.retry_budget;
     let mut thresholds = xds::Thresholds {
         max_connections: Some(IN_FLIGHT_MAX),
@@ -89,10 +92,10 @@ fn configure_envoy(cluster: &mut xds::Cluster, view: &ServiceView, release: Opti
     cluster.typed_extension_protocol_options.insert(HTTP_OPTIONS.into(), version.options(streams_max));
 }
 
-fn configure_grpc(cluster: &mut xds::Cluster, view: &ServiceView, release: Option<&str>) {
+fn configure_grpc(cluster: &mut xds::Cluster, view: &ServiceView, subset: Subset<'_>) {
     // gRPC limits the requests to a whole cluster, and has no queue.
     let requests_max = view.policy.circuit_breaker.map_or(IN_FLIGHT_MAX, |breaker| {
-        let instances = tiers(view, release).first().map_or(1, Vec::len);
+        let instances = subset.tiers(view).first().map_or(1, Vec::len);
         breaker.requests.saturating_mul(instances as u32).saturating_add(breaker.pending).min(IN_FLIGHT_MAX)
     });
     let thresholds = vec![xds::Thresholds { max_requests: Some(requests_max), ..Default::default() }];
@@ -101,7 +104,7 @@ fn configure_grpc(cluster: &mut xds::Cluster, view: &ServiceView, release: Optio
         // Use the legacy ring hash fields, which all gRPC clients support. The newer `load_balancing_policy`
         // field does not work with the Node.js client, which parses the ring sizes in it as strings and
         // rejects them.
-        let size = ring(view, release).size;
+        let size = ring(view, subset).size;
         let (minimum_ring_size, maximum_ring_size) = (Some(size.min), Some(size.max));
         cluster.lb_policy = xds::LbPolicy::RingHash.into();
         cluster.ring_hash_lb_config = Some(xds::RingHashLbConfig { minimum_ring_size, maximum_ring_size });
@@ -137,11 +140,11 @@ fn outlier_detection(view: &ServiceView) -> Option<xds::OutlierDetection> {
 
 /// Builds the list of load balancing policies, of which a client uses the first that it supports. With
 /// `None`, the client uses the cluster's `lb_policy`, which defaults to round robin.
-fn balancers(view: &ServiceView, release: Option<&str>) -> Option<xds::LoadBalancingPolicy> {
+fn balancers(view: &ServiceView, subset: Subset<'_>) -> Option<xds::LoadBalancingPolicy> {
     const BALANCERS: &str = "envoy.extensions.load_balancing_policies";
     let plain = |name: &str| (format!("{BALANCERS}.{name}"), xds::Empty {}.encode_to_vec());
     let ring = || {
-        let size = ring(view, release).size;
+        let size = ring(view, subset).size;
         let ring = xds::RingHash {
             hash_function: xds::HashFunction::XxHash.into(),
             minimum_ring_size: Some(size.min),

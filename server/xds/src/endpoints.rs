@@ -8,37 +8,12 @@ use quorate_core::registry::{Balancing, Entry, Instance, Policy};
 use quorate_core::ring::reproduce::{Endpoint, Parameters};
 use quorate_proto::xds;
 
-use super::resources::ServiceView;
+use super::resources::{ServiceView, weight_of};
 use super::security::tls_metadata;
+use super::subset::Subset;
 
 /// A locality's region, zone and sub-zone.
 type LocalityKey = (String, String, String);
-
-/// Returns a service's available instances, grouped in failover order with the nearest group first. If
-/// `release` is given, only instances of that application version are included.
-///
-/// If that version has no available instances, the result is the same as without `release`. A client may
-/// still have old routes to that version, and its requests would fail if there were no endpoints.
-pub fn tiers<'a>(view: &'a ServiceView, release: Option<&str>) -> Vec<Vec<&'a Arc<Entry>>> {
-    let selection = view.select();
-    if release.is_some()
-        && let tiers = selection.tiers_of(release)
-        && !tiers.is_empty()
-    {
-        return tiers;
-    }
-    let mut tiers = selection.tiers;
-    // Listeners that users write refer to this cluster directly. It cannot express a split's weights, but it
-    // omits the releases that the split excludes.
-    if selection.pools.iter().any(|pool| pool.version.is_some()) {
-        let is_included = |entry: &&Arc<Entry>| {
-            view.policy.split.iter().any(|part| part.weight > 0 && part.version == entry.instance.version)
-        };
-        tiers.iter_mut().for_each(|tier| tier.retain(is_included));
-        tiers.retain(|tier| !tier.is_empty());
-    }
-    tiers
-}
 
 /// Counts the healthy instances that cannot be sent to xDS clients, because they lack an IP address or the
 /// port that the service's policy selects. If `release` is given, only instances of that application version
@@ -54,8 +29,8 @@ pub fn left_out(view: &ServiceView, release: Option<&str>) -> usize {
 }
 
 /// Returns the parameters with which the client gives the nearest instances the points that they have in the SDK.
-pub fn ring(view: &ServiceView, release: Option<&str>) -> Parameters {
-    let parameters = view.service.ring_parameters(tiers(view, release).first().map_or(&[], Vec::as_slice));
+pub fn ring(view: &ServiceView, subset: Subset<'_>) -> Parameters {
+    let parameters = view.service.ring_parameters(subset.tiers(view).first().map_or(&[], Vec::as_slice));
     match (view.client.is_envoy, view.policy.balancing) {
         (true, Balancing::Maglev) => parameters,
         (true, _) => parameters.for_envoy(),
@@ -64,10 +39,10 @@ pub fn ring(view: &ServiceView, release: Option<&str>) -> Parameters {
 }
 
 /// Returns the instances of each xDS priority with their weights, in the order in which they are sent.
-fn priorities<'a>(view: &'a ServiceView, release: Option<&str>) -> Vec<Vec<(&'a Instance, u32)>> {
+fn priorities<'a>(view: &'a ServiceView, subset: Subset<'_>) -> Vec<Vec<(&'a Instance, u32)>> {
     let weighted = |entry: &'a Arc<Entry>| (&entry.instance, entry.instance.weight);
     let mut priorities: Vec<Vec<_>> =
-        tiers(view, release).into_iter().map(|tier| tier.into_iter().map(weighted).collect()).collect();
+        subset.tiers(view).into_iter().map(|tier| tier.into_iter().map(weighted).collect()).collect();
     if let Some(nearest) = priorities.first_mut().filter(|_| view.is_keyed()) {
         let by_key: BTreeMap<String, &Instance> = nearest
             .iter()
@@ -75,7 +50,7 @@ fn priorities<'a>(view: &'a ServiceView, release: Option<&str>) -> Vec<Vec<(&'a 
             .map(|(instance, _)| (instance.endpoint(&view.policy.port), *instance))
             .collect();
         let on_ring = |endpoint: &Endpoint| Some((*by_key.get(&endpoint.key)?, endpoint.weight));
-        *nearest = ring(view, release).endpoints.iter().filter_map(on_ring).collect();
+        *nearest = ring(view, subset).endpoints.iter().filter_map(on_ring).collect();
     }
     if view.enforces_ownership() {
         // gRPC would move all keys to the next priority once it cannot reach two instances.
@@ -84,12 +59,27 @@ fn priorities<'a>(view: &'a ServiceView, release: Option<&str>) -> Vec<Vec<(&'a 
     priorities
 }
 
+/// Returns the weights, by instance id, with which Envoy's cluster of a release without instances divides its requests
+/// as the rest of the split does. Empty for any other cluster.
+fn stand_in_weights<'a>(view: &'a ServiceView, subset: Subset<'_>) -> BTreeMap<&'a str, u32> {
+    if subset.release.is_none() || !view.follows_endpoint_weights() {
+        return BTreeMap::new();
+    }
+    let selection = view.select();
+    if selection.pools.len() < 2 || !selection.tiers_of(subset.release).is_empty() {
+        return BTreeMap::new();
+    }
+    let shares = selection.expected_shares(&view.policy).into_iter();
+    shares.map(|(entry, share)| (entry.instance.id.as_str(), weight_of(share))).collect()
+}
+
 /// Builds the endpoint assignment `name`.
-pub fn assignment(view: &ServiceView, name: &str, release: Option<&str>) -> xds::ClusterLoadAssignment {
+pub fn assignment(view: &ServiceView, name: &str, subset: Subset<'_>) -> xds::ClusterLoadAssignment {
     let mut addresses = BTreeSet::new();
     let mut endpoints = Vec::new();
     // Routes refuse the requests too, but listeners that users write refer to the cluster directly.
-    let priorities = if view.refusal().is_none() { priorities(view, release) } else { Vec::new() };
+    let priorities = if view.refusal().is_none() { priorities(view, subset) } else { Vec::new() };
+    let stand_in = stand_in_weights(view, subset);
     for tier in priorities {
         let mut localities: BTreeMap<(LocalityKey, u32), Vec<xds::LbEndpoint>> = BTreeMap::new();
         for (instance, weight) in tier {
@@ -100,6 +90,7 @@ pub fn assignment(view: &ServiceView, name: &str, release: Option<&str>) -> xds:
                 continue;
             };
             let (locality, weight) = locality(instance, weight, &view.policy);
+            let weight = stand_in.get(instance.id.as_str()).copied().unwrap_or(weight);
             let socket_address = Some(xds::SocketAddress {
                 address: address.ip().to_string(),
                 port_value: address.port().into(),

@@ -8,6 +8,7 @@
 //! - [`names`] maps resource names to services;
 //! - [`resources`] defines the resource types, and a client's view of a service;
 //! - [`routes`](mod@routes), [`clusters`], [`endpoints`] and [`protocols`] translate that view into resources;
+//! - [`targets`] chooses the clusters of each route, and [`subset`] the instances of each cluster;
 //! - [`security`] adds the TLS settings;
 //! - [`cache`] shares the encoded resources between clients;
 //! - [`subscriptions`] tracks what one client has requested and received;
@@ -30,6 +31,8 @@ pub mod routes;
 pub mod security;
 pub mod stream;
 pub mod subscriptions;
+pub mod subset;
+pub mod targets;
 pub mod variants;
 
 use futures_util::stream::unfold;

@@ -1,7 +1,8 @@
 //! Parses xDS resource names. A name is one of:
 //! - a service with its namespace (`shop/billing`);
 //! - one application version of a service (`shop/billing@2.0`);
-//! - the endpoints of either for one size of its ring (`shop/billing#512-4096@2.0`);
+//! - the TLS instances of either, for a gRPC client (`shop/billing+tls@2.0`);
+//! - the endpoints of any of these, for given settings of the cluster (`shop/billing#tls,512-4096@2.0`);
 //! - the target of a gRPC channel (`billing.shop`).
 
 use std::fmt;
@@ -10,6 +11,12 @@ use quorate_core::registry::ServiceName;
 use quorate_core::registry::names::to_label;
 use quorate_core::ring::RingSize;
 use quorate_core::text::HostPort;
+
+use super::protocols::HttpVersion;
+use super::subset::Transport;
+
+/// Follows the service in the name of a cluster that [prefers TLS](ClusterName::prefers_tls).
+const PREFERS_TLS: &str = "+tls";
 
 /// Name of the route configuration that covers all services in an Envoy node's namespaces. The name is
 /// reserved: Envoy's bootstrap configuration also uses it for a static cluster, so it must never name the xDS
@@ -24,6 +31,8 @@ pub struct ClusterName {
     /// The release (instance version) that the name selects, as used in a traffic split. `None` selects all
     /// instances.
     pub release: Option<String>,
+    /// Whether a gRPC client gets the TLS instances rather than the plaintext ones, if there are both.
+    pub prefers_tls: bool,
 }
 
 impl ClusterName {
@@ -33,20 +42,77 @@ impl ClusterName {
             Some((service, release)) => (service, Some(release.to_owned())),
             None => (name, None),
         };
-        Some(ClusterName { service: service.parse().ok()?, release })
+        let stripped = service.strip_suffix(PREFERS_TLS);
+        Some(ClusterName {
+            service: stripped.unwrap_or(service).parse().ok()?,
+            release,
+            prefers_tls: stripped.is_some(),
+        })
     }
 }
 
 impl fmt::Display for ClusterName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let tls = if self.prefers_tls { PREFERS_TLS } else { "" };
         match &self.release {
-            Some(release) => write!(f, "{}@{release}", self.service),
+            Some(release) => write!(f, "{}{tls}@{release}", self.service),
             // The short name of this service is taken, both as a cluster and as a route configuration.
             None if self.service.to_string() == ALL_ROUTES => {
-                write!(f, "{}/{ALL_ROUTES}", self.service.namespace())
+                write!(f, "{}/{ALL_ROUTES}{tls}", self.service.namespace())
             }
-            None => self.service.fmt(f),
+            None => write!(f, "{}{tls}", self.service),
         }
+    }
+}
+
+/// The settings of a cluster that must change together with its endpoints.
+///
+/// A client receives clusters and endpoints separately. These settings are part of the endpoints' name, so it keeps its
+/// old cluster with the old endpoints until it has both parts of the new one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Settings {
+    /// How the cluster secures its connections.
+    pub transport: Transport,
+    /// The HTTP version of a release's cluster in Envoy.
+    pub http: HttpVersion,
+    /// The size of the ring, under a keyed policy.
+    pub ring_size: Option<RingSize>,
+}
+
+impl Settings {
+    fn parse(text: &str) -> Option<Settings> {
+        let mut settings = Settings::default();
+        for word in text.split(',') {
+            match (word, word.split_once('-')) {
+                ("tls", _) => settings.transport = Transport::Tls,
+                ("h1", _) => settings.http = HttpVersion::Http1,
+                ("h2", _) => settings.http = HttpVersion::Http2,
+                (_, Some(("id", hash))) => {
+                    settings.transport = Transport::Identity(u64::from_str_radix(hash, 16).ok()?)
+                }
+                (_, Some((min, max))) => {
+                    settings.ring_size = Some(RingSize { min: min.parse().ok()?, max: max.parse().ok()? })
+                }
+                _ => return None,
+            }
+        }
+        Some(settings)
+    }
+
+    /// Returns a word for each setting that is not the default.
+    fn words(self) -> Vec<String> {
+        let transport = match self.transport {
+            Transport::Plaintext => None,
+            Transport::Tls => Some("tls".into()),
+            Transport::Identity(hash) => Some(format!("id-{hash:x}")),
+        };
+        let http = match self.http {
+            HttpVersion::Downstream => None,
+            HttpVersion::Http1 => Some("h1".into()),
+            HttpVersion::Http2 => Some("h2".into()),
+        };
+        let ring_size = self.ring_size.map(|RingSize { min, max }| format!("{min}-{max}"));
+        [transport, http, ring_size].into_iter().flatten().collect()
     }
 }
 
@@ -55,31 +121,37 @@ impl fmt::Display for ClusterName {
 pub struct AssignmentName {
     /// The name of the cluster.
     pub cluster: String,
-    /// The ring size that the endpoints belong to. With `None`, the name means the current endpoints.
-    pub ring_size: Option<RingSize>,
+    /// The settings that the endpoints belong to.
+    pub settings: Settings,
 }
 
 impl AssignmentName {
-    /// Splits a resource name into the cluster's name, which is not validated, and the ring size.
+    /// Splits a resource name into the cluster's name, which is not validated, and the settings.
     pub fn parse(name: &str) -> AssignmentName {
         let (head, release) = split_release(name);
-        let sized = head.split_once('#').and_then(|(service, size)| {
-            let (min, max) = size.split_once('-')?;
-            let ring_size = Some(RingSize { min: min.parse().ok()?, max: max.parse().ok()? });
-            Some(AssignmentName { cluster: format!("{service}{release}"), ring_size })
+        let parsed = head.split_once('#').and_then(|(service, settings)| {
+            Some(AssignmentName {
+                cluster: format!("{service}{release}"),
+                settings: Settings::parse(settings)?,
+            })
         });
-        sized.unwrap_or_else(|| AssignmentName { cluster: name.into(), ring_size: None })
+        parsed.unwrap_or_else(|| AssignmentName { cluster: name.into(), settings: Settings::default() })
     }
 }
 
 impl fmt::Display for AssignmentName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (service, release) = split_release(&self.cluster);
-        match self.ring_size {
-            Some(RingSize { min, max }) => write!(f, "{service}#{min}-{max}{release}"),
-            None => f.write_str(&self.cluster),
+        match &self.settings.words()[..] {
+            [] => f.write_str(&self.cluster),
+            words => write!(f, "{service}#{}{release}", words.join(",")),
         }
     }
+}
+
+/// Returns the service that the name of a cluster, an assignment or a route configuration refers to.
+pub fn service_of(name: &str) -> Option<ServiceName> {
+    Some(ClusterName::parse(&AssignmentName::parse(name).cluster)?.service)
 }
 
 /// Splits a name before its `@`. The release can be any text, so nothing may follow it.
@@ -111,7 +183,14 @@ mod tests {
 
     #[test]
     fn names_parse_as_services_and_releases() {
-        for name in ["billing", "shop/billing", "shop/billing@2.0/x@y", "billing@", "default/quorate"] {
+        for name in [
+            "billing",
+            "shop/billing",
+            "shop/billing@2.0/x@y",
+            "billing@",
+            "billing+tls@+tls",
+            "default/quorate",
+        ] {
             assert_eq!(ClusterName::parse(name).expect("valid name").to_string(), name);
         }
         assert_eq!(ClusterName::parse("default/billing").expect("valid name").to_string(), "billing");
@@ -121,11 +200,14 @@ mod tests {
     }
 
     #[test]
-    fn a_ring_size_is_not_confused_with_a_release() {
+    fn settings_are_not_confused_with_a_release() {
         for cluster in ["billing", "shop/billing@", "billing@2#1-2"] {
             for ring_size in [None, Some(RingSize { min: 512, max: 4096 })] {
-                let name = AssignmentName { cluster: cluster.into(), ring_size };
-                assert_eq!(AssignmentName::parse(&name.to_string()), name);
+                for transport in [Transport::Plaintext, Transport::Tls, Transport::Identity(0xab)] {
+                    let settings = Settings { transport, http: HttpVersion::Http2, ring_size };
+                    let name = AssignmentName { cluster: cluster.into(), settings };
+                    assert_eq!(AssignmentName::parse(&name.to_string()), name);
+                }
             }
         }
     }

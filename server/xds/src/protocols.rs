@@ -9,13 +9,14 @@ use super::resources::{ServiceView, any};
 pub const HTTP_OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
 
 /// The HTTP version in which Envoy calls a cluster's instances.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum HttpVersion {
     /// HTTP/1.1.
     Http1,
     /// HTTP/2.
     Http2,
     /// The version in which Envoy received the request.
+    #[default]
     Downstream,
 }
 
@@ -23,10 +24,10 @@ impl HttpVersion {
     /// Returns the HTTP version that a service's instances use, or `Downstream` if they differ. Instances
     /// whose protocol implies no HTTP version are ignored.
     ///
-    /// If `release` names an application version that has instances, only those instances are considered.
+    /// If `release` names an application version that has available instances, only those instances are considered.
     pub fn of(view: &ServiceView, release: Option<&str>) -> HttpVersion {
         let instances = || view.entries.iter().map(|entry| &entry.instance);
-        let release = release.filter(|release| instances().any(|instance| instance.version == *release));
+        let release = release.filter(|release| !view.select().tiers_of(Some(release)).is_empty());
         let members =
             instances().filter(|instance| release.is_none_or(|release| instance.version == release));
         let mut versions = members.filter_map(|instance| match instance.protocol.as_str() {

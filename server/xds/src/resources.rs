@@ -12,12 +12,13 @@ use prost_types::Any;
 use quorate_core::registry::locality::Locale;
 use quorate_core::registry::ownership::{Cause, GRPC_FAILOVER, GRPC_SPLIT};
 use quorate_core::registry::routes::Route;
-use quorate_core::registry::selection::Selection;
-use quorate_core::registry::{Entry, Policy, Service};
+use quorate_core::registry::selection::{Pool, Selection};
+use quorate_core::registry::{Balancing, Entry, Policy, Service};
 use quorate_proto::xds;
 
 use super::names::ClusterName;
 use super::security::{self, ClientTls};
+use super::subset::Transport;
 
 /// The xDS resource types, in the order in which updates must be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -140,8 +141,9 @@ impl ServiceView {
 
     /// Returns the name of the xDS cluster for the application version `release`, or for the whole service if
     /// `release` is `None`.
-    pub fn cluster_name(&self, release: Option<&str>) -> String {
-        ClusterName { service: self.service.name().clone(), release: release.map(Into::into) }.to_string()
+    pub fn cluster_name(&self, release: Option<&str>, prefers_tls: bool) -> String {
+        ClusterName { service: self.service.name().clone(), release: release.map(Into::into), prefers_tls }
+            .to_string()
     }
 
     /// Returns the names of the service's xDS clusters: one for the whole service, and one for each
@@ -150,7 +152,40 @@ impl ServiceView {
     pub fn cluster_names(&self) -> impl Iterator<Item = String> {
         let parts = self.policy.split.iter().chain(self.routes.iter().flat_map(|route| &route.split));
         let releases = parts.map(|part| Some(part.version.as_str()));
-        std::iter::once(None).chain(releases).map(|release| self.cluster_name(release))
+        let has_tls_clusters = self.has_tls_clusters();
+        std::iter::once(None).chain(releases).flat_map(move |release| {
+            std::iter::once(self.cluster_name(release, false))
+                .chain(has_tls_clusters.then(|| self.cluster_name(release, true)))
+        })
+    }
+
+    /// Returns whether the client needs, and can use, separate clusters for the TLS instances.
+    pub fn has_tls_clusters(&self) -> bool {
+        !self.client.is_envoy && self.client.tls.ca.is_some() && Transport::of_service(self) == Transport::Tls
+    }
+
+    /// Returns whether the client divides a cluster's requests by whatever weights its endpoints have.
+    pub fn follows_endpoint_weights(&self) -> bool {
+        let is_random = matches!(self.policy.balancing, Balancing::Random | Balancing::WeightedRandom);
+        self.client.is_envoy && !self.is_keyed() && !is_random
+    }
+
+    /// Explains what a gRPC client does differently while both TLS and plaintext instances get traffic.
+    fn mixed_tls_warning(&self) -> Option<&'static str> {
+        if self.client.is_envoy || Transport::of_service(self) != Transport::Tls {
+            return None;
+        }
+        if !self.select().pools.iter().any(is_mixed) {
+            return None;
+        }
+        match self.client.tls.ca {
+            None => Some(
+                "this client calls only the plaintext instances; print its bootstrap file with --instance-ca",
+            ),
+            Some(_) => {
+                self.is_keyed().then_some("keys miss their owners until all instances use TLS, or none does")
+            }
+        }
     }
 
     /// Returns whether the service's load balancing policy uses consistent hashing (ring hash or Maglev).
@@ -172,8 +207,9 @@ impl ServiceView {
             Some(Refusal::Unverifiable(reason)) => return vec![reason.into()],
             None => {}
         }
+        let mut warnings = Vec::from_iter(self.mixed_tls_warning().map(String::from));
         if !self.service.policy().balancing.is_keyed() {
-            return Vec::new();
+            return warnings;
         }
         let applies = |cause: &Cause| match cause {
             Cause::GrpcRingCap => !self.client.is_envoy,
@@ -181,7 +217,7 @@ impl ServiceView {
             _ => true,
         };
         let shared = self.service.ownership_warnings().iter().filter(|(cause, _)| applies(cause));
-        let mut warnings: Vec<String> = shared.map(|(_, text)| text.clone()).collect();
+        warnings.extend(shared.map(|(_, text)| text.clone()));
         if !self.is_keyed() || self.entries.len() < self.service.entries().len() {
             warnings
                 .push("keys miss their owners; allow the client to read the policy and all instances".into());
@@ -192,6 +228,16 @@ impl ServiceView {
         warnings.extend(is_drawn.then(|| GRPC_SPLIT.into()));
         warnings
     }
+}
+
+/// Returns whether `pool` has both TLS and plaintext instances.
+pub(super) fn is_mixed(pool: &Pool<'_>) -> bool {
+    pool.entries.windows(2).any(|pair| pair[0].instance.uses_tls() != pair[1].instance.uses_tls())
+}
+
+/// Converts a share of the traffic to a weight in millionths. Clients reject a weight of 0.
+pub(super) fn weight_of(share: f64) -> u32 {
+    ((share * 1e6).round() as u32).max(1)
 }
 
 /// Packs `message` into a protobuf `Any`. `url` is the full name of the message's type.

@@ -10,7 +10,6 @@ use prost::Message;
 use quorate_core::registry::ServiceName;
 use quorate_core::registry::policy::RateLimit;
 use quorate_core::registry::routes::{HeaderMatch, Route};
-use quorate_core::registry::selection::Pool;
 use quorate_proto::xds;
 use quorate_proto::xds::header_matcher::HeaderMatchSpecifier;
 use quorate_proto::xds::route_action::ClusterSpecifier;
@@ -18,6 +17,7 @@ use quorate_proto::xds::route_match::PathSpecifier;
 
 use super::names::{ALL_ROUTES, ClusterName};
 use super::resources::{Refusal, ServiceView, ads_source, any, duration};
+use super::targets;
 
 /// The request header that carries the hash key, for policies that balance by key.
 pub const KEY_HEADER: &str = "quorate-key";
@@ -53,7 +53,8 @@ pub fn listener(name: &str, service: &ServiceName, refusal: Option<Refusal>) -> 
         xds::HttpFilter { name: "denied".into(), typed_config: Some(fault) }
     });
     let router = any("envoy.extensions.filters.http.router.v3.Router", &xds::Empty {});
-    let route_config_name = ClusterName { service: service.clone(), release: None }.to_string();
+    let route_config_name =
+        ClusterName { service: service.clone(), release: None, prefers_tls: false }.to_string();
     let manager = xds::HttpConnectionManager {
         stat_prefix: service.to_string(),
         rds: Some(xds::Rds { config_source: ads_source(), route_config_name }),
@@ -80,25 +81,19 @@ pub fn configuration<'a>(name: &str, hosts: impl IntoIterator<Item = &'a [u8]>) 
 }
 
 /// Builds a service's xDS routes: one for each route in the service's policy, followed by a catch-all route.
-/// A route of the policy is skipped if none of the instances that it selects is available.
 pub fn routing(view: &ServiceView) -> Routing {
-    let selection = view.select();
-    let mut targets: Vec<(Option<&Route>, Vec<Pool<'_>>)> =
-        view.routes.iter().map(|route| (Some(route), route.pools(&selection))).collect();
-    targets.retain(|(_, pools)| !pools.is_empty());
-    targets.push((None, selection.pools));
-    let (mut routes, mut clusters) = (Vec::new(), Vec::new());
-    for (route, pools) in targets {
-        let weighted = pools.iter().filter(|pool| pool.version.is_some()).map(|pool| xds::ClusterWeight {
-            name: view.cluster_name(pool.version.as_deref()),
-            weight: Some(pool.weight),
-        });
-        let weighted: Vec<xds::ClusterWeight> = weighted.collect();
-        clusters.extend(weighted.iter().map(|cluster| cluster.name.clone()));
-        let target = if weighted.is_empty() {
-            clusters.push(view.cluster_name(None));
-            ClusterSpecifier::Cluster(view.cluster_name(None))
+    let whole = view.cluster_name(None, false);
+    let mut routes = Vec::new();
+    let mut clusters = Vec::new();
+    for (route, targets) in targets::of_routes(view) {
+        clusters.extend(targets.iter().map(|(name, _)| name.clone()));
+        let target = if matches!(&targets[..], [(only, _)] if *only == whole) {
+            ClusterSpecifier::Cluster(whole.clone())
         } else {
+            let weighted = targets
+                .into_iter()
+                .map(|(name, weight)| xds::ClusterWeight { name, weight: Some(weight) })
+                .collect();
             // Envoy then takes the key's hash modulo the total weight, as the SDK does. gRPC cannot.
             let use_hash_policy = (view.is_keyed() && view.client.is_envoy).then_some(true);
             ClusterSpecifier::WeightedClusters(xds::WeightedCluster { clusters: weighted, use_hash_policy })

@@ -11,8 +11,8 @@ use prost_types::{Struct, Value};
 use quorate_core::registry::{Instance, PeerName, ServiceIdentity};
 use quorate_proto::xds;
 
-use super::endpoints::tiers;
 use super::resources::{ClientInfo, ServiceView, ads_source, any};
+use super::subset::Transport;
 
 /// The name of Envoy's secret with the CAs of instances.
 const CA_SECRET: &str = "quorate-instance-ca";
@@ -46,17 +46,9 @@ pub fn obstacle(view: &ServiceView) -> Option<&'static str> {
     }
 }
 
-/// Returns whether the client may use TLS for any of the service's instances.
-fn has_tls(view: &ServiceView) -> bool {
-    view.service.identity().is_some() || view.entries.iter().any(|entry| entry.instance.uses_tls())
-}
-
-/// Adds the TLS settings to the cluster of `release`.
-///
-/// Without an identity, Envoy chooses TLS for each endpoint, by its metadata. gRPC can choose only for a whole
-/// cluster, and uses TLS if any of its instances does.
-pub fn configure(cluster: &mut xds::Cluster, view: &ServiceView, release: Option<&str>) {
-    if !has_tls(view) || view.refusal().is_some() {
+/// Adds the TLS settings to a cluster. Without an identity, Envoy chooses TLS for each endpoint, by its metadata.
+pub fn configure(cluster: &mut xds::Cluster, view: &ServiceView, transport: Transport) {
+    if transport == Transport::Plaintext || view.refusal().is_some() {
         return;
     }
     let (name, client, identity) = (view.service.name(), &view.client, view.service.identity());
@@ -70,16 +62,12 @@ pub fn configure(cluster: &mut xds::Cluster, view: &ServiceView, release: Option
         Some(xds::Plugin { name: "envoy.transport_sockets.tls".into(), typed_config })
     };
     if !client.is_envoy {
-        let is_any_tls = || tiers(view, release).iter().flatten().any(|entry| entry.instance.uses_tls());
-        if client.tls.ca.is_some() && (identity.is_some() || is_any_tls()) {
+        // Without a CA, the channel's own credentials apply.
+        if client.tls.ca.is_some() {
             cluster.transport_socket = socket(grpc_context(&client.tls, names));
         }
     } else if identity.is_some() {
-        // An instance behind a Linkerd proxy accepts only TLS 1.3.
-        let tls_params =
-            Some(xds::TlsParameters { tls_maximum_protocol_version: xds::TlsProtocol::TlsV13.into() });
-        cluster.transport_socket =
-            socket(xds::CommonTlsContext { tls_params, ..envoy_context(&client.tls, names) });
+        cluster.transport_socket = socket(envoy_context(&client.tls, names));
     } else {
         cluster.transport_socket_matches.push(xds::TransportSocketMatch {
             name: "tls".into(),
@@ -99,7 +87,9 @@ pub fn tls_metadata(instance: &Instance) -> Option<xds::Metadata> {
 pub fn secret_names(view: &ServiceView) -> Vec<&'static str> {
     let tls = &view.client.tls;
     let names = [tls.ca.as_ref().map(|_| CA_SECRET), tls.certificate.as_ref().map(|_| CERTIFICATE_SECRET)];
-    let is_used = view.client.is_envoy && has_tls(view) && view.refusal().is_none();
+    let is_used = view.client.is_envoy
+        && Transport::of_service(view) != Transport::Plaintext
+        && view.refusal().is_none();
     names.into_iter().flatten().filter(|_| is_used).collect()
 }
 
@@ -149,6 +139,10 @@ fn envoy_context(tls: &ClientTls, names: &[PeerName]) -> xds::CommonTlsContext {
         validation_context_sds_secret_config: Some(secret(CA_SECRET)),
     };
     xds::CommonTlsContext {
+        // As a client, Envoy stops at TLS 1.2 by default.
+        tls_params: Some(xds::TlsParameters {
+            tls_maximum_protocol_version: xds::TlsProtocol::TlsV13.into(),
+        }),
         combined_validation_context: tls.ca.is_some().then(validation),
         tls_certificate_sds_secret_configs: tls
             .certificate

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep_until};
 use tonic::{Code, Status, Streaming};
 
 use super::cache::{ClientCache, Resource};
-use super::names::{ALL_ROUTES, AssignmentName, ClusterName, target};
+use super::names::{ALL_ROUTES, AssignmentName, ClusterName, Settings, service_of, target};
 use super::ordering::{Published, UpdateOrder};
 use super::rejections::Rejections;
 use super::resources::Kind;
@@ -201,6 +201,8 @@ impl<V: Variant> XdsStream<V> {
             self.rejections.answered(kind, nonce, request.nack.is_none(), Instant::now());
             if let Some(why) = &request.nack {
                 self.client.record_nack(kind.name(), why);
+                // The previous clusters stay in use, so they need endpoints again.
+                self.dirty[Kind::Assignment as usize].is_all |= kind == Kind::Cluster;
             }
         }
         match (is_current_nonce, &request.nack) {
@@ -221,7 +223,12 @@ impl<V: Variant> XdsStream<V> {
             Names::Full { names, .. } => subscriptions.replace(names),
             Names::Changed { subscribe, unsubscribe, initial_versions } => {
                 if !subscriptions.has_begun {
-                    let parse = |version: String| u64::from_str_radix(&version, 16).unwrap_or(0);
+                    // A cluster that has changed waits for its endpoints, even for unchanged ones. The change may have
+                    // arrived on the previous stream, so all endpoints are sent again.
+                    let parse = |version: String| match kind {
+                        Kind::Assignment => 0,
+                        _ => u64::from_str_radix(&version, 16).unwrap_or(0),
+                    };
                     subscriptions.sent =
                         initial_versions.into_iter().map(|(name, text)| (name, parse(text))).collect();
                 }
@@ -235,13 +242,25 @@ impl<V: Variant> XdsStream<V> {
         })?;
         self.has_resources |= change.is_first && (is_resuming || !subscriptions.sent.is_empty());
         self.client.record_subscriptions(kind.name(), subscriptions.names.len());
+        // Endpoints get a new name with each size of a ring, which must not cost the client's other services anything.
+        if kind == Kind::Assignment
+            && !change.is_first
+            && let Some(services) = self.still_named(&change.names)
+        {
+            self.dirty[kind as usize].services.extend(services);
+            return Ok(());
+        }
         if change.is_first || change.is_new {
             self.dirty[kind as usize].is_all = true;
         }
         if change.is_first || (change.is_new && !V::IS_DELTA) {
             self.due.insert(kind);
         }
-        if change.is_first && is_resuming && kind == Kind::Cluster && subscriptions.is_wildcard {
+        if change.is_first
+            && is_resuming
+            && kind == Kind::Cluster
+            && self.subscriptions[kind as usize].is_wildcard
+        {
             self.resume_deadline = Some(Instant::now() + RESUME_TIMEOUT);
         }
         let [clusters, assignments, ..] = &mut self.subscriptions;
@@ -256,15 +275,23 @@ impl<V: Variant> XdsStream<V> {
         Ok(())
     }
 
+    /// Returns the services of the assignments `names`, if the client has named each of them before and still does.
+    fn still_named(&self, names: &[String]) -> Option<Vec<ServiceName>> {
+        let [clusters, assignments, ..] = &self.subscriptions;
+        let is_still_named = |service: &ServiceName| {
+            let mut references = clusters.sent_of_service(service).chain(assignments.of_service(service));
+            self.cache.is_named(service) && references.next().is_some()
+        };
+        names.iter().map(|name| service_of(name).filter(is_still_named)).collect()
+    }
+
     /// Ends the stream if the client may read nothing that it asks for. The client then reports the denial, and
     /// keeps what it has. If it may read a part, the stream goes on, and only requests for the rest fail.
     fn check_access(&mut self, is_first: bool) -> Result<(), Status> {
         let [clusters, assignments, _, listeners, routes] = &self.subscriptions;
         let names =
             clusters.sent.keys().chain(&clusters.names).chain(&assignments.names).chain(&routes.names);
-        let named = names
-            .filter(|name| *name != ALL_ROUTES)
-            .filter_map(|name| Some(ClusterName::parse(&AssignmentName::parse(name).cluster)?.service));
+        let named = names.filter(|name| *name != ALL_ROUTES).filter_map(|name| service_of(name));
         let named = named.chain(listeners.names.iter().filter_map(|name| target(name))).collect();
         self.client.retain_warnings(&named);
         self.cache.set_named(named);
@@ -306,11 +333,7 @@ impl<V: Variant> XdsStream<V> {
                 self.dirty[kind as usize] = dirty;
                 continue;
             }
-            let (mut names, mut candidates_for_removal) = self.names(kind, &dirty, now);
-            for cluster in self.rejections.withdrawn().filter(|_| kind == Kind::Cluster) {
-                names.remove(cluster);
-                candidates_for_removal.push(cluster.clone());
-            }
+            let (names, candidates_for_removal) = self.names(kind, &dirty, now);
             self.respond(kind, names, candidates_for_removal);
         }
         // Drop the snapshots of services that the client no longer uses, once they are the majority.
@@ -323,6 +346,10 @@ impl<V: Variant> XdsStream<V> {
     /// `dirty` lists the services that have changed. This function adds the services whose routes were held
     /// back earlier. New routes are held back until the client has the xDS clusters that they refer to.
     fn update_routes(&mut self, dirty: &mut Dirty, now: Instant) -> bool {
+        // With another bootstrap file, Envoy may have static clusters and never request any.
+        if self.has_resources && self.is_blocked() && self.cache.has_generated_bootstrap() {
+            return false;
+        }
         let [clusters, assignments, secrets, _, routes] = &self.subscriptions;
         let wants_all = routes.names.contains(ALL_ROUTES);
         dirty.services.extend(self.order.take_waiting());
@@ -342,7 +369,9 @@ impl<V: Variant> XdsStream<V> {
                 continue;
             };
             let routing = snapshot.resources.routing();
-            let must_wait = clusters.is_wildcard && assignments.has_begun && snapshot.is_listed;
+            // A client that reconnects is serving, and may request its routes before its endpoints.
+            let uses_endpoints = assignments.has_begun || self.has_resources;
+            let must_wait = clusters.is_wildcard && uses_endpoints && snapshot.is_listed;
             let has_endpoints = |cluster: &String| {
                 assignments.sent.contains_key(&snapshot.resources.assignment_name(cluster))
             };
@@ -434,7 +463,6 @@ impl<V: Variant> XdsStream<V> {
         if resources.is_empty() && (removed.is_empty() || !reports_removals) && !is_due {
             return;
         }
-        removed.iter().filter(|_| kind == Kind::Cluster).for_each(|cluster| self.rejections.removed(cluster));
         let parts = if is_whole {
             let all: Vec<String> = self.subscriptions[kind as usize].sent.keys().cloned().collect();
             let with_resource = |name: String| self.resource(kind, &name).map(|resource| (name, resource));
@@ -447,10 +475,7 @@ impl<V: Variant> XdsStream<V> {
         for resources in parts {
             self.nonces += 1;
             for (name, _) in resources.iter().filter(|(name, _)| changed.contains(name)) {
-                let cluster = ClusterName::parse(name).filter(|_| kind == Kind::Cluster);
-                let identity = cluster
-                    .and_then(|cluster| self.cache.snapshot(&cluster.service).resources.identity().cloned());
-                self.rejections.sent(kind, name.clone(), self.nonces, identity);
+                self.rejections.sent(kind, name.clone(), self.nonces);
             }
             let removed = std::mem::take(&mut removed);
             self.unsent.push_back(XdsResponse {
@@ -474,15 +499,34 @@ impl<V: Variant> XdsStream<V> {
         }
     }
 
-    /// Returns whether the assignment `name` belongs to a ring size that its cluster no longer has. It is then
-    /// neither updated nor removed, so that the client's ring stays intact until the new cluster replaces it.
+    /// Returns whether the assignment `name` belongs to settings that the client is about to replace. It is then neither
+    /// updated nor removed, so that the old cluster stays intact until the new one is ready.
     fn is_superseded(&mut self, name: &str) -> bool {
-        let AssignmentName { cluster, ring_size: Some(_) } = AssignmentName::parse(name) else {
+        let AssignmentName { cluster, settings } = AssignmentName::parse(name);
+        let Some(ClusterName { service, .. }) = ClusterName::parse(&cluster) else { return false };
+        let current = self.cache.snapshot(&service).resources.settings(&cluster);
+        if self.meaning(settings, current) == current {
             return false;
-        };
-        ClusterName::parse(&cluster).is_some_and(|parsed| {
-            self.cache.snapshot(&parsed.service).resources.assignment_name(&cluster) != name
-        })
+        }
+        !self.is_blocked() && !self.rejections.has_cluster(&cluster)
+    }
+
+    /// Returns whether the client cannot get new clusters yet. An Envoy that reconnects while a cluster waits for its
+    /// endpoints requests no clusters until it has those.
+    fn is_blocked(&self) -> bool {
+        self.cache.client().is_envoy && !self.subscriptions[Kind::Cluster as usize].has_begun
+    }
+
+    /// Returns the settings that the name of an assignment stands for, given those in the name.
+    fn meaning(&self, named: Settings, current: Settings) -> Settings {
+        if named != Settings::default() {
+            return named;
+        }
+        // A cluster that a user has written uses the bare name, whatever the settings. But so does a plaintext cluster
+        // from CDS, which must never get a TLS instance.
+        let uses_cds =
+            self.subscriptions[Kind::Cluster as usize].has_begun || self.cache.has_generated_bootstrap();
+        if uses_cds { Settings { transport: named.transport, ..current } } else { current }
     }
 
     /// Returns a resource, or `None` for a malformed name. A service that is not registered yet yields an
@@ -505,15 +549,15 @@ impl<V: Variant> XdsStream<V> {
                 routes::configuration(name, [&published.routing.alone[..]])
             }
             Kind::Cluster => {
-                let ClusterName { service, release } = ClusterName::parse(name)?;
-                return Some(self.cache.snapshot(&service).resources.cluster(name, release.as_deref()));
+                return self.cache.snapshot(&ClusterName::parse(name)?.service).resources.cluster(name);
             }
             Kind::Assignment => {
-                let cluster = AssignmentName::parse(name).cluster;
+                let AssignmentName { cluster, settings } = AssignmentName::parse(name);
                 let service = ClusterName::parse(&cluster)?.service;
                 let resources = self.cache.snapshot(&service).resources;
                 self.client.record_warnings(service, resources.warnings());
-                let assignment = resources.assignment(name, &cluster);
+                let transport = self.meaning(settings, resources.settings(&cluster)).transport;
+                let assignment = resources.assignment(name, &cluster, transport);
                 self.client.left_out(&cluster, assignment.left_out);
                 return Some(assignment);
             }

@@ -1,6 +1,7 @@
 //! Tracks, for one client and resource type, which resources were requested and which versions were sent.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use quorate_core::registry::ServiceName;
 
@@ -26,13 +27,15 @@ pub struct Subscriptions {
 }
 
 /// The effect of a request on the subscriptions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
     /// Whether this is the client's first request for the resource type. A first request always gets a
     /// response, even an empty one.
     pub is_first: bool,
     /// Whether the request changed the subscriptions.
     pub is_new: bool,
+    /// The names that a later request than the first has added or removed.
+    pub names: Vec<String>,
 }
 
 /// The client subscribed to more than [`NAMES_MAX`] names.
@@ -57,8 +60,9 @@ impl Subscriptions {
         for gone in self.names.difference(&names) {
             self.sent.remove(gone);
         }
+        let changed = self.names.symmetric_difference(&names).filter(|_| !is_first).cloned().collect();
         (self.is_wildcard, self.names) = (is_wildcard, names);
-        Ok(Change { is_first, is_new })
+        Ok(Change { is_first, is_new, names: changed })
     }
 
     /// Subscribes to the names in `subscribe` and unsubscribes from those in `unsubscribe` (delta protocol). Subscribing
@@ -76,6 +80,7 @@ impl Subscriptions {
             self.is_wildcard = true;
         }
         let is_new = !subscribe.is_empty() || !unsubscribe.is_empty();
+        let changed = subscribe.iter().chain(&unsubscribe).filter(|_| !is_first).cloned().collect();
         for name in unsubscribe {
             match &*name {
                 "*" => self.is_wildcard = false,
@@ -93,27 +98,21 @@ impl Subscriptions {
             }
             self.names.insert(name);
         }
-        if self.names.len() > NAMES_MAX { Err(TooManyNames) } else { Ok(Change { is_first, is_new }) }
+        if self.names.len() > NAMES_MAX {
+            Err(TooManyNames)
+        } else {
+            Ok(Change { is_first, is_new, names: changed })
+        }
     }
 
-    /// Returns the subscribed resource names that refer to `service`, to one application version of it
-    /// (`service@version`), or to either with a ring size (`service#size`).
+    /// Returns the subscribed names that refer to `service`.
     pub fn of_service(&self, service: &ServiceName) -> impl Iterator<Item = String> + use<'_> {
-        spellings(service).into_iter().flat_map(|name| {
-            let following = self.names.range(format!("{name}@")..);
-            // `$` is the character after `#`.
-            let sized = self.names.range(format!("{name}#")..format!("{name}$")).cloned();
-            with_releases(self.names.get(&name), following, name).chain(sized)
-        })
+        ranges(service).flat_map(|range| self.names.range(range)).cloned()
     }
 
-    /// Returns the names of the resources already sent to the client that refer to `service`, or to one
-    /// application version of it (`service@version`).
+    /// Returns the names of the resources that were sent and refer to `service`.
     pub fn sent_of_service(&self, service: &ServiceName) -> impl Iterator<Item = String> + use<'_> {
-        spellings(service).into_iter().flat_map(|name| {
-            let following = self.sent.range(format!("{name}@")..).map(|(sent, _)| sent);
-            with_releases(self.sent.get_key_value(&name).map(|(sent, _)| sent), following, name)
-        })
+        ranges(service).flat_map(|range| self.sent.range(range)).map(|(name, _)| name.clone())
     }
 
     /// Returns whether the client subscribes to nothing of this type.
@@ -128,19 +127,12 @@ fn spellings(service: &ServiceName) -> BTreeSet<String> {
     [service.to_string(), format!("{}/{}", service.namespace(), service.service())].into()
 }
 
-/// Yields the resource names that refer to the service `name`: first `name` itself, and then each
-/// `name@version`.
-///
-/// The caller looks the names up in a sorted collection. `exact` is the entry equal to `name`, if any.
-/// `following` iterates over the collection from the first possible `name@version` onwards.
-fn with_releases<'a>(
-    exact: Option<&'a String>,
-    following: impl Iterator<Item = &'a String> + 'a,
-    name: String,
-) -> impl Iterator<Item = String> + 'a {
-    let releases = format!("{name}@");
-    let with_release = following.take_while(move |name| name.starts_with(&releases));
-    exact.into_iter().chain(with_release).cloned()
+/// Returns the ranges of the [names](super::names) that refer to `service`.
+fn ranges(service: &ServiceName) -> impl Iterator<Item = Range<String>> + use<> {
+    // `#` and `+` sort before `-`, the lowest character of a longer service name. `A` follows `@`.
+    spellings(service)
+        .into_iter()
+        .flat_map(|name| [name.clone()..format!("{name}-"), format!("{name}@")..format!("{name}A")])
 }
 
 #[cfg(test)]
@@ -154,9 +146,9 @@ mod tests {
     #[test]
     fn empty_list_is_a_wildcard_until_names_are_given() {
         let mut all = Subscriptions::default();
-        assert_eq!(all.replace(vec![]), Ok(Change { is_first: true, is_new: true }));
+        assert_eq!(all.replace(vec![]), Ok(Change { is_first: true, is_new: true, names: Vec::new() }));
         assert!(all.is_wildcard);
-        assert_eq!(all.replace(vec![]), Ok(Change { is_first: false, is_new: false }));
+        assert_eq!(all.replace(vec![]), Ok(Change { is_first: false, is_new: false, names: Vec::new() }));
         all.replace(names(&["a"])).expect("within the limit");
         assert!(!all.is_wildcard);
         all.replace(vec![]).expect("within the limit");
