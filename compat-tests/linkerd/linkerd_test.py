@@ -131,6 +131,7 @@ def check_ejection() -> None:
     for name in ("a", "b"):
         Backend("flaky", name)
     register("flaky", "dead", free_port())
+    cli("service", "policy", "flaky", "--ejected-max=1000")
     counts = count("flaky", 300)
     assert counts["failed"] <= 10, counts
     print(f"  one dead instance of three: {dict(counts)}")

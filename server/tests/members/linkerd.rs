@@ -296,11 +296,14 @@ async fn splits_and_routes_become_weighted_backends_and_the_first_route_wins() {
 }
 
 #[tokio::test]
-async fn ejection_follows_the_policy_and_spares_a_sole_instance() {
+async fn a_proxy_ejects_only_if_the_policy_lets_it_eject_all_instances() {
     let mesh = Mesh::start().await;
     mesh.register(1, "", "http", &[]).await;
-    assert_eq!(mesh.http1().await.failure_accrual, None);
     mesh.register(2, "", "http", &[]).await;
+    assert_eq!(mesh.http1().await.failure_accrual, None);
+    let mut unlimited = quorate_core::registry::Policy::default();
+    unlimited.outlier.ejected_permille_max = 1000;
+    mesh.set_policy(unlimited.into()).await;
     let accrual = mesh.http1().await.failure_accrual.and_then(|accrual| accrual.kind);
     let Some(failure_accrual::Kind::ConsecutiveFailures(failures)) = accrual else {
         panic!("expected ejection")
@@ -353,4 +356,29 @@ async fn every_endpoint_carries_the_identity() {
     for address in ["10.0.0.1:8001", "10.0.0.1:9001"] {
         assert!(format!("{:?}", mesh.protocol(address).await).contains(ID), "{address}");
     }
+}
+
+#[tokio::test]
+async fn an_http_instance_is_called_through_the_proxy_that_it_has_registered() {
+    let mesh = Mesh::start().await;
+    mesh.register(1, "", "http", &[]).await;
+    let mut instance = quorate_core::registry::Instance::new("proxied", "10.0.0.2", 8080);
+    instance.protocol = "http".into();
+    instance.ports.insert("linkerd".into(), 4243);
+    let request = v1::RegisterRequest {
+        namespace: "shop".into(),
+        service: "billing".into(),
+        instance: Some(instance.into()),
+        ..Default::default()
+    };
+    RegistryClient::new(mesh.channel.clone()).register(request).await.expect("registered");
+    let identity = Some(v1::ServiceIdentity { names: vec!["billing.shop".into()] });
+    mesh.set_policy(v1::Policy { identity, ..Default::default() }).await;
+    let endpoints = added(&mut mesh.watch(PATH).await).await;
+    assert_eq!(endpoints[0].protocol_hint, None, "this instance terminates TLS itself");
+    let hint = endpoints[1].protocol_hint.expect("a hint");
+    assert_eq!(
+        (hint.opaque_transport.map(|transport| transport.inbound_port), hint.protocol),
+        (Some(4243), None)
+    );
 }

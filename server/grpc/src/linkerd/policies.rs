@@ -56,8 +56,7 @@ pub fn of_service(view: &View, name: &Name, path: &str) -> OutboundPolicy {
         .iter()
         .enumerate()
         .map(|(index, pools)| rule(view, matches::of_route(&routes, index), backends(pools)));
-    let instances = selection.tiers.first().map_or(0, Vec::len);
-    policy(view, rules.collect(), backends(&selection.pools), ejection(view.policy.outlier, instances))
+    policy(view, rules.collect(), backends(&selection.pools), ejection(view.policy.outlier))
 }
 
 /// Builds the outbound policy for calls to the one instance in `view`. They fail if it must not be called.
@@ -95,10 +94,10 @@ fn policy(
     OutboundPolicy { protocol: Some(ProxyProtocol { kind: Some(kind) }), metadata }
 }
 
-/// A proxy does not limit how many instances it ejects. So it ejects none if the policy's limit allows none of the
-/// `instances`, as for a service that has only one.
-fn ejection(outlier: Outlier, instances: usize) -> Option<FailureAccrual> {
-    let is_allowed = instances == 0 || instances as u64 * u64::from(outlier.ejected_permille_max) >= 1000;
+/// A proxy does not limit how many instances it ejects, so one broken URL could eject them all. It therefore ejects only
+/// if the policy allows that.
+fn ejection(outlier: Outlier) -> Option<FailureAccrual> {
+    let is_allowed = outlier.ejected_permille_max == 1000;
     let first = Duration::from_millis(outlier.ejection_ms.max(1).into());
     let backoff = Some(ExponentialBackoff {
         min_backoff: wire(first),

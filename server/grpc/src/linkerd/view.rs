@@ -154,12 +154,14 @@ impl View {
         };
         let server_name = Some(DnsLikeIdentity { name: name.server_name(self.service.name()) });
         endpoint.tls_identity = Some(TlsIdentity { server_name, strategy: Some(strategy) });
-        // An instance with a plaintext protocol is behind a proxy, which must be told not to detect the protocol.
-        if self.protocol_of(instance) == Protocol::Opaque && !instance.uses_tls() {
-            let inbound_port = instance.port(INBOUND_PORT.0).unwrap_or(INBOUND_PORT.1).into();
+        // An HTTP instance may terminate TLS itself, so only a registered port shows that it is behind a proxy.
+        let is_opaque = self.protocol_of(instance) == Protocol::Opaque;
+        let proxy_port = instance.port(INBOUND_PORT.0).or(is_opaque.then_some(INBOUND_PORT.1));
+        if let Some(port) = proxy_port.filter(|_| !instance.uses_tls()) {
             endpoint.protocol_hint = Some(ProtocolHint {
-                opaque_transport: Some(protocol_hint::OpaqueTransport { inbound_port }),
-                protocol: Some(protocol_hint::Protocol::Opaque(protocol_hint::Opaque {})),
+                opaque_transport: Some(protocol_hint::OpaqueTransport { inbound_port: port.into() }),
+                // Without this hint, the caller's proxy tells the instance's which HTTP version follows.
+                protocol: is_opaque.then_some(protocol_hint::Protocol::Opaque(protocol_hint::Opaque {})),
             });
         }
         Some((address, endpoint))
