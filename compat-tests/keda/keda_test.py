@@ -54,6 +54,17 @@ def report(load: int) -> None:
     SERVICES.Report(registry.ReportRequest(service="orders", reports=reports))
 
 
+def register_all() -> None:
+    for name in ("a", "b"):
+        instance = registry.Instance(id=name, address="10.0.0.1", ports={"main": 80})
+        SERVICES.Register(registry.RegisterRequest(service="orders", instance=instance))
+
+
+def remove_all() -> None:
+    for name in ("a", "b"):
+        SERVICES.Deregister(registry.DeregisterRequest(service="orders", instance_id=name))
+
+
 def trigger(**metadata: str) -> keda.ScaledObjectRef:
     return keda.ScaledObjectRef(name="jobs", scalerMetadata={"service": "jobs", **metadata})
 
@@ -110,17 +121,21 @@ def main() -> None:
     command = [os.environ["QUORATE"], "--endpoints", f"127.0.0.1:{PORT}", "-o", "json", "service", "scale", "orders", "--dry-run"]
     assert json.loads(subprocess.check_output(command))["instances"] == 3
 
-    for name in ("a", "b"):
-        instance = registry.Instance(id=name, address="10.0.0.1", ports={"main": 80})
-        SERVICES.Register(registry.RegisterRequest(service="orders", instance=instance))
+    register_all()
     assert metric("quorate-load") == [1] * 3, "instances without a load report should count as at the target load"
     report(900)
     until("all members report the load", lambda: metric("quorate-load") == [1.8] * 3)
 
     report_waiting(0)
+    remove_all()
+    assert active() == [True] * 3, "a busy service whose instances have all exited should stay active"
+    assert metric("quorate-waiting") == [0] * 3
+    register_all()
     report(0)
     until("the service is inactive", lambda: active() == [False] * 3)
     assert next(changes).result is False
+    remove_all()
+    assert active() == [False] * 3, "a service that was scaled to zero should stay there"
 
     try:
         SCALERS[0].IsActive(keda.ScaledObjectRef(name="orders"))

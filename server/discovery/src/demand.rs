@@ -2,7 +2,7 @@
 //! that is scaled to zero, the callers are the only source of this number.
 //!
 //! Each caller has a TTL node below `/quorate/demand/NAMESPACE/SERVICE`, so every member reports the same
-//! total.
+//! total. One more node there holds the service's last load, which outlives the instances that reported it.
 
 use quorate_coordination::Coordinator;
 use quorate_core::access::acl::{AclEntry, Identity};
@@ -23,6 +23,11 @@ const REPORT_TTL_MS: i64 = 60_000;
 const REFRESH_INTERVAL_MS: i64 = 20_000;
 /// Maximum number of callers with a report for one service.
 const CALLERS_MAX: usize = 1_000;
+
+/// The name of the node with the last load. The dot keeps callers from having that name.
+const LAST_LOAD: &str = "last.load";
+/// How long the last load is kept after the autoscaler's last request, in milliseconds: a day.
+const LAST_LOAD_TTL_MS: i64 = 86_400_000;
 
 fn demand_path(service: &ServiceName) -> String {
     format!("{ROOT}/{}/{}", service.namespace(), service.service())
@@ -54,9 +59,8 @@ impl Demand {
     ) -> Result<(), Error> {
         check_label("caller", caller)?;
         self.directory.check_readable(service, identities)?;
-        let parent = demand_path(service);
-        let path = format!("{parent}/{caller}");
-        let known = self.reports_of(&parent)?;
+        let mut known = self.reports_of(&demand_path(service))?;
+        known.retain(|(name, ..)| name != LAST_LOAD);
         let now = self.coordinator.view().with_state(|state| state.time().0);
         let own = known.iter().find(|(name, ..)| name == caller);
         if own.is_some_and(|(_, reported, at)| *reported == waiting && now - at < REFRESH_INTERVAL_MS)
@@ -70,7 +74,52 @@ impl Demand {
                 format!("caller: the limit of {CALLERS_MAX} callers per service is reached"),
             ));
         }
-        let data = Some(waiting.to_string().into());
+        self.store(service, caller, waiting, REPORT_TTL_MS, identities).await
+    }
+
+    /// Returns whether a service's load is above `threshold`. While no instance can report one, `load` is `None`, and the
+    /// last result stands. Otherwise a service whose instances have all crashed would look idle.
+    ///
+    /// The caller must have passed a read barrier.
+    ///
+    /// # Errors
+    /// The stored load cannot be read.
+    pub async fn is_loaded(
+        &self,
+        service: &ServiceName,
+        load: Option<f64>,
+        threshold: f64,
+    ) -> Result<bool, Error> {
+        let stored = self.reports_of(&demand_path(service))?.into_iter().find(|(name, ..)| name == LAST_LOAD);
+        let (last, stored_at) =
+            stored.map_or((0.0, 0), |(_, permille, at)| (f64::from(permille) / 1000.0, at));
+        let permille = (load.unwrap_or(last) * 1000.0).round();
+        let is_loaded = permille / 1000.0 > threshold;
+        // Only a new result, or the node's coming expiry, is worth a write.
+        let is_expiring = self.coordinator.view().cluster_time().0 - stored_at > LAST_LOAD_TTL_MS / 2;
+        if is_loaded != (last > threshold) || is_loaded && is_expiring {
+            let written = self
+                .store(service, LAST_LOAD, permille as u32, LAST_LOAD_TTL_MS, &[Identity::superuser()])
+                .await;
+            // Scaling must go on while the cluster rejects writes. The next request tries again.
+            if let Err(error) = written {
+                tracing::debug!(%service, %error, "failed to store the service's last load");
+            }
+        }
+        Ok(is_loaded)
+    }
+
+    async fn store(
+        &self,
+        service: &ServiceName,
+        name: &str,
+        value: u32,
+        ttl_ms: i64,
+        identities: &[Identity],
+    ) -> Result<(), Error> {
+        let parent = demand_path(service);
+        let path = format!("{parent}/{name}");
+        let data = Some(value.to_string().into());
         match self.coordinator.system().set_status_node(&path, data.clone(), identities).await {
             Err(error) if error.kind == ErrorKind::NoNode => {}
             outcome => return outcome,
@@ -83,8 +132,7 @@ impl Demand {
             (parent.clone(), CreateMode::Container),
         ];
         self.coordinator.writes().create_missing_nodes(parents, identities).await?;
-        let create =
-            Create { path, data, acl: AclEntry::open(), mode: CreateMode::Ttl { ttl_ms: REPORT_TTL_MS } };
+        let create = Create { path, data, acl: AclEntry::open(), mode: CreateMode::Ttl { ttl_ms } };
         match self
             .coordinator
             .writes()
@@ -108,7 +156,7 @@ impl Demand {
         let reports = self.reports_of(&demand_path(service))?;
         Ok(reports
             .iter()
-            .filter(|(_, _, at)| now - at < REPORT_TTL_MS)
+            .filter(|(name, _, at)| name != LAST_LOAD && now - at < REPORT_TTL_MS)
             .map(|(_, waiting, _)| u64::from(*waiting))
             .sum())
     }

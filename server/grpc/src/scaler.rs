@@ -108,10 +108,17 @@ impl ScalerService {
         let has_failed = |one: &Instance| one.status() == InstanceStatus::Critical && !one.has_never_passed();
         let failed_load =
             own.iter().filter(|one| has_failed(one) && !receiving.contains(&one.id)).fold(0.0, add_load);
+        // Instances that are starting or shutting down say nothing about the load.
+        let is_measured =
+            own.iter().any(|one| !one.has_never_passed() && one.status() != InstanceStatus::Draining);
+        let measured = is_measured.then_some(load + failed_load);
         let mut is_active = false;
         for metric in metrics {
-            let value = if *metric == LOAD { load + failed_load } else { waiting };
-            is_active |= value > parse_activation(metadata, metric)?;
+            let threshold = parse_activation(metadata, metric)?;
+            is_active |= match *metric == LOAD {
+                true => discovery.demand().is_loaded(&service, measured, threshold).await?,
+                false => waiting > threshold,
+            };
         }
         if own.iter().all(|one| one.has_never_passed()) && !is_active {
             discovery.directory().check_absence()?;
