@@ -226,7 +226,8 @@ fn spawn_host_tasks(
 ) -> [TaskGuard; 3] {
     let Backend { coordinator, discovery, links, .. } = backend.clone();
     let prober = NetworkProber::new(config.limits.check_targets.clone());
-    let prober = Arc::new(prober.with_certificate(config.tls.check_certificate.clone()));
+    let prober =
+        Arc::new(prober.with_tls_files(config.tls.check_certificate.clone(), config.tls.check_ca.clone()));
     [
         TaskGuard::spawn("health checks", discovery.run_checks(prober, probes_max)),
         TaskGuard::spawn("links", links.run(LinkDialer::new(acceptors.certificates.clone()))),

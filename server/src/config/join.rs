@@ -44,6 +44,7 @@ impl Settings {
             ("tls_store_password_file", path(&self.tls_store_password_file)),
             ("check_targets", self.check_targets.clone()),
             ("check_tls_certificate", path(&self.check_tls_certificate)),
+            ("check_tls_ca", path(&self.check_tls_ca)),
             ("check_tls_key", path(&self.check_tls_key)),
             ("audit_log", path(&self.audit_log)),
             ("zookeeper_jaas_file", path(&self.zookeeper_jaas_file)),

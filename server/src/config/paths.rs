@@ -25,6 +25,7 @@ impl Settings {
             ("tls_link_cas", &self.tls_link_cas),
             ("tls_crl", &self.tls_crl),
             ("check_tls_certificate", &self.check_tls_certificate),
+            ("check_tls_ca", &self.check_tls_ca),
             ("check_tls_key", &self.check_tls_key),
             ("tls_store_password_file", &self.tls_store_password_file),
         ];

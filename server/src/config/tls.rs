@@ -38,6 +38,8 @@ pub struct Tls {
     pub reloads_on_hangup: bool,
     /// The certificate that health checks present.
     pub check_certificate: Option<CheckCertificateFiles>,
+    /// The file with the CAs that health checks trust.
+    pub check_ca: Option<std::path::PathBuf>,
 }
 
 /// Parses `super_identities`. Errors give an entry's position, because its text may be a credential.
@@ -102,6 +104,7 @@ impl Settings {
             cipher_suites: CipherSuites::default(),
             reloads_on_hangup: false,
             check_certificate: None,
+            check_ca: self.check_tls_ca.clone(),
         };
         self.check_dependent_keys(&tls)?;
         let ports = [
@@ -148,6 +151,10 @@ impl Settings {
                     ));
                 }
             }
+        }
+        if let Some(path) = &tls.check_ca {
+            quorate_grpc::prober::read_cas(path)
+                .map_err(|error| invalid("check_tls_ca", error.to_string()))?;
         }
         tls.check_certificate = self.check_certificate(&tls)?;
         Ok(tls)

@@ -2,19 +2,12 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
-use parking_lot::Mutex;
 use quorate_transport::security::files::{TlsError, TlsFiles, at};
 use quorate_transport::security::key_pair::{KeyPair, parse_chain};
 use quorate_transport::security::member_names::MemberNames;
 use quorate_transport::security::names::Names;
 use rustls::sign::CertifiedKey;
-use tokio::task::spawn_blocking;
-use tokio::time::Instant;
-
-/// How long the files are not read again.
-const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The files of the certificate for health checks, and what it must differ from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,51 +51,5 @@ impl CheckCertificateFiles {
                 || other.uris.iter().any(|uri| names.uris.contains(uri))
         };
         has_patterns && self.member_names.check(names).is_ok() || own.any(|chain| is_same(&chain[0].names))
-    }
-}
-
-/// The current certificate for health checks. It follows its files.
-#[derive(Debug)]
-pub(super) struct CheckCertificate {
-    files: CheckCertificateFiles,
-    loaded: Mutex<Loaded>,
-}
-
-#[derive(Debug, Default)]
-struct Loaded {
-    read_at: Option<Instant>,
-    /// The last usable certificate. It stays in use while the files are invalid, as in the middle of a renewal.
-    key: Option<Arc<CertifiedKey>>,
-    error: Option<TlsError>,
-}
-
-impl CheckCertificate {
-    pub(super) fn new(files: CheckCertificateFiles) -> CheckCertificate {
-        CheckCertificate { files, loaded: Mutex::default() }
-    }
-
-    /// Returns the certificate, or why the files have never been usable.
-    pub(super) async fn current(&self) -> Result<Arc<CertifiedKey>, String> {
-        {
-            let mut loaded = self.loaded.lock();
-            let is_fresh = loaded.read_at.is_some_and(|read_at| read_at.elapsed() < RELOAD_INTERVAL);
-            if let Some(key) = loaded.key.clone().filter(|_| is_fresh) {
-                return Ok(key);
-            }
-            loaded.read_at = Some(Instant::now());
-        }
-        let files = self.files.clone();
-        let result = spawn_blocking(move || files.load()).await.map_err(|stopped| stopped.to_string())?;
-        let mut loaded = self.loaded.lock();
-        if let Err(error) = &result
-            && loaded.error.as_ref() != Some(error)
-        {
-            tracing::warn!(%error, "failed to load the certificate for health checks; keeping the previous one");
-        }
-        loaded.error = result.as_ref().err().cloned();
-        let key = result.or_else(|error| loaded.key.clone().ok_or(error));
-        loaded.key = key.as_ref().ok().cloned();
-        // Clients see this text, so it omits the member's paths.
-        key.map_err(|_| "the member's certificate for health checks is unusable; see its log".into())
     }
 }

@@ -10,10 +10,12 @@
 
 mod certificate;
 mod http;
+mod reloaded;
 mod tls;
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,6 +37,7 @@ use tonic_health::pb::health_client::HealthClient;
 
 pub use self::certificate::CheckCertificateFiles;
 use self::tls::TlsDialer;
+pub use self::tls::read_cas;
 
 /// Maximum number of lookups in flight, including those whose checks have timed out. Further checks wait.
 const LOOKUPS_MAX: usize = 32;
@@ -63,9 +66,13 @@ impl NetworkProber {
         }
     }
 
-    /// Makes checks present the certificate in `files`, if given, to instances that ask for one.
-    pub fn with_certificate(self, files: Option<CheckCertificateFiles>) -> NetworkProber {
-        NetworkProber { tls: Arc::new(TlsDialer::new(files)), ..self }
+    /// Makes checks present `certificate` to instances that ask for one, and trust the CAs in the file `ca`.
+    pub fn with_tls_files(
+        self,
+        certificate: Option<CheckCertificateFiles>,
+        ca: Option<PathBuf>,
+    ) -> NetworkProber {
+        NetworkProber { tls: Arc::new(TlsDialer::new(certificate, ca)), ..self }
     }
 
     /// Resolves `address` (`host:port`). Returns `None` if no lookup permit became available in time.

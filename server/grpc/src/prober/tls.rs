@@ -2,14 +2,16 @@
 //! register an instance could then make requests with the member's identity. Checks have a
 //! [certificate of their own](super::certificate).
 
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorate_core::registry::ProbeTls;
+use quorate_transport::security::files::{TlsError, at};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::sign::SingleCertAndKey;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use tokio::net::TcpStream;
 use tokio::sync::OnceCell;
@@ -17,19 +19,26 @@ use tokio::task::spawn_blocking;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::certificate::{CheckCertificate, CheckCertificateFiles};
+use super::certificate::CheckCertificateFiles;
+use super::reloaded::Reloaded;
 
 /// Performs the TLS handshakes of health checks.
 #[derive(Debug, Default)]
 pub(super) struct TlsDialer {
     /// The operating system's CA certificates, loaded on first use.
     system_roots: OnceCell<Arc<RootCertStore>>,
-    certificate: Option<CheckCertificate>,
+    /// Those together with the CAs of `check_tls_ca`.
+    shared_roots: Option<Reloaded<PathBuf, RootCertStore>>,
+    certificate: Option<Reloaded<CheckCertificateFiles, CertifiedKey>>,
 }
 
 impl TlsDialer {
-    pub(super) fn new(files: Option<CheckCertificateFiles>) -> TlsDialer {
-        TlsDialer { certificate: files.map(CheckCertificate::new), ..TlsDialer::default() }
+    pub(super) fn new(certificate: Option<CheckCertificateFiles>, ca: Option<PathBuf>) -> TlsDialer {
+        TlsDialer {
+            system_roots: OnceCell::new(),
+            shared_roots: ca.map(|path| Reloaded::new("CA file", path)),
+            certificate: certificate.map(|files| Reloaded::new("certificate", files)),
+        }
     }
 
     /// Performs the client's TLS handshake on `stream`. The server name is `settings.server_name`, or `host`
@@ -55,9 +64,9 @@ impl TlsDialer {
             false => builder.with_root_certificates(self.roots(&settings.ca_pem).await?),
         };
         let mut configuration = match &self.certificate {
-            Some(own) => {
-                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own.current().await?)))
-            }
+            Some(own) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(
+                own.current(CheckCertificateFiles::load).await?,
+            ))),
             None => builder.with_no_client_auth(),
         };
         configuration.alpn_protocols.extend((!alpn.is_empty()).then(|| alpn.to_vec()));
@@ -76,7 +85,18 @@ impl TlsDialer {
                 let loaded = spawn_blocking(|| rustls_native_certs::load_native_certs().certs).await;
                 store(loaded.unwrap_or_default())
             };
-            self.system_roots.get_or_init(load).await.clone()
+            let system = self.system_roots.get_or_init(load).await.clone();
+            match &self.shared_roots {
+                Some(shared) => {
+                    let with_system = move |path: &PathBuf| {
+                        let mut roots = read_cas(path)?;
+                        roots.extend(system.roots.iter().cloned());
+                        Ok(Arc::new(roots))
+                    };
+                    shared.current(with_system).await?
+                }
+                None => system,
+            }
         } else {
             store(CertificateDer::pem_slice_iter(ca_pem.as_bytes()).flatten().collect())
         };
@@ -89,6 +109,19 @@ impl TlsDialer {
             false => Ok(roots),
         }
     }
+}
+
+/// Reads a PEM file of CA certificates.
+///
+/// # Errors
+/// The file cannot be read, has an invalid certificate, or has none.
+pub fn read_cas(path: &Path) -> Result<RootCertStore, TlsError> {
+    let mut roots = RootCertStore::empty();
+    for certificate in CertificateDer::pem_file_iter(path).map_err(|error| at(path, error.to_string()))? {
+        let certificate = certificate.map_err(|error| at(path, error.to_string()))?;
+        roots.add(certificate).map_err(|error| at(path, error.to_string()))?;
+    }
+    if roots.is_empty() { Err(at(path, "contains no PEM certificate")) } else { Ok(roots) }
 }
 
 /// A certificate verifier that trusts any certificate. It checks only that the server holds the certificate's
