@@ -1,6 +1,7 @@
 //! `quorate-bench followers`: measures what it costs a member to push a service change to many subscribers,
 //! over xDS (like Envoy) or the registry API.
 
+use std::collections::HashMap;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
@@ -25,6 +26,7 @@ use crate::failure::Outcome;
 
 const CLUSTERS: &str = "type.googleapis.com/envoy.config.cluster.v3.Cluster";
 const ASSIGNMENTS: &str = "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment";
+const ROUTES: &str = "type.googleapis.com/envoy.config.route.v3.RouteConfiguration";
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Address of the first registered instance, 10.0.0.1.
 const FIRST_ADDRESS: u32 = 10 << 24 | 1;
@@ -57,6 +59,9 @@ pub struct Followers {
     /// Number of changes to measure.
     #[arg(long, default_value_t = CHANGES)]
     changes: usize,
+    /// Kind of change to measure. Each needs a cluster without services.
+    #[arg(long, value_enum, default_value = "instance")]
+    change: Change,
     /// Process id of the member, for measuring CPU time and memory.
     #[arg(long)]
     pid: u32,
@@ -71,6 +76,64 @@ pub enum Api {
     Registry,
 }
 
+/// A kind of change to one service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Change {
+    /// An instance joins.
+    Instance,
+    /// An instance joins a hash ring.
+    Ring,
+    /// The first instance of a canary release joins.
+    Canary,
+    /// The first TLS instance joins.
+    Tls,
+    /// The weights of a split change.
+    Split,
+}
+
+impl Change {
+    /// Returns the policy that a service needs for this change, with the weight of its canary.
+    fn policy(self, canary_weight: u32) -> Option<v1::Policy> {
+        let part = |version: &str, weight| v1::TrafficSplit { version: version.into(), weight };
+        match self {
+            Change::Instance | Change::Tls => None,
+            Change::Ring => {
+                Some(v1::Policy { balancing: v1::Balancing::RingHash.into(), ..Default::default() })
+            }
+            Change::Canary | Change::Split => Some(v1::Policy {
+                split: vec![part("", 90), part("canary", canary_weight)],
+                ..Default::default()
+            }),
+        }
+    }
+
+    async fn set_policy(
+        self,
+        mut registry: RegistryClient<Channel>,
+        service: usize,
+        canary_weight: u32,
+    ) -> Outcome<()> {
+        if let policy @ Some(_) = self.policy(canary_weight) {
+            registry
+                .set_policy(v1::SetPolicyRequest {
+                    service: format!("service-{service}"),
+                    policy,
+                    ..Default::default()
+                })
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Changes `service`. `index` is above those of its instances.
+    async fn apply(self, registry: RegistryClient<Channel>, service: usize, index: usize) -> Outcome<()> {
+        match self {
+            Change::Split => self.set_policy(registry, service, 2 + index as u32).await,
+            _ => register(registry, service, index, self).await,
+        }
+    }
+}
+
 /// A client that is subscribed to services.
 enum Subscriber {
     Xds(Box<Envoy>),
@@ -81,6 +144,10 @@ enum Subscriber {
 pub struct Envoy {
     requests: mpsc::Sender<xds::DeltaDiscoveryRequest>,
     responses: Streaming<xds::DeltaDiscoveryResponse>,
+    /// The name of each cluster's endpoints, where it differs from the cluster's.
+    renamed: HashMap<String, String>,
+    /// The number of clusters that wait for their endpoints.
+    warming: usize,
 }
 
 /// The member's resource usage caused by the subscribers.
@@ -106,7 +173,16 @@ impl Followers {
     /// to a single service with `instances` instances.
     pub fn of_one_service(cluster: &Cluster, api: Api, streams: usize, instances: usize) -> Followers {
         let (endpoint, pid) = (cluster.endpoint(0).to_owned(), cluster.pids()[0]);
-        Followers { endpoint, api, streams, services: 1, instances, changes: CHANGES, pid }
+        Followers {
+            endpoint,
+            api,
+            streams,
+            services: 1,
+            instances,
+            changes: CHANGES,
+            change: Change::Instance,
+            pid,
+        }
     }
 
     /// Runs the benchmark and prints the results.
@@ -129,6 +205,9 @@ impl Followers {
     pub async fn measure(&self) -> Outcome<SubscriberCosts> {
         let registry = RegistryClient::new(connect(&self.endpoint).await?);
         register_all(&self.endpoint, self.services, self.instances).await?;
+        for service in 0..self.changes.min(self.services) {
+            self.change.set_policy(registry.clone(), service, 1).await?;
+        }
         let resident = || {
             resident_mib(&[self.pid])
                 .ok_or("cannot read the member's memory usage: --pid names no running process")
@@ -147,7 +226,7 @@ impl Followers {
             let service = change % self.services;
             let began = Instant::now();
             let (changed, received) = tokio::join!(
-                register(registry.clone(), service, self.instances + change / self.services),
+                self.change.apply(registry.clone(), service, self.instances + change / self.services),
                 join_all(subscribers.iter_mut().map(Subscriber::next)),
             );
             changed?;
@@ -180,7 +259,12 @@ impl Followers {
             let channel = connect(&self.endpoint).await?;
             let batch = (self.streams - subscribers.len()).min(ENVOYS_PER_CONNECTION);
             let first = subscribers.len();
-            let opened = (0..batch).map(|number| Envoy::open(channel.clone(), first + number, self.services));
+            let opened = (0..batch).map(async |number| {
+                let mut envoy = Envoy::open(channel.clone(), first + number, self.services).await?;
+                envoy.subscribe(ROUTES, vec!["quorate".into()], Vec::new()).await?;
+                while envoy.next().await?.type_url != ROUTES {}
+                Outcome::Ok(envoy)
+            });
             subscribers.extend(
                 try_join_all(opened).await?.into_iter().map(|envoy| Subscriber::Xds(Box::new(envoy))),
             );
@@ -195,8 +279,12 @@ pub async fn register_all(endpoint: &str, services: usize, instances: usize) -> 
     let all: Vec<(usize, usize)> =
         (0..services).flat_map(|service| (0..instances).map(move |instance| (service, instance))).collect();
     for batch in all.chunks(MAX_REGISTRATIONS_IN_FLIGHT) {
-        try_join_all(batch.iter().map(|(service, instance)| register(registry.clone(), *service, *instance)))
-            .await?;
+        try_join_all(
+            batch
+                .iter()
+                .map(|(service, instance)| register(registry.clone(), *service, *instance, Change::Instance)),
+        )
+        .await?;
     }
     Ok(())
 }
@@ -211,11 +299,14 @@ async fn register(
     mut registry: RegistryClient<Channel>,
     service: usize,
     instance_index: usize,
+    change: Change,
 ) -> Outcome<()> {
     let instance = v1::Instance {
         id: format!("i-{instance_index}"),
         address: Ipv4Addr::from(FIRST_ADDRESS + ((service << 8) + instance_index) as u32).to_string(),
         ports: [("main".to_owned(), 8080)].into(),
+        version: if change == Change::Canary { "canary" } else { "" }.into(),
+        protocol: if change == Change::Tls { "tls" } else { "" }.into(),
         ..v1::Instance::default()
     };
     let service = format!("service-{service}");
@@ -245,7 +336,7 @@ impl Subscriber {
     /// Waits for the next response and returns its encoded size in bytes.
     async fn next(&mut self) -> Outcome<usize> {
         match self {
-            Subscriber::Xds(envoy) => Ok(envoy.next().await?.encoded_len()),
+            Subscriber::Xds(envoy) => envoy.follow_change().await,
             Subscriber::Registry(responses) => {
                 let response = timeout(RESPONSE_TIMEOUT, responses.next()).await?;
                 Ok(response.ok_or("the member closed a watch stream during the measurement")??.encoded_len())
@@ -268,23 +359,50 @@ impl Envoy {
         requests.send(clusters).await?;
         let mut client = AggregatedDiscoveryServiceClient::new(channel).max_decoding_message_size(256 << 20);
         let responses = client.delta_aggregated_resources(ReceiverStream::new(queued)).await?.into_inner();
-        let mut subscriber = Envoy { requests, responses };
-        let mut known = 0;
-        while known < services {
-            known += subscriber.next().await?.resources.len();
+        let mut envoy = Envoy { requests, responses, renamed: HashMap::new(), warming: 0 };
+        let mut clusters = Vec::new();
+        while clusters.len() < services {
+            let response = timeout(RESPONSE_TIMEOUT, envoy.responses.message()).await??;
+            clusters.extend(response.ok_or("the member closed the xDS stream")?.resources);
         }
-        let names = (0..services).map(|service| format!("service-{service}")).collect();
-        let assignments = xds::DeltaDiscoveryRequest {
-            type_url: ASSIGNMENTS.into(),
-            resource_names_subscribe: names,
+        envoy.follow_clusters(&clusters).await?;
+        envoy.follow_change().await?;
+        Ok(envoy)
+    }
+
+    /// Receives responses until no cluster waits for its endpoints, and returns their size in bytes.
+    async fn follow_change(&mut self) -> Outcome<usize> {
+        let mut bytes = self.next().await?.encoded_len();
+        while self.warming > 0 {
+            bytes += self.next().await?.encoded_len();
+        }
+        Ok(bytes)
+    }
+
+    /// Subscribes to the endpoints of new or changed clusters, in place of their previous ones.
+    async fn follow_clusters(&mut self, clusters: &[xds::Resource]) -> Outcome<()> {
+        let mut added = Vec::new();
+        let mut removed = Vec::new();
+        for resource in clusters.iter().filter_map(|cluster| cluster.resource.as_ref()) {
+            let cluster = xds::Cluster::decode(&resource.value[..])?;
+            let name = cluster.eds_cluster_config.unwrap_or_default().service_name;
+            let previous = self.renamed.remove(&cluster.name).unwrap_or_else(|| cluster.name.clone());
+            removed.extend((previous != name).then_some(previous));
+            self.renamed.extend((name != cluster.name).then(|| (cluster.name, name.clone())));
+            added.push(name);
+        }
+        self.warming += added.len();
+        self.subscribe(ASSIGNMENTS, added, removed).await
+    }
+
+    async fn subscribe(&mut self, url: &str, added: Vec<String>, removed: Vec<String>) -> Outcome<()> {
+        let request = xds::DeltaDiscoveryRequest {
+            type_url: url.into(),
+            resource_names_subscribe: added,
+            resource_names_unsubscribe: removed,
             ..Default::default()
         };
-        subscriber.requests.send(assignments).await?;
-        known = 0;
-        while known < services {
-            known += subscriber.next().await?.resources.len();
-        }
-        Ok(subscriber)
+        Ok(self.requests.send(request).await?)
     }
 
     /// Receives the next response, ACKs it and returns it.
@@ -292,6 +410,11 @@ impl Envoy {
         let response = timeout(RESPONSE_TIMEOUT, self.responses.message())
             .await??
             .ok_or("the member closed the xDS stream during the measurement")?;
+        match response.type_url.as_str() {
+            CLUSTERS => self.follow_clusters(&response.resources).await?,
+            ASSIGNMENTS => self.warming = self.warming.saturating_sub(response.resources.len()),
+            _ => {}
+        }
         let ack = xds::DeltaDiscoveryRequest {
             type_url: response.type_url.clone(),
             response_nonce: response.nonce.clone(),
