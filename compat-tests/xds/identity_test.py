@@ -28,7 +28,7 @@ from web import wait_for
 from quorate.v1 import registry_pb2
 
 ENDPOINT = f"127.0.0.1:{os.environ['QUORATE_PORT']}"
-PKI = Path(WORK) / "pki"
+PKI = Path(WORK) / f"pki-{os.getpid()}"
 CA = str(PKI / "ca.pem")
 OWN = [str(PKI / "shop.default.pem"), str(PKI / "shop.default-key.pem")]  # the callers' certificate and key
 PAYMENTS = "spiffe://quorate.internal/service/default/payments"
@@ -301,5 +301,5 @@ def main() -> None:
 
 if sys.argv[1:] == ["client"]:
     run_grpc_client()
-else:
+elif __name__ == "__main__":
     main()

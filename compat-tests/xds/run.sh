@@ -13,7 +13,7 @@
 # OUTAGE=seconds    duration of the outage of all members
 # KEYS=number       number of keys in the ring hash test
 # SERVICES=number   number of random services in owners_test; SEED=number selects the first
-# TESTS=scripts     run only these scripts, such as outage_test; identity_test and keys_test run only if named
+# TESTS=scripts     run only these scripts, such as outage_test; identity_test, rollout_test and keys_test run only if named
 # ONLY=prefixes     with one script in TESTS, run only the tests named test_PREFIX*; comma-separated
 # TIMEOUT=seconds   timeout of each test script (default 300)
 set -euo pipefail

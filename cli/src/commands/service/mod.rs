@@ -11,6 +11,7 @@ mod command;
 mod demand;
 mod own_address;
 mod policy;
+mod reachability;
 mod register;
 mod scale;
 mod show;

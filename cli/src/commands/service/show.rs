@@ -232,6 +232,7 @@ pub async fn run(arguments: ShowArguments, context: &mut Context) -> Outcome {
         v1::InstanceFilter { usable_only: usable, zone, version: String::new(), metadata, tags: tag };
     let mut response = discover(context, &service, Some(filter), from_zone.unwrap_or_default()).await?;
     response.warnings.extend(of_imports(&response));
+    response.warnings.extend(super::reachability::warning(&response).filter(|_| shows_traffic));
     let mut instances = response.instances.into_iter().map(instance).collect::<Outcome<Vec<_>>>()?;
     // A member of an older release sends no shares, even if there are usable instances.
     if !response.traffic.is_empty() || !instances.iter().any(InstanceJson::is_usable) {

@@ -17,8 +17,9 @@ use serde::Serialize;
 use self::notes::Note;
 use self::routes::RouteJson;
 use self::support::NotApplied;
-use super::parse_service;
+use super::reachability::{self, Connection};
 use super::warnings::{WarningJson, report};
+use super::{parse_service, show};
 use crate::api::Call;
 use crate::commands::ATTEMPTS_MAX;
 use crate::context::Context;
@@ -111,6 +112,9 @@ pub struct PolicyArguments {
     /// After a change, print all notes on the policy. By default, only new ones for connected clients are printed.
     #[arg(long)]
     all_notes: bool,
+    /// Store nothing. Fail if a change of --identity or --port may cut callers off from instances.
+    #[arg(long)]
+    dry_run: bool,
 }
 
 /// An optional policy setting. `None` removes it.
@@ -330,6 +334,36 @@ pub async fn run(arguments: PolicyArguments, context: &mut Context) -> Outcome {
     attempt(&arguments, context).await
 }
 
+/// Warns before a change that may cut callers off. In a dry run, fails instead.
+async fn check_reachability(
+    arguments: &PolicyArguments,
+    context: &mut Context,
+    old: Connection<'_>,
+    new: Connection<'_>,
+) -> Outcome {
+    if old == new {
+        return Ok(());
+    }
+    let service = match show::discover(context, &arguments.service, None, String::new()).await {
+        // The right to change a policy does not depend on the right to read the instances.
+        Err(failure) if failure.is(ErrorKind::NoAuth) && !arguments.dry_run => return Ok(()),
+        service => service?,
+    };
+    match reachability::problem(&service, old, new) {
+        Some(problem) if arguments.dry_run => return Err(Failure::conflict(problem)),
+        Some(problem) => context.output.warn(&problem),
+        None => {}
+    }
+    Ok(())
+}
+
+fn show_dry_run(context: &Context, service: &str) -> Outcome {
+    let document = serde_json::json!({"service": service, "dry_run": true});
+    context
+        .output
+        .show(&document, |_| format!("found no obstacle; the policy of {service} is unchanged (dry run)"))
+}
+
 async fn attempt(arguments: &PolicyArguments, context: &mut Context) -> Outcome {
     let service = arguments.service.clone();
     let subject = service.to_string();
@@ -342,10 +376,15 @@ async fn attempt(arguments: &PolicyArguments, context: &mut Context) -> Outcome 
         version,
         changed_zxid,
     } = read(context, &service).await?;
+    let before = policy.clone();
+    let old = Connection { port: &before.port, has_identity: old_identity.is_some() };
     if arguments.remove {
+        check_reachability(arguments, context, old, Connection { port: "", has_identity: false }).await?;
+        if arguments.dry_run {
+            return show_dry_run(context, &subject);
+        }
         return write(context, &service, None, version).await;
     }
-    let before = policy.clone();
     arguments.apply(&mut policy)?;
     let routes =
         if arguments.routes.is_empty() { old_routes.clone() } else { routes::parse(&arguments.routes)? };
@@ -358,6 +397,11 @@ async fn attempt(arguments: &PolicyArguments, context: &mut Context) -> Outcome 
             .then(|| v1::ServiceIdentity { names: identity.clone().unwrap_or_default() });
         let checked = policy.validate().and_then(|()| quorate_core::registry::routes::validate(&routes));
         checked.and_then(|()| keys.validate()).map_err(|error| Failure::from_cluster(&error, ""))?;
+        let new = Connection { port: &policy.port, has_identity: identity.is_some() };
+        check_reachability(arguments, context, old, new).await?;
+        if arguments.dry_run {
+            return show_dry_run(context, &subject);
+        }
         let changed_routes = (routes != old_routes).then(|| v1::RouteList::from(&routes[..]));
         let has_new_routes = changed_routes.is_some() && !routes.is_empty();
         let changed_keys = (keys != old_keys).then(|| keys.into());
