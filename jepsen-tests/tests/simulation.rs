@@ -122,7 +122,11 @@ async fn a_transfer_whose_target_dies_while_the_third_member_lags_stalls_only_wi
         cluster.hosts[target].set_disk_fault(Some(DiskFault::Stalled));
         let admin =
             cluster.hosts[leader].with_components(|member| member.backend.admin.clone()).expect("it runs");
-        admin.transfer(Some(cluster.hosts[target].node)).await.expect_err("the target cannot store its vote");
+        admin
+            .membership
+            .transfer(Some(cluster.hosts[target].node))
+            .await
+            .expect_err("the target cannot store its vote");
         cluster.hosts[target].crash();
         sleep(Duration::from_secs(10)).await;
         cluster.network.heal();

@@ -240,6 +240,7 @@ mod tests {
         let mut cluster = Cluster {
             members: Vec::new(),
             flags: Vec::new(),
+            log_filter: None,
             initial_clusters: [(0, String::new())].into(),
             site: 1,
             binaries: Binaries { quorated: program, quorate: "/bin/false".into() },
