@@ -106,6 +106,10 @@ injected_bugs! {
     FailedTransferStalls = "failed_transfer_stalls",
     /// A leader keeps its leadership however slow its links become.
     SlowLeaderIsKept = "slow_leader_is_kept",
+    /// As in release 0.5.0, a snapshot fills the link, and the leader takes the delays of its own work for a fault.
+    OwnWorkIsFault = "own_work_is_fault",
+    /// A heartbeat is acknowledged while the log still says that its session is silent.
+    SilenceNotWithdrawn = "silence_not_withdrawn",
     /// A write without a session is still appended after its caller was told of a failure.
     FailedWritesStayQueued = "failed_writes_stay_queued",
     /// A member under repair votes, although it lacks entries that it has acknowledged.

@@ -9,6 +9,7 @@
 //! [`ring`], like the [`kv`] store, interpret nodes of the tree. The [`codec`] has every released encoding.
 
 pub mod access;
+pub mod automatic_actions;
 pub mod cluster;
 pub mod codec;
 pub mod error;
