@@ -205,6 +205,20 @@ pub enum Operation {
         /// The client's choices.
         options: Box<KvSessionOptions>,
     },
+    /// Record how long sessions have been silent, so that the next leader continues their timers. Since cluster
+    /// version 6.
+    RecordSilence(Vec<Silence>),
+}
+
+/// The time for which working leaders have received no heartbeat of a session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Silence {
+    /// The session id.
+    pub session: SessionId,
+    /// The connection that was silent. The record is ignored if the session has reconnected since.
+    pub epoch: AttachEpoch,
+    /// The time in milliseconds. Zero withdraws an earlier record.
+    pub silent_ms: u32,
 }
 
 /// Why a session ends.

@@ -83,9 +83,10 @@ impl Operation {
             ),
             Operation::Set(_) => (Feature::Base, false, pathless("setting")),
             Operation::Upgrade { .. } => (Feature::Base, false, pathless("upgrade")),
-            Operation::PublishConfig { .. } | Operation::DigestMark | Operation::Started { .. } => {
-                (Feature::Base, false, (None, Steps::Single(None)))
-            }
+            Operation::PublishConfig { .. }
+            | Operation::DigestMark
+            | Operation::Started { .. }
+            | Operation::RecordSilence(_) => (Feature::Base, false, (None, Steps::Single(None))),
             Operation::Bulk(write) => {
                 (Feature::Bulk, false, (Some("bulk_write"), Steps::Bulk(&write.operations)))
             }

@@ -36,6 +36,8 @@ pub(crate) struct Session {
     pub member: MemberId,
     pub epoch: AttachEpoch,
     pub timeout_ms: u32,
+    /// The recorded [silence](crate::operations::command::Silence).
+    pub silent_ms: u32,
     pub last_applied: WriteNumber,
     /// Encoded replies of the writes up to `last_applied` that the client has not acknowledged.
     replies: VecDeque<CachedReply>,
@@ -77,6 +79,7 @@ impl Session {
             member,
             epoch: AttachEpoch(1),
             timeout_ms,
+            silent_ms: 0,
             last_applied: WriteNumber(0),
             replies: VecDeque::new(),
             reply_bytes: 0,
@@ -235,6 +238,20 @@ mod tests {
         assert!(Session::decode(id, &value[..value.len() - 1]).is_err());
         value[32..40].copy_from_slice(&u64::MAX.to_le_bytes());
         assert!(Session::decode(id, &value).is_err(), "the next write number would overflow");
+    }
+
+    #[test]
+    fn recorded_silence_survives_a_reload_and_counts_in_the_digest() {
+        let id = SessionId(7);
+        let mut session = Session::new([1; 16], MemberId(2), 4000);
+        let before = session.recompute_hash(id);
+        session.silent_ms = 1500;
+        let mut value = Vec::new();
+        session.encode(&mut value);
+        let loaded = Session::decode(id, &value).expect("just encoded");
+        assert_eq!((loaded.silent_ms, loaded.kv.is_some()), (1500, false));
+        assert_eq!(loaded.hash(), session.recompute_hash(id));
+        assert_ne!(loaded.hash(), before);
     }
 
     #[test]

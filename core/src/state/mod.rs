@@ -346,6 +346,10 @@ impl State {
                 let result = admitted.and_then(|()| self.attach(*session, password, *member, *timeout_ms));
                 return self.without_transaction(result);
             }
+            if let Operation::RecordSilence(silences) = operation {
+                self.record_silence(silences);
+                return self.without_transaction(Ok(WriteResult::Done));
+            }
             if self.update_cluster_record(header, operation) || self.is_noop(operation) {
                 return self.without_transaction(Ok(WriteResult::Done));
             }
@@ -420,6 +424,7 @@ impl State {
             Operation::PublishConfig { text } => Ok(self.publish_config(transaction, text)),
             Operation::Attach { .. }
             | Operation::DigestMark
+            | Operation::RecordSilence(_)
             | Operation::Upgrade { .. }
             | Operation::Started { .. } => Err(Error::new(
                 ErrorKind::Internal,

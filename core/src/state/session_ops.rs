@@ -8,7 +8,7 @@ use crate::codec;
 use crate::error::{Error, ErrorKind};
 use crate::id::{AttachEpoch, MemberId, SessionId, WriteNumber};
 use crate::injected_bugs::{InjectedBug, is_injected};
-use crate::operations::command::{CloseReason, Command, EntryHeader, Operation, Origin};
+use crate::operations::command::{CloseReason, Command, EntryHeader, Operation, Origin, Silence};
 use crate::operations::reply::{Attachment, WriteReply, WriteResult};
 use crate::sessions::Session;
 use crate::tree::PREFETCH_PATHS;
@@ -133,9 +133,21 @@ impl State {
             }
             session.member = member;
             session.timeout_ms = timeout_ms;
+            session.silent_ms = 0;
         });
         let session = self.sessions.get(&id).ok_or_else(expired)?;
         Ok(WriteResult::Attached(attachment(id, session)))
+    }
+
+    pub(super) fn record_silence(&mut self, silences: &[Silence]) {
+        if !self.cluster_version().records_silence() {
+            return;
+        }
+        for silence in silences {
+            if self.sessions.get(&silence.session).is_some_and(|session| session.epoch == silence.epoch) {
+                self.edit_session(silence.session, |session, _| session.silent_ms = silence.silent_ms);
+            }
+        }
     }
 
     /// Returns whether a close command is an outdated expiry: the session has already ended, or has
@@ -217,6 +229,7 @@ fn view(id: SessionId, session: &Session) -> SessionView {
         member: session.member,
         epoch: session.epoch,
         timeout_ms: session.timeout_ms,
+        silent_ms: session.silent_ms,
         last_applied: session.last_applied,
         ephemerals: session.ephemerals.len() as u32,
     }

@@ -61,6 +61,8 @@ pub struct SessionView {
     pub epoch: AttachEpoch,
     /// The session timeout in milliseconds.
     pub timeout_ms: u32,
+    /// The session's recorded [silence](crate::operations::command::Silence) in milliseconds.
+    pub silent_ms: u32,
     /// The number of the session's last applied write.
     pub last_applied: WriteNumber,
     /// The number of ephemeral nodes that the session owns.

@@ -167,6 +167,7 @@ impl Model {
                 self.put_data(transaction, "/zookeeper/config", Some(text.clone()));
                 Ok(WriteResult::DataSet(self.stat("/zookeeper/config")))
             }
+            Operation::RecordSilence(_) => unreachable!("the generated steps record no silence"),
             Operation::Bulk(_) => unreachable!("the generated steps contain no bulk writes"),
             Operation::Kv(_) | Operation::OpenKvSession { .. } => {
                 unreachable!("the generated steps contain no KV writes")

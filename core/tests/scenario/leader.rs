@@ -5,7 +5,7 @@ use quorate_core::access::acl::Identity;
 use quorate_core::cluster::Boot;
 use quorate_core::cluster::settings::Setting;
 use quorate_core::id::{AttachEpoch, MemberId};
-use quorate_core::operations::command::{CloseReason, Operation, Origin};
+use quorate_core::operations::command::{CloseReason, Operation, Origin, Silence};
 use quorate_core::state::Expirable;
 
 use super::show::Detail;
@@ -16,6 +16,7 @@ impl World {
     /// Runs a script command that applies one of the leader's internal operations:
     ///
     /// - `leader expire-session s1` expires a session;
+    /// - `leader silence s1 ms=500` records how long a session has been silent, and `leader silences` lists that;
     /// - `leader expire /a` expires a TTL or container node;
     /// - `leader set name=value` changes a setting;
     /// - `leader publish text` stores `text` as the member list in `/zookeeper/config`;
@@ -29,6 +30,18 @@ impl World {
                     self.clients.get(&words.next()).expect("expire-session needs the name of a client");
                 let epoch = words.number("epoch").map_or(client.epoch, AttachEpoch);
                 Operation::CloseSession { session: client.session, reason: CloseReason::Expired { epoch } }
+            }
+            "silence" => {
+                let client = self.clients.get(&words.next()).expect("silence needs the name of a client");
+                Operation::RecordSilence(vec![Silence {
+                    session: client.session,
+                    epoch: words.number("epoch").map_or(client.epoch, AttachEpoch),
+                    silent_ms: words.number("ms").expect("`leader silence` requires an ms=N argument"),
+                }])
+            }
+            "silences" => {
+                let silences: Vec<u32> = self.state.sessions().map(|session| session.silent_ms).collect();
+                return self.print("leader", format!("silent for {silences:?} ms"));
             }
             "expire" => {
                 let path = words.next();

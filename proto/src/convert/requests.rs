@@ -139,6 +139,7 @@ pub fn write_request(number: WriteNumber, operation: Operation) -> Result<v1::Re
         | Operation::Set(_)
         | Operation::PublishConfig { .. }
         | Operation::DigestMark
+        | Operation::RecordSilence(_)
         | Operation::Upgrade { .. }
         | Operation::Started { .. }
         | Operation::Kv(_)

@@ -247,22 +247,10 @@ impl Sessions {
     /// `SessionExpired` for an unknown session or a wrong password; `Unavailable` without a quorum.
     pub async fn keep_alive(&self, session: SessionId, password: [u8; 16]) -> Result<u32, Error> {
         self.reads.wait_fresh(Consistency::Linearizable).await?;
-        let known = self
-            .local
-            .with_state(|state| state.session(session).filter(|_| state.check_password(session, &password)));
-        let Some(known) = known else {
+        if !self.local.with_state(|state| state.check_password(session, &password)) {
             return Err(Error::new(ErrorKind::SessionExpired, "unknown session or wrong password"));
-        };
-        let touched = self.replica.touch(vec![(session, known.epoch)]).await?;
-        if !touched.ending.is_empty() {
-            return Err(Error::new(ErrorKind::Unavailable, "the session is being closed; try again"));
         }
-        self.local.wait_applied(touched.index).await?;
-        self.local.cluster().check_active()?;
-        if self.local.with_state(|state| state.session(session).is_none()) {
-            return Err(Error::new(ErrorKind::SessionExpired, "the session has expired or was closed"));
-        }
-        Ok(known.timeout_ms)
+        self.renew(session).await
     }
 }
 

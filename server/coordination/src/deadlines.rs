@@ -12,10 +12,12 @@ use quorate_consensus::SessionTouches;
 use quorate_core::id::{AttachEpoch, SessionId};
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_core::state::SessionView;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::next_due::NextDue;
 use crate::outages::{OnOutage, Outage};
+use crate::silences::Silences;
 
 /// The delay before a session expiry is proposed again if it has not been applied, for example because there
 /// was no quorum.
@@ -25,6 +27,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub struct Deadlines {
     timers: Mutex<Timers>,
+    /// Notified when a heartbeat waits for the withdrawal of a record.
+    pub(super) withdrawal_due: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -33,6 +37,7 @@ struct Timers {
     /// The earliest session deadline that the last scan found. It lets the leader skip scans until then. A
     /// heartbeat need not update this value, because a heartbeat can only move a deadline later.
     next_due: NextDue,
+    silences: Silences,
 }
 
 /// A timed-out session whose expiry the leader must propose.
@@ -63,21 +68,25 @@ impl Timer {
 impl SessionTouches for Deadlines {
     fn touch(&self, sessions: &[(SessionId, AttachEpoch)]) -> Vec<(SessionId, AttachEpoch)> {
         let now = Instant::now();
-        let timers = &mut self.timers.lock().by_session;
-        let mut ending = Vec::new();
-        for (session, epoch) in sessions {
+        let mut timers = self.timers.lock();
+        let mut withheld = Vec::new();
+        for &(session, epoch) in sessions {
             // Skip sessions without a timer: they get a full timeout when the next scan finds them.
-            if let Some(entry) = timers.get_mut(session)
-                && entry.epoch <= *epoch
+            if let Some(timer) = timers.by_session.get_mut(&session)
+                && timer.epoch <= epoch
             {
-                if entry.ending.is_some() && entry.epoch == *epoch {
-                    ending.push((*session, *epoch));
-                } else {
-                    *entry = Timer::start(*epoch, now);
+                if timer.ending.is_some() && timer.epoch == epoch {
+                    withheld.push((session, epoch));
+                    continue;
                 }
+                *timer = Timer::start(epoch, now);
+            }
+            if !is_injected(InjectedBug::SilenceNotWithdrawn) && timers.silences.hear((session, epoch)) {
+                withheld.push((session, epoch));
+                self.withdrawal_due.notify_one();
             }
         }
-        ending
+        withheld
     }
 }
 
@@ -118,9 +127,34 @@ impl Deadlines {
         }
     }
 
-    /// Discards all timers at the start of a new term.
-    pub(super) fn clear(&self) {
-        *self.timers.lock() = Timers::default();
+    /// Starts the timers of a new term, each at its session's recorded silence. The previous leader had worked for
+    /// `previous_term`.
+    pub(super) fn begin_term(&self, sessions: impl Iterator<Item = SessionView>, previous_term: Duration) {
+        // A heartbeat must either precede the new timers' start, or find them.
+        let mut timers = self.timers.lock();
+        let now = Instant::now();
+        *timers = Timers::default();
+        for session in sessions {
+            timers.silences.inherit(&session, previous_term);
+            if session.silent_ms > 0 {
+                let since = now.checked_sub(Duration::from_millis(session.silent_ms.into())).unwrap_or(now);
+                // An election has restarted this timer once already.
+                let timer = Timer { on_outage: OnOutage::Pause, ..Timer::start(session.epoch, since) };
+                timers.by_session.insert(session.session, timer);
+            }
+        }
+    }
+
+    /// Gives every session its full timeout from the next scan on.
+    pub(super) fn restart_all(&self) {
+        let mut timers = self.timers.lock();
+        timers.by_session.clear();
+        timers.next_due = NextDue::default();
+        timers.silences.hear_all();
+    }
+
+    pub(super) fn with_silences<T>(&self, access: impl FnOnce(&mut Silences) -> T) -> T {
+        access(&mut self.timers.lock().silences)
     }
 }
 
@@ -182,6 +216,7 @@ mod tests {
             member: MemberId(1),
             epoch: AttachEpoch(*epoch),
             timeout_ms: 10_000,
+            silent_ms: 0,
             last_applied: WriteNumber(0),
             ephemerals: 0,
         })
@@ -241,6 +276,39 @@ mod tests {
         assert_eq!(ids(&deadlines.mark_timed_out(2, sessions(&later))), [2, 6]);
         sleep(Duration::from_secs(6)).await;
         assert_eq!(ids(&deadlines.mark_timed_out(2, sessions(&later))), [1, 4, 5, 7, 8]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_new_leader_continues_a_recorded_timer_until_a_heartbeat_withdraws_it() {
+        let deadlines = Deadlines::default();
+        let silent =
+            || sessions(&[(1, 1), (2, 1)]).map(|session| SessionView { silent_ms: 7_000, ..session });
+        deadlines.begin_term(silent(), Duration::ZERO);
+        let touch = (SessionId(2), AttachEpoch(1));
+        assert_eq!(deadlines.touch(&[touch]), [touch]);
+        let withdrawals = deadlines.with_silences(|silences| silences.withdrawals(10));
+        assert_eq!(deadlines.touch(&[touch]), [touch], "the withdrawal is only proposed");
+        deadlines.with_silences(|silences| silences.applied(&withdrawals));
+        assert_eq!(deadlines.touch(&[touch]), []);
+        sleep(Duration::from_secs(4)).await;
+        assert_eq!(ids(&deadlines.mark_timed_out(1, silent())), [1]);
+    }
+
+    #[test]
+    fn a_single_failover_records_only_sessions_that_have_missed_a_heartbeat() {
+        let deadlines = Deadlines::default();
+        deadlines.begin_term(sessions(&[(1, 1), (2, 1)]), Duration::from_secs(60));
+        let due = |seconds| {
+            let now = Duration::from_secs(seconds);
+            deadlines.with_silences(|silences| silences.take_due(now, 10, |_| Some(AttachEpoch(1))))
+        };
+        let [late, live] = [1, 2].map(|id| (SessionId(id), AttachEpoch(1)));
+        assert_eq!(due(4), []);
+        assert_eq!(deadlines.touch(&[live]), []);
+        let records = due(5);
+        assert_eq!(deadlines.touch(&[late, live]), [late], "the record may commit");
+        deadlines.with_silences(|silences| silences.applied(&records));
+        assert_eq!(deadlines.touch(&[late, live]), [late], "the record has committed");
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,26 +1,32 @@
 //! Expires sessions.
 //!
 //! A timer only *proposes* an expiry. The state machine validates the proposal again when it applies it.
-//! Timers use the leader's monotonic clock. A new leader restarts all of them once it has confirmed its
-//! leadership, because it cannot know which heartbeats its predecessor acknowledged. Within a term,
-//! [outages](crate::outages) postpone them.
+//! Timers use the leader's monotonic clock. A new leader starts them once it has confirmed its leadership, each
+//! at the silence that its predecessors have recorded in the log. Within a term, [outages](crate::outages) postpone
+//! them.
 
 use std::time::Duration;
 
+use quorate_consensus::Leadership;
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
-use quorate_core::operations::command::{CloseReason, Operation};
+use quorate_core::operations::command::{CloseReason, Operation, Silence};
 use quorate_core::state::State;
 use quorate_state::load::client_name;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::Sessions;
 use crate::deadlines::Expiry;
-use crate::outages::{Contact, OutageDetector};
+use crate::outages::{Contact, OutageDetector, QuorumClock};
+use crate::serving::Serving;
+use crate::{Sessions, Writes};
 
 /// How often the leader checks for timed-out sessions.
 const SESSION_TICK: Duration = Duration::from_millis(200);
 /// How often the leader enforces the health checks of Consul's sessions.
 const CHECKS_TICK: Duration = Duration::from_secs(1);
+/// The maximum number of records of silence in one command. Further ones follow in the next.
+const SILENCES_MAX: usize = 2048;
+/// An upper bound of the encoded size of a command, for each such record in it.
+const SILENCE_BYTES_MAX: usize = 64;
 
 impl Sessions {
     /// Runs the expiry timers until the member stops. Every member tracks node ages, but only the leader
@@ -31,37 +37,96 @@ impl Sessions {
 
     async fn run_session_expiry(&self) {
         let mut leadership = self.replica.leadership();
-        leadership.mark_changed();
-        let (mut term_served, mut checks_next) = (None, Instant::now());
-        let (mut leads, mut outages) = (false, OutageDetector::start());
+        let mut previous_term = Duration::ZERO;
         loop {
+            let Leadership { leader, term } = *leadership.borrow_and_update();
+            let leads = leader == Some(self.member) || is_injected(InjectedBug::ExpireByLocalClock);
+            let mut serving = self.replica.serving();
+            let mut current_since = None;
+            let measure = async {
+                loop {
+                    current_since = (*serving.borrow_and_update() == Serving::Current).then(Instant::now);
+                    if serving.changed().await.is_err() {
+                        return;
+                    }
+                }
+            };
             tokio::select! {
-                Ok(()) = leadership.changed() => {}
-                () = sleep(SESSION_TICK), if leads => {}
-                else => return,
+                biased;
+                changed = leadership.changed() => if changed.is_err() { return },
+                () = measure => return,
+                () = self.run_term(term, previous_term), if leads => {}
             }
-            let current = *leadership.borrow_and_update();
-            leads = current.leader == Some(self.member) || is_injected(InjectedBug::ExpireByLocalClock);
-            if !leads {
-                term_served = None;
-            } else if term_served != Some(current.term) {
-                // Start the timers only after a read barrier has confirmed this leader. From then on, no
-                // earlier leader can acknowledge a heartbeat.
-                if self.replica.read_barrier().await.is_err() {
-                    continue;
-                }
-                (term_served, outages) = (Some(current.term), OutageDetector::start());
-                if !is_injected(InjectedBug::OldDeadlines) {
-                    self.deadlines.clear();
-                }
-            } else {
-                self.expire_sessions(current.term, &mut outages).await;
-            }
-            if leads && Instant::now() >= checks_next {
-                checks_next = Instant::now() + CHECKS_TICK;
-                self.enforce_session_checks(current.term);
+            if leader.is_some() {
+                previous_term = current_since.map_or(Duration::ZERO, |since| since.elapsed());
             }
         }
+    }
+
+    /// Runs the session timers as the leader of `term`, until it is cancelled.
+    async fn run_term(&self, term: u64, previous_term: Duration) {
+        // Start the timers only after a read barrier has confirmed this leader. From then on, no earlier leader can
+        // acknowledge a heartbeat, and all records of silence are applied.
+        while self.replica.read_barrier().await.is_err() {
+            sleep(SESSION_TICK).await;
+        }
+        if !is_injected(InjectedBug::OldDeadlines) {
+            self.local.with_state(|state| self.deadlines.begin_term(state.sessions(), previous_term));
+        }
+        let expire = async {
+            let mut outages = OutageDetector::start();
+            let mut checks_next = Instant::now();
+            loop {
+                if Instant::now() >= checks_next {
+                    checks_next = Instant::now() + CHECKS_TICK;
+                    self.enforce_session_checks(term);
+                }
+                sleep(SESSION_TICK).await;
+                self.expire_sessions(term, &mut outages).await;
+            }
+        };
+        tokio::join!(biased; expire, self.record_silences(term));
+    }
+
+    /// Writes records of silence and their withdrawals, one batch at a time, so that they stay in order. Returns
+    /// once every inherited session has been heard from or has ended.
+    async fn record_silences(&self, term: u64) {
+        let writes = Writes { fence: Some(term), ..Writes::clone(&self.writes) };
+        let mut clock = QuorumClock::start(Contact::now(&self.replica));
+        while !self.deadlines.with_silences(|silences| silences.is_empty()) {
+            let _ = timeout(SESSION_TICK, self.deadlines.withdrawal_due.notified()).await;
+            clock.tick(SESSION_TICK, Contact::latest(&self.replica));
+            let now = clock.elapsed();
+            while let Some(batch) = self.next_silences(now) {
+                let operation = Operation::RecordSilence(batch.clone());
+                let reply = writes.call(writes.next_ticket(), Vec::new(), operation, None, None).await;
+                if !reply.is_ok_and(|reply| reply.result.is_ok()) {
+                    break;
+                }
+                self.deadlines.with_silences(|silences| silences.applied(&batch));
+            }
+        }
+    }
+
+    /// Returns the next batch to write, `now` after the start of the term.
+    fn next_silences(&self, now: Duration) -> Option<Vec<Silence>> {
+        let count_max = (self.limits.request_bytes / SILENCE_BYTES_MAX).clamp(1, SILENCES_MAX);
+        // Clients wait for the withdrawals.
+        let withdrawals = self.deadlines.with_silences(|silences| silences.withdrawals(count_max));
+        if !withdrawals.is_empty() {
+            return Some(withdrawals);
+        }
+        // A record that cannot be withdrawn would block a live client's heartbeats.
+        if now < SESSION_TICK || self.availability.check_ready().is_err() {
+            return None;
+        }
+        let due = self.local.with_state(|state| {
+            // Older members could not decode a record.
+            let is_supported = state.cluster_version().records_silence();
+            let epoch_of = |id| state.session(id).filter(|_| is_supported).map(|session| session.epoch);
+            self.deadlines.with_silences(|silences| silences.take_due(now, count_max, epoch_of))
+        });
+        (!due.is_empty()).then_some(due)
     }
 
     /// Proposes the expiry of timed-out sessions, provided that a quorum currently responds.
@@ -78,7 +143,7 @@ impl Sessions {
         observe(Contact::latest(replica));
         if local.with_state(State::is_importing_all) {
             // Clients cannot connect during the import. Every session gets its full timeout afterwards.
-            deadlines.clear();
+            deadlines.restart_all();
             return;
         }
         if !local.with_applied_state(|index, state| deadlines.any_timed_out(index, state.sessions())) {

@@ -9,12 +9,12 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_consensus::peers::messages::TouchResponse;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, SessionId};
+use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_runtime::backoff::Backoff;
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::Sessions;
 
@@ -67,21 +67,59 @@ impl Sessions {
         self.deadlines.idle_time(session).filter(|_| leads)
     }
 
-    /// Sends heartbeats to the leader and catches up with it, so that any session it has already closed is detached
-    /// here too.
-    async fn touch_and_catch_up(
+    /// Restarts a session's timer, and returns its timeout in milliseconds once the leader has confirmed that.
+    /// The caller must have authorized the client, and this member must have applied the session's opening.
+    ///
+    /// # Errors
+    /// `SessionExpired` if the session has ended; `Unavailable` if no leader confirms the renewal in time.
+    pub async fn renew(&self, session: SessionId) -> Result<u32, Error> {
+        let current = || {
+            let known = self.local.with_state(|state| state.session(session));
+            known
+                .ok_or_else(|| Error::new(ErrorKind::SessionExpired, "the session has expired or was closed"))
+        };
+        let attempts = async {
+            let mut backoff = Backoff::default();
+            loop {
+                self.availability.ensure_serving().await?;
+                let confirmed = self.confirm_heartbeats(&[(session, current()?.epoch)]).await;
+                self.local.cluster().check_active()?;
+                if confirmed.is_ok_and(|confirmed| !confirmed.is_empty()) {
+                    return Ok(current()?.timeout_ms);
+                }
+                backoff.wait().await;
+            }
+        };
+        let renewed = timeout(self.replica.timing().of_quorum().new_leader(), attempts).await;
+        renewed.map_err(|_| {
+            Error::new(ErrorKind::Unavailable, "no leader confirmed the renewal in time; retry")
+        })?
+    }
+
+    /// Sends the heartbeats of the sorted `sessions` to the leader, and returns those that may be acknowledged. It
+    /// catches up with the leader, so that any session that it has already closed is detached here too.
+    async fn confirm_heartbeats(
         &self,
-        sessions: Vec<(SessionId, AttachEpoch)>,
-    ) -> Result<TouchResponse, Error> {
+        sessions: &[(SessionId, AttachEpoch)],
+    ) -> Result<Vec<(SessionId, AttachEpoch)>, Error> {
         let mut leadership = self.replica.leadership();
         leadership.mark_unchanged();
-        let touched = self.replica.touch(sessions).await?;
+        let touched = self.replica.touch(sessions.to_vec()).await?;
         tokio::select! {
             biased;
-            applied = self.local.wait_applied(touched.index) => applied.map(|()| touched),
+            applied = self.local.wait_applied(touched.index) => applied?,
             // The index may be that of an uncommitted entry, which the next leader may not have.
-            Ok(()) = leadership.changed() => Err(Error::new(ErrorKind::Unavailable, "the leader changed")),
+            Ok(()) = leadership.changed() => return Err(Error::new(ErrorKind::Unavailable, "the leader changed")),
         }
+        let mut confirmed = sessions.to_vec();
+        confirmed.retain(|session| touched.withheld.binary_search(session).is_err());
+        // A leader that has not started its timers yet does not know its predecessors' records of silence.
+        if !is_injected(InjectedBug::SilenceNotWithdrawn) {
+            self.local.with_state(|state| {
+                confirmed.retain(|(id, _)| state.session(*id).is_some_and(|session| session.silent_ms == 0));
+            });
+        }
+        Ok(confirmed)
     }
 
     /// Forwards batches of heartbeats to the leader until the member stops.
@@ -94,39 +132,41 @@ impl Sessions {
             let mut sessions: Vec<_> = waiting.touched.into_iter().collect();
             sessions.sort_unstable();
             let sent_at = Instant::now();
-            match self.touch_and_catch_up(sessions.clone()).await {
-                Ok(touched) => {
+            let result = self.confirm_heartbeats(&sessions).await;
+            let has_failed = result.is_err();
+            let confirmed = match result {
+                Ok(confirmed) => {
                     backoff.reset();
                     // Another system now decides when these sessions expire.
                     if let Err(retired) = self.local.cluster().check_active() {
                         self.local.disconnect_all(&retired);
                         continue;
                     }
-                    sessions.retain(|session| touched.ending.binary_search(session).is_err());
-                    self.local.confirm_sessions(&sessions, sent_at);
-                    for (session, epoch, sequence) in waiting.awaiting_response {
-                        // An expiring session gets no response. If the session survives, its client sends
-                        // another heartbeat.
-                        if touched.ending.binary_search(&(session, epoch)).is_err() {
-                            self.local.queue_heartbeat_response(session, epoch, sequence);
-                        }
-                    }
+                    self.local.confirm_sessions(&confirmed, sent_at);
+                    confirmed
                 }
                 Err(error) => {
                     tracing::debug!(%error, "the leader did not confirm a batch of session heartbeats; will retry");
-                    let is_attached = |session, epoch| self.local.in_flight(session, epoch).is_some();
-                    for (session, epoch) in sessions {
-                        if is_attached(session, epoch) {
-                            self.heartbeats.touch(session, epoch);
-                        }
-                    }
-                    for (session, epoch, sequence) in waiting.awaiting_response {
-                        if is_attached(session, epoch) {
-                            self.heartbeats.queue_heartbeat(session, epoch, sequence);
-                        }
-                    }
-                    backoff.wait().await;
+                    Vec::new()
                 }
+            };
+            // The other heartbeats join the next batch, for as long as their clients stay connected.
+            let is_confirmed = |session, epoch| confirmed.binary_search(&(session, epoch)).is_ok();
+            let is_attached = |session, epoch| self.local.in_flight(session, epoch).is_some();
+            for (session, epoch) in sessions {
+                if !is_confirmed(session, epoch) && is_attached(session, epoch) {
+                    self.heartbeats.touch(session, epoch);
+                }
+            }
+            for (session, epoch, sequence) in waiting.awaiting_response {
+                if is_confirmed(session, epoch) {
+                    self.local.queue_heartbeat_response(session, epoch, sequence);
+                } else if is_attached(session, epoch) {
+                    self.heartbeats.queue_heartbeat(session, epoch, sequence);
+                }
+            }
+            if has_failed {
+                backoff.wait().await;
             }
         }
     }

@@ -6,6 +6,7 @@
 //! - [`watcher`]: watches without a session; [`locks`]: lists locks and elections;
 //! - [`serving`]: moves clients away from a stale member;
 //! - [`heartbeat`]: batches session heartbeats for the leader; [`deadlines`], [`expiry`]: expire sessions;
+//! - `silences`: carries the timers of silent sessions from one leader to the next;
 //! - `node_deadlines`, `node_expiry`: expire TTL and container nodes;
 //! - [`outages`]: keeps the time without a quorum from counting against timers;
 //! - `kv_sessions`: opens Consul's sessions, and enforces their health checks;
@@ -35,6 +36,7 @@ mod node_expiry;
 pub mod outages;
 pub mod read;
 pub mod serving;
+mod silences;
 mod slow_requests;
 mod system_nodes;
 pub mod view;

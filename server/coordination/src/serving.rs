@@ -1,11 +1,12 @@
 //! Applies the [serving state](quorate_consensus::reads::serving) to clients. A stale member fails their pending
 //! requests and watches with a retryable error, so that they move to another member.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_core::error::{Error, ErrorKind};
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::Availability;
 pub use quorate_consensus::reads::serving::{Serving, StaleReason};
@@ -75,7 +76,8 @@ impl Availability {
     /// Returns whether a load balancer should send clients to this member.
     ///
     /// # Errors
-    /// This member is stale, its disk has stalled, the cluster is retired, or the leader's disk is full.
+    /// This member is stale, its disk has stalled, the cluster is retired, the leader's disk is full, or writes do
+    /// not complete for another reason.
     pub fn check_ready(&self) -> Result<(), Error> {
         if let Serving::Stale(reason) = self.serving() {
             return Err(reason.into());
@@ -85,7 +87,14 @@ impl Availability {
         if timing.disk_stall() >= Some(timing.of_quorum().stale()) {
             return Err(Error::new(ErrorKind::Unavailable, StaleReason::DiskStalled.to_string()));
         }
-        self.replica.write_rejection().map_or(Ok(()), |why| Err(Error::new(ErrorKind::Overloaded, why)))
+        if let Some(why) = self.replica.write_rejection() {
+            return Err(Error::new(ErrorKind::Overloaded, why));
+        }
+        if self.are_writes_stuck.load(Ordering::Relaxed) {
+            let detail = "writes through this member do not complete; run: quorate cluster check";
+            return Err(Error::new(ErrorKind::Unavailable, detail));
+        }
+        Ok(())
     }
 
     /// Subscribes to the result of [`Availability::check_ready`].
@@ -98,8 +107,19 @@ impl Availability {
     /// sessions that have a watch or a write in flight.
     pub async fn run_serving(&self) {
         let (mut serving, mut log) = (self.replica.serving(), StateLog::default());
+        let mut applied = 0;
+        let mut progress_at = Instant::now();
         loop {
             let state = *serving.borrow_and_update();
+            let index = self.local.progress_now().index;
+            let is_pending = self.replica.has_commands_in_flight() || self.local.has_unapplied();
+            // A stale member is not ready in any case, and its writes get their full time once it has recovered.
+            if index != applied || !is_pending || state != Serving::Current {
+                applied = index;
+                progress_at = Instant::now();
+            }
+            let is_stuck = progress_at.elapsed() >= self.replica.timing().of_quorum().catch_up();
+            self.are_writes_stuck.store(is_stuck, Ordering::Relaxed);
             let ready = self.check_ready();
             self.metrics.gauges.has_leader.set(ready.is_ok().into());
             self.is_ready.send_if_modified(|was| std::mem::replace(was, ready.is_ok()) != ready.is_ok());

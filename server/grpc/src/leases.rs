@@ -239,7 +239,13 @@ impl<'a> Contender<'a> {
                     }
                     earlier = WriteNumber(0);
                 }
-                is_first => return Ok(is_first?.then_some((contender, token))),
+                Err(error) => return Err(error),
+                Ok(false) => return Ok(None),
+                Ok(true) => {
+                    // The last confirmed heartbeat may be old, but the response promises a whole TTL.
+                    self.coordinator.sessions().renew(self.connection.attachment.session).await?;
+                    return Ok(Some((contender, token)));
+                }
             }
         }
     }

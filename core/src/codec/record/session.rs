@@ -13,9 +13,9 @@ const HEAD_BYTES: usize = 16 + 3 * 8 + 4;
 impl Session {
     /// Returns an upper bound on the encoded size in bytes.
     pub fn encoded_length_max(&self) -> usize {
-        let mut kv = Vec::new();
-        self.encode_kv(&mut kv);
-        HEAD_BYTES + 10 + self.cached_bytes() as usize + self.reply_count() * 5 + kv.len()
+        let mut optional = Vec::new();
+        self.encode_optional(&mut optional);
+        HEAD_BYTES + 10 + self.cached_bytes() as usize + self.reply_count() * 5 + optional.len()
     }
 
     /// Appends the value of the session's record.
@@ -28,7 +28,7 @@ impl Session {
         for (_, reply) in self.replies_after(WriteNumber(0)) {
             put_bytes(out, reply);
         }
-        self.encode_kv(out);
+        self.encode_optional(out);
     }
 
     /// Decodes the value of a session's record.
@@ -50,7 +50,14 @@ impl Session {
             session.applied(id, results, |out| out.extend_from_slice(reply), &mut scratch);
         }
         if !reader.is_empty() {
-            session.kv = Some(postcard::from_bytes(reader.bytes()?).map_err(|_| reader.error())?);
+            let kv = reader.bytes()?;
+            if !kv.is_empty() {
+                session.kv = Some(postcard::from_bytes(kv).map_err(|_| reader.error())?);
+            }
+            // An empty field only holds the place for the next one.
+            if kv.is_empty() || !reader.is_empty() {
+                session.silent_ms = reader.u32()?;
+            }
         }
         session.rehash(id, &mut scratch);
         reader.finish()?;
@@ -62,7 +69,7 @@ impl Session {
         scratch.clear();
         RecordId::Session(id).put_prefix(scratch);
         self.encode_head(scratch);
-        self.encode_kv(scratch);
+        self.encode_optional(scratch);
         element_hash(scratch)
     }
 
@@ -76,9 +83,15 @@ impl Session {
         out.extend_from_slice(&head);
     }
 
-    fn encode_kv(&self, out: &mut Vec<u8>) {
+    /// Appends the fields that later cluster versions added, up to the last one that is set.
+    fn encode_optional(&self, out: &mut Vec<u8>) {
         if let Some(kv) = &self.kv {
             put_bytes(out, &postcard::to_stdvec(kv).expect("a session is always serializable"));
+        } else if self.silent_ms > 0 {
+            put_bytes(out, &[]);
+        }
+        if self.silent_ms > 0 {
+            put_u64(out, self.silent_ms.into());
         }
     }
 }

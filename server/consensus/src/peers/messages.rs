@@ -111,7 +111,8 @@ pub enum PeerRequest {
     Identify,
     /// Asks the leader for its last log index, which a member under repair must reach. Returns `ReadIndex`.
     LogEnd,
-    /// Asks a voter whether it could lead, and send this many bytes per second to a quorum. Returns `Confirmed`.
+    /// Asks a voter whether it could lead, and send this many bytes per second to a quorum without the sender.
+    /// Zero accepts any rate. Returns `Confirmed`.
     Bandwidth(u64),
     /// Notifies a follower that it lacks an entry that it has acknowledged. Returns `Done` if it repairs itself.
     EntryLost {
@@ -180,9 +181,8 @@ pub struct TouchResponse {
     /// The log index that the requesting member must apply before it acknowledges the heartbeats to its
     /// clients.
     pub index: u64,
-    /// The sessions that the leader is already expiring, and whose heartbeats it has therefore ignored, in
-    /// request order.
-    pub ending: Vec<(SessionId, AttachEpoch)>,
+    /// The sessions whose heartbeats must not be acknowledged yet, in request order.
+    pub withheld: Vec<(SessionId, AttachEpoch)>,
 }
 
 /// The details of a session that are not replicated, and must be collected from the members.

@@ -13,8 +13,8 @@ use crate::peers::messages::{PeerRequest, PeerResponse, TouchResponse};
 
 /// Receives session heartbeats on the leader. Implementations must not block.
 pub trait SessionTouches: Send + Sync + fmt::Debug + 'static {
-    /// Records a heartbeat for each session. Returns the sessions that are already being expired: their
-    /// heartbeats must not be acknowledged, because the expiry may still commit.
+    /// Records a heartbeat for each session. Returns the sessions whose heartbeats must not be acknowledged,
+    /// because their expiry or a record of their silence may be in the log.
     fn touch(&self, sessions: &[(SessionId, AttachEpoch)]) -> Vec<(SessionId, AttachEpoch)>;
 }
 
@@ -79,7 +79,7 @@ impl Touches {
         if leading.leader != Some(self.peers.node.member) {
             return Err(unavailable("this member is not the leader"));
         }
-        let ending = self.receiver.touch(sessions);
+        let withheld = self.receiver.touch(sessions);
         if is_injected(InjectedBug::HeartbeatWithoutQuorum) {
             return Ok(TouchResponse::default());
         }
@@ -90,6 +90,6 @@ impl Touches {
         if *self.peers.node.leadership.borrow() != leading {
             return Err(unavailable("the leader changed during the request; retry"));
         }
-        Ok(TouchResponse { index, ending })
+        Ok(TouchResponse { index, withheld })
     }
 }

@@ -158,7 +158,7 @@ impl Replica {
     /// Before acknowledging a heartbeat to its client, the caller must:
     /// 1. wait until this member has applied the log index in the response;
     /// 2. check that the session is still attached to the same connection;
-    /// 3. check that the session is not in the response's `ending` list, which names the expiring sessions.
+    /// 3. check that the session is not in the response's `withheld` list, and has no recorded silence.
     ///
     /// # Errors
     /// `Unavailable` if there is no leader or quorum, or the leader changed. The caller may retry.

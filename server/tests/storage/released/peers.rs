@@ -20,7 +20,7 @@ use super::{RELEASES, released};
 
 /// Type and field names that were renamed after the messages were recorded, as (old, new) pairs. These names
 /// are not part of the wire format.
-const RENAMED: [(&str, &str); 8] = [
+const RENAMED: [(&str, &str); 9] = [
     ("Founding", "Bootstrap"),
     ("birth", "incarnation_id"),
     ("births", "incarnation_ids"),
@@ -29,6 +29,7 @@ const RENAMED: [(&str, &str); 8] = [
     ("Greet", "Handshake"),
     ("Greeted", "Handshake"),
     ("Touched", "Touch"),
+    ("ending", "withheld"),
 ];
 
 /// A recorded message.
