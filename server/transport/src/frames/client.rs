@@ -18,6 +18,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
 use tokio_util::codec::Framed;
 
+use super::pacer::Pacer;
 use super::stream::{Counters, Options, split};
 use super::{ByteStream, Codec, Frame, OPENING_BYTES, Purpose, closed, unreachable};
 use crate::peer::{Inbound, Outbound, PeerError, PeerTransport, StreamKind, StreamProgress};
@@ -53,6 +54,8 @@ struct Shared {
     pools: Mutex<BTreeMap<String, Pool>>,
     /// The byte counters for each peer address and stream kind. They are kept when a connection fails.
     counters: Mutex<BTreeMap<(String, StreamKind), Arc<Counters>>>,
+    /// The origin that the pacers of all snapshots share.
+    created_at: Instant,
 }
 
 /// Connections without a call in flight, each with the time at which it became idle.
@@ -61,8 +64,12 @@ type Pool = Vec<(Instant, Connection)>;
 impl FrameTransport {
     /// Creates a transport that opens its connections with `connector`.
     pub fn new(connector: impl Connector) -> FrameTransport {
-        let shared =
-            Shared { connector: Box::new(connector), pools: Mutex::default(), counters: Mutex::default() };
+        let shared = Shared {
+            connector: Box::new(connector),
+            pools: Mutex::default(),
+            counters: Mutex::default(),
+            created_at: Instant::now(),
+        };
         FrameTransport { shared: Arc::new(shared) }
     }
 }
@@ -159,9 +166,13 @@ impl Shared {
         };
         let options =
             Options { timeout, counters: self.counters(address, kind), on_partial_message: Box::new(|| {}) };
-        let (mut responses, sender) = split(socket, options);
+        let (mut responses, mut sender) = split(socket, options);
         // The peer signals that it accepts the stream by sending an empty first response.
         responses.next().await.ok_or_else(closed)??;
+        // Releases up to 0.5.0 acknowledge only twice a second, which is too seldom for pacing.
+        if kind == StreamKind::Snapshot && responses.has_keepalive() {
+            sender.pace(Pacer::new(self.created_at));
+        }
         let mut sending = Box::pin(sender.send_all(input.map(Frame::Message)));
         let mut is_sending = true;
         // Send from the task that polls for responses. A separate sending task would cost a task switch per

@@ -7,6 +7,7 @@
 //! [`client`] dials and [`server`] accepts.
 
 pub mod client;
+mod pacer;
 pub mod server;
 mod stream;
 

@@ -87,7 +87,11 @@ async fn serve_stream(
     };
     let notified = handler.clone();
     let on_partial_message = Box::new(move || notified.message_arriving(kind));
-    let (requests, sender) = split(socket, Options { timeout, counters: Arc::default(), on_partial_message });
+    let (requests, mut sender) =
+        split(socket, Options { timeout, counters: Arc::default(), on_partial_message });
+    if kind == StreamKind::Snapshot {
+        sender.acknowledge_promptly();
+    }
     // Send an empty first response, which signals to the dialing side that the stream is accepted.
     let responses = stream::iter([Ok(Bytes::new())]).chain(handler.stream(kind, Box::pin(requests)));
     sender.send_all(responses.map(Frame::from)).await

@@ -6,6 +6,9 @@
 //!
 //! The timeout is measured in ticks of a timer that skips missed ticks. Time during which this process was
 //! paused, or did not read because of backpressure, therefore does not count towards the timeout.
+//!
+//! The receiver of a snapshot also sends a keepalive whenever bytes arrive, so that the sender can
+//! [pace](super::pacer) the stream. It announces that with a keepalive before its first message.
 
 use std::future::poll_fn;
 use std::io;
@@ -16,12 +19,15 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
+use futures_util::task::AtomicWaker;
 use futures_util::{SinkExt, Stream, StreamExt};
+use quorate_core::automatic_actions::AutomaticAction;
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::time::{Instant, Sleep, sleep};
 use tokio_util::codec::{FramedRead, FramedWrite};
 
+use super::pacer::Pacer;
 use super::{Codec, Frame, MESSAGE, closed, head, unreachable};
 use crate::peer::{PeerError, StreamProgress};
 
@@ -46,6 +52,30 @@ impl Counters {
     }
 }
 
+/// What the receiving half of a stream reports to the sending half.
+#[derive(Debug, Default)]
+struct Positions {
+    /// The message bytes received, including those of an incomplete message.
+    received: AtomicU64,
+    /// The message bytes that the peer has reported as received.
+    acknowledged: AtomicU64,
+    sender: AtomicWaker,
+}
+
+impl Positions {
+    fn receive(&self, position: u64) {
+        self.received.fetch_max(position, Ordering::Relaxed);
+        self.sender.wake();
+    }
+
+    /// Returns the number of newly acknowledged bytes.
+    fn acknowledge(&self, position: u64) -> u64 {
+        let before = self.acknowledged.fetch_max(position, Ordering::Relaxed);
+        self.sender.wake();
+        position.saturating_sub(before)
+    }
+}
+
 /// The settings of one side of a stream.
 pub(super) struct Options {
     /// The stream fails if the peer sends nothing for this long. `None` disables both the timeout and
@@ -62,14 +92,18 @@ pub(super) fn split<S: AsyncRead + AsyncWrite>(
     options: Options,
 ) -> (Receiver<ReadHalf<S>>, Sender<WriteHalf<S>>) {
     let (reader, writer) = tokio::io::split(socket);
-    let (counters, received) = (options.counters.clone(), Arc::new(AtomicU64::new(0)));
+    let counters = options.counters.clone();
+    let positions = Arc::new(Positions::default());
     // Bytes that an earlier stream left in flight will never be acknowledged, so stop counting them as sent.
     counters.sent.store(counters.get().acknowledged, Ordering::Relaxed);
     let sender = Sender {
         frames: FramedWrite::new(writer, Codec::new()),
         keepalive: options.timeout.map(|_| Period::start()),
         counters,
-        received: received.clone(),
+        positions: positions.clone(),
+        reported: None,
+        acknowledges_promptly: false,
+        pacer: None,
     };
     let receiver = Receiver {
         frames: FramedRead::new(reader, Codec::new()),
@@ -78,8 +112,8 @@ pub(super) fn split<S: AsyncRead + AsyncWrite>(
         idle_periods: 0,
         complete_bytes: 0,
         partial_bytes: 0,
-        received,
-        acknowledged: 0,
+        positions,
+        has_keepalive: false,
         has_ended: false,
     };
     (receiver, sender)
@@ -112,27 +146,29 @@ pub(super) struct Receiver<R> {
     idle_periods: u32,
     complete_bytes: u64,
     partial_bytes: usize,
-    /// The total message bytes received, including those of an incomplete message. The [`Sender`] reports
-    /// this number in its keepalives.
-    received: Arc<AtomicU64>,
-    /// The number of bytes that the peer reported as received in its last keepalive.
-    acknowledged: u64,
+    positions: Arc<Positions>,
+    has_keepalive: bool,
     has_ended: bool,
 }
 
 impl<R: AsyncRead + Unpin> Receiver<R> {
+    /// Returns whether a keepalive has arrived.
+    pub(super) fn has_keepalive(&self) -> bool {
+        self.has_keepalive
+    }
+
     fn poll_message(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, PeerError>>> {
         while let Poll::Ready(frame) = self.frames.poll_next_unpin(context) {
             (self.idle_periods, self.partial_bytes) = (0, 0);
             return Poll::Ready(match frame {
                 Some(Ok(Frame::Message(message))) => {
                     self.complete_bytes += message.len() as u64;
-                    self.received.fetch_max(self.complete_bytes, Ordering::Relaxed);
+                    self.positions.receive(self.complete_bytes);
                     Some(Ok(message))
                 }
                 Some(Ok(Frame::Keepalive { received })) => {
-                    let new = received.saturating_sub(self.acknowledged);
-                    self.acknowledged += new;
+                    self.has_keepalive = true;
+                    let new = self.positions.acknowledge(received);
                     self.options.counters.acknowledged.fetch_add(new, Ordering::Relaxed);
                     continue;
                 }
@@ -150,7 +186,7 @@ impl<R: AsyncRead + Unpin> Receiver<R> {
         let buffered = self.frames.read_buffer().len();
         if buffered != self.partial_bytes {
             (self.idle_periods, self.partial_bytes) = (0, buffered);
-            self.received.fetch_max(self.complete_bytes + buffered as u64, Ordering::Relaxed);
+            self.positions.receive(self.complete_bytes + buffered as u64);
             (self.options.on_partial_message)();
         }
     }
@@ -186,10 +222,26 @@ pub(super) struct Sender<W> {
     frames: FramedWrite<W, Codec>,
     keepalive: Option<Period>,
     counters: Arc<Counters>,
-    received: Arc<AtomicU64>,
+    positions: Arc<Positions>,
+    /// The position in the last keepalive.
+    reported: Option<u64>,
+    acknowledges_promptly: bool,
+    pacer: Option<Pacer>,
 }
 
 impl<W: AsyncWrite + Unpin> Sender<W> {
+    /// Sends a keepalive first, and then whenever bytes have arrived.
+    pub(super) fn acknowledge_promptly(&mut self) {
+        self.acknowledges_promptly = true;
+    }
+
+    /// Limits the bytes in flight. The peer must acknowledge promptly.
+    pub(super) fn pace(&mut self, pacer: Pacer) {
+        if !is_injected(InjectedBug::OwnWorkIsFault) && AutomaticAction::PaceSnapshot.attempt() {
+            self.pacer = Some(pacer);
+        }
+    }
+
     /// Sends all frames, with keepalives between them, and then [`Frame::End`]. Frames that are ready at the
     /// same time are sent in a single write.
     pub(super) async fn send_all(mut self, frames: impl Stream<Item = Frame>) -> io::Result<()> {
@@ -197,9 +249,8 @@ impl<W: AsyncWrite + Unpin> Sender<W> {
         loop {
             let mut is_flushed = false;
             let ready = poll_fn(|context| {
-                if self.keepalive.as_mut().is_some_and(|period| period.has_elapsed(context)) {
-                    let received = self.received.load(Ordering::Relaxed);
-                    return Poll::Ready(Ok(Some(Frame::Keepalive { received })));
+                if let Some(keepalive) = self.due_keepalive(context) {
+                    return Poll::Ready(Ok(Some(keepalive)));
                 }
                 let next = frames.as_mut().poll_next(context);
                 if next.is_pending() && !is_flushed {
@@ -212,6 +263,7 @@ impl<W: AsyncWrite + Unpin> Sender<W> {
                 self.counters.sent.fetch_add(body.len() as u64, Ordering::Relaxed);
             }
             match ready {
+                Some(Frame::Message(body)) if self.pacer.is_some() => self.send_paced(body).await?,
                 Some(Frame::Message(body)) if body.len() > BUFFERED_MAX => {
                     self.frames.flush().await?;
                     let head = head(MESSAGE, &body)?;
@@ -221,6 +273,36 @@ impl<W: AsyncWrite + Unpin> Sender<W> {
                 None => return self.frames.send(Frame::End).await,
             }
         }
+    }
+
+    fn due_keepalive(&mut self, context: &mut Context<'_>) -> Option<Frame> {
+        let has_elapsed = self.keepalive.as_mut()?.has_elapsed(context);
+        if self.acknowledges_promptly {
+            self.positions.sender.register(context.waker());
+        }
+        let received = self.positions.received.load(Ordering::Relaxed);
+        if has_elapsed || self.acknowledges_promptly && self.reported != Some(received) {
+            self.reported = Some(received);
+            return Some(Frame::Keepalive { received });
+        }
+        None
+    }
+
+    /// Writes a message in the slices that the pacer allows.
+    async fn send_paced(&mut self, mut body: Bytes) -> io::Result<()> {
+        self.frames.write_buffer_mut().extend_from_slice(&head(MESSAGE, &body)?);
+        while let Some(pacer) = self.pacer.as_mut().filter(|_| !body.is_empty()) {
+            let allowed = poll_fn(|context| {
+                let now = Instant::now();
+                self.positions.sender.register(context.waker());
+                pacer.acknowledge(now, self.positions.acknowledged.load(Ordering::Relaxed));
+                pacer.take(now, body.len()).map_or(Poll::Pending, Poll::Ready)
+            });
+            let slice = body.split_to(allowed.await);
+            self.frames.write_buffer_mut().extend_from_slice(&slice);
+            self.frames.flush().await?;
+        }
+        Ok(())
     }
 }
 
