@@ -1,5 +1,7 @@
 //! Runs openraft's conformance suite against the log store, with a minimal state machine.
 
+mod assumptions;
+
 use std::io;
 use std::sync::Arc;
 
