@@ -163,6 +163,7 @@ impl Member {
         let wiring = Wiring {
             started,
             touches: deadlines.clone(),
+            avoids_leadership: config.avoids_leadership,
             local: local.clone(),
             workers: threads.workers.clone(),
             incarnation_ids: bootstrapped.incarnation_ids,

@@ -33,6 +33,8 @@ pub struct ReplicaConfig {
     pub announced: AdvertisedAddress,
     /// Raft's heartbeat interval and election timeouts.
     pub timing: Timing,
+    /// Whether this member leads only while no other voter can.
+    pub avoids_leadership: bool,
     /// When checkpoints are written.
     pub checkpoints: Checkpoints,
     /// The disk space to keep free, in bytes.

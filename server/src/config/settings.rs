@@ -199,6 +199,9 @@ settings! {
     election_min_ms: u64,
     /// Maximum of the randomized election timeout, in milliseconds. Also the duration of the leader lease.
     election_max_ms: u64,
+    /// Lead only while no other voter can, as suits a witness in a third site.
+    #[arg(value_parser = BoolishValueParser::new(), num_args = 0..=1, default_missing_value = "true")]
+    avoid_leadership: bool,
     /// Minimum session timeout, in milliseconds.
     session_timeout_min_ms: u32,
     /// Maximum session timeout, in milliseconds.

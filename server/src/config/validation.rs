@@ -153,6 +153,7 @@ impl Settings {
                 advertise,
                 announced,
                 timing,
+                avoids_leadership: self.avoid_leadership.unwrap_or(false),
                 disk_reserve_bytes: self.disk_reserve_mb.unwrap_or(256) << 20,
                 checkpoints,
             },

@@ -10,15 +10,18 @@ use openraft::errors::Fatal;
 use openraft::raft::TransferLeaderRequest;
 use quorate_core::id::MemberId;
 use quorate_storage::types::{CommittedLeaderId, LogId, TypeConfig};
+use quorate_transport::peer::PeerError;
+use quorate_transport::rejection::Rejection;
 use tokio::sync::watch;
 use tokio::time::{sleep_until, timeout};
 
 use super::Election;
 use super::elector::Elector;
-use super::machine::{Action, Ballot, Event, Machine, PreVote, PreVoteResponse, Transfer};
+use super::machine::{Action, Ballot, Event, LogPosition, Machine, PreVote, PreVoteResponse, Test, Transfer};
 use super::timeouts::RESPONSE_WAIT_MAX;
-use super::{Leadership, watchdog};
+use super::{Leadership, probes};
 use crate::membership::MembershipChange;
+use crate::membership::successors::Successor;
 use crate::peers::Peers;
 use crate::peers::messages::{PeerRequest, PeerResponse};
 use crate::peers::raft_messages::VoteRequest;
@@ -49,7 +52,8 @@ impl Driver {
 
     /// Reports each vote that Raft stores, and publishes the leader.
     async fn follow_votes(&self) -> RaftResult {
-        let (mut stored, member) = (self.node.raft.watch_vote_progress(), self.node.member.0);
+        let mut stored = self.node.raft.watch_vote_progress();
+        let member = self.node.member;
         loop {
             let current = self.node.raft.with_raft_state(move |state| {
                 let ballot = Ballot::from(*state.vote_ref());
@@ -61,10 +65,7 @@ impl Driver {
             if ballot > self.elector.read(Machine::ballot) {
                 self.elector.report(Event::Observed(ballot));
             }
-            self.publish(Leadership {
-                leader: ballot.is_won.then_some(MemberId(ballot.member)),
-                term: ballot.term,
-            });
+            self.publish(Leadership { leader: ballot.is_won.then_some(ballot.member), term: ballot.term });
             stored.changed().await.map_err(|_| Fatal::Stopped)?;
         }
     }
@@ -106,30 +107,53 @@ impl Driver {
             }
             Action::Transfer(transfer) => self.transfer(transfer).await?,
             Action::RequestTransfer { leader, reason } => {
-                tracing::warn!(leader, %reason, "asking the leader to hand over to this member");
+                tracing::warn!(leader = leader.0, %reason, "asking the leader to hand over to this member");
                 let request = PeerRequest::Membership(MembershipChange::Transfer { to: self.node.member.0 });
-                let _ = self.peers.call_extended(leader, &(request, reason), RESPONSE_WAIT_MAX).await;
+                let _ = self.peers.call_extended(leader.0, &(request, reason), RESPONSE_WAIT_MAX).await;
             }
             Action::StepDown(ballot) => {
                 self.publish(Leadership { leader: None, term: ballot.term });
                 raft.trigger().refresh_server_state(Some(ballot.into()), None).await?;
             }
             Action::Probe => {
-                if watchdog::quorum_receives_probe(&self.peers, timing.of_quorum().stall()).await {
-                    self.elector.report(Event::Recovered);
-                }
+                let has_arrived = probes::reaches_quorum(&self.peers, None).await;
+                self.elector.report(Event::Probed { has_arrived });
+            }
+            Action::Test { voter, test, sent_at } => {
+                let has_passed = self.test(voter, test).await;
+                self.elector.report(Event::Tested { sent_at, has_passed });
             }
             Action::Announce(Ballot { term, member, .. }, reason) => {
-                tracing::info!(leader = %MemberId(member), term, %reason, "a leader was elected");
-                self.elections.send_replace(Some(Election { leader: MemberId(member), term, reason }));
+                tracing::info!(leader = %member, term, %reason, "a leader was elected");
+                self.elections.send_replace(Some(Election { leader: member, term, reason }));
             }
         }
         Ok(())
     }
 
-    async fn request_pre_vote(&self, voter: u64, request: PreVote) -> Option<PreVoteResponse> {
+    async fn test(&self, MemberId(voter): MemberId, test: Test) -> bool {
+        let rate = match test {
+            Test::Reach => 0,
+            Test::Bandwidth(rate) => rate,
+            Test::Preferred => {
+                let successor = Successor::query(&self.peers, voter).await;
+                return successor.is_some_and(|successor| successor.is_preferred_to(&self.node));
+            }
+        };
+        let limit = 2 * self.peers.timing.with(voter).stall();
+        match self.peers.call(voter, &PeerRequest::Bandwidth(rate), limit).await {
+            Ok(PeerResponse::Confirmed(has_passed)) => has_passed,
+            // Releases up to 0.4.0 do not know the test, so their response to heartbeats must suffice.
+            Err(PeerError::Rejected(Rejection::Malformed(_))) => test == Test::Reach,
+            Ok(_) | Err(_) => false,
+        }
+    }
+
+    async fn request_pre_vote(&self, MemberId(voter): MemberId, request: PreVote) -> Option<PreVoteResponse> {
         self.peers.table.check(voter).await.ok()?;
-        let log_id = |(term, node_id, index)| LogId::new(CommittedLeaderId { term, node_id }, index);
+        let log_id = |LogPosition { term, leader, index }| {
+            LogId::new(CommittedLeaderId { term, node_id: leader.0 }, index)
+        };
         let (vote, last_log_id) = (request.ballot.into(), request.last_log.map(log_id));
         let request = PeerRequest::PreVote(VoteRequest { vote, last_log_id, leadership_transfer: false });
         match self.peers.call(voter, &request, RESPONSE_WAIT_MAX).await {
@@ -145,7 +169,7 @@ impl Driver {
     ///
     /// This bypasses openraft's trigger, after which a leader rejects all writes until the next election.
     async fn transfer(&self, transfer: Transfer) -> RaftResult {
-        let Transfer { from, to, reason } = transfer;
+        let Transfer { from, to: MemberId(to), reason } = transfer;
         tracing::info!(to, %reason, "transferring the leadership");
         // The proposer has paused, so this is the end of the log.
         let (_, last_log_id) = self.node.vote_and_log().await?;
@@ -156,7 +180,7 @@ impl Driver {
                 self.elector.report(Event::TransferFailed(transfer));
             }
         };
-        join_all(self.node.voters().except(from.member).into_iter().map(notify)).await;
+        join_all(self.node.voters().except(from.member.0).into_iter().map(notify)).await;
         Ok(())
     }
 

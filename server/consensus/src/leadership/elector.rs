@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use quorate_core::id::MemberId;
 use quorate_runtime::ticker::Ticker;
 use quorate_storage::types::LogId;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use super::machine::{Action, Ballot, Event, LogPosition, Machine, PreVote, Time, View};
+use super::machine::{Action, Ballot, Event, LogPosition, Machine, PreVote, Sample, Time, View};
 use super::timing::TimingModel;
 use crate::peers::raft_messages::VoteRequest;
 use crate::raft::Node;
@@ -25,6 +26,7 @@ pub(crate) struct Elector {
     /// Wakes the driver.
     pub(super) changed: Notify,
     suspension: watch::Sender<Option<StaleReason>>,
+    fault: watch::Sender<Option<StaleReason>>,
     timing: Arc<TimingModel>,
     origin: Instant,
 }
@@ -42,11 +44,13 @@ impl Elector {
         ticker: Ticker,
     ) -> Elector {
         let stored = Ballot::from(vote.unwrap_or(Vote::new(0, member)));
+        let member = MemberId(member);
         let ballot = Ballot { is_won: stored.is_won && stored.member != member, ..stored };
         Elector {
             machine: Mutex::new(Machine::new(member, timing.floors(), ballot, seed)),
             changed: Notify::new(),
             suspension: watch::Sender::new(None),
+            fault: watch::Sender::new(None),
             timing,
             origin: ticker.origin(),
         }
@@ -70,7 +74,7 @@ impl Elector {
     }
 
     /// Returns whether writes should wait for the successor of the leader `member` of `term`.
-    pub fn is_handing_over(&self, term: u64, member: u64) -> bool {
+    pub fn is_handing_over(&self, term: u64, member: MemberId) -> bool {
         self.lock().is_handing_over(Ballot { term, member, is_won: true })
     }
 
@@ -79,15 +83,22 @@ impl Elector {
         self.suspension.subscribe()
     }
 
+    /// Subscribes to the reason for which this member must not serve clients.
+    pub fn fault(&self) -> watch::Receiver<Option<StaleReason>> {
+        self.fault.subscribe()
+    }
+
     /// Returns why this member must not become the leader, if it must not.
     pub fn unfitness(&self) -> Option<StaleReason> {
         let is_disk_stalled = self.timing.disk_stall().is_some();
         self.lock().unfitness(is_disk_stalled)
     }
 
-    /// Returns the round trip that this member would have to its quorum, if it could replace `leader`.
+    /// Returns the round trip that this member would have to its quorum, if it could and should replace `leader`.
     pub fn alternative(&self, leader: u64) -> Option<Duration> {
-        self.timing.alternative(leader).filter(|_| self.unfitness().is_none())
+        self.timing
+            .alternative(leader)
+            .filter(|_| self.unfitness().is_none() && !self.read(Machine::avoids_leadership))
     }
 
     /// Decides whether this member would vote for the sender.
@@ -99,11 +110,17 @@ impl Elector {
         is_granted
     }
 
+    pub(super) fn sample(&self, node: &Node, sample: &Sample) {
+        let view = self.view(node);
+        self.lock().sample(&view, sample);
+    }
+
     /// Returns the actions that are due, and the next deadline.
     pub(super) fn poll(&self, node: &Node) -> (Vec<Action>, Instant) {
-        let (view, mut machine) = (self.view(node), self.lock());
+        let view = self.view(node);
+        let mut machine = self.lock();
         let (actions, deadline) = machine.poll(self.now(), &view);
-        self.timing.set_leader((!machine.is_campaigning()).then_some(machine.ballot().member));
+        self.timing.set_leader((!machine.is_campaigning()).then_some(machine.ballot().member.0));
         let suspension = machine.suspension();
         if self.suspension.send_if_modified(|known| std::mem::replace(known, suspension) != suspension) {
             match suspension {
@@ -111,6 +128,8 @@ impl Elector {
                 None => tracing::info!("this member has recovered and may lead again"),
             }
         }
+        let fault = machine.fault();
+        self.fault.send_if_modified(|known| std::mem::replace(known, fault) != fault);
         (actions, self.origin + deadline)
     }
 
@@ -119,11 +138,12 @@ impl Elector {
     }
 
     fn view(&self, node: &Node) -> View {
-        let (leader, voters, member) = (self.read(Machine::ballot).member, node.voters(), node.member.0);
+        let MemberId(leader) = self.read(Machine::ballot).member;
+        let voters = node.voters().to_member_ids();
         View {
             last_log: position(node.last_log_id()),
-            is_voter: voters.contains(member)
-                || node.committed_membership().voter_ids().any(|id| id == member),
+            is_voter: voters.contains(node.member)
+                || node.committed_membership().voter_ids().any(|id| id == node.member.0),
             voters,
             is_disk_stalled: self.timing.disk_stall().is_some(),
             with_leader: self.timing.of_leader(leader),
@@ -144,16 +164,20 @@ impl Drop for EventGuard<'_> {
 
 impl From<Vote> for Ballot {
     fn from(vote: Vote) -> Ballot {
-        Ballot { term: vote.leader_id.term, member: vote.leader_id.node_id, is_won: vote.committed }
+        Ballot { term: vote.leader_id.term, member: MemberId(vote.leader_id.node_id), is_won: vote.committed }
     }
 }
 
 impl From<Ballot> for Vote {
     fn from(ballot: Ballot) -> Vote {
-        Vote { committed: ballot.is_won, ..Vote::new(ballot.term, ballot.member) }
+        Vote { committed: ballot.is_won, ..Vote::new(ballot.term, ballot.member.0) }
     }
 }
 
-fn position(log_id: Option<LogId>) -> LogPosition {
-    log_id.map(|id| (id.leader_id.term, id.leader_id.node_id, id.index))
+fn position(log_id: Option<LogId>) -> Option<LogPosition> {
+    log_id.map(|id| LogPosition {
+        term: id.leader_id.term,
+        leader: MemberId(id.leader_id.node_id),
+        index: id.index,
+    })
 }

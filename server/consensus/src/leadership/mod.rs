@@ -2,18 +2,18 @@
 //!
 //! openraft's timers are fixed at startup, so they are switched off. A pure state `machine` takes their place.
 //! The other parts report events to it through the `elector`, and one task, the `driver`, executes its actions.
-//! The `watchdog` reports faults that heartbeats do not show. [`timing`] turns the measured `delays` into
-//! [`timeouts`].
+//! The `monitor` and the `probes` measure what heartbeats do not show. [`timing`] turns the measured `delays`
+//! into [`timeouts`].
 
-pub(crate) mod congestion;
 mod delays;
 pub(crate) mod driver;
 pub(crate) mod elector;
 pub(crate) mod machine;
+pub(crate) mod monitor;
+pub(crate) mod probes;
 mod reason;
 pub mod timeouts;
 pub mod timing;
-pub(crate) mod watchdog;
 
 use quorate_core::id::MemberId;
 

@@ -23,7 +23,7 @@ pub enum Reason {
     Stalled,
     /// The previous election had no result.
     ElectionFailed,
-    /// An operator transferred the leadership.
+    /// An operator transferred the leadership, or has marked the leader to avoid it.
     Requested,
     /// The leader handed over before it stopped.
     Shutdown,

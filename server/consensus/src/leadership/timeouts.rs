@@ -71,7 +71,7 @@ impl Timeouts {
         self.stall() * 3 / 4
     }
 
-    /// Returns the time without progress after which a replication stream is reopened. The watchdog acts earlier.
+    /// Returns the time without progress after which a replication stream is reopened. A leader yields earlier.
     pub(crate) fn append_stream(self) -> Duration {
         self.stall() * 3
     }

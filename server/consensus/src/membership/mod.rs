@@ -10,7 +10,7 @@ mod joining;
 pub mod quorum_check;
 pub mod reconcile;
 pub(crate) mod reconfiguration;
-mod successors;
+pub(crate) mod successors;
 mod transfer;
 pub(crate) mod voters;
 

@@ -12,7 +12,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use quorate_core::error::{Error, ErrorKind};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::leadership::watchdog::PROGRESS_BYTES_MIN;
+use crate::leadership::machine::PROGRESS_BYTES_MIN;
 use crate::peers::Peers;
 
 /// Checks that the members in `reachable` are a quorum of `voters`.

@@ -12,9 +12,13 @@ use serde::{Deserialize, Serialize};
 use super::voters::Voters;
 use super::{Membership, unavailable};
 use crate::Capacity;
+use crate::leadership::machine::Machine;
+use crate::peers::Peers;
 use crate::peers::messages::{PeerRequest, PeerResponse};
+use crate::raft::Node;
 
-/// The extension of a member's status: whether it could take over.
+/// The extension of a member's status: whether it could take over. Since release 0.6.0, a flag follows that says
+/// whether it avoids the leadership.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Fitness {
     // The fields are part of the wire format.
@@ -27,8 +31,9 @@ pub(crate) struct Fitness {
 
 /// A voter that responds.
 #[derive(Clone, Debug)]
-pub(super) struct Successor {
+pub(crate) struct Successor {
     pub member: u64,
+    pub avoids_leadership: bool,
     last_index: u64,
     delay: Duration,
     /// `None` for release 0.4.0 and earlier, which count as fit.
@@ -36,6 +41,29 @@ pub(super) struct Successor {
 }
 
 impl Successor {
+    /// Asks another member about itself. Returns `None` if it does not respond.
+    pub async fn query(peers: &Peers, member: u64) -> Option<Successor> {
+        let timeouts = peers.timing.of_peer(member);
+        match peers.call_extended(member, &PeerRequest::Status, timeouts.request()).await {
+            Ok((PeerResponse::Status(status), extension)) => Some(Successor {
+                member,
+                avoids_leadership: matches!(extension.read::<(Fitness, bool)>(), Some((_, true))),
+                last_index: status.last_log_index,
+                delay: timeouts.append(),
+                fitness: extension.read(),
+            }),
+            Ok(_) | Err(_) => None,
+        }
+    }
+
+    /// Returns whether it should take over from a `leader` that avoids the leadership.
+    pub fn is_preferred_to(&self, leader: &Node) -> bool {
+        // A member that is short of resources would hand the leadership back.
+        !self.avoids_leadership
+            && self.capacity() == Capacity::Sufficient
+            && self.can_lead(&leader.voters(), Some(leader.member.0))
+    }
+
     pub fn capacity(&self) -> Capacity {
         self.fitness.as_ref().map_or(Capacity::Sufficient, |fitness| fitness.capacity)
     }
@@ -94,6 +122,7 @@ impl Membership {
                 needs_snapshot,
                 successor.capacity(),
                 needs_leader,
+                successor.avoids_leadership,
                 committed.saturating_sub(successor.last_index),
                 successor.delay,
             )
@@ -104,18 +133,14 @@ impl Membership {
     /// Returns `None` if the member does not respond.
     pub(super) async fn describe(&self, member: u64) -> Option<Successor> {
         if member == self.node.member.0 {
-            let (last_index, delay) = (self.node.last_index(), self.peers.timing.expected_sync());
-            return Some(Successor { member, last_index, delay, fitness: Some(self.fitness()) });
-        }
-        let timeouts = self.peers.timing.of_peer(member);
-        match self.peers.call_extended(member, &PeerRequest::Status, timeouts.request()).await {
-            Ok((PeerResponse::Status(status), extension)) => Some(Successor {
+            return Some(Successor {
                 member,
-                last_index: status.last_log_index,
-                delay: timeouts.append(),
-                fitness: extension.read(),
-            }),
-            Ok(_) | Err(_) => None,
+                avoids_leadership: self.elector.read(Machine::avoids_leadership),
+                last_index: self.node.last_index(),
+                delay: self.peers.timing.expected_sync(),
+                fitness: Some(self.fitness()),
+            });
         }
+        Successor::query(&self.peers, member).await
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! The hand-over itself is a state of the [leadership state machine](crate::leadership).
 
+use quorate_core::automatic_actions::AutomaticAction;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::MemberId;
 use quorate_runtime::backoff::Backoff;
@@ -31,7 +32,11 @@ impl Membership {
             let (mut successors, voters) = (self.successors().await, self.node.voters());
             // When the whole cluster stops, no member can lead. That is no failed transfer to warn of.
             successors.retain(|successor| successor.can_lead(&voters, Some(self.node.member.0)));
-            successors.retain(|successor| reason != Reason::Shortage || successor.capacity() < own);
+            if reason == Reason::Shortage {
+                successors.retain(|successor| {
+                    successor.capacity() < own && AutomaticAction::YieldInShortage.attempt()
+                });
+            }
             self.hand_over_to_first(&successors, reason).await;
         }
     }
@@ -69,9 +74,8 @@ impl Membership {
             let to = successor.member;
             let error = match self.begin_transfer(successor, reason).await {
                 Ok(term) => {
-                    let has_ended = |known: Leadership| {
-                        known.term > term || !self.elector.is_handing_over(term, member.0)
-                    };
+                    let has_ended =
+                        |known: Leadership| known.term > term || !self.elector.is_handing_over(term, member);
                     match self.wait_for_successor(to, has_ended).await.and_then(|known| known.leader) {
                         Some(leader) if leader != member => return Some(leader),
                         _ => unavailable(timed_out(to)),
@@ -91,9 +95,10 @@ impl Membership {
             return Err(self.unusable(to, "has a fault or reaches no quorum"));
         }
         wait_for_log(&self.peers, to, self.unusable(to, UNREACHABLE)).await?;
-        let from = Ballot { term: self.node.leadership.borrow().term, member, is_won: true };
-        self.elector
-            .report(Event::HandOver(Transfer { from, to, reason }, self.peers.timing.with(to).handover()));
+        let from =
+            Ballot { term: self.node.leadership.borrow().term, member: self.node.member, is_won: true };
+        let transfer = Transfer { from, to: MemberId(to), reason };
+        self.elector.report(Event::HandOver(transfer, self.peers.timing.with(to).handover()));
         Ok(from.term)
     }
 
@@ -115,6 +120,11 @@ impl Membership {
             return Ok(());
         }
         let successor = self.describe(to).await.ok_or_else(|| self.unusable(to, UNREACHABLE))?;
+        if successor.avoids_leadership {
+            return Err(Error::bad_arguments(format!(
+                "cannot transfer leadership: member {to} has avoid_leadership set, and would hand it back"
+            )));
+        }
         let term = self.begin_transfer(&successor, reason).await?;
         let elected = self.wait_for_successor(to, |known| known.term > term).await;
         let detail = match elected.and_then(|known| known.leader) {

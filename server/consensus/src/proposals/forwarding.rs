@@ -86,7 +86,7 @@ impl ForwardedStream {
         let (member, opened) = (self.peers.node.member, *leadership.borrow());
         // Commands are still in flight when a leader steps down. It forwards them to its successor.
         let is_handing_over =
-            || opened.leader == Some(member) && self.elector.is_handing_over(opened.term, member.0);
+            || opened.leader == Some(member) && self.elector.is_handing_over(opened.term, member);
         let (mut readings, mut has_deadlines) = (interval(READING_INTERVAL), false);
         readings.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {

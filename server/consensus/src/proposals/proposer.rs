@@ -280,13 +280,13 @@ async fn next_to_forward(
 /// Resolves if `leader` is handing over. Registers no waker: the result matters only when the queue wakes the
 /// task, so a biased `select!` polls this future before the queue.
 async fn handover_begun(elector: &Elector, term: u64, leader: MemberId) {
-    poll_fn(|_| if elector.is_handing_over(term, leader.0) { Poll::Ready(()) } else { Poll::Pending }).await;
+    poll_fn(|_| if elector.is_handing_over(term, leader) { Poll::Ready(()) } else { Poll::Pending }).await;
 }
 
 /// Waits until a hand-over of `leader` has failed. If it succeeds, the change of leader cancels the caller.
 async fn handover_ended(elector: &Elector, term: u64, leader: MemberId) {
     let mut backoff = Backoff::default();
-    while elector.is_handing_over(term, leader.0) {
+    while elector.is_handing_over(term, leader) {
         backoff.wait().await;
     }
 }

@@ -23,6 +23,7 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, OptionalSend};
+use quorate_core::id::MemberId;
 use quorate_runtime::backoff::Backoff;
 use quorate_runtime::log_throttle::LogThrottle;
 use quorate_storage::types::{SharedAddress, TypeConfig, Vote};
@@ -30,8 +31,8 @@ use quorate_transport::peer::{Inbound, PeerError, PeerTransport, StreamKind};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::leadership::elector::Elector;
-use crate::leadership::machine::Machine;
+use crate::leadership::elector::{Elector, EventGuard};
+use crate::leadership::machine::{Event, Machine, SnapshotPhase};
 use crate::leadership::timeouts::{RESPONSE_WAIT_MAX, Timeouts};
 use crate::leadership::timing::TimingModel;
 use crate::peers::messages::{
@@ -39,6 +40,7 @@ use crate::peers::messages::{
 };
 use crate::peers::raft_messages::{self, Hint, join_hint};
 use crate::peers::table::PeerTable;
+use crate::reads::serving::StaleReason;
 use crate::repair::reverts::{Conflict, Reverts, Verdict};
 use crate::snapshots::{Chunks, SnapshotHandle, Snapshots};
 
@@ -80,6 +82,13 @@ pub(crate) struct PeerNetwork {
     stored_address: String,
     losses: LogThrottle,
     rejections: Backoff,
+}
+
+/// Why a snapshot was not installed.
+struct SnapshotFailure {
+    error: PeerError,
+    build_time: Duration,
+    is_built: bool,
 }
 
 impl RaftNetworkFactory<TypeConfig> for PeerNetworkFactory {
@@ -152,20 +161,26 @@ impl PeerNetwork {
         unreachable(PeerError::rejected("the follower has lost entries"))
     }
 
-    /// Builds a snapshot file and sends it. Returns the peer's vote once it has installed the snapshot, or the error
-    /// and the time that building the file took.
-    async fn transfer_snapshot(&self, vote: Vote) -> Result<Vote, (PeerError, Duration)> {
+    /// Reports a phase of this peer's snapshot, until the guard is dropped.
+    fn report_snapshot(&self, phase: SnapshotPhase) -> EventGuard<'_> {
+        let peer = MemberId(self.envelope.to);
+        self.shared.elector.report_span(Event::SnapshotBegan(peer, phase), Event::SnapshotEnded(peer, phase))
+    }
+
+    /// Builds a snapshot file and sends it. Returns the peer's vote once it has installed the snapshot.
+    async fn transfer_snapshot(&self, vote: Vote) -> Result<Vote, SnapshotFailure> {
+        let _running = self.report_snapshot(SnapshotPhase::Running);
         let (snapshots, peer, began) = (&self.shared.snapshots, self.envelope.to, Instant::now());
         let opened = snapshots.open_for_peer().await;
         let build_time = began.elapsed();
         let (meta, chunks) = opened.map_err(|error| {
             tracing::warn!(%error, "member {peer} cannot catch up: this member failed to build a snapshot");
-            (rejected(error), build_time)
+            SnapshotFailure { error: rejected(error), build_time, is_built: false }
         })?;
         self.send_snapshot(SnapshotOffer { vote, meta }, chunks).await.map_err(|error| {
             let data_mb = snapshots.live_bytes().div_ceil(1 << 20);
             tracing::warn!(%error, peer, data_mb, "failed to send a snapshot");
-            (error, build_time)
+            SnapshotFailure { error, build_time, is_built: true }
         })
     }
 
@@ -306,11 +321,10 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
                     }
                 }
             });
-            // End the stream when this member is suspended. Further entries would renew this leader's lease
-            // on the follower, whereas a closed stream triggers an early election.
-            let mut suspension = self.shared.elector.suspension();
-            let suspended = async move { _ = suspension.wait_for(Option::is_some).await };
-            let responses: BoxStream<'s, _> = Box::pin(responses.chain(failure).take_until(suspended));
+            // Fail when this member is suspended. Further entries would renew this leader's lease on the follower,
+            // whereas a closed stream triggers an early election.
+            let responses: BoxStream<'s, _> =
+                Box::pin(until_suspended(responses.chain(failure), self.shared.elector.suspension()));
             Ok(responses)
         })
     }
@@ -349,7 +363,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
                 return Ok(SnapshotResponse::new(vote));
             }
             transfer.start();
-            let (error, build_time) = match self.transfer_snapshot(vote).await {
+            let SnapshotFailure { error, build_time, is_built } = match self.transfer_snapshot(vote).await {
                 Ok(vote) => {
                     transfer.arrived();
                     self.rejections.reset();
@@ -359,9 +373,12 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             };
             drop(transfer);
             let mut pause = RETRY_FACTOR * build_time;
-            if matches!(error, PeerError::Rejected(_)) {
+            let is_rejected = matches!(error, PeerError::Rejected(_));
+            if is_rejected {
                 pause = pause.max(self.rejections.next_delay());
             }
+            // The peer would reject another leader's snapshot too, but another leader might be able to build one.
+            let _waiting = (is_rejected && is_built).then(|| self.report_snapshot(SnapshotPhase::Rejected));
             tokio::time::sleep(pause).await;
             Err(unreachable(error).into())
         };
@@ -371,6 +388,20 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             sent = send => sent,
         }
     }
+}
+
+/// Passes `responses` on, and ends them with an error once this member is suspended. openraft would take a plain end
+/// to mean that every request was acknowledged.
+fn until_suspended<T>(
+    responses: impl Stream<Item = Result<T, RPCError<TypeConfig>>>,
+    mut suspension: watch::Receiver<Option<StaleReason>>,
+) -> impl Stream<Item = Result<T, RPCError<TypeConfig>>> {
+    let suspended = Box::pin(async move { _ = suspension.wait_for(Option::is_some).await });
+    let mut responses = Box::pin(responses).take_until(suspended);
+    let failure = |()| Err(unreachable(PeerError::Unreachable("this member is suspended".into())));
+    futures_util::stream::poll_fn(move |context| {
+        responses.poll_next_unpin(context).map(|next| next.or_else(|| responses.take_result().map(failure)))
+    })
 }
 
 /// Returns the next response from `inbound`, or a timeout error if the peer has stalled. The peer has stalled
@@ -400,4 +431,22 @@ fn unreachable(error: PeerError) -> RPCError<TypeConfig> {
 
 fn unexpected(response: &PeerResponse) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::new(&AnyError::error(format!("unexpected response {response:?}"))))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::stream;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_stream_ends_with_an_error_only_if_it_is_suspended() {
+        let suspension = watch::Sender::new(None);
+        let complete = until_suspended(stream::iter([Ok(1)]), suspension.subscribe());
+        assert!(matches!(complete.collect::<Vec<_>>().await[..], [Ok(1)]));
+        let mut open = until_suspended(stream::iter([Ok(1), Ok(2)]), suspension.subscribe());
+        assert!(matches!(open.next().await, Some(Ok(1))));
+        suspension.send_replace(Some(StaleReason::CannotReplicate));
+        assert!(matches!(open.collect::<Vec<_>>().await[..], [Err(RPCError::Unreachable(_))]));
+    }
 }

@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use futures_util::StreamExt;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteResponse};
+use quorate_core::id::MemberId;
 use quorate_storage::log_store::{LogMaintenance, LogReader};
 use quorate_storage::types::{LogId, TypeConfig, Vote};
 use quorate_transport::peer::{Inbound, PeerError};
@@ -100,9 +101,10 @@ impl RaftService {
         request: TransferLeaderRequest<TypeConfig>,
         reason: Reason,
     ) -> Result<(), String> {
-        let transfer = Transfer { from: (*request.from_leader()).into(), to: *request.to_node_id(), reason };
+        let transfer =
+            Transfer { from: (*request.from_leader()).into(), to: MemberId(*request.to_node_id()), reason };
         let timing = &self.peers.timing;
-        let limit = timing.with(transfer.to).handover().max(timing.of_quorum().handover());
+        let limit = timing.with(transfer.to.0).handover().max(timing.of_quorum().handover());
         self.elector.report(Event::HandOver(transfer, limit));
         if let Some(reason) = self.elector.unfitness() {
             return Err(reason.to_string());

@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use openraft::RaftState;
 use openraft::vote::RaftLeaderId;
+use quorate_core::id::MemberId;
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_runtime::backoff::Backoff;
 use quorate_runtime::tasks::TaskGuard;
@@ -192,7 +193,11 @@ async fn query_voter(
             Ok((PeerResponse::Confirmed(agrees), extension)) => {
                 let round_trip = sent.elapsed();
                 is_slow = round_trip > ROUND_TRIP_SLOW;
-                elector.report(Event::Measured { voter, round_trip, alternative: extension.read() });
+                elector.report(Event::Measured {
+                    voter: MemberId(voter),
+                    round_trip,
+                    alternative: extension.read(),
+                });
                 Some(agrees)
             }
             Ok(_) | Err(_) => None,

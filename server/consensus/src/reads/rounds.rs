@@ -111,7 +111,7 @@ async fn run(
                     .is_none_or(|since| since.elapsed() < 2 * peers.timing.of_peer(*leader).quorum_round())
             };
             match index.zip(leader.filter(counts)) {
-                Some((index, MemberId(leader))) => {
+                Some((index, leader)) => {
                     schedule.lock().last_took = began.elapsed();
                     elector.report(Event::Confirmed { leader });
                     reads.is_removed.store(false, Ordering::Relaxed);

@@ -3,7 +3,7 @@
 //!
 //! Twice a second, the member requests a Raft read index. Once it has applied that index, it has everything
 //! that was committed when it sent the request. The member is stale if the latest such request is too old, or
-//! if the member is suspended or removed. The age limit is several times the duration of an election, so
+//! if the member has a fault or is removed. The age limit is several times the duration of an election, so
 //! that an election disconnects no client.
 
 use std::collections::VecDeque;
@@ -168,7 +168,7 @@ pub(crate) async fn run(
     reads: Arc<Reads>,
     timing: Arc<TimingModel>,
     snapshots: Arc<Snapshots>,
-    mut suspension: watch::Receiver<Option<StaleReason>>,
+    mut fault: watch::Receiver<Option<StaleReason>>,
     mut repair: watch::Receiver<Option<RepairWait>>,
     ticker: Ticker,
 ) {
@@ -197,7 +197,7 @@ pub(crate) async fn run(
                 }
             }
             Ok(()) = reads.local.wait_applied(awaited.unwrap_or(0)), if awaited.is_some() => {}
-            Ok(()) = suspension.changed() => {}
+            Ok(()) = fault.changed() => {}
             Ok(()) = repair.changed() => {}
             () = ticker.next(ROUND_PERIOD) => {}
         }
@@ -213,7 +213,7 @@ pub(crate) async fn run(
         let state = match is_removed(&reads, rounds.current_at.is_some())
             .then_some(StaleReason::Removed)
             .or(repair.borrow().map(|_| StaleReason::Repairing))
-            .or(*suspension.borrow())
+            .or(*fault.borrow())
         {
             Some(reason) => Serving::Stale(reason),
             None => match rounds.state(previous, now - started, timing.of_quorum().stale()) {

@@ -6,13 +6,14 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quorate_core::error::Error;
+use quorate_core::id::MemberId;
 use quorate_transport::peer::{Inbound, PeerError, PeerHandler, StreamKind};
 
 use super::Replica;
 use crate::Capacity;
 use crate::leadership::Reason;
-use crate::leadership::congestion::reaches_quorum_at;
-use crate::leadership::machine::Event;
+use crate::leadership::machine::{Event, Machine};
+use crate::leadership::probes::{reaches_quorum, reaches_quorum_at};
 use crate::membership::{IfHealthy, MembershipChange};
 use crate::peers::messages::{
     Envelope, Extension, PeerRequest, PeerResponse, decode_extended, encode, encode_extended, rejected,
@@ -122,13 +123,14 @@ impl PeerService {
                 PeerResponse::Handshake(parts.handshaker.handle(from, &message)?)
             }
             PeerRequest::Bandwidth(rate) => {
-                let is_fit = *parts.proposals.capacity.borrow() == Capacity::Sufficient
-                    && parts.elector.unfitness().is_none();
-                PeerResponse::Confirmed(is_fit && reaches_quorum_at(&parts.peers, from, rate).await)
+                PeerResponse::Confirmed(self.could_replace(MemberId(from), rate).await)
             }
             PeerRequest::EntryLost { vote, index } => parts.raft.entry_lost(vote, index).await?,
             PeerRequest::Echo(bytes) => PeerResponse::Echo(bytes),
-            PeerRequest::Status => return Ok(encode(&back, &(status(), parts.membership.fitness()))),
+            PeerRequest::Status => {
+                let extension = (parts.membership.fitness(), parts.elector.read(Machine::avoids_leadership));
+                return Ok(encode(&back, &(status(), extension)));
+            }
             PeerRequest::Identify => PeerResponse::Occupant(Box::new(parts.membership.occupant())),
             PeerRequest::Hello { is_initial_member, .. } => {
                 PeerResponse::Hello(parts.membership.hello(from, is_initial_member).await)
@@ -160,6 +162,19 @@ impl PeerService {
             PeerRequest::LinkLags => self.route(Topic::Links, from, request).await?,
         };
         Ok(encode(&back, &response))
+    }
+
+    async fn could_replace(&self, leader: MemberId, rate: u64) -> bool {
+        let parts = &*self.0.parts;
+        if parts.elector.unfitness().is_some() {
+            return false;
+        }
+        // A leader that commits nothing is worse than one that is short of resources.
+        if rate == 0 {
+            return reaches_quorum(&parts.peers, Some(leader)).await;
+        }
+        let has_capacity = *parts.proposals.capacity.borrow() == Capacity::Sufficient;
+        has_capacity && reaches_quorum_at(&parts.peers, leader, rate).await
     }
 
     async fn route(&self, topic: Topic, from: u64, request: PeerRequest) -> Result<PeerResponse, PeerError> {

@@ -18,8 +18,8 @@ use tokio::sync::{Notify, watch};
 use super::{Parts, Replica};
 use crate::leadership::Leadership;
 use crate::leadership::driver::Driver;
-use crate::leadership::machine::Machine;
-use crate::leadership::watchdog::Watchdog;
+use crate::leadership::machine::{Event, Machine};
+use crate::leadership::monitor::Monitor;
 use crate::membership::{Membership, addresses, reconfiguration};
 use crate::peers::Peers;
 use crate::peers::boots::{Boots, record_boot};
@@ -63,6 +63,8 @@ pub struct Wiring {
     pub boot_counter_file: BootCounterFile,
     /// The recent repairs of the data directory.
     pub repairs: Arc<RepairHistory>,
+    /// Whether this member leads only while no other voter can.
+    pub avoids_leadership: bool,
     /// Clock and randomness.
     pub environment: Environment,
     /// The member's metrics.
@@ -95,6 +97,9 @@ impl Wiring {
             elector,
             ..
         } = network;
+        if self.avoids_leadership {
+            elector.report(Event::AvoidLeadership);
+        }
         let (published, leadership) = watch::channel(Leadership::default());
         let node = Node { member: MemberId(member), raft: Opaque::new(raft), leadership };
         let peers = Arc::new(Peers {
@@ -128,7 +133,7 @@ impl Wiring {
             reads: reads.clone(),
             published,
         };
-        let watchdog = Watchdog { elector: elector.clone(), peers: peers.clone(), log: log.clone(), ticker };
+        let monitor = Monitor { elector: elector.clone(), peers: peers.clone(), log: log.clone(), ticker };
         let proposer = Proposer {
             node: node.clone(),
             peers: peers.clone(),
@@ -173,7 +178,7 @@ impl Wiring {
             reads.clone(),
             timing,
             snapshots.clone(),
-            elector.suspension(),
+            elector.fault(),
             repair_wait.clone(),
             ticker,
         );
@@ -182,7 +187,7 @@ impl Wiring {
         let boot = record_boot(boots, peers.clone(), reads.clone(), queue);
         let mut tasks = vec![
             TaskGuard::spawn("leadership", driver.run()),
-            TaskGuard::spawn("watchdog", watchdog.run()),
+            TaskGuard::spawn("monitor", monitor.run()),
             TaskGuard::spawn("proposer", proposer.run()),
             workers.spawn("proposal handoff", handoff.run()),
             TaskGuard::spawn("serving state", freshness),

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_core::id::MemberId;
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_runtime::backoff::Backoff;
 
@@ -14,6 +15,7 @@ use crate::leadership::timeouts::Timeouts;
 /// The state of a member from the expiry of a lease until the next one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Campaign {
+    /// When the wait for this member's turn began.
     began_at: Time,
     pub reason: Reason,
     /// When polling begins. Responses to earlier requests are ignored.
@@ -21,12 +23,12 @@ pub(super) struct Campaign {
     /// Whether this member has let a rival go first. It does so only once, since the rival may never win.
     has_yielded: bool,
     /// The first rival that got this member's pre-vote, and when.
-    first_grant: Option<(u64, Time)>,
+    first_grant: Option<(MemberId, Time)>,
     /// The highest term that a voter has reported. It is no reason to lose: Raft learns it from the real vote.
     term: u64,
-    polls: BTreeMap<u64, Poll>,
+    polls: BTreeMap<MemberId, Poll>,
     /// The end of the log when the lease expired.
-    initial_log: LogPosition,
+    initial_log: Option<LogPosition>,
 }
 
 /// The requests to one voter.
@@ -41,9 +43,9 @@ struct Poll {
 }
 
 impl Campaign {
-    pub fn new(now: Time, turn_at: Time, reason: Reason, initial_log: LogPosition) -> Campaign {
+    pub fn new(began_at: Time, turn_at: Time, reason: Reason, initial_log: Option<LogPosition>) -> Campaign {
         Campaign {
-            began_at: now,
+            began_at,
             reason,
             turn_at,
             has_yielded: false,
@@ -58,7 +60,7 @@ impl Campaign {
     ///
     /// Entries that arrived after the lease's expiry do not count. A leader that keeps appending would otherwise
     /// outdate every request in flight. The rival may lose the real vote, but its term ends that leadership.
-    pub fn required_log(&self, view: &View) -> LogPosition {
+    pub fn required_log(&self, view: &View) -> Option<LogPosition> {
         self.initial_log.min(view.last_log)
     }
 
@@ -73,14 +75,14 @@ impl Campaign {
     /// member that can win elections but cannot lead would otherwise win every one.
     ///
     /// A rival that has a pre-vote already may lose for its short log. This member's turn then follows that election.
-    pub fn turn_of(&self, suspect: u64, timeouts: Timeouts, failures: u32) -> Time {
+    pub fn turn_of(&self, suspect: MemberId, timeouts: Timeouts, failures: u32) -> Time {
         let rival = self.first_grant.filter(|(rival, _)| *rival != suspect);
         let others_turn =
             rival.map_or(self.began_at, |(_, at)| at + timeouts.election(0) + timeouts.election(failures));
-        others_turn + timeouts.first_turn()
+        others_turn.max(self.began_at) + timeouts.first_turn()
     }
 
-    pub fn record_grant(&mut self, now: Time, rival: u64) {
+    pub fn record_grant(&mut self, now: Time, rival: MemberId) {
         self.first_grant.get_or_insert((rival, now));
     }
 
@@ -93,10 +95,12 @@ impl Campaign {
     }
 
     /// Records the result of a request. A response counts however late it is.
-    pub fn record(&mut self, now: Time, voter: u64, sent_at: Time, response: Option<PreVoteResponse>) {
+    pub fn record(&mut self, now: Time, voter: MemberId, sent_at: Time, response: Option<PreVoteResponse>) {
         let Some(poll) = self.polls.get_mut(&voter).filter(|_| sent_at >= self.turn_at) else { return };
         if poll.sent_at == Some(sent_at) {
-            (poll.sent_at, poll.due, poll.is_granted) = (None, now + poll.backoff.next_delay(), false);
+            poll.sent_at = None;
+            poll.due = now + poll.backoff.next_delay();
+            poll.is_granted = false;
         }
         if let Some(response) = response {
             poll.is_granted = response.is_granted;
@@ -105,7 +109,7 @@ impl Campaign {
     }
 
     /// Returns whether a quorum would vote for `member`.
-    pub fn is_won(&self, now: Time, member: u64, view: &View) -> bool {
+    pub fn is_won(&self, now: Time, member: MemberId, view: &View) -> bool {
         let grants = |voter| voter == member || self.polls.get(&voter).is_some_and(|poll| poll.is_granted);
         now >= self.turn_at && view.voters.has_quorum(grants)
     }
@@ -114,7 +118,7 @@ impl Campaign {
     pub fn poll(
         &mut self,
         now: Time,
-        member: u64,
+        member: MemberId,
         term: u64,
         view: &View,
         actions: &mut Vec<Action>,
@@ -133,7 +137,8 @@ impl Campaign {
             if now >= poll.due {
                 // A voter that has stopped responding could not grant the real vote.
                 poll.is_granted &= poll.sent_at.is_none();
-                (poll.sent_at, poll.due) = (Some(now), overdue);
+                poll.sent_at = Some(now);
+                poll.due = overdue;
                 actions.push(Action::RequestPreVote { voter, request, sent_at: now });
             }
             deadline = deadline.min(poll.due);

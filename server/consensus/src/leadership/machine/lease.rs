@@ -5,6 +5,8 @@
 //!   have not stalled.
 //! - A candidate has it for the length of an election, which grows while elections have no result.
 
+use quorate_core::automatic_actions::AutomaticAction;
+
 use super::types::{Ballot, Time};
 use crate::leadership::Reason;
 use crate::leadership::timeouts::Timeouts;
@@ -44,12 +46,14 @@ impl Lease {
 
     /// Records a message of the leader.
     pub fn renew(&mut self, now: Time) {
-        (self.heard_at, self.is_disconnected) = (now, false);
+        self.heard_at = now;
+        self.is_disconnected = false;
     }
 
     /// Records this member's response to a heartbeat.
     pub fn finish_heartbeat(&mut self, now: Time) {
-        (self.heard_at, self.heartbeats) = (now, self.heartbeats.saturating_sub(1));
+        self.heard_at = now;
+        self.heartbeats = self.heartbeats.saturating_sub(1);
     }
 
     /// Returns the number of consecutive failed elections, should this lease expire.
@@ -73,14 +77,18 @@ impl Lease {
             Some(at) => at + timeouts.unconfirmed(),
             None => self.granted_at + timeouts.stall().max(election),
         };
-        let (expiry, reason) = if unconfirmed < silent {
-            (unconfirmed, Reason::Unconfirmed)
-        } else {
-            (silent, if self.is_disconnected { Reason::Disconnected } else { Reason::TimedOut })
-        };
+        let applies = |expiry, action: AutomaticAction| now < expiry || action.attempt();
+        let (expiry, reason) =
+            if unconfirmed < silent && applies(unconfirmed, AutomaticAction::DeposeUnconfirmed) {
+                (unconfirmed, Reason::Unconfirmed)
+            } else {
+                (silent, if self.is_disconnected { Reason::Disconnected } else { Reason::TimedOut })
+            };
         let expiry = self.receiving_at.map_or(expiry, |at| expiry.max(at + timeouts.unconfirmed()));
         match self.stalled_since.map(|since| since + timeouts.stall()) {
-            Some(stalled) if stalled < expiry => (stalled, Reason::Stalled),
+            Some(stalled) if stalled < expiry && applies(stalled, AutomaticAction::DeposeStalled) => {
+                (stalled, Reason::Stalled)
+            }
             _ => (expiry, reason),
         }
     }

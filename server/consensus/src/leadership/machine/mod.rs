@@ -11,6 +11,9 @@
 //!     Leading: sends heartbeats. A hand-over or a suspension pauses it, and it resumes unless it was replaced.
 //! ```
 //!
+//! [`leader`] has the rule by which a leader yields. A *suspended* member is stale and sends no Raft messages, but it
+//! still votes and accepts entries. It resumes once its disk works and a large test message reaches a quorum.
+//!
 //! Raft grants, stores and counts the real votes, so a wrong decision here can only cause or delay an election. The
 //! exception is a member under [repair](crate::repair), which must neither vote nor campaign.
 //!
@@ -21,6 +24,8 @@
 mod campaign;
 mod leader;
 mod lease;
+mod links;
+mod replication;
 #[cfg(test)]
 mod tests;
 mod types;
@@ -28,24 +33,27 @@ mod types;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorate_core::automatic_actions::AutomaticAction;
+use quorate_core::id::MemberId;
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
 
 use self::campaign::Campaign;
-use self::leader::Leader;
+use self::leader::{Circumstances, Leader, Yield};
 use self::lease::Lease;
+pub(crate) use self::replication::PROGRESS_BYTES_MIN;
+use self::replication::Replication;
 pub(crate) use self::types::*;
 use super::Reason;
 use crate::config::Timing;
 use crate::reads::serving::StaleReason;
 
-/// The minimum time between two hand-overs for a better network, so that the leadership cannot bounce. If the load
-/// is what slows a leader, it slows the next one too.
+/// The minimum time between two hand-overs of leaders that commit, so that the leadership cannot bounce.
 const COOLDOWN: Duration = Duration::from_secs(60);
 
 /// One member's leadership state.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Machine {
-    member: u64,
+    member: MemberId,
     floors: Timing,
     /// Spreads the members' campaigns.
     seed: u64,
@@ -57,12 +65,18 @@ pub(crate) struct Machine {
     /// The number of failed elections since a leader last worked.
     failures: u32,
     /// The members whose lease has expired since then. The others get the first turn.
-    suspects: BTreeSet<u64>,
+    suspects: BTreeSet<MemberId>,
     /// The hand-over of `ballot`, and its deadline.
     handover: Option<(Transfer, Time)>,
     /// Why this member must not lead, and when to test that again.
     suspension: Option<(StaleReason, Time)>,
     cooldown_until: Time,
+    /// The snapshots that this member is sending. One of an earlier term may overlap with its replacement.
+    snapshots: Vec<(MemberId, SnapshotPhase)>,
+    /// The result of the latest test of this member's writes to the leader, until the next poll.
+    reach: Option<Reach>,
+    forwarding: Forwarding,
+    avoids_leadership: bool,
     is_retired: bool,
     is_repairing: bool,
     is_resuming: bool,
@@ -81,9 +95,18 @@ enum Role {
     Leading(Leader),
 }
 
+/// Whether this member's writes reach the current leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Forwarding {
+    Works,
+    /// They do not, and this member has just asked to take over.
+    TakingOver,
+    Fails,
+}
+
 impl Machine {
     /// Creates the state of a member that has just started, with its stored vote and a random `seed`.
-    pub fn new(member: u64, floors: Timing, ballot: Ballot, seed: u64) -> Machine {
+    pub fn new(member: MemberId, floors: Timing, ballot: Ballot, seed: u64) -> Machine {
         Machine {
             member,
             floors,
@@ -96,6 +119,10 @@ impl Machine {
             handover: None,
             suspension: None,
             cooldown_until: Time::ZERO,
+            snapshots: Vec::new(),
+            reach: None,
+            forwarding: Forwarding::Works,
+            avoids_leadership: false,
             is_retired: false,
             is_repairing: false,
             is_resuming: false,
@@ -139,7 +166,8 @@ impl Machine {
             Event::Confirmed { leader } => {
                 if self.ballot.is_won && self.ballot.member == leader {
                     self.lease.get_or_insert(Lease::new(now, 0)).confirmed_at = Some(now);
-                    (self.failures, self.suspects) = Default::default();
+                    self.failures = 0;
+                    self.suspects.clear();
                 }
             }
             Event::Polled { voter, sent_at, response } => {
@@ -149,7 +177,7 @@ impl Machine {
             }
             Event::Measured { voter, round_trip, alternative } => {
                 if let Role::Leading(leader) = &mut self.role {
-                    leader.record(now, voter, round_trip, alternative);
+                    leader.links.record(now, voter, round_trip, alternative);
                 }
             }
             Event::HandOver(transfer, timeout) => self.hand_over(now, transfer, timeout),
@@ -160,18 +188,36 @@ impl Machine {
                     *deadline = now;
                 }
             }
-            Event::Stalled(is_stalled) => {
+            Event::SnapshotBegan(follower, phase) => {
+                if !is_injected(InjectedBug::OwnWorkIsFault) {
+                    self.snapshots.push((follower, phase));
+                }
+            }
+            Event::SnapshotEnded(follower, phase) => {
+                if let Some(index) = self.snapshots.iter().position(|known| *known == (follower, phase)) {
+                    self.snapshots.remove(index);
+                }
+            }
+            Event::Tested { sent_at, has_passed } => {
                 if let Role::Leading(leader) = &mut self.role {
-                    leader.status.is_stalled = is_stalled;
+                    leader.record_test(sent_at, has_passed);
                 }
             }
-            Event::Fault(reason, duration) => _ = self.suspension.get_or_insert((reason, now + duration)),
-            Event::WritesLost { leader } => {
-                if now >= self.cooldown_until {
-                    self.actions.push(Action::RequestTransfer { leader, reason: Reason::LostWrites });
+            Event::Forwarding { leader, reach } => {
+                if self.ballot.member == leader {
+                    self.reach = Some(reach);
+                    return true;
                 }
             }
-            Event::Recovered => self.suspension = None,
+            Event::Probed { has_arrived } => {
+                if has_arrived {
+                    self.suspension = None;
+                }
+                if let Role::Leading(leader) = &mut self.role {
+                    leader.replication.is_probe_lost = !has_arrived;
+                }
+            }
+            Event::AvoidLeadership => self.avoids_leadership = true,
             Event::Repairing(is_repairing) => {
                 self.is_repairing = is_repairing;
                 self.is_resuming = false;
@@ -182,6 +228,17 @@ impl Machine {
         (self.ballot, self.suspension()) != before || !self.actions.is_empty() || self.is_campaigning()
     }
 
+    /// Records a measurement of this leader's replication. The next poll acts on it.
+    pub fn sample(&mut self, view: &View, sample: &Sample) {
+        // A suspended leader sends nothing, so a lack of progress says nothing.
+        if let Role::Leading(leader) = &mut self.role
+            && self.suspension.is_none()
+        {
+            let gets_snapshot = |member| self.snapshots.iter().any(|(follower, _)| *follower == member);
+            leader.replication.record(self.member, view, sample, gets_snapshot);
+        }
+    }
+
     /// Returns the actions that are due, and the time of the next call.
     pub fn poll(&mut self, now: Time, view: &View) -> (Vec<Action>, Time) {
         if let Some((_, probe_at)) = &mut self.suspension
@@ -190,6 +247,9 @@ impl Machine {
         {
             *probe_at = now + view.without_leader.request();
             self.actions.push(Action::Probe);
+        }
+        if let Some(reach) = self.reach.take() {
+            self.act_on_forwarding(now, view, reach);
         }
         let never_resumes = is_injected(InjectedBug::FailedTransferStalls) && self.leads();
         if self.pending_votes == 0 && !never_resumes {
@@ -212,18 +272,25 @@ impl Machine {
             Role::Campaigning(campaign) => campaign.required_log(view),
             Role::Following | Role::Leading(_) => view.last_log,
         };
-        if view.is_disk_stalled
-            || !self.may_vote()
-            || self.pending_votes > 0
-            || request.last_log < required
-            || request.ballot < self.ballot
-        {
+        // This member could not store the real vote in time.
+        if view.is_disk_stalled || self.pending_votes > 0 {
+            return false;
+        }
+        // It may have lost entries that the rival lacks too.
+        if !self.may_vote() {
+            return false;
+        }
+        // Raft would reject the real vote.
+        if request.last_log < required || request.ballot < self.ballot {
             return false;
         }
         match &mut self.role {
+            // The current leader or candidate still has its lease.
             Role::Following => false,
+            // A leader supports a rival only if it wants to be replaced, or has lost its quorum.
             Role::Leading(_) => self.has_resigned() || now >= self.expiry(now, view).0,
             Role::Campaigning(campaign) => {
+                // A member that has just failed to lead comes last.
                 if self.suspects.contains(&rival)
                     && now < campaign.turn_of(rival, view.without_leader, self.failures)
                 {
@@ -250,7 +317,9 @@ impl Machine {
     /// Returns what to send with a heartbeat. Raft may send the first one before its victory is reported here.
     pub fn leader_status(&self) -> LeaderStatus {
         match &self.role {
-            Role::Leading(leader) => leader.status,
+            Role::Leading(leader) => {
+                LeaderStatus { is_stalled: leader.replication.is_stalled, reason: leader.reason }
+            }
             Role::Following | Role::Campaigning(_) => LeaderStatus { is_stalled: false, reason: self.reason },
         }
     }
@@ -278,6 +347,16 @@ impl Machine {
     /// Returns why this member is suspended, if it is.
     pub fn suspension(&self) -> Option<StaleReason> {
         self.suspension.map(|(reason, _)| reason)
+    }
+
+    /// Returns why this member must not serve clients, if it must not.
+    pub fn fault(&self) -> Option<StaleReason> {
+        self.suspension().or((self.forwarding == Forwarding::Fails).then_some(StaleReason::CannotForward))
+    }
+
+    /// Returns whether this member should lead only while no other voter can.
+    pub fn avoids_leadership(&self) -> bool {
+        self.avoids_leadership
     }
 
     /// Returns whether this member wants to be replaced as the leader. It then sends no heartbeats and confirms no
@@ -311,13 +390,23 @@ impl Machine {
         if ballot > self.ballot {
             if self.leads()
                 && self.handover.is_some_and(|(transfer, _)| transfer.reason == Reason::SlowNetwork)
+                && AutomaticAction::ShedClients.attempt()
             {
                 // Reconnecting to the successor takes many slow round trips, so send the clients to faster members.
                 self.suspension.get_or_insert((StaleReason::SlowNetwork, now + self.floors.election_max));
             }
-            (self.ballot, self.role, self.lease, self.handover) = (ballot, Role::Following, None, None);
+            self.ballot = ballot;
+            self.role = Role::Following;
+            self.lease = None;
+            self.handover = None;
+            self.reach = None;
+            self.forwarding = Forwarding::Works;
             if ballot.is_won && ballot.member == self.member {
-                self.role = Role::Leading(Leader::new(now, self.reason));
+                self.role = Role::Leading(Leader::new(self.reason));
+                // If the previous leader has merely stopped, handing over to it was no mistake.
+                if self.avoids_leadership && matches!(self.reason, Reason::Disconnected | Reason::Shutdown) {
+                    self.cooldown_until = now;
+                }
                 self.announce(self.reason);
             }
         }
@@ -341,12 +430,56 @@ impl Machine {
         if !is_valid {
             return;
         }
-        (self.handover, self.reason) = (Some((transfer, now + timeout)), transfer.reason);
+        // This leader commits, and the clients of the follower that asks can move to another member.
+        if is_own && transfer.reason == Reason::LostWrites && !self.may_hand_over(now) {
+            return;
+        }
+        self.handover = Some((transfer, now + timeout));
+        self.reason = transfer.reason;
         if matches!(transfer.reason, Reason::SlowNetwork | Reason::LostWrites) {
             self.cooldown_until = now + COOLDOWN;
         }
         if is_own {
             self.actions.push(Action::Transfer(transfer));
+        }
+    }
+
+    /// Returns whether a leader that commits may hand over. A successor would start each snapshot again.
+    fn may_hand_over(&self, now: Time) -> bool {
+        now >= self.cooldown_until && !self.sends_snapshot()
+    }
+
+    fn sends_snapshot(&self) -> bool {
+        self.snapshots.iter().any(|(_, phase)| *phase == SnapshotPhase::Running)
+    }
+
+    fn suspend(&mut self, now: Time, view: &View, reason: StaleReason) {
+        // The others need time to elect a leader, even if the fault clears at once.
+        self.suspension.get_or_insert((reason, now + view.with_leader.stall()));
+    }
+
+    fn act_on_forwarding(&mut self, now: Time, view: &View, reach: Reach) {
+        if reach == Reach::Leader {
+            self.forwarding = Forwarding::Works;
+            return;
+        }
+        // If the others receive this member's large messages, the fault is on the leader's side.
+        let would_do_better = reach == Reach::QuorumWithoutLeader && view.is_voter && !self.avoids_leadership;
+        if would_do_better && now >= self.cooldown_until && AutomaticAction::RequestTakeover.attempt() {
+            self.actions
+                .push(Action::RequestTransfer { leader: self.ballot.member, reason: Reason::LostWrites });
+            // The first request usually succeeds, so the clients stay until the next test.
+            if self.forwarding == Forwarding::Works {
+                self.forwarding = Forwarding::TakingOver;
+                return;
+            }
+        }
+        if AutomaticAction::StopServing.attempt() {
+            self.forwarding = Forwarding::Fails;
+            // This member could not replicate either, so it must not become the leader.
+            if reach == Reach::NoQuorum {
+                self.suspend(now, view, StaleReason::CannotForward);
+            }
         }
     }
 
@@ -367,27 +500,65 @@ impl Machine {
                 now + interval - Duration::from_nanos_u128(now.as_nanos() % interval.as_nanos());
             self.actions.extend((!has_resigned).then_some(Action::SendHeartbeats));
         }
-        leader.age(now, view);
+        if leader.replication.needs_probe && now >= leader.probe_at {
+            leader.probe_at = now + 2 * view.with_leader.stall();
+            self.actions.push(Action::Probe);
+        }
+        leader.links.age(now, view);
         let deadline = leader.heartbeat_at;
-        let (successor, reason) = if self.handover.is_some() {
+        if self.handover.is_some() {
             return deadline;
-        } else if view.is_voter {
-            (
-                leader.faster_voter(self.member, view).filter(|_| now >= self.cooldown_until),
-                Reason::SlowNetwork,
-            )
-        } else if !std::mem::replace(&mut leader.is_leaving, true) {
-            (leader.nearest_voter(), Reason::Removal)
-        } else {
-            (self.role, self.lease) = (Role::Following, None);
-            self.actions.push(Action::StepDown(self.ballot));
-            return deadline;
-        };
-        if let Some((to, round_trip)) = successor {
-            let timeout = view.without_leader.at_least(round_trip).handover();
-            self.hand_over(now, Transfer { from: self.ballot, to, reason }, timeout);
+        }
+        if !view.is_voter {
+            self.leave(now, view);
+        } else if !has_resigned {
+            self.consider_yielding(now, view);
         }
         deadline
+    }
+
+    fn consider_yielding(&mut self, now: Time, view: &View) {
+        let sends_snapshot = self.sends_snapshot();
+        let circumstances = Circumstances {
+            member: self.member,
+            avoids_leadership: self.avoids_leadership,
+            may_hand_over: self.may_hand_over(now),
+        };
+        let Role::Leading(leader) = &mut self.role else { return };
+        // Its own snapshot may be what lengthens the round trips.
+        if sends_snapshot {
+            leader.links.excuse();
+        }
+        match leader.decide(now, view, circumstances, &mut self.actions) {
+            None => {}
+            Some((Yield::Suspend(reason), _)) => {
+                // If this leader resumes, it needs new evidence.
+                leader.replication = Replication::default();
+                self.suspend(now, view, reason);
+            }
+            Some((Yield::HandOver(reason), to)) => {
+                self.cooldown_until = now + COOLDOWN;
+                self.hand_over_to(now, view, to, reason);
+            }
+        }
+    }
+
+    /// Ends the leadership of a member that has been removed: by one hand-over, or else by stepping down.
+    fn leave(&mut self, now: Time, view: &View) {
+        let Role::Leading(leader) = &mut self.role else { return };
+        if std::mem::replace(&mut leader.is_leaving, true) {
+            self.role = Role::Following;
+            self.lease = None;
+            self.actions.push(Action::StepDown(self.ballot));
+        } else if let Some(&to) = leader.links.nearest_voters().first() {
+            self.hand_over_to(now, view, to, Reason::Removal);
+        }
+    }
+
+    fn hand_over_to(&mut self, now: Time, view: &View, to: MemberId, reason: Reason) {
+        let Role::Leading(leader) = &self.role else { return };
+        let timeout = view.without_leader.at_least(leader.links.round_trip(to)).handover();
+        self.hand_over(now, Transfer { from: self.ballot, to, reason }, timeout);
     }
 
     fn follow(&mut self, now: Time, view: &View) -> Time {
@@ -401,6 +572,7 @@ impl Machine {
             self.role = Role::Following;
             return expiry;
         }
+        // The vote that is being stored will grant a new lease.
         if self.pending_votes > 0 {
             return now + self.floors.heartbeat;
         }
@@ -410,16 +582,19 @@ impl Machine {
         }
         let may_campaign = view.is_voter && self.unfitness(view.is_disk_stalled).is_none();
         let Role::Campaigning(campaign) = &mut self.role else {
-            let turn_at = now + self.campaign_delay(view, reason);
+            // A member that avoids the leadership lets every other voter try first.
+            let began_at = if self.avoids_leadership { now + view.without_leader.first_turn() } else { now };
+            let turn_at = began_at + self.campaign_delay(view, reason);
             let reason = if self.announced == Ballot::default() { Reason::Startup } else { reason };
-            self.role = Role::Campaigning(Campaign::new(now, turn_at, reason, view.last_log));
+            self.role = Role::Campaigning(Campaign::new(began_at, turn_at, reason, view.last_log));
             self.actions.push(Action::CheckLeader);
             return turn_at;
         };
         if !may_campaign {
             campaign.postpone(now + self.floors.election_min)
         } else if campaign.is_won(now, self.member, view) {
-            (self.reason, self.pending_votes) = (campaign.reason, self.pending_votes + 1);
+            self.reason = campaign.reason;
+            self.pending_votes += 1;
             self.actions.push(Action::Elect(self.reason));
             campaign.postpone(now + self.floors.election_min)
         } else {

@@ -1,4 +1,4 @@
-//! Tests of the state machine on a [`cluster`] of three: scripted [`scenarios`], and an exhaustive [`model`] check.
+//! Tests of the state machine on a [`cluster`]: scripted [`scenarios`], and an exhaustive [`model`] check.
 
 mod cluster;
 mod model;
