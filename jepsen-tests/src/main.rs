@@ -156,6 +156,8 @@ enum Command {
         #[arg(long, value_delimiter = ',', value_parser = simulation::injected_bugs::parse)]
         bugs: Vec<(InjectedBug, &'static str)>,
     },
+    /// Simulate each seed with and without each automatic action, and show where the action helps and hurts.
+    Compare(simulation::comparison::Plan),
     /// Send the same random requests to a real ZooKeeper and to Quorate, and show differences.
     Differential(differential::Plan),
     /// Run a scripted scenario. The test suite runs shorter versions of these.
@@ -283,6 +285,7 @@ fn main() -> ExitCode {
             let names = if names.is_empty() { simulation::injected_bugs::all() } else { names };
             return simulation::injected_bugs::show(&names, &seeds, jobs, time, ending);
         }
+        Command::Compare(plan) => return simulation::comparison::main(&plan),
         Command::Differential(plan) => return differential::main(&plan),
         Command::Scenario(arguments) => return scenario(arguments),
     };

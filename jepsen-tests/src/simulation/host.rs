@@ -19,7 +19,6 @@ use quorate_runtime::threads::Threads;
 use quorate_server::config::{Config, Settings};
 use quorate_server::error::ServerError;
 use quorate_server::member::{Member, Platform, bootstrap, open, until_repaired};
-use quorate_transport::frames::client::FrameTransport;
 use quorate_transport::peer::PeerSwitch;
 use quorate_transport::peer::PeerTransport;
 use tokio::sync::Notify;
@@ -33,6 +32,7 @@ use super::incarnation::{Incarnation, Node};
 use super::invariants::Inspector;
 use super::linked_cluster::LinkedCluster;
 use super::network::{Endpoint, Network};
+use super::slow_snapshots::SlowSnapshots;
 use super::socket::{Sockets, address};
 use super::violations::Violations;
 
@@ -192,7 +192,7 @@ impl Host {
         let wire = Arc::new(Tripwire::new(incarnation.clone(), self.tripped.clone()));
         let components = Arc::new(Mutex::new(None));
         let sockets = Sockets { network: self.shared.network.clone(), incarnation: incarnation.clone() };
-        let mut transport: Arc<dyn PeerTransport> = Arc::new(FrameTransport::new(sockets));
+        let mut transport: Arc<dyn PeerTransport> = Arc::new(SlowSnapshots::new(sockets));
         if is_injected(InjectedBug::ReplyBeforeCommit) {
             transport = Arc::new(EarlyAcks(transport));
         }

@@ -18,12 +18,22 @@ pub fn parse(name: &str) -> Result<(InjectedBug, &'static str), String> {
         return Err("a release build contains no injected bugs; build with --profile harness".into());
     }
     let found = INJECTED_BUGS.iter().find(|(_, known)| *known == name).copied();
-    found.ok_or_else(|| format!("expected one of: {}", all().join(", ")))
+    found.ok_or_else(|| {
+        format!(
+            "expected one of: {}",
+            INJECTED_BUGS.iter().map(|(_, name)| *name).collect::<Vec<_>>().join(", ")
+        )
+    })
 }
 
-/// Returns the names of all injected bugs.
+/// Returns the names of the injected bugs that random faults must reveal. The [comparison](super::comparison) finds
+/// the remaining one.
 pub fn all() -> Vec<&'static str> {
-    INJECTED_BUGS.iter().map(|(_, name)| *name).collect()
+    INJECTED_BUGS
+        .iter()
+        .filter(|(bug, _)| *bug != InjectedBug::OwnWorkIsFault)
+        .map(|(_, name)| *name)
+        .collect()
 }
 
 /// For each of the deliberately injected `bugs`, simulates `seeds` until a simulation detects the bug. Prints

@@ -27,6 +27,8 @@ pub struct LinkFaults {
     pub bandwidth: Option<u32>,
     /// The state of the receiver's peer port for this sender.
     pub port: Port,
+    /// Whether full-size packets are lost, as with a wrong MTU. A connection stalls at its first large message.
+    pub drops_large: bool,
 }
 
 /// A new value for one field of [`LinkFaults`].
@@ -38,6 +40,8 @@ pub enum LinkChange {
     Bandwidth(Option<u32>),
     /// Sets [`LinkFaults::port`].
     Port(Port),
+    /// Sets [`LinkFaults::drops_large`].
+    DropsLarge(bool),
 }
 
 impl LinkFaults {
@@ -47,6 +51,7 @@ impl LinkFaults {
             LinkChange::Delay(delay) => self.delay = delay,
             LinkChange::Bandwidth(bandwidth) => self.bandwidth = bandwidth,
             LinkChange::Port(port) => self.port = port,
+            LinkChange::DropsLarge(drops) => self.drops_large = drops,
         }
     }
 }
@@ -57,6 +62,7 @@ impl fmt::Display for LinkFaults {
             (!self.delay.is_zero()).then(|| format!("+{} ms", self.delay.as_millis())),
             self.bandwidth.map(|bandwidth| format!("{bandwidth} B/s")),
             (self.port != Port::Open).then(|| format!("port {:?}", self.port)),
+            self.drops_large.then(|| "drops large packets".into()),
         ];
         f.write_str(&parts.into_iter().flatten().collect::<Vec<_>>().join(" "))
     }

@@ -28,12 +28,7 @@ pub fn one(
             return ExitCode::from(2);
         }
     };
-    // tokio would swallow a panic in a task, so exit the process to fail the seed.
-    let show = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panic| {
-        show(panic);
-        std::process::exit(70);
-    }));
+    exit_on_panic();
     let started = Instant::now();
     let outcome = one::run(seed, time, ending, file);
     if json {
@@ -57,6 +52,15 @@ pub fn one(
         outcome.violations.iter().for_each(|violation| println!("VIOLATED {violation}"));
     }
     if outcome.violations.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// Makes a panic fail the seed. tokio would swallow one in a task.
+pub(super) fn exit_on_panic() {
+    let show = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        show(panic);
+        std::process::exit(70);
+    }));
 }
 
 /// Simulates many seeds, each in a child process, and prints a summary.

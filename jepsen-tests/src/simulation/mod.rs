@@ -17,7 +17,7 @@
 //!
 //! - [`runner`]: runs many seeds, each in its own process; [`one`]: runs one seed in this process;
 //! - [`incarnation`], [`host`], [`disk`], [`disk_latency`], [`clock`]: simulated processes and machines;
-//! - [`network`], [`socket`], [`link`], [`link_faults`]: simulated connections;
+//! - [`network`], [`socket`], [`link`], [`link_faults`], [`uplink`], [`slow_snapshots`]: simulated connections;
 //! - [`client`], [`watcher`], [`workload`], [`linked_cluster`]: traffic;
 //! - [`chaos`], [`member_faults`], [`operator`]: faults, and commands that coincide with them;
 //! - [`invariants`], [`violations`]: safety checks; [`trace`]: a hash of all events, for comparing two runs;
@@ -26,7 +26,8 @@
 //! - [`damaged`]: checks that members repair the [`corruption`] of their files, or stop;
 //! - [`passing`]: checks that members resume after files were absent, unreadable or from an earlier [`disk_copy`];
 //! - [`degradation`], [`unknown_outcome`]: checks of slow links and failed writes; [`diagnosis`]: their reports;
-//! - [`injected_bugs`]: deliberate server bugs, which the simulation must detect.
+//! - [`injected_bugs`]: deliberate server bugs, which the simulation must detect;
+//! - [`comparison`]: runs each seed with and without each automatic action.
 //!
 //! Time is tokio's paused clock, which advances to the next timer when no task can run. [`simulated_entropy`]
 //! supplies all random bytes of the process. HTTP/2, sled and threads are not simulated: the rest of this
@@ -35,6 +36,7 @@
 pub mod chaos;
 pub mod client;
 pub mod clock;
+pub mod comparison;
 pub mod corruption;
 pub mod damaged;
 pub mod degradation;
@@ -61,9 +63,11 @@ pub mod operator;
 pub mod passing;
 pub mod permanent;
 pub mod runner;
+pub mod slow_snapshots;
 pub mod socket;
 pub mod trace;
 pub mod unknown_outcome;
+pub mod uplink;
 pub mod violations;
 pub mod watcher;
 pub mod workload;

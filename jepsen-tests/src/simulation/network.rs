@@ -19,8 +19,10 @@ use tokio::time::{Instant, sleep_until};
 use super::environment::with_jitter;
 use super::incarnation::{Incarnation, Node};
 use super::link_faults::{LinkChange, LinkFaults};
+use super::slow_snapshots::SnapshotTimes;
 use super::socket::Connections;
 use super::trace::Trace;
+use super::uplink::Uplink;
 
 /// How long a connection survives a network partition before it times out. This models keep-alive pings that
 /// are sent every 2 s and time out after 2 s.
@@ -88,6 +90,8 @@ struct Inner {
     /// Whether a message on a cut link is lost after [`KEEPALIVE_TIMEOUT`].
     times_out: bool,
     extra_delays: BTreeMap<(Node, Node), Duration>,
+    uplinks: BTreeMap<Node, Uplink>,
+    snapshot_times: Option<SnapshotTimes>,
     reachable: BTreeMap<Node, Endpoint>,
 }
 
@@ -107,6 +111,8 @@ impl Network {
             faults: BTreeMap::new(),
             times_out: true,
             extra_delays: BTreeMap::new(),
+            uplinks: BTreeMap::new(),
+            snapshot_times: None,
             reachable: BTreeMap::new(),
         };
         Network {
@@ -182,6 +188,27 @@ impl Network {
     /// Adds a steady delay to messages from `from` to `to`. The reverse direction is unaffected.
     pub fn add_delay(&self, from: Node, to: Node, by: Duration) {
         self.lock().extra_delays.insert((from, to), by);
+    }
+
+    /// Limits everything that a member sends to its peers. `None` removes the limit.
+    pub fn set_uplink(&self, node: Node, uplink: Option<Uplink>) {
+        match uplink {
+            Some(uplink) => self.lock().uplinks.insert(node, uplink),
+            None => self.lock().uplinks.remove(&node),
+        };
+    }
+
+    pub(super) fn uplink(&self, node: Node) -> Option<Uplink> {
+        self.lock().uplinks.get(&node).cloned()
+    }
+
+    /// Makes all further snapshots take these times.
+    pub fn set_snapshot_times(&self, times: SnapshotTimes) {
+        self.lock().snapshot_times = Some(times);
+    }
+
+    pub(super) fn snapshot_times(&self) -> Option<SnapshotTimes> {
+        self.lock().snapshot_times
     }
 
     /// Registers a process at its address, replacing any earlier registration.

@@ -107,6 +107,14 @@ pub fn run(
     ending: Option<Ending>,
     trace_file: Option<Box<dyn Write + Send>>,
 ) -> Outcome {
+    deterministically(seed, move || simulate(seed, faults_for, ending, trace_file))
+}
+
+/// Runs a simulation on a thread of its own, with simulated time and with all randomness from `seed`.
+pub(super) fn deterministically<F>(seed: u64, simulation: impl FnOnce() -> F + Send + 'static) -> F::Output
+where
+    F: Future<Output: Send + 'static>,
+{
     assert!(simulated_entropy::is_active(), "the random source of this process cannot be seeded");
     simulated_entropy::seed(seed);
     let simulating = std::thread::spawn(move || {
@@ -115,7 +123,7 @@ pub fn run(
             .start_paused(true)
             .build()
             .expect("a runtime without I/O needs nothing from the system");
-        runtime.block_on(simulate(seed, faults_for, ending, trace_file))
+        runtime.block_on(simulation())
     });
     simulating.join().expect("a panic has ended the process already")
 }

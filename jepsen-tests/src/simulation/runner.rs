@@ -170,8 +170,14 @@ fn child(batch: &Batch, seed: u64) -> Result<Outcome, String> {
     if let Some(bug) = batch.bug {
         command.args(["--inject", bug]);
     }
+    outcome_of(command)
+}
+
+/// Runs a child process, and decodes the line of JSON that it prints.
+pub(super) fn outcome_of<T: serde::de::DeserializeOwned>(mut command: Command) -> Result<T, String> {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut running = command.spawn().map_err(|error| format!("{}: {error}", batch.program.display()))?;
+    let mut running =
+        command.spawn().map_err(|error| format!("{}: {error}", command.get_program().display()))?;
     let output = drain(running.stdout.take());
     let stderr = drain(running.stderr.take());
     let started = Instant::now();
@@ -189,7 +195,7 @@ fn child(batch: &Batch, seed: u64) -> Result<Outcome, String> {
     };
     let output = output.join().unwrap_or_default();
     let stderr = stderr.join().unwrap_or_default();
-    if let Ok(outcome) = serde_json::from_str::<Outcome>(output.trim()) {
+    if let Ok(outcome) = serde_json::from_str(output.trim()) {
         return Ok(outcome);
     }
     let last = stderr.lines().take(3).collect::<Vec<_>>().join(" | ");

@@ -23,6 +23,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::incarnation::{Incarnation, Node};
 use super::link_faults::Port;
 use super::network::{ConnectionLost, Network};
+use super::uplink::Flow;
 
 /// The maximum segment size. Larger frames arrive in several segments.
 const SEGMENT_BYTES: usize = 8 << 10;
@@ -203,11 +204,19 @@ async fn send(
     segments: mpsc::Sender<(Instant, Vec<u8>)>,
 ) {
     let mut buffer = vec![0; SEGMENT_BYTES];
+    let mut flow = Flow::default();
     while let Ok(length @ 1..) = outgoing.read(&mut buffer).await {
-        if !incarnation.is_alive()
-            || segments.send((network.delivery_time(), buffer[..length].to_vec())).await.is_err()
-        {
-            return;
+        let uplink = network.uplink(incarnation.node());
+        for bytes in buffer[..length].chunks(if uplink.is_some() { PACKET_BYTES } else { SEGMENT_BYTES }) {
+            let queued = match &uplink {
+                Some(uplink) => flow.send(uplink, bytes.len()).await,
+                None => Duration::ZERO,
+            };
+            if !incarnation.is_alive()
+                || segments.send((network.delivery_time() + queued, bytes.to_vec())).await.is_err()
+            {
+                return;
+            }
         }
     }
 }
@@ -241,6 +250,9 @@ async fn deliver(
             return;
         }
         let (Some((_, bytes)), Ok(())) = (segment, arrived) else { return };
+        while bytes.len() >= PACKET_BYTES && network.faults(from, to).drops_large {
+            sleep(Duration::from_millis(RETRANSMISSIONS_MS[0])).await;
+        }
         network.trace.note(format_args!("{from}>{to} {} {:016x}", bytes.len(), xxh3_64(&bytes)));
         connection.opening.get_or_init(|| bytes.clone());
         for packet in bytes.chunks(PACKET_BYTES) {

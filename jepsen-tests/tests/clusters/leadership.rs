@@ -1,5 +1,8 @@
 //! Hand-overs, faults that never heal, and the end of an unknown outcome, in simulated time.
 
+mod sessions;
+mod yielding;
+
 use std::time::Duration;
 
 use futures_util::future::join_all;
