@@ -13,6 +13,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use crate::simulation::host::Shared;
 use crate::simulation::incarnation::Node;
 
+/// The network address of all clients.
+pub const CLIENTS: Node = 100;
 /// The default timeout of a session.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval between a client's writes. It does not wait for the previous one.
@@ -21,7 +23,8 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(500);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A client that stays with its member while that is ready, and then moves to the next ready one.
+/// A client that stays with its member while that is ready and confirms its renewals, as the SDK does. It then
+/// moves to the next ready one.
 pub struct Client {
     shared: Shared,
     member: AtomicU64,
@@ -86,6 +89,10 @@ impl Client {
                     biased;
                     () = moved => {}
                     renewed = coordinator.sessions().renew(session) => if renewed.is_ok() { return sent_at },
+                    () = sleep(SESSION_TIMEOUT / 3) => {
+                        let count = self.shared.network.members().len() as Node;
+                        self.member.store(coordinator.member().0 % count + 1, Ordering::Relaxed);
+                    }
                 }
             }
             sleep(RETRY_INTERVAL).await;
@@ -96,6 +103,7 @@ impl Client {
         let network = &self.shared.network;
         let mut members = network.members();
         members.rotate_left(self.member.load(Ordering::Relaxed) as usize - 1);
+        members.retain(|member| !network.is_faulty(CLIENTS, *member));
         let running = members.into_iter().filter_map(|member| network.find(member)?.clients);
         let best = running.min_by_key(|coordinator| coordinator.availability().check_ready().is_err())?;
         self.member.store(best.member().0, Ordering::Relaxed);

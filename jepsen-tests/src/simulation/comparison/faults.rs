@@ -7,6 +7,7 @@ use quorate_consensus::Capacity;
 use quorate_consensus::leadership::Reason;
 use tokio::time::{sleep, timeout};
 
+use super::clients::CLIENTS;
 use crate::simulation::disk_latency::DiskFault;
 use crate::simulation::host::Host;
 use crate::simulation::incarnation::Node;
@@ -47,6 +48,7 @@ pub enum Kind {
         inbound: bool,
         outbound: bool,
     },
+    /// The peer port refuses connections, or a firewall drops those of both peers and clients.
     ClosedPort(Port),
     /// The disk hangs, and the member reaches only this many peers.
     StalledDisk {
@@ -130,7 +132,12 @@ impl Fault {
                 change_inbound(LinkChange::DropsLarge(inbound));
                 change_outbound(LinkChange::DropsLarge(outbound));
             }
-            Kind::ClosedPort(port) => change_inbound(LinkChange::Port(port)),
+            Kind::ClosedPort(port) => {
+                change_inbound(LinkChange::Port(port));
+                if port == Port::Drops {
+                    network.cut(CLIENTS, victim);
+                }
+            }
             Kind::StalledDisk { peers: reached } => {
                 hosts.borrow()[index].set_disk_fault(Some(DiskFault::Stalled));
                 peers(victim).skip(reached).for_each(|peer| network.cut(victim, peer));

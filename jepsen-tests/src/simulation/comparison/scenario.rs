@@ -47,6 +47,8 @@ pub struct Outcome {
     pub sessions_lost: u32,
     /// The time until all returning members had the data that they had missed.
     pub catch_up: f64,
+    /// The time until another member than the first led, or zero.
+    pub first_term: f64,
     pub led_by_witness: f64,
     /// The time for which the session of a dead client lasted.
     pub dead_session: f64,
@@ -210,6 +212,9 @@ impl Scenario {
             }
             if hosts.iter().any(|host| Some(host.node) == self.witness && host.leads()) {
                 outcome.led_by_witness += POLL_INTERVAL.as_secs_f64();
+            }
+            if outcome.first_term == 0.0 && hosts[1..].iter().any(Host::leads) {
+                outcome.first_term = now;
             }
             let latest = hosts.iter().max_by_key(|host| host.applied()).and_then(Host::coordinator);
             if latest.is_some_and(|latest| latest.view().with_state(|state| state.session(dead).is_some())) {

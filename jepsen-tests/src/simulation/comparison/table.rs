@@ -71,8 +71,17 @@ impl Table {
             AutomaticAction::RecordSilence => with.dead_session - without.dead_session,
             _ => 0.0,
         };
+        // A new leader starts each snapshot again. That is the price of replacing a leader that takes no writes, and
+        // it is paid in vain if the fault then passes. No member can know that beforehand.
+        let restart = match action {
+            AutomaticAction::Suspend
+            | AutomaticAction::DeposeStalled
+            | AutomaticAction::DeposeUnconfirmed
+            | AutomaticAction::YieldInShortage => with.first_term,
+            _ => 0.0,
+        };
         row.seeds += 1;
-        if commits.max(catch_up) > BOUND || sessions > 0.0 {
+        if commits.max(catch_up - restart) > BOUND || sessions > 0.0 {
             row.hurts += 1;
             let what = format!(
                 "{} hurts: {commits:+.1} s without commits, {sessions:+} sessions lost, {catch_up:+.1} s to catch up\n  {}",
