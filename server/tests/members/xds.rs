@@ -382,3 +382,32 @@ async fn a_canarys_only_instance_changes_no_route_of_envoy() {
     assert_eq!(contents(&client.receive_next().await), (ENDPOINTS, vec!["orders@v2"]));
     client.expect_no_response().await;
 }
+
+#[tokio::test]
+async fn a_users_own_cluster_gets_tls_instances_once_no_plaintext_cluster_shares_their_name() {
+    let member = start().await;
+    member.register("orders", "v1", "10.0.0.1").await;
+    let mut client = Client::delta(&member).await;
+    for (url, names) in [(ENDPOINTS, &["orders"][..]), (CLUSTER, &[])] {
+        client.send_request(delta_request(url, names)).await;
+        assert_eq!(client.receive_next().await.type_url, url);
+    }
+    assert_eq!(contents(&client.receive_next().await), (ENDPOINTS, vec!["orders"]));
+
+    let mut secure = quorate_core::registry::Instance::new("secure", "10.0.0.2", 443);
+    secure.protocol = "https".into();
+    let request =
+        RegisterRequest { service: "orders".into(), instance: Some(secure.into()), ..Default::default() };
+    RegistryClient::new(member.channel.clone()).register(request).await.expect("registered");
+    let clusters = client.receive_next().await;
+    client.send_request(delta_request(ENDPOINTS, &["orders#tls"])).await;
+    let renamed = client.receive_next().await;
+    assert_eq!(contents(&renamed), (ENDPOINTS, vec!["orders#tls"]));
+    for response in [renamed, clusters] {
+        client.expect_no_response().await;
+        let ack = delta_request(&response.type_url, &[]);
+        client.send_request(DeltaDiscoveryRequest { response_nonce: response.nonce, ..ack }).await;
+    }
+    let bare = client.receive_next().await.resources.remove(0).resource.expect("a resource");
+    assert_eq!(endpoints(&bare), ("orders".into(), 2));
+}

@@ -62,6 +62,8 @@ pub struct XdsStream<V: Variant> {
     subscriptions: [Subscriptions; Kind::ALL.len()],
     order: UpdateOrder,
     rejections: Rejections,
+    /// The services with an assignment whose name was out of date. An ACK can change what a bare name stands for.
+    outdated: BTreeSet<ServiceName>,
     /// For each resource type, the services that may have changed since the last response was built.
     dirty: [Dirty; Kind::ALL.len()],
     /// Resource types that must get a response even if nothing changed.
@@ -102,6 +104,7 @@ impl<V: Variant> XdsStream<V> {
             subscriptions: Default::default(),
             order: UpdateOrder::default(),
             rejections: Rejections::default(),
+            outdated: BTreeSet::new(),
             dirty: Default::default(),
             due: BTreeSet::new(),
             resume_deadline: None,
@@ -209,6 +212,7 @@ impl<V: Variant> XdsStream<V> {
             (Some(true), Some(_)) => subscriptions.is_accepted = false,
             (Some(true), None) => {
                 subscriptions.is_accepted = true;
+                self.dirty[Kind::Assignment as usize].services.append(&mut self.outdated);
                 if !self.rejections.has(kind) {
                     self.client.record_ack(kind.name());
                 }
@@ -432,18 +436,18 @@ impl<V: Variant> XdsStream<V> {
     /// Queues a response of type `kind`, unless the client is up to date. `names` lists the resources to send
     /// if they have changed. `removed` lists the resources to remove unless they are in `names`. Both come
     /// from [`Self::names`].
-    fn respond(&mut self, kind: Kind, names: BTreeSet<String>, mut removed: Vec<String>) {
+    fn respond(&mut self, kind: Kind, mut names: BTreeSet<String>, mut removed: Vec<String>) {
         let is_due = self.due.remove(&kind);
         let is_whole = !V::IS_DELTA && kind.requires_full_state();
         let is_one_by_one = self.is_paced && kind == Kind::Assignment;
         let subscriptions = &mut self.subscriptions[kind as usize];
         removed.retain(|name| !names.contains(name) && subscriptions.sent.remove(name).is_some());
+        if kind == Kind::Assignment {
+            names.retain(|name| !self.is_superseded(name));
+        }
         let reads_files = self.cache.client().is_envoy && matches!(kind, Kind::Cluster | Kind::Secret);
         let (mut resources, mut changed) = (Vec::<Named>::new(), BTreeSet::new());
         for name in names {
-            if kind == Kind::Assignment && self.is_superseded(&name) {
-                continue;
-            }
             let Some(resource) = self.resource(kind, &name) else {
                 removed.push(name);
                 continue;
@@ -505,9 +509,10 @@ impl<V: Variant> XdsStream<V> {
         let AssignmentName { cluster, settings } = AssignmentName::parse(name);
         let Some(ClusterName { service, .. }) = ClusterName::parse(&cluster) else { return false };
         let current = self.cache.snapshot(&service).resources.settings(&cluster);
-        if self.meaning(settings, current) == current {
+        if self.meaning(&cluster, settings, current) == current {
             return false;
         }
+        self.outdated.insert(service);
         !self.is_blocked() && !self.rejections.has_cluster(&cluster)
     }
 
@@ -517,16 +522,34 @@ impl<V: Variant> XdsStream<V> {
         self.cache.client().is_envoy && !self.subscriptions[Kind::Cluster as usize].has_begun
     }
 
-    /// Returns the settings that the name of an assignment stands for, given those in the name.
-    fn meaning(&self, named: Settings, current: Settings) -> Settings {
+    /// Returns the settings that the name of an assignment of `cluster` stands for, given those in the name.
+    fn meaning(&self, cluster: &str, named: Settings, current: Settings) -> Settings {
         if named != Settings::default() {
             return named;
         }
         // A cluster that a user has written uses the bare name, whatever the settings. But so does a plaintext cluster
         // from CDS, which must never get a TLS instance.
-        let uses_cds =
-            self.subscriptions[Kind::Cluster as usize].has_begun || self.cache.has_generated_bootstrap();
-        if uses_cds { Settings { transport: named.transport, ..current } } else { current }
+        if named.transport != current.transport && self.may_have_older_cluster(cluster, current) {
+            return Settings { transport: named.transport, ..current };
+        }
+        current
+    }
+
+    /// Returns whether the client may still use a version of `cluster` from CDS that lacks the `current` settings.
+    fn may_have_older_cluster(&self, cluster: &str, current: Settings) -> bool {
+        let [clusters, assignments, ..] = &self.subscriptions;
+        let is_envoy = self.cache.client().is_envoy;
+        if !clusters.has_begun {
+            // An Envoy that starts requests the endpoints of its static clusters first.
+            return self.cache.has_generated_bootstrap() && (self.has_resources || !is_envoy);
+        }
+        // Envoy acknowledges a cluster once it uses it, but gRPC does so earlier.
+        if !is_envoy || !clusters.is_accepted || self.rejections.has(Kind::Cluster) {
+            return true;
+        }
+        let name = AssignmentName { cluster: cluster.into(), settings: current }.to_string();
+        let has_endpoints = assignments.is_accepted && assignments.sent.contains_key(&name);
+        clusters.sent.contains_key(cluster) && !has_endpoints
     }
 
     /// Returns a resource, or `None` for a malformed name. A service that is not registered yet yields an
@@ -556,7 +579,7 @@ impl<V: Variant> XdsStream<V> {
                 let service = ClusterName::parse(&cluster)?.service;
                 let resources = self.cache.snapshot(&service).resources;
                 self.client.record_warnings(service, resources.warnings());
-                let transport = self.meaning(settings, resources.settings(&cluster)).transport;
+                let transport = self.meaning(&cluster, settings, resources.settings(&cluster)).transport;
                 let assignment = resources.assignment(name, &cluster, transport);
                 self.client.left_out(&cluster, assignment.left_out);
                 return Some(assignment);
