@@ -137,6 +137,17 @@ async fn a_transfer_whose_target_dies_while_the_third_member_lags_stalls_only_wi
     assert!(!commits().await);
 }
 
+/// In the first seed, the quorum needs two slow snapshots. In the second, a snapshot fills the leader's uplink.
+#[test]
+fn the_comparison_flags_a_leader_that_takes_its_snapshots_for_faults() {
+    for (seed, action) in [("37", "suspend"), ("125", "yield_to_faster")] {
+        let mut compare = std::process::Command::new(env!("CARGO_BIN_EXE_jepsen-tests"));
+        compare.args(["compare", "--seeds", seed, "--actions", action, "--inject", "own_work_is_fault"]);
+        let output = String::from_utf8(compare.output().expect("the harness runs").stdout).expect("text");
+        assert!(output.contains(&format!("{action} hurts")), "{output}");
+    }
+}
+
 #[test]
 fn a_seed_determines_the_trace_across_processes() {
     let mut batch = batch([5, 6], Duration::from_secs(3));

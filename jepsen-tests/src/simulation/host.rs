@@ -181,6 +181,11 @@ impl Host {
         self.media.checkpoints.remove_quota()
     }
 
+    /// Makes the member lead only while no other voter can, from its next start on.
+    pub fn avoid_leadership(&mut self) {
+        self.config.replica.avoids_leadership = true;
+    }
+
     /// Starts the member unless it is already running.
     pub fn start(&mut self) {
         if self.running.is_some() {

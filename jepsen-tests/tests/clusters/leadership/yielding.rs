@@ -8,6 +8,7 @@ use jepsen_tests::simulation::link_faults::LinkChange;
 use jepsen_tests::simulation::slow_snapshots::SnapshotTimes;
 use jepsen_tests::simulation::uplink::Uplink;
 use jepsen_tests::simulation::workload::{spawn_writers, write_bytes};
+use quorate_consensus::membership::MembershipChange;
 use quorate_core::operations::command::Operation;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -100,4 +101,18 @@ async fn a_leader_whose_followers_store_nothing_is_not_ready() {
         sleep(15 * SECOND).await;
         assert_eq!(is_ready(leader), fault.is_none());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_witness_leads_only_until_another_voter_has_caught_up() {
+    let mut cluster = with_absent_minority(3, 40_000).await;
+    cluster.hosts[..2].iter_mut().for_each(Host::crash);
+    cluster.hosts[1].avoid_leadership();
+    cluster.hosts[1..].iter_mut().for_each(Host::start);
+    sleep(10 * SECOND).await;
+    assert!(has_snapshot(&cluster.hosts[2]), "only the witness had the data");
+    assert!(cluster.hosts[2].leads());
+    let back = MembershipChange::Transfer { to: 2 };
+    let refused = coordinator(&cluster.hosts[2]).replica().membership().change(back).await;
+    assert!(refused.expect_err("the witness is no target").detail.contains("avoid_leadership"));
 }

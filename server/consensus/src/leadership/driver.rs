@@ -137,7 +137,8 @@ impl Driver {
             Test::Bandwidth(rate) => rate,
             Test::Preferred => {
                 let successor = Successor::query(&self.peers, voter).await;
-                return successor.is_some_and(|successor| successor.is_preferred_to(&self.node));
+                return successor.is_some_and(|successor| successor.is_preferred_to(&self.node))
+                    && probes::delivers(&self.peers, MemberId(voter), probes::LARGE).await;
             }
         };
         let limit = 2 * self.peers.timing.with(voter).stall();
@@ -170,7 +171,8 @@ impl Driver {
     /// This bypasses openraft's trigger, after which a leader rejects all writes until the next election.
     async fn transfer(&self, transfer: Transfer) -> RaftResult {
         let Transfer { from, to: MemberId(to), reason } = transfer;
-        tracing::info!(to, %reason, "transferring the leadership");
+        let avoid_leadership = self.elector.read(Machine::avoids_leadership).then_some(true);
+        tracing::info!(to, %reason, avoid_leadership, "transferring the leadership");
         // The proposer has paused, so this is the end of the log.
         let (_, last_log_id) = self.node.vote_and_log().await?;
         let request = &PeerRequest::TransferLeader(TransferLeaderRequest::new(from.into(), to, last_log_id));

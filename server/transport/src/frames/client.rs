@@ -18,7 +18,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
 use tokio_util::codec::Framed;
 
-use super::pacer::Pacer;
+use super::pacer::{Pacer, PacerGroup};
 use super::stream::{Counters, Options, split};
 use super::{ByteStream, Codec, Frame, OPENING_BYTES, Purpose, closed, unreachable};
 use crate::peer::{Inbound, Outbound, PeerError, PeerTransport, StreamKind, StreamProgress};
@@ -54,8 +54,7 @@ struct Shared {
     pools: Mutex<BTreeMap<String, Pool>>,
     /// The byte counters for each peer address and stream kind. They are kept when a connection fails.
     counters: Mutex<BTreeMap<(String, StreamKind), Arc<Counters>>>,
-    /// The origin that the pacers of all snapshots share.
-    created_at: Instant,
+    pacers: PacerGroup,
 }
 
 /// Connections without a call in flight, each with the time at which it became idle.
@@ -68,7 +67,7 @@ impl FrameTransport {
             connector: Box::new(connector),
             pools: Mutex::default(),
             counters: Mutex::default(),
-            created_at: Instant::now(),
+            pacers: PacerGroup::new(Instant::now()),
         };
         FrameTransport { shared: Arc::new(shared) }
     }
@@ -171,7 +170,7 @@ impl Shared {
         responses.next().await.ok_or_else(closed)??;
         // Releases up to 0.5.0 acknowledge only twice a second, which is too seldom for pacing.
         if kind == StreamKind::Snapshot && responses.has_keepalive() {
-            sender.pace(Pacer::new(self.created_at));
+            sender.pace(Pacer::new(&self.pacers));
         }
         let mut sending = Box::pin(sender.send_all(input.map(Frame::Message)));
         let mut is_sending = true;

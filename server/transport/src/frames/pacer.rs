@@ -6,6 +6,7 @@
 //! Once it is full, each snapshot adds at most the horizon to the queue.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -24,9 +25,24 @@ const DRAIN_INTERVAL: Duration = Duration::from_secs(10);
 /// bytes of other streams.
 const PROBES: u32 = 2;
 
+/// What the pacers of one member share: the origin of the times at which they drain. Each has a clone.
+#[derive(Clone, Debug)]
+pub(super) struct PacerGroup(Arc<Instant>);
+
+impl PacerGroup {
+    pub fn new(origin: Instant) -> PacerGroup {
+        PacerGroup(Arc::new(origin))
+    }
+
+    fn pacers(&self) -> usize {
+        Arc::strong_count(&self.0) - 1
+    }
+}
+
 /// The window of one stream. Positions count message bytes.
 #[derive(Debug)]
 pub(super) struct Pacer {
+    group: PacerGroup,
     window: u64,
     sent: u64,
     acknowledged: u64,
@@ -36,22 +52,25 @@ pub(super) struct Pacer {
     acknowledgements: VecDeque<(Instant, u64)>,
     /// The shortest round trip in this interval, and in the previous one.
     round_trips: [Option<Duration>; 2],
+    /// Since when all round trips have been far beyond the horizon, and the shortest of them.
+    overdue: Option<(Instant, Duration)>,
     drain_at: Instant,
     /// The probes of this interval that are not acknowledged yet.
     probes_left: u32,
 }
 
 impl Pacer {
-    /// Creates a pacer. Streams with the same `origin` drain at the same times.
-    pub fn new(origin: Instant) -> Pacer {
+    pub fn new(group: &PacerGroup) -> Pacer {
         Pacer {
+            group: group.clone(),
             window: WINDOW_INITIAL,
             sent: 0,
             acknowledged: 0,
             writes: VecDeque::new(),
             acknowledgements: VecDeque::new(),
             round_trips: [None; 2],
-            drain_at: origin,
+            overdue: None,
+            drain_at: *group.0,
             probes_left: 0,
         }
     }
@@ -64,10 +83,9 @@ impl Pacer {
             return;
         }
         while let Some((_, sent_at)) = self.writes.pop_front_if(|(start, _)| *start + 1 < position) {
-            let sample = now - sent_at;
-            self.round_trips[0] = Some(self.round_trips[0].map_or(sample, |shortest| shortest.min(sample)));
+            self.record_round_trip(now, now - sent_at);
         }
-        let horizon = self.round_trips.into_iter().flatten().min().unwrap_or_default() * 3 / 2 + QUEUE_DELAY;
+        let horizon = self.horizon();
         self.acknowledgements.push_back((now, self.acknowledged));
         while self.acknowledgements.pop_front_if(|(at, _)| *at + horizon < now).is_some() {}
         let recent = self.acknowledgements.front().map_or(0, |(_, before)| position - before);
@@ -105,6 +123,26 @@ impl Pacer {
         self.sent += length;
         Some(length as usize)
     }
+
+    fn record_round_trip(&mut self, now: Instant, sample: Duration) {
+        self.round_trips[0] = Some(self.round_trips[0].map_or(sample, |shortest| shortest.min(sample)));
+        let (since, shortest) = self.overdue.unwrap_or((now, sample));
+        let shortest = shortest.min(sample);
+        self.overdue = (sample > 2 * self.horizon()).then_some((since, shortest));
+        // The window has been shrinking for so long that the delay cannot be this stream's own. If it could be
+        // that of another snapshot, only the next drain can tell.
+        if self.overdue.is_some()
+            && self.group.pacers() == 1
+            && now >= since + 2 * shortest + 10 * QUEUE_DELAY
+        {
+            self.round_trips = [Some(shortest), None];
+            self.overdue = None;
+        }
+    }
+
+    fn horizon(&self) -> Duration {
+        self.round_trips.into_iter().flatten().min().unwrap_or_default() * 3 / 2 + QUEUE_DELAY
+    }
 }
 
 #[cfg(test)]
@@ -115,7 +153,8 @@ mod tests {
     /// used, and the longest wait in the queue, both for the last 40 s.
     fn share_link(streams: usize, bytes_per_second: u32, round_trip: Duration) -> (f64, Duration) {
         let origin = Instant::now();
-        let mut pacers: Vec<Pacer> = (0..streams).map(|_| Pacer::new(origin)).collect();
+        let group = PacerGroup::new(origin);
+        let mut pacers: Vec<Pacer> = (0..streams).map(|_| Pacer::new(&group)).collect();
         let mut arrivals = VecDeque::<(Instant, usize, u64)>::new();
         let mut idle_at = origin;
         let mut busy = Duration::ZERO;

@@ -99,8 +99,8 @@ enum Role {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Forwarding {
     Works,
-    /// They do not, and this member has just asked to take over.
-    TakingOver,
+    /// They do not, and this member stops serving at this time, unless it has taken over by then.
+    FailsAt(Time),
     Fails,
 }
 
@@ -196,6 +196,9 @@ impl Machine {
             Event::SnapshotEnded(follower, phase) => {
                 if let Some(index) = self.snapshots.iter().position(|known| *known == (follower, phase)) {
                     self.snapshots.remove(index);
+                    if let Role::Leading(leader) = &mut self.role {
+                        leader.replication.end_snapshot(follower);
+                    }
                 }
             }
             Event::Tested { sent_at, has_passed } => {
@@ -250,6 +253,11 @@ impl Machine {
         }
         if let Some(reach) = self.reach.take() {
             self.act_on_forwarding(now, view, reach);
+        }
+        if matches!(self.forwarding, Forwarding::FailsAt(at) if now >= at)
+            && AutomaticAction::StopServing.attempt()
+        {
+            self.forwarding = Forwarding::Fails;
         }
         let never_resumes = is_injected(InjectedBug::FailedTransferStalls) && self.leads();
         if self.pending_votes == 0 && !never_resumes {
@@ -388,12 +396,8 @@ impl Machine {
             return None;
         }
         if ballot > self.ballot {
-            if self.leads()
-                && self.handover.is_some_and(|(transfer, _)| transfer.reason == Reason::SlowNetwork)
-                && AutomaticAction::ShedClients.attempt()
-            {
-                // Reconnecting to the successor takes many slow round trips, so send the clients to faster members.
-                self.suspension.get_or_insert((StaleReason::SlowNetwork, now + self.floors.election_max));
+            if self.leads() {
+                self.shed_clients(now);
             }
             self.ballot = ballot;
             self.role = Role::Following;
@@ -413,6 +417,20 @@ impl Machine {
         let lease = self.lease.get_or_insert(Lease::new(now, self.failures));
         lease.renew(now);
         Some(lease)
+    }
+
+    /// Sends the clients of a leader that has handed over to other members, if its network was the reason.
+    fn shed_clients(&mut self, now: Time) {
+        let reason = match self.handover.map(|(transfer, _)| transfer.reason) {
+            // Reconnecting to the successor takes many slow round trips.
+            Some(Reason::SlowNetwork) => StaleReason::SlowNetwork,
+            // The successor's entries will be lost as its writes were.
+            Some(Reason::LostWrites) => StaleReason::CannotForward,
+            _ => return,
+        };
+        if AutomaticAction::ShedClients.attempt() {
+            self.suspension.get_or_insert((reason, now + self.floors.election_max));
+        }
     }
 
     fn announce(&mut self, reason: Reason) {
@@ -446,7 +464,10 @@ impl Machine {
 
     /// Returns whether a leader that commits may hand over. A successor would start each snapshot again.
     fn may_hand_over(&self, now: Time) -> bool {
-        now >= self.cooldown_until && !self.sends_snapshot()
+        let Role::Leading(leader) = &self.role else { return false };
+        now >= self.cooldown_until
+            && !self.sends_snapshot()
+            && !leader.replication.has_follower_after_snapshot()
     }
 
     fn sends_snapshot(&self) -> bool {
@@ -465,21 +486,18 @@ impl Machine {
         }
         // If the others receive this member's large messages, the fault is on the leader's side.
         let would_do_better = reach == Reach::QuorumWithoutLeader && view.is_voter && !self.avoids_leadership;
-        if would_do_better && now >= self.cooldown_until && AutomaticAction::RequestTakeover.attempt() {
-            self.actions
-                .push(Action::RequestTransfer { leader: self.ballot.member, reason: Reason::LostWrites });
-            // The first request usually succeeds, so the clients stay until the next test.
-            if self.forwarding == Forwarding::Works {
-                self.forwarding = Forwarding::TakingOver;
-                return;
+        // It asks only at first. Later its clients have moved to the leader, and a takeover would move them again.
+        if self.forwarding == Forwarding::Works {
+            self.forwarding = Forwarding::FailsAt(now);
+            if would_do_better && now >= self.cooldown_until && AutomaticAction::RequestTakeover.attempt() {
+                self.actions
+                    .push(Action::RequestTransfer { leader: self.ballot.member, reason: Reason::LostWrites });
+                self.forwarding = Forwarding::FailsAt(now + view.with_leader.handover());
             }
         }
-        if AutomaticAction::StopServing.attempt() {
-            self.forwarding = Forwarding::Fails;
-            // This member could not replicate either, so it must not become the leader.
-            if reach == Reach::NoQuorum {
-                self.suspend(now, view, StaleReason::CannotForward);
-            }
+        // This member could not replicate either, so it must not become the leader.
+        if reach == Reach::NoQuorum && AutomaticAction::StopServing.attempt() {
+            self.suspend(now, view, StaleReason::CannotForward);
         }
     }
 

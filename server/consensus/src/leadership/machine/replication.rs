@@ -50,6 +50,8 @@ struct Follower {
     gets_snapshot: bool,
     /// Whether it has everything that was committed one sample earlier.
     is_caught_up: bool,
+    /// Whether it is fetching the entries after its snapshot, which only this leader retains for it.
+    is_after_snapshot: bool,
     /// The bytes that it had received at its last progress.
     progress_bytes: u64,
     /// How long it has lacked entries without progress.
@@ -107,11 +109,25 @@ impl Replication {
             // Index zero means that the leader has not found the end of the follower's log yet.
             follower.is_caught_up = latest.matched_index >= self.committed_index.max(1);
             follower.record(latest, last_index);
+            let is_fetching =
+                latest.responds && !follower.gets_snapshot && follower.stalled < sample.stall_timeout;
+            follower.is_after_snapshot &= is_fetching && !follower.is_caught_up;
         }
         self.committed_index = sample.committed_index;
         self.load = (3 * self.load + per_second(sent_bytes, SAMPLE_INTERVAL)) / 4;
         self.follow_transit(leader, view, last_index, sent_bytes);
         self.diagnose(leader, view, sample);
+    }
+
+    pub fn end_snapshot(&mut self, member: MemberId) {
+        if let Some(follower) = self.followers.get_mut(&member) {
+            follower.is_after_snapshot = true;
+        }
+    }
+
+    /// Returns whether a follower that has had a snapshot might need another one from a successor.
+    pub fn has_follower_after_snapshot(&self) -> bool {
+        self.followers.values().any(|follower| follower.is_after_snapshot)
     }
 
     pub fn is_caught_up(&self, voter: MemberId) -> bool {

@@ -122,7 +122,7 @@ pub(crate) enum Test {
     Reach,
     /// They do so at this many bytes per second.
     Bandwidth(u64),
-    /// It can lead, and does not avoid that.
+    /// It can lead, does not avoid that, and exchanges large messages with the leader.
     Preferred,
 }
 
