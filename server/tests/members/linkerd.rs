@@ -296,22 +296,27 @@ async fn splits_and_routes_become_weighted_backends_and_the_first_route_wins() {
 }
 
 #[tokio::test]
-async fn a_proxy_ejects_only_if_the_policy_lets_it_eject_all_instances() {
+async fn ejection_spares_a_sole_instance_and_is_brief_unless_the_policy_has_no_limit() {
     let mesh = Mesh::start().await;
+    let longest_seconds = async || {
+        let Some(failure_accrual::Kind::ConsecutiveFailures(failures)) =
+            mesh.http1().await.failure_accrual?.kind
+        else {
+            panic!("expected consecutive failures")
+        };
+        assert_eq!(failures.max_failures, 5);
+        Some(failures.backoff?.max_backoff?.seconds)
+    };
     mesh.register(1, "", "http", &[]).await;
+    assert_eq!(longest_seconds().await, None);
     mesh.register(2, "", "http", &[]).await;
-    assert_eq!(mesh.http1().await.failure_accrual, None);
+    assert_eq!(longest_seconds().await, Some(1));
     let mut unlimited = quorate_core::registry::Policy::default();
     unlimited.outlier.ejected_permille_max = 1000;
     mesh.set_policy(unlimited.into()).await;
-    let accrual = mesh.http1().await.failure_accrual.and_then(|accrual| accrual.kind);
-    let Some(failure_accrual::Kind::ConsecutiveFailures(failures)) = accrual else {
-        panic!("expected ejection")
-    };
-    let first = failures.backoff.and_then(|backoff| backoff.min_backoff).expect("a duration");
-    assert_eq!((failures.max_failures, first.seconds), (5, 10));
+    assert_eq!(longest_seconds().await, Some(100));
     mesh.set_policy(v1::Policy { outlier: Some(v1::OutlierEjection::default()), ..Default::default() }).await;
-    assert_eq!(mesh.http1().await.failure_accrual, None);
+    assert_eq!(longest_seconds().await, None);
 }
 
 #[tokio::test]

@@ -27,6 +27,9 @@ const DEFAULT_RTT: Duration = Duration::from_millis(30);
 const DECAY: Duration = Duration::from_secs(10);
 /// The longest ejection, as a multiple of the first. The SDK has the same limit.
 const EJECTION_FACTOR_MAX: u32 = 10;
+/// The longest first ejection, unless the policy lets the proxy eject all instances. Even the longest ejection then ends
+/// well within [`FAIL_FAST_TIMEOUT`], so requests wait in the queue if one broken URL has ejected every instance.
+const BRIEF_EJECTION_MS: u32 = 100;
 /// The random part of an ejection's duration, so that proxies do not all try an instance again at once.
 const EJECTION_JITTER: f32 = 0.1;
 
@@ -56,7 +59,8 @@ pub fn of_service(view: &View, name: &Name, path: &str) -> OutboundPolicy {
         .iter()
         .enumerate()
         .map(|(index, pools)| rule(view, matches::of_route(&routes, index), backends(pools)));
-    policy(view, rules.collect(), backends(&selection.pools), ejection(view.policy.outlier))
+    let instances = selection.tiers.first().map_or(0, Vec::len);
+    policy(view, rules.collect(), backends(&selection.pools), ejection(view.policy.outlier, instances))
 }
 
 /// Builds the outbound policy for calls to the one instance in `view`. They fail if it must not be called.
@@ -94,11 +98,13 @@ fn policy(
     OutboundPolicy { protocol: Some(ProxyProtocol { kind: Some(kind) }), metadata }
 }
 
-/// A proxy does not limit how many instances it ejects, so one broken URL could eject them all. It therefore ejects only
-/// if the policy allows that.
-fn ejection(outlier: Outlier) -> Option<FailureAccrual> {
-    let is_allowed = outlier.ejected_permille_max == 1000;
-    let first = Duration::from_millis(outlier.ejection_ms.max(1).into());
+/// A proxy does not limit how many instances it ejects. So it ejects none if the policy's limit allows none of the
+/// `instances`, as for a service that has only one. Under any other limit it ejects briefly. Without ejection it would
+/// prefer a dead instance, which fails fastest.
+fn ejection(outlier: Outlier, instances: usize) -> Option<FailureAccrual> {
+    let is_allowed = instances == 0 || instances as u64 * u64::from(outlier.ejected_permille_max) >= 1000;
+    let ejection_ms_max = if outlier.ejected_permille_max < 1000 { BRIEF_EJECTION_MS } else { u32::MAX };
+    let first = Duration::from_millis(outlier.ejection_ms.clamp(1, ejection_ms_max).into());
     let backoff = Some(ExponentialBackoff {
         min_backoff: wire(first),
         max_backoff: wire(first * EJECTION_FACTOR_MAX),

@@ -34,7 +34,7 @@ pub(super) fn not_applied(policy: &Policy, routes: &[Route], has_identity: bool)
     let is_retry_free = retries.attempts_max == 1 || (retries.permille, retries.per_second_min) == (0, 0);
     let exceeds_grpc = !is_retry_free && (has_own_budget || retries.attempts_max > 5);
     let ignoring_retries: &[&str] = if exceeds_grpc { &[GRPC, DNS, LINKERD] } else { &[DNS, LINKERD] };
-    // Linkerd cannot limit its ejections, so it ejects only if the policy has no limit.
+    // Linkerd cannot limit its ejections, so they are brief unless the policy has no limit.
     let ignoring_ejection: &[&str] =
         if outlier.ejected_permille_max == 1000 || outlier.failures == 0 { &[DNS] } else { &[DNS, LINKERD] };
     let settings: [(&str, bool, &[&str]); 14] = [
@@ -47,7 +47,7 @@ pub(super) fn not_applied(policy: &Policy, routes: &[Route], has_identity: bool)
         ("--rate-limit", policy.rate_limit.is_some(), &[GRPC, DNS, LINKERD]),
         ("--circuit-breaker", policy.circuit_breaker.is_some(), &[DNS, LINKERD]),
         ("--retries", retries != default.retry_budget, ignoring_retries),
-        ("--eject-after", outlier.failures != default.outlier.failures, ignoring_ejection),
+        ("--eject-after", outlier.failures != default.outlier.failures, &[DNS]),
         ("--eject-for", outlier.ejection_ms != default.outlier.ejection_ms, ignoring_ejection),
         (
             "--ejected-max",
