@@ -74,7 +74,7 @@ impl Counter {
         if let Some(sum) = self.try_add(delta).await? {
             return Ok(sum);
         }
-        let turn = Turn::wait(&self.client, &self.path).await;
+        let turn = Turn::wait(&self.client, &self.path, None).await;
         loop {
             if let Some(sum) = self.try_add(delta).await? {
                 turn.finish();

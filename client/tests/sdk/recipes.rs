@@ -886,3 +886,22 @@ async fn waiters_notice_a_holder_that_is_far_ahead_in_the_queue() -> quorate::Re
     assert!(lock.try_read().await?.is_some());
     Ok(())
 }
+
+#[tokio::test]
+async fn many_dead_turns_do_not_block_a_queue() -> quorate::Result<()> {
+    let fake = Fake::start().await;
+    let clients = [fake.client().await, fake.client().await];
+    clients[0].create("/queue", "").await?;
+    for _ in 0..6 {
+        clients[0].create("/queue/quorate-turn-", "").mode(quorate::CreateMode::EphemeralSequential).await?;
+    }
+    let [one, other] = clients.each_ref().map(|client| Queue::new(client, "/queue"));
+    let race = async {
+        while !clients[0].list("/queue").await?.children.is_empty() {
+            tokio::try_join!(one.put(""), one.put(""))?;
+            tokio::try_join!(one.take(), other.take())?;
+        }
+        Ok(())
+    };
+    tokio::time::timeout(Duration::from_secs(60), race).await.expect("the loser overtakes")
+}

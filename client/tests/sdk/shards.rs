@@ -375,3 +375,21 @@ async fn a_rolling_restart_of_the_example_loses_no_increment_and_fails_no_reques
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn a_draining_holder_keeps_the_shards_that_its_successor_is_not_ready_for() -> quorate::Result<()> {
+    let fake = Fake::start_on_simulated_time().await;
+    let old = diligent(&fake, "a", 32.into()).await;
+    until(|| held(&old).len() == 32).await;
+    let hung = diligent(&fake, "b", ShardOptions::new(32).with_explicit_confirmation()).await;
+    until(|| held(&hung).len() == 4).await;
+    old.me.drain(LONG).await?;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert_eq!(held(&old).len(), 28);
+    until(|| {
+        hung.shards.leases().iter().for_each(Lease::confirm);
+        held(&hung).len() == 32
+    })
+    .await;
+    Ok(())
+}

@@ -310,13 +310,18 @@ fn no_resumption_or_retry_of_a_registration_undoes_a_later_decision() -> Result<
     on_one_member(async |cluster, client| {
         let registry = client.registry();
         let mut stub = RegistryClient::new(channel(cluster, 1));
-        for (id, ttl_ms) in [("kept", LONG_MS), ("leased", LONG_MS), ("persistent", 0)] {
+        for (id, ttl_ms) in [("kept", LONG_MS), ("leased", LONG_MS), ("updated", LONG_MS), ("persistent", 0)]
+        {
             let issued_at_ms = UNIX_EPOCH.elapsed().expect("a time").as_millis() as i64;
             let request_id =
                 (id != "kept").then(|| v1::RequestId { issued_at_ms, nonce: format!("{id:16}").into() });
             let mut request = v1::RegisterRequest { request_id, ..registration(id, ttl_ms) };
             let lease = stub.register(request.clone()).await.expect("a registration").into_inner().lease;
-            request.lease = lease.filter(|_| id == "kept");
+            request.lease = lease.filter(|_| id == "kept" || id == "updated");
+            if id == "updated" {
+                request.request_id = Some(v1::RequestId { issued_at_ms, nonce: vec![7; 16].into() });
+                stub.register(request.clone()).await.expect("an update");
+            }
             let mut repeat = async || match id {
                 "kept" => stub.keep(request.clone()).await.map(drop),
                 _ => stub.register(request.clone()).await.map(drop),

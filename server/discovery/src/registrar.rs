@@ -15,7 +15,7 @@ use quorate_core::operations::command::RequestId;
 use quorate_core::operations::request::Consistency;
 pub use quorate_core::registry::plan::Inheritance;
 use quorate_core::registry::plan::Register;
-use quorate_core::registry::{Instance, Mode, ServiceName, registration};
+use quorate_core::registry::{Entry, Instance, Mode, ServiceName, registration};
 use quorate_runtime::rate_limit::{Rate, RateLimiter};
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -299,12 +299,20 @@ impl Registrar {
             may_withhold: self.writer.cluster_version().withholds_starting_instances(),
             recreates_own: false,
         };
+        let is_own = |entry: &Entry| {
+            Some(entry.owner) == request.session && entry.instance.generation == instance.generation
+        };
+        // An update creates no node, and so needs no session. Only a write outside of it has a request id.
+        let is_deduplicated = request_id.is_some()
+            && directory.service(service).entry(&instance.id).is_some_and(|entry| is_own(entry));
+        let lease = lease.filter(|_| !is_deduplicated);
         let plan = || {
             let existing = directory.service(service).entry(&instance.id).cloned();
             // An instance that updates itself through its lease does not end a drain. Only `SetMode` does.
-            let is_update = existing.as_ref().is_some_and(|entry| {
-                Some(entry.owner) == request.session && entry.instance.generation == instance.generation
-            });
+            let is_update = existing.as_deref().is_some_and(is_own);
+            if is_deduplicated && !is_update {
+                return Err(removed(service, &instance.id));
+            }
             let inheritance =
                 if is_update && instance.mode == Mode::Serving { Inheritance::Mode } else { inheritance };
             let request = Register { inheritance, ..request };

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, Zxid};
+use quorate_core::operations::command::RequestId;
 use quorate_core::operations::request::Consistency;
 use quorate_core::registry::extensions::{is_reserved_key, reserved_key_error};
 use quorate_core::registry::{Filter, Instance, KeyOptions, Service, ServiceIdentity, ServiceName};
@@ -61,7 +62,8 @@ impl RegistryService {
             (None, 0) => Lifetime::Persistent,
             (None, ttl_ms) => Lifetime::Leased { ttl_ms },
         };
-        let request = message.request_id.map(TryInto::try_into).transpose().map_err(to_status)?;
+        let request: Option<RequestId> =
+            message.request_id.map(TryInto::try_into).transpose().map_err(to_status)?;
         let path = service.instance_path(&instance.id);
         let policy = self
             .context
@@ -69,11 +71,13 @@ impl RegistryService {
             .directory()
             .effective_policy(&self.context.discovery.directory().service(&service), &identities);
         let warnings = Vec::from_iter(instance.limitation(&policy.port));
-        if may_resume && let Lifetime::Shared { session, password } = lifetime {
+        if (may_resume || request.is_some())
+            && let Lifetime::Shared { session, password } = lifetime
+        {
             let discovery = &self.context.discovery;
             let resumed =
                 discovery.registrar().resume(&service, &instance, (session, password), &identities).await;
-            if let Some(registered) = resumed.map_err(to_status)? {
+            if let Some(registered) = resumed.map_err(to_status)?.filter(|_| may_resume) {
                 return Ok(register_response(registered, path, warnings));
             }
             // The lease was granted for this instance, and has outlived it.

@@ -21,6 +21,7 @@ use super::{Attempt, Queue, ShardMap, ShardPlacement, attempt};
 use crate::access::acl::AclEntry;
 use crate::id::{SessionId, Zxid};
 use crate::operations::command::{CONTENDER, Create, Guard, MultiOperation};
+use crate::registry::{Health, Instance, Status};
 use crate::tree::znode::CreateMode;
 
 /// The maximum number of claims that one transaction creates or deletes.
@@ -139,7 +140,10 @@ impl Participant<'_> {
 
     /// Grants, revokes and withdraws the existing claims.
     fn review_claims(&self, map: &ShardMap, wanted: &[u32], plan: &mut Plan) {
-        let is_usable = map.is_usable(self.id);
+        // A drain waits for successors, if there are any. Its window bounds that wait.
+        let may_linger =
+            self.draining(map).is_some_and(|own| own.health != Health::Critical) && map.has_participants();
+        let is_usable = map.is_usable(self.id) || may_linger;
         for (&queue, &(token, stage)) in &self.claims {
             // Callers are not routed to a claim that an earlier registration has made.
             let is_current = self.registered.is_some_and(|registered| registered < token);
@@ -191,6 +195,11 @@ impl Participant<'_> {
 
     /// Claims the next few of the `wanted` shards, or ends the attempt if all are served.
     fn take_shards(&self, map: &ShardMap, wanted: &[u32], plan: &mut Plan) {
+        if self.draining(map).is_some() {
+            // An orderly stop is no failure.
+            plan.attempt = None;
+            return;
+        }
         let missing =
             wanted.iter().map(|shard| Queue::Shard(*shard)).filter(|queue| !self.claims.contains_key(queue));
         let (held, free): (Vec<Queue>, Vec<Queue>) =
@@ -211,6 +220,14 @@ impl Participant<'_> {
         plan.claim.extend(held.iter().take(room.saturating_sub(waiting + plan.claim.len())));
         plan.claim.truncate(BATCH_MAX);
         plan.attempt.get_or_insert_default().session = self.session;
+    }
+
+    /// Returns the instance's record if it is draining.
+    fn draining<'m>(&self, map: &'m ShardMap) -> Option<&'m Instance> {
+        map.service()
+            .entry(self.id)
+            .map(|entry| &entry.instance)
+            .filter(|own| own.status() == Status::Draining)
     }
 
     fn store_attempt(&self, map: &ShardMap, next: Option<Attempt>) -> Vec<MultiOperation> {

@@ -4362,11 +4362,11 @@ pub struct Instance {
     /// several checks, use `checks`.
     #[prost(message, optional, tag = "17")]
     pub check: ::core::option::Option<HealthCheck>,
-    /// Health checks, at most 8 including `check`. The instance's health is the worst of theirs. A single check
+    /// Health checks, at most 32 including `check`. The instance's health is the worst of theirs. A single check
     /// that `check` can express is returned there instead. Requires cluster version 3.
     #[prost(message, repeated, tag = "18")]
     pub checks: ::prost::alloc::vec::Vec<InstanceCheck>,
-    /// Tags for filtering: at most 128, of up to 1,024 bytes each. Order and duplicates are kept. Requires cluster
+    /// Tags for filtering: at most 1,024. Order and duplicates are kept. Requires cluster
     /// version 3.
     #[prost(string, repeated, tag = "19")]
     pub tags: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -4493,7 +4493,7 @@ pub struct HttpProbe {
     /// `GET`, `HEAD` or `POST`. Defaults to `GET`.
     #[prost(string, tag = "2")]
     pub method: ::prost::alloc::string::String,
-    /// Request headers, at most 16. Responses omit their values.
+    /// Request headers, at most 64. Responses omit their values.
     #[prost(message, repeated, tag = "3")]
     pub headers: ::prost::alloc::vec::Vec<ProbeHeader>,
     /// The request body, at most 2 KiB. Responses omit it.
@@ -4502,7 +4502,7 @@ pub struct HttpProbe {
     /// The status codes that pass. Defaults to 200 to 299. Status 429 is a warning unless it is listed.
     #[prost(message, repeated, tag = "5")]
     pub statuses: ::prost::alloc::vec::Vec<StatusRange>,
-    /// Follow up to 5 redirects to the same host.
+    /// Follow up to 10 redirects to the same host.
     #[prost(bool, tag = "6")]
     pub follow_redirects: bool,
 }
