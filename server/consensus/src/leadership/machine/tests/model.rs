@@ -173,13 +173,23 @@ fn commits(mut cluster: Cluster, majority: &[MemberId]) -> bool {
     true
 }
 
+fn depth() -> usize {
+    std::env::var("MODEL_DEPTH").map_or(DEPTH, |depth| depth.parse().expect("MODEL_DEPTH is a number"))
+}
+
+fn check(schedules: Schedules) {
+    let checker = schedules.checker().spawn_dfs().join();
+    println!("explored {} states", checker.unique_state_count());
+    checker.assert_properties();
+}
+
 #[test]
 fn a_healed_majority_commits_from_every_reachable_state() {
-    let depth =
-        std::env::var("MODEL_DEPTH").map_or(DEPTH, |depth| depth.parse().expect("MODEL_DEPTH is a number"));
-    for schedules in [Schedules { voters: 3, depth }, Schedules { voters: 5, depth: depth - 1 }] {
-        let checker = schedules.checker().spawn_dfs().join();
-        println!("explored {} states of {} voters", checker.unique_state_count(), checker.model().voters);
-        checker.assert_properties();
-    }
+    check(Schedules { voters: 3, depth: depth() });
+}
+
+#[test]
+#[ignore = "slow; .ci/release runs it"]
+fn a_healed_majority_of_five_voters_commits_from_every_reachable_state() {
+    check(Schedules { voters: 5, depth: depth() - 1 });
 }
