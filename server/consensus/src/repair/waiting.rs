@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_runtime::backoff::Backoff;
 use quorate_runtime::log_throttle::LogThrottle;
 use quorate_runtime::threads::blocking_io;
@@ -69,6 +70,9 @@ pub async fn open(
         let costly_pause = (first_began.elapsed() / 4).min(COSTLY_PAUSE_MAX);
         let next_attempt = Instant::now() + if wait.is_costly { pause.max(costly_pause) } else { pause };
         evidence = Evidence::Fault;
+        if is_injected(InjectedBug::DamagedMemberVotes) && matches!(wait.remedy, Remedy::Peers(_)) {
+            evidence = Evidence::Leader(config.member);
+        }
         // Only a leader ends a long pause early.
         while evidence == Evidence::Fault && Instant::now() < next_attempt {
             let next_search = next_attempt.min(Instant::now() + pause);
