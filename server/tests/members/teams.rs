@@ -207,6 +207,7 @@ async fn a_team_can_neither_change_nor_see_what_another_team_stores() {
         session_id: 1,
         password: vec![0; 16].into(),
         path: "/retail/lock".into(),
+        token: 1,
         ..Default::default()
     };
     for row in rows(&guessed) {
