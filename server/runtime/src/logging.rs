@@ -39,7 +39,10 @@ pub fn install_with(extra: Option<ExtraLayer>, queue: Option<LogQueue>, as_json:
         None => BoxMakeWriter::new(std::io::stderr),
     };
     let lines = tracing_subscriber::fmt::layer().with_writer(writer);
-    let registry = tracing_subscriber::registry().with(extra);
+    // After a layer's own filter has rejected one of openraft's `enabled!` checks, it also drops the thread's next
+    // event. A global filter disables those checks for good, but would hide spans from the extra layer.
+    let global_filter = extra.is_none().then(|| filter.clone());
+    let registry = tracing_subscriber::registry().with(extra).with(global_filter);
     let installed = match as_json {
         true => registry.with(lines.json().map_writer(EscapedJson).with_filter(filter)).try_init(),
         false => {
