@@ -63,6 +63,12 @@ fn a_new_service_and_its_first_instance_are_one_transaction() {
         let cluster =
             Cluster::start(Options { consul: true, ..Options::members(1) }).await.expect("the member starts");
         let client = client(&cluster).await;
+        // Publishing the membership takes a zxid too, shortly after the start.
+        crate::repair::wait_until("the membership is published", async || {
+            let config = client.exists("/zookeeper/config").await.expect("the session is alive");
+            config.is_some_and(|config| config.data_length > 0)
+        })
+        .await;
         let before = client.create("/before", "").await.expect("the path is free").stat.czxid;
         let body = r#"{"Name": "web", "Port": 80}"#;
         let request = format!(
