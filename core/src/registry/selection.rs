@@ -3,7 +3,7 @@
 //!
 //! 1. **Health.** Instances whose health is passing or warning are available. If too few are available, the
 //!    service enters panic mode, which makes critical instances available too. Instances that are
-//!    [withheld](super::withheld) from all traffic stay unavailable.
+//!    [withheld](super::state) from all traffic stay unavailable.
 //! 2. **Nearness.** Instances are grouped by their [rank](super::locality), which is their distance from the
 //!    caller. A group forms its own failover tier if at least half of its instances are available. Otherwise
 //!    the group shares a tier with the next group. The nearest tier receives all traffic.

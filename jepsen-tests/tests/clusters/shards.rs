@@ -91,9 +91,10 @@ fn leases_are_exclusive_across_a_restore_with_either_placement() -> Result<(), F
         workload.finish(context.clone()).await?;
         let verdict = Ownership.check(&context.recorder.finish().expect("a history"));
         assert!(verdict.is_valid(), "{}: {verdict:?}", workload.name());
-        Ok(())
+        Ok::<(), Failure>(())
     };
-    run_local(async { tokio::try_join!(check(Shards::default()), check(Shards::even())).map(drop) })
+    run_local(check(Shards::default()))?;
+    run_local(check(Shards::even()))
 }
 
 #[test]

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Each `lock-` node is a *claim*: an ephemeral node whose data is the instance's id. Claims are not part of a
-//! [`Service`](super::Service), so a hand-over does not change the service's version.
+//! [`Service`], so a hand-over does not change the service's version.
 //!
 //! [`ShardTable`] is a copy of these nodes, and [`ShardMap`] relates it to the service's instances. The
 //! [`planner`] decides each instance's next step from that map.

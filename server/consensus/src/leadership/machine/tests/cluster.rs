@@ -361,7 +361,8 @@ impl Cluster {
     fn send_snapshot(&mut self, leader: Ballot, to: MemberId) {
         match self.members[&to].snapshot {
             Some((sender, since)) if sender == leader => {
-                if self.now >= since + SNAPSHOT && self.carries(leader.member, to) {
+                let is_complete = self.now >= since + SNAPSHOT;
+                if is_complete && self.carries(leader.member, to) {
                     self.note(format_args!("{to} installs a snapshot"));
                     self.member(to).needs_snapshot = false;
                     self.end_snapshot(to);
