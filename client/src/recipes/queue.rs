@@ -19,8 +19,6 @@ use crate::error::Result;
 use crate::watch::OneShot;
 
 const PREFIX: &str = "item-";
-/// How long after its deadline a consumer keeps racing for the items that it sees.
-const OVERTIME: Duration = Duration::from_secs(1);
 
 /// A queue at a path. Every item is a node, so use it for thousands of items, not millions.
 ///
@@ -111,8 +109,7 @@ impl Queue {
     }
 
     /// Like [`Queue::take`], but returns `None` if the queue is still empty, or unreachable, after `limit`. Unlike a
-    /// timeout around `take`, this loses no item, because it does not interrupt a removal. It also gives up if other
-    /// consumers win every item until a second after `limit`.
+    /// timeout around `take`, this loses no item, because it does not interrupt a removal.
     pub async fn take_within(&self, limit: Duration) -> Result<Option<Item>> {
         self.take_until(Instant::now().checked_add(limit)).await
     }
@@ -128,7 +125,7 @@ impl Queue {
     }
 
     async fn take_until(&self, deadline: Option<Instant>) -> Result<Option<Item>> {
-        // At its deadline a consumer tries out of turn, so that a short one still finds an item.
+        // At its deadline a consumer tries out of turn, so that it never reports a queue with items as empty.
         let _place = until(deadline, Place::wait(&self.client, Recipe::Queue, &self.path, None)).await;
         let mut turn: Option<Turn> = None;
         loop {
@@ -145,11 +142,7 @@ impl Queue {
                 Next::TimedOut => return Ok(None),
             }
             // Another consumer took the item first.
-            if let Some(deadline) = deadline.filter(|deadline| *deadline <= Instant::now()) {
-                if deadline.elapsed() > OVERTIME {
-                    return Ok(None);
-                }
-            } else if turn.is_none() {
+            if turn.is_none() && deadline.is_none_or(|deadline| Instant::now() < deadline) {
                 turn = Some(
                     until(deadline, Turn::wait(&self.client, &self.path, Some(PREFIX)))
                         .await
