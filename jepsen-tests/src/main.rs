@@ -123,18 +123,17 @@ enum Command {
         /// Stop at the first seed that fails.
         #[arg(long)]
         fail_fast: bool,
-        /// With --seed: enable the deliberate server bug with this name, to test that the simulation detects
-        /// it.
+        /// Enable the deliberate server bug with this name, to test that the simulation detects it.
         #[arg(long, value_parser = simulation::injected_bugs::parse)]
         inject: Option<(InjectedBug, &'static str)>,
         /// With --seed: write the full trace to this file.
-        #[arg(long)]
+        #[arg(long, requires = "seed", conflicts_with = "seeds")]
         trace: Option<PathBuf>,
         /// With --seed: print the outcome as one line of JSON.
-        #[arg(long)]
+        #[arg(long, requires = "seed", conflicts_with = "seeds")]
         json: bool,
         /// With --seed: print the members' log lines to standard error.
-        #[arg(long)]
+        #[arg(long, requires = "seed", conflicts_with = "seeds")]
         log: bool,
     },
     /// Test the simulation: enable each deliberate server bug in turn, and show which seed detects it.
@@ -277,8 +276,16 @@ fn main() -> ExitCode {
             }
             return simulation::main::one(seed, time, ending, trace.as_deref(), json, log);
         }
-        Command::Simulate { seeds, jobs, time, ending, twice, fail_fast, .. } => {
-            return simulation::main::many(&seeds, jobs, time, ending, twice, fail_fast);
+        Command::Simulate { seeds, jobs, time, ending, twice, fail_fast, inject, .. } => {
+            return simulation::main::many(
+                &seeds,
+                jobs,
+                time,
+                ending,
+                twice,
+                fail_fast,
+                inject.map(|(_, name)| name),
+            );
         }
         Command::InjectedBugs { seeds, jobs, time, ending, bugs } => {
             let names: Vec<&str> = bugs.iter().map(|(_, name)| *name).collect();

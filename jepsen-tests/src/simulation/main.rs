@@ -71,9 +71,10 @@ pub fn many(
     ending: Option<Ending>,
     twice: bool,
     fail_fast: bool,
+    bug: Option<&'static str>,
 ) -> ExitCode {
     let Some(program) = runner::own_program() else { return ExitCode::from(2) };
-    let batch = Batch { program, seeds: seeds.to_vec(), jobs, time, ending, twice, fail_fast, bug: None };
+    let batch = Batch { program, seeds: seeds.to_vec(), jobs, time, ending, twice, fail_fast, bug };
     let summary = runner::run(&batch);
     runner::show(&batch, &summary);
     if summary.failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }

@@ -261,9 +261,10 @@ pub fn show(batch: &Batch, summary: &Summary) {
 /// Returns the command that reproduces a seed.
 pub fn repeat(batch: &Batch, seed: u64) -> String {
     format!(
-        "cargo run -p jepsen-tests --profile harness -- simulate --seed {seed} --time {}ms{}",
+        "cargo run -p jepsen-tests --profile harness -- simulate --seed {seed} --time {}ms{}{}",
         batch.time.as_millis(),
-        batch.ending.map(|ending| format!(" --ending {}", ending.name())).unwrap_or_default()
+        batch.ending.map(|ending| format!(" --ending {}", ending.name())).unwrap_or_default(),
+        batch.bug.map(|bug| format!(" --inject {bug}")).unwrap_or_default()
     )
 }
 
