@@ -280,8 +280,7 @@ pub async fn start_raft(
     let vote =
         restore_vote(&mut log, applied).await.map_err(|error| StorageError::Raft(error.to_string()))?;
     let ticker = Ticker::start();
-    let elector =
-        Arc::new(Elector::new(config.member.0, vote, timing.clone(), peer_table.boot_mark(), ticker));
+    let elector = Arc::new(Elector::new(config.member, vote, timing.clone(), peer_table.boot_mark(), ticker));
     elector.report(Event::Repairing(is_repairing));
     let (reverts, revert_requests) = reverts::channel();
     let network = PeerNetworkFactory {

@@ -97,19 +97,22 @@ impl Sessions {
             let _ = timeout(SESSION_TICK, self.deadlines.withdrawal_due.notified()).await;
             clock.tick(SESSION_TICK, Contact::latest(&self.replica));
             let now = clock.elapsed();
-            while let Some(batch) = self.next_silences(now) {
+            let mut has_committed = false;
+            while let Some(batch) = self.next_silences(now, has_committed) {
                 let operation = Operation::RecordSilence(batch.clone());
                 let reply = writes.call(writes.next_ticket(), Vec::new(), operation, None, None).await;
                 if !reply.is_ok_and(|reply| reply.result.is_ok()) {
                     break;
                 }
                 self.deadlines.with_silences(|silences| silences.applied(&batch));
+                has_committed = true;
             }
         }
     }
 
-    /// Returns the next batch to write, `now` after the start of the term.
-    fn next_silences(&self, now: Duration) -> Option<Vec<Silence>> {
+    /// Returns the next batch to write, `now` after the start of the term. `has_committed` says whether a batch has just
+    /// been applied.
+    fn next_silences(&self, now: Duration, has_committed: bool) -> Option<Vec<Silence>> {
         let count_max = (self.limits.request_bytes / SILENCE_BYTES_MAX).clamp(1, SILENCES_MAX);
         // Clients wait for the withdrawals.
         let withdrawals = self.deadlines.with_silences(|silences| silences.withdrawals(count_max));
@@ -120,13 +123,18 @@ impl Sessions {
         if now < SESSION_TICK || self.availability.check_ready().is_err() {
             return None;
         }
-        let due = self.local.with_state(|state| {
+        self.local.with_state(|state| {
             // Older members could not decode a record.
             let is_supported = state.cluster_version().records_silence();
             let epoch_of = |id| state.session(id).filter(|_| is_supported).map(|session| session.epoch);
-            self.deadlines.with_silences(|silences| silences.take_due(now, count_max, epoch_of))
-        });
-        (!due.is_empty()).then_some(due)
+            self.deadlines.with_silences(|silences| {
+                // Readiness lags behind a stall by seconds, so an empty batch first shows that writes commit.
+                if !has_committed && silences.has_due(now, epoch_of) {
+                    return Some(Vec::new());
+                }
+                Some(silences.take_due(now, count_max, epoch_of)).filter(|due| !due.is_empty())
+            })
+        })
     }
 
     /// Proposes the expiry of timed-out sessions, provided that a quorum currently responds.

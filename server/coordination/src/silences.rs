@@ -74,6 +74,13 @@ impl Silences {
         pending.map(|&(session, epoch)| Silence { session, epoch, silent_ms: 0 }).collect()
     }
 
+    /// Returns whether [`Silences::take_due`] would return a record.
+    pub fn has_due(&self, now: Duration, epoch_of: impl Fn(SessionId) -> Option<AttachEpoch>) -> bool {
+        let mut due = self.unheard.iter().filter(|(_, unheard)| now >= unheard.record_at);
+        due.any(|(&(session, epoch), _)| epoch_of(session) == Some(epoch))
+            && AutomaticAction::RecordSilence.attempt()
+    }
+
     /// Returns the next batch of records that are due at `now`. `epoch_of` looks a session up in the state.
     pub fn take_due(
         &mut self,

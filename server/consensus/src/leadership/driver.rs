@@ -110,6 +110,7 @@ impl Driver {
                 tracing::warn!(leader = leader.0, %reason, "asking the leader to hand over to this member");
                 let request = PeerRequest::Membership(MembershipChange::Transfer { to: self.node.member.0 });
                 let _ = self.peers.call_extended(leader.0, &(request, reason), RESPONSE_WAIT_MAX).await;
+                self.elector.report(Event::TransferRequestEnded { leader });
             }
             Action::StepDown(ballot) => {
                 self.publish(Leadership { leader: None, term: ballot.term });

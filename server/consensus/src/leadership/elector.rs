@@ -37,14 +37,13 @@ pub(crate) struct EventGuard<'a>(&'a Elector, Event);
 impl Elector {
     /// Creates the state machine from the stored vote. A leader does not resume its term after a restart.
     pub fn new(
-        member: u64,
+        member: MemberId,
         vote: Option<Vote>,
         timing: Arc<TimingModel>,
         seed: u64,
         ticker: Ticker,
     ) -> Elector {
-        let stored = Ballot::from(vote.unwrap_or(Vote::new(0, member)));
-        let member = MemberId(member);
+        let stored = Ballot::from(vote.unwrap_or(Vote::new(0, member.0)));
         let ballot = Ballot { is_won: stored.is_won && stored.member != member, ..stored };
         Elector {
             machine: Mutex::new(Machine::new(member, timing.floors(), ballot, seed)),
@@ -95,7 +94,7 @@ impl Elector {
     }
 
     /// Returns the round trip that this member would have to its quorum, if it could and should replace `leader`.
-    pub fn alternative(&self, leader: u64) -> Option<Duration> {
+    pub fn alternative(&self, leader: MemberId) -> Option<Duration> {
         self.timing
             .alternative(leader)
             .filter(|_| self.unfitness().is_none() && !self.read(Machine::avoids_leadership))
@@ -137,8 +136,13 @@ impl Elector {
         self.origin.elapsed()
     }
 
+    /// Returns [`Machine::may_hand_over`].
+    pub fn may_hand_over(&self) -> bool {
+        self.read(|machine| machine.may_hand_over(self.origin.elapsed()))
+    }
+
     fn view(&self, node: &Node) -> View {
-        let MemberId(leader) = self.read(Machine::ballot).member;
+        let leader = self.read(Machine::ballot).member;
         let voters = node.voters().to_member_ids();
         View {
             last_log: position(node.last_log_id()),

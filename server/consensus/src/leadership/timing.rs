@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use quorate_core::id::MemberId;
 use quorate_storage::log_store::LogReader;
 use tokio::time::Instant;
 
@@ -80,18 +81,18 @@ impl TimingModel {
     }
 
     /// Returns the timeouts for an election without `leader`.
-    pub(super) fn without(&self, leader: u64) -> Timeouts {
-        self.with_own_disk(|measured| measured.delays.without(self.origin.elapsed(), leader))
+    pub(super) fn without(&self, leader: MemberId) -> Timeouts {
+        self.with_own_disk(|measured| measured.delays.without(self.origin.elapsed(), leader.0))
     }
 
     /// Returns the timeouts after which `leader` is suspected.
-    pub(super) fn of_leader(&self, leader: u64) -> Timeouts {
-        self.with_own_disk(|measured| measured.delays.of_leader(self.origin.elapsed(), leader))
+    pub(super) fn of_leader(&self, leader: MemberId) -> Timeouts {
+        self.with_own_disk(|measured| measured.delays.of_leader(self.origin.elapsed(), leader.0))
     }
 
     /// Returns the round trip that this member would have to its quorum if it replaced `leader`.
-    pub(super) fn alternative(&self, leader: u64) -> Option<Duration> {
-        self.lock().delays.alternative(self.origin.elapsed(), leader)
+    pub(super) fn alternative(&self, leader: MemberId) -> Option<Duration> {
+        self.lock().delays.alternative(self.origin.elapsed(), leader.0)
     }
 
     /// Returns the peers that have responded to a recent handshake.

@@ -119,6 +119,10 @@ impl Membership {
         if to == self.node.member.0 {
             return Ok(());
         }
+        // The follower keeps its clients waiting until it has a response.
+        if reason == Reason::LostWrites && !self.elector.may_hand_over() {
+            return Err(self.unusable(to, "asked during a snapshot, or too soon after another hand-over"));
+        }
         let successor = self.describe(to).await.ok_or_else(|| self.unusable(to, UNREACHABLE))?;
         if successor.avoids_leadership {
             return Err(Error::bad_arguments(format!(

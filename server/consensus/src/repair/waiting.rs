@@ -67,8 +67,7 @@ pub async fn open(
         switch.set(search.handler(waits_for, directory.history.summary()));
 
         let pause = backoff.next_delay().max(PAUSE_FACTOR * began.elapsed());
-        let costly_pause = (first_began.elapsed() / 4).min(COSTLY_PAUSE_MAX);
-        let next_attempt = Instant::now() + if wait.is_costly { pause.max(costly_pause) } else { pause };
+        let next_attempt = Instant::now() + attempt_interval(pause, first_began.elapsed(), wait.is_costly);
         evidence = Evidence::Fault;
         if is_injected(InjectedBug::DamagedMemberVotes) && matches!(wait.remedy, Remedy::Peers(_)) {
             evidence = Evidence::Leader(config.member);
@@ -88,6 +87,12 @@ pub async fn open(
             sleep_until(next_search).await;
         }
     }
+}
+
+/// Returns the time until the next attempt. One that is costly writes a copy of the checkpoint, which would wear out
+/// the disk of a member that has `waited` for days.
+fn attempt_interval(pause: Duration, waited: Duration, is_costly: bool) -> Duration {
+    if is_costly { pause.max((waited / 4).min(COSTLY_PAUSE_MAX)) } else { pause }
 }
 
 /// Waits while a member's bootstrap file is unreadable, or is missing beside that member's log. Nothing else can be
@@ -177,5 +182,24 @@ impl Status<'_> {
             tracing::info!("this member's files are usable");
             self.switch.set_waits_for("");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_checkpoint_is_copied_often_at_first_and_then_once_a_minute() {
+        let attempts = |seconds: std::ops::Range<u64>, is_costly| {
+            let next = |waited: &Duration| {
+                Some(*waited + attempt_interval(Duration::from_secs(1), *waited, is_costly))
+            };
+            let times = std::iter::successors(Some(Duration::ZERO), next).map(|time| time.as_secs());
+            times.take_while(|time| *time < seconds.end).filter(|time| seconds.contains(time)).count()
+        };
+        assert_eq!(attempts(0..5, true), 5);
+        assert_eq!(attempts(600..4200, true), 60);
+        assert_eq!(attempts(600..4200, false), 3600);
     }
 }

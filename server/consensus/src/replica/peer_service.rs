@@ -91,7 +91,7 @@ impl PeerService {
                 // The leader asks for an alternative only while its link is slow.
                 let offers = extension.read() == Some(true)
                     && *parts.proposals.capacity.borrow() == Capacity::Sufficient;
-                let alternative = if offers { parts.elector.alternative(from) } else { None };
+                let alternative = if offers { parts.elector.alternative(MemberId(from)) } else { None };
                 return Ok(encode_extended(&back, &response, alternative));
             }
             PeerRequest::Vote(request) => parts.raft.vote(request).await?,

@@ -188,6 +188,16 @@ impl Machine {
                     *deadline = now;
                 }
             }
+            Event::TransferRequestEnded { leader } => {
+                // The leader has declined, so this member's clients have nothing to wait for.
+                if self.ballot.member == leader
+                    && self.handover.is_none()
+                    && let Forwarding::FailsAt(at) = &mut self.forwarding
+                {
+                    *at = now;
+                    return true;
+                }
+            }
             Event::SnapshotBegan(follower, phase) => {
                 if !is_injected(InjectedBug::OwnWorkIsFault) {
                     self.snapshots.push((follower, phase));
@@ -463,7 +473,7 @@ impl Machine {
     }
 
     /// Returns whether a leader that commits may hand over. A successor would start each snapshot again.
-    fn may_hand_over(&self, now: Time) -> bool {
+    pub fn may_hand_over(&self, now: Time) -> bool {
         let Role::Leading(leader) = &self.role else { return false };
         now >= self.cooldown_until
             && !self.sends_snapshot()

@@ -161,6 +161,8 @@ pub(crate) enum Event {
     HandOver(Transfer, Duration),
     /// The successor is unreachable, or has declined.
     TransferFailed(Transfer),
+    /// An [`Action::RequestTransfer`] has completed.
+    TransferRequestEnded { leader: MemberId },
     /// A snapshot for a follower has entered a phase.
     SnapshotBegan(MemberId, SnapshotPhase),
     /// It has left that phase.

@@ -14,7 +14,8 @@ use super::super::Event;
 use super::cluster::{Cluster, Fault, SNAPSHOT};
 
 const DEPTH: usize = 3;
-/// The time within which a healed majority commits, apart from snapshots. A stall takes 4.5 s to depose a leader.
+/// The time within which a healed majority commits, apart from snapshots: 4.5 s to detect a stall and depose the
+/// leader, and 5.5 s for the elections after that.
 const BOUND: Duration = Duration::from_secs(10);
 const TICK: Duration = Duration::from_millis(100);
 
