@@ -240,7 +240,7 @@ async fn an_instance_gets_a_few_shards_at_a_time_and_none_that_is_obsolete() {
     let first = slow.expect(ShardEvent::Acquired).await;
     until(|| unheld() == Some(60)).await;
     first.confirm();
-    until(|| unheld() == Some(59)).await;
+    until(|| unheld() == Some(56)).await;
     slow.me.drain(LONG).await.expect("a drain");
     until(|| unheld() == Some(63)).await;
     assert_eq!(slow.expect(ShardEvent::Revoked).await.shard(), first.shard());

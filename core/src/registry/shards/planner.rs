@@ -28,6 +28,8 @@ use crate::tree::znode::CreateMode;
 pub const BATCH_MAX: usize = 256;
 /// The default time that a holder has to release a revoked shard.
 pub const REVOCATION_TIMEOUT: Duration = Duration::from_secs(10);
+/// How many more shards without a holder an instance may load at once, for each shard that it serves.
+const WINDOW_GROWTH: usize = 3;
 
 /// How far one of an instance's claims has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -215,8 +217,14 @@ impl Participant<'_> {
         }
         let window = (wanted.len() / 16).max(4);
         let room = if self.pacing == Pacing::Off { window } else { window.saturating_sub(loading) };
-        // Shards without a holder come first, and do not wait for claims that a slow holder keeps in the queue.
-        plan.claim.extend(free.iter().take(if self.pacing == Pacing::All { room } else { BATCH_MAX }));
+        // A shard without a holder is unserved while it waits. So each confirmation widens the window for those, as in
+        // TCP's slow start, and an instance that has confirmed nothing still gets only a few.
+        let free_room = match self.pacing {
+            Pacing::All => (window + WINDOW_GROWTH * count(Stage::Serving)).saturating_sub(loading),
+            Pacing::Held | Pacing::Off => BATCH_MAX,
+        };
+        // They come first, and do not wait for claims that a slow holder keeps in the queue.
+        plan.claim.extend(free.iter().take(free_room));
         plan.claim.extend(held.iter().take(room.saturating_sub(waiting + plan.claim.len())));
         plan.claim.truncate(BATCH_MAX);
         plan.attempt.get_or_insert_default().session = self.session;
