@@ -230,7 +230,7 @@ settings! {
     check_tls_certificate: PathBuf,
     /// PEM file with the private key of check_tls_certificate.
     check_tls_key: PathBuf,
-    /// PEM file with CAs that health checks trust besides the operating system's, unless a check has its own.
+    /// PEM file with CAs that health checks trust besides the operating system's or their own.
     check_tls_ca: PathBuf,
     /// Write a checkpoint after this many MiB of log.
     checkpoint_log_mb: u64,

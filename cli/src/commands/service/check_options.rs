@@ -45,8 +45,8 @@ pub struct CheckOptions {
     /// Let HTTP checks follow redirects to the same host.
     #[arg(long, requires = "check")]
     check_follow_redirects: bool,
-    /// CA certificates that TLS checks trust, instead of the members' check_tls_ca and their system's. The instance
-    /// stores a copy, so register it again when the file changes.
+    /// CA certificates that TLS checks trust besides the members' check_tls_ca, instead of their system's. The
+    /// instance stores a copy.
     #[arg(long, value_name = "FILE", requires = "check")]
     check_ca: Option<PathBuf>,
     /// Name that TLS checks verify. The default is the Host header, or else the instance's address.

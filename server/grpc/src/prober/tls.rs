@@ -27,9 +27,15 @@ use super::reloaded::Reloaded;
 pub(super) struct TlsDialer {
     /// The operating system's CA certificates, loaded on first use.
     system_roots: OnceCell<Arc<RootCertStore>>,
-    /// Those together with the CAs of `check_tls_ca`.
-    shared_roots: Option<Reloaded<PathBuf, RootCertStore>>,
+    shared_roots: Option<Reloaded<PathBuf, SharedRoots>>,
     certificate: Option<Reloaded<CheckCertificateFiles, CertifiedKey>>,
+}
+
+/// The CAs of `check_tls_ca`.
+#[derive(Debug)]
+struct SharedRoots {
+    alone: RootCertStore,
+    with_system: Arc<RootCertStore>,
 }
 
 impl TlsDialer {
@@ -74,31 +80,38 @@ impl TlsDialer {
         handshake.map_err(|error| format!("TLS handshake failed: {error}"))
     }
 
-    async fn roots(&self, ca_pem: &str) -> Result<Arc<RootCertStore>, String> {
-        let store = |certificates: Vec<CertificateDer<'static>>| {
+    async fn system_roots(&self) -> Arc<RootCertStore> {
+        let load = async || {
+            let loaded = spawn_blocking(|| rustls_native_certs::load_native_certs().certs).await;
             let mut roots = RootCertStore::empty();
-            roots.add_parsable_certificates(certificates);
+            roots.add_parsable_certificates(loaded.unwrap_or_default());
             Arc::new(roots)
         };
-        let roots = if ca_pem.is_empty() {
-            let load = async || {
-                let loaded = spawn_blocking(|| rustls_native_certs::load_native_certs().certs).await;
-                store(loaded.unwrap_or_default())
-            };
-            let system = self.system_roots.get_or_init(load).await.clone();
-            match &self.shared_roots {
-                Some(shared) => {
-                    let with_system = move |path: &PathBuf| {
-                        let mut roots = read_cas(path)?;
-                        roots.extend(system.roots.iter().cloned());
-                        Ok(Arc::new(roots))
-                    };
-                    shared.current(with_system).await?
-                }
-                None => system,
+        self.system_roots.get_or_init(load).await.clone()
+    }
+
+    async fn roots(&self, ca_pem: &str) -> Result<Arc<RootCertStore>, String> {
+        let shared = match &self.shared_roots {
+            Some(shared) => {
+                let system = self.system_roots().await;
+                let load = move |path: &PathBuf| {
+                    let alone = read_cas(path)?;
+                    let with_system = Arc::new(alone.roots.iter().chain(&system.roots).cloned().collect());
+                    Ok(Arc::new(SharedRoots { alone, with_system }))
+                };
+                Some(shared.current(load).await?)
             }
-        } else {
-            store(CertificateDer::pem_slice_iter(ca_pem.as_bytes()).flatten().collect())
+            None => None,
+        };
+        let roots = match shared {
+            Some(shared) if ca_pem.is_empty() => shared.with_system.clone(),
+            None if ca_pem.is_empty() => self.system_roots().await,
+            // A check's own CA is a copy from its registration, which must not hold up a rotation.
+            shared => {
+                let mut roots = shared.map_or_else(RootCertStore::empty, |shared| shared.alone.clone());
+                roots.add_parsable_certificates(CertificateDer::pem_slice_iter(ca_pem.as_bytes()).flatten());
+                Arc::new(roots)
+            }
         };
         match roots.is_empty() {
             true => {
