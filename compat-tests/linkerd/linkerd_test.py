@@ -42,14 +42,15 @@ def wait_until(what: str, holds: Callable[[], bool]) -> None:
 
 
 class WorkloadApi:
-    """Stands in for a SPIRE agent: streams the certificate of the service `shop` to one proxy."""
+    """Stands in for a SPIRE agent: streams the certificate of a service to one proxy."""
 
-    def __init__(self) -> None:
+    def __init__(self, service: str) -> None:
+        self.service = service
         self.responses: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
         handlers = {"FetchX509SVID": grpc.unary_stream_rpc_method_handler(lambda *_: iter(self.responses.get, None))}
         self.server = grpc.server(futures.ThreadPoolExecutor(2))
         self.server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("SpiffeWorkloadAPI", handlers)])
-        self.server.add_insecure_port(f"unix:{WORK}/workload.sock")
+        self.server.add_insecure_port(f"unix:{WORK}/{service}.sock")
         self.server.start()
 
     def publish(self) -> bytes:
@@ -58,9 +59,9 @@ class WorkloadApi:
         def field(number: int, value: bytes) -> bytes:
             return bytes([number << 3 | 2, len(value) & 127 | 128, len(value) >> 7]) + value
 
-        leaf, ca = (ssl.PEM_cert_to_DER_cert((WORK / name).read_text()) for name in ("shop.default.pem", "ca.pem"))
-        key = run("openssl", "pkcs8", "-topk8", "-nocrypt", "-outform", "DER", "-in", "shop.default-key.pem")
-        self.responses.put(field(1, field(1, f"{DOMAIN}/shop".encode()) + field(2, leaf) + field(3, key) + field(4, ca)))
+        leaf, ca = (ssl.PEM_cert_to_DER_cert((WORK / name).read_text()) for name in (f"{self.service}.default.pem", "ca.pem"))
+        key = run("openssl", "pkcs8", "-topk8", "-nocrypt", "-outform", "DER", "-in", f"{self.service}.default-key.pem")
+        self.responses.put(field(1, field(1, f"{DOMAIN}/{self.service}".encode()) + field(2, leaf) + field(3, key) + field(4, ca)))
         return leaf
 
     def close(self) -> None:
@@ -74,6 +75,7 @@ class Backend(ThreadingHTTPServer):
     def __init__(self, service: str, name: str, *options: str, owner: str = "") -> None:
         super().__init__((HOST, 0), Handler)
         self.name, self.last_caller = name, None
+        self.last_client_id = None
         if owner:
             context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=WORK / "ca.pem")
             context.load_cert_chain(WORK / f"{owner}.default.pem", WORK / f"{owner}.default-key.pem")
@@ -94,6 +96,7 @@ class Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         if isinstance(self.connection, ssl.SSLSocket):
             self.server.last_caller = self.connection.getpeercert(binary_form=True)
+        self.server.last_client_id = self.headers["l5d-client-id"]
         body = self.server.name.encode()
         self.wfile.write(b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body))
 
@@ -153,11 +156,27 @@ def check_identity(workload_api: WorkloadApi) -> None:
     wait_until("the proxy presents the renewed certificate", is_presented)
 
 
+def check_both_sides() -> None:
+    port = PROXY_PORT + 100
+    cli("service", "policy", "blog", f"--identity={DOMAIN}/blog")
+    backend = Backend("blog", "meshed", f"--port=linkerd={port + 3}")
+    with contextlib.closing(WorkloadApi("blog")) as workload_api:
+        workload_api.publish()
+        with proxy("blog", port):
+            assert count("blog", 20) == {"meshed": 20}
+    # Only the instance's proxy adds this header, after it has verified the caller's.
+    assert backend.last_client_id == "shop.default", backend.last_client_id
+
+
 @contextlib.contextmanager
-def proxy() -> Iterator[None]:
-    options = ["--service=shop", f"--spiffe-id={DOMAIN}/shop", "--workload-api=workload.sock", "--instance-ca=ca.pem"]
-    (WORK / "linkerd.env").write_bytes(cli("xds", "bootstrap", "--linkerd", *options))
-    with Program("linkerd", ["sh", "-c", 'set -a; . ./linkerd.env; exec "$LINKERD_PROXY"'], PROXY_PORT, WORK):
+def proxy(service: str, port: int) -> Iterator[None]:
+    """Runs a service's proxy. `port` is the outbound one, and the others keep their usual distances from it."""
+    options = [f"--service={service}", f"--spiffe-id={DOMAIN}/{service}", f"--workload-api={service}.sock", "--instance-ca=ca.pem"]
+    environment = cli("xds", "bootstrap", "--linkerd", *options).decode()
+    for name, host, distance in (("OUTBOUND", "127.0.0.1", 0), ("INBOUND", HOST, 3), ("ADMIN", "127.0.0.1", 51)):
+        environment += f"LINKERD2_PROXY_{name}_LISTEN_ADDR={host}:{port + distance}\n"
+    (WORK / f"{service}.env").write_text(environment)
+    with Program(f"linkerd-{service}", ["sh", "-c", f'set -a; . ./{service}.env; exec "$LINKERD_PROXY"'], port, WORK):
         yield
 
 
@@ -171,16 +190,17 @@ def main() -> None:
     cli("tls", "create-ca")
     for service in ("shop", "payments", "blog"):
         cli("tls", "create-cert", "service", service)
-    with Cluster(3) as cluster, contextlib.closing(WorkloadApi()) as workload_api:
+    with Cluster(3) as cluster, contextlib.closing(WorkloadApi("shop")) as workload_api:
         os.environ["QUORATE_ENDPOINTS"] = ",".join(cluster.endpoints)
         workload_api.publish()
-        with proxy():
+        with proxy("shop", PROXY_PORT):
             check_split()
             check_ejection()
             check_identity(workload_api)
+            check_both_sides()
             cluster.kill(0)
             assert not count("split", 500)["failed"], "the death of the proxy's member failed requests"
-    print("passed: split, ejection, mutual TLS and a member's death")
+    print("passed: split, ejection, mutual TLS, proxies on both sides and a member's death")
 
 
 main()
