@@ -27,6 +27,7 @@ use crate::failure::Outcome;
 const CLUSTERS: &str = "type.googleapis.com/envoy.config.cluster.v3.Cluster";
 const ASSIGNMENTS: &str = "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment";
 const ROUTES: &str = "type.googleapis.com/envoy.config.route.v3.RouteConfiguration";
+const VIRTUAL_HOSTS: &str = "type.googleapis.com/envoy.config.route.v3.VirtualHost";
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Address of the first registered instance, 10.0.0.1.
 const FIRST_ADDRESS: u32 = 10 << 24 | 1;
@@ -89,6 +90,10 @@ enum Change {
     Tls,
     /// The weights of a split change.
     Split,
+    /// The first instance of a canary joins a hash ring that has two other releases.
+    KeyedCanary,
+    /// The first instance of a new service joins.
+    Service,
 }
 
 impl Change {
@@ -96,7 +101,12 @@ impl Change {
     fn policy(self, canary_weight: u32) -> Option<v1::Policy> {
         let part = |version: &str, weight| v1::TrafficSplit { version: version.into(), weight };
         match self {
-            Change::Instance | Change::Tls => None,
+            Change::Instance | Change::Tls | Change::Service => None,
+            Change::KeyedCanary => Some(v1::Policy {
+                balancing: v1::Balancing::RingHash.into(),
+                split: vec![part("", 45), part("canary", 45), part("third", 10)],
+                ..Default::default()
+            }),
             Change::Ring => {
                 Some(v1::Policy { balancing: v1::Balancing::RingHash.into(), ..Default::default() })
             }
@@ -203,10 +213,16 @@ impl Followers {
 
     /// Registers the instances, subscribes the clients, and measures a series of changes.
     pub async fn measure(&self) -> Outcome<SubscriberCosts> {
+        if self.api == Api::Registry && self.change == Change::Service {
+            return Err("--change service needs --api xds, whose clients follow new services".into());
+        }
         let registry = RegistryClient::new(connect(&self.endpoint).await?);
         register_all(&self.endpoint, self.services, self.instances).await?;
         for service in 0..self.changes.min(self.services) {
             self.change.set_policy(registry.clone(), service, 1).await?;
+            if self.change == Change::KeyedCanary {
+                register(registry.clone(), service, self.instances + self.changes, Change::Canary).await?;
+            }
         }
         let resident = || {
             resident_mib(&[self.pid])
@@ -223,11 +239,15 @@ impl Followers {
         let (mut times, mut bytes) = (Vec::new(), 0);
         let cpu = cpu_micros(&[self.pid]);
         for change in 0..self.changes {
-            let service = change % self.services;
+            let service =
+                if self.change == Change::Service { self.services + change } else { change % self.services };
+            // Only a release's first instance changes the routes.
+            let ends_with_routes = self.change == Change::Service
+                || self.change == Change::KeyedCanary && change < self.services;
             let began = Instant::now();
             let (changed, received) = tokio::join!(
                 self.change.apply(registry.clone(), service, self.instances + change / self.services),
-                join_all(subscribers.iter_mut().map(Subscriber::next)),
+                join_all(subscribers.iter_mut().map(|subscriber| subscriber.next(ends_with_routes))),
             );
             changed?;
             for response in received {
@@ -261,8 +281,10 @@ impl Followers {
             let first = subscribers.len();
             let opened = (0..batch).map(async |number| {
                 let mut envoy = Envoy::open(channel.clone(), first + number, self.services).await?;
-                envoy.subscribe(ROUTES, vec!["quorate".into()], Vec::new()).await?;
-                while envoy.next().await?.type_url != ROUTES {}
+                for url in [ROUTES, VIRTUAL_HOSTS] {
+                    envoy.subscribe(url, vec!["quorate".into()], Vec::new()).await?;
+                    while envoy.next().await?.type_url != url {}
+                }
                 Outcome::Ok(envoy)
             });
             subscribers.extend(
@@ -301,11 +323,16 @@ async fn register(
     instance_index: usize,
     change: Change,
 ) -> Outcome<()> {
+    let version = match change {
+        Change::Canary => "canary",
+        Change::KeyedCanary => "third",
+        _ => "",
+    };
     let instance = v1::Instance {
         id: format!("i-{instance_index}"),
         address: Ipv4Addr::from(FIRST_ADDRESS + ((service << 8) + instance_index) as u32).to_string(),
         ports: [("main".to_owned(), 8080)].into(),
-        version: if change == Change::Canary { "canary" } else { "" }.into(),
+        version: version.into(),
         protocol: if change == Change::Tls { "tls" } else { "" }.into(),
         ..v1::Instance::default()
     };
@@ -334,9 +361,9 @@ impl Subscriber {
     }
 
     /// Waits for the next response and returns its encoded size in bytes.
-    async fn next(&mut self) -> Outcome<usize> {
+    async fn next(&mut self, ends_with_routes: bool) -> Outcome<usize> {
         match self {
-            Subscriber::Xds(envoy) => envoy.follow_change().await,
+            Subscriber::Xds(envoy) => envoy.follow_change(ends_with_routes).await,
             Subscriber::Registry(responses) => {
                 let response = timeout(RESPONSE_TIMEOUT, responses.next()).await?;
                 Ok(response.ok_or("the member closed a watch stream during the measurement")??.encoded_len())
@@ -353,6 +380,9 @@ impl Envoy {
         let node = Some(xds::Node {
             id: format!("envoy-{number}"),
             user_agent_name: "envoy".into(),
+            user_agent_build_version: Some(xds::BuildVersion {
+                version: Some(xds::SemanticVersion { major_number: 1, minor_number: 40 }),
+            }),
             ..xds::Node::default()
         });
         let clusters = xds::DeltaDiscoveryRequest { node, type_url: CLUSTERS.into(), ..Default::default() };
@@ -366,17 +396,22 @@ impl Envoy {
             clusters.extend(response.ok_or("the member closed the xDS stream")?.resources);
         }
         envoy.follow_clusters(&clusters).await?;
-        envoy.follow_change().await?;
+        envoy.follow_change(false).await?;
         Ok(envoy)
     }
 
-    /// Receives responses until no cluster waits for its endpoints, and returns their size in bytes.
-    async fn follow_change(&mut self) -> Outcome<usize> {
-        let mut bytes = self.next().await?.encoded_len();
-        while self.warming > 0 {
-            bytes += self.next().await?.encoded_len();
+    /// Receives responses until no cluster waits for its endpoints and any expected routes have arrived. Returns their
+    /// size in bytes.
+    async fn follow_change(&mut self, mut expects_routes: bool) -> Outcome<usize> {
+        let mut bytes = 0;
+        loop {
+            let response = self.next().await?;
+            bytes += response.encoded_len();
+            expects_routes &= ![ROUTES, VIRTUAL_HOSTS].contains(&response.type_url.as_str());
+            if self.warming == 0 && !expects_routes {
+                return Ok(bytes);
+            }
         }
-        Ok(bytes)
     }
 
     /// Subscribes to the endpoints of new or changed clusters, in place of their previous ones.

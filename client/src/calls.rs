@@ -482,6 +482,13 @@ pub(crate) fn lists(client: &Client, calls: &[ListCall<'_>]) -> Pending<Vec<Chil
     })
 }
 
+/// Queues a list of the children with their data, which sees this session's earlier writes. Members may omit the
+/// children that have exactly `data`.
+pub(crate) fn list_except(client: &Client, path: &str, data: &'static [u8]) -> Pending<Children> {
+    let request = ReadRequest::ListExcept { path: client.chroot.to_server_path(path), data: data.into() };
+    client.read(request, Consistency::Session, ReadOrder::Relaxed, |response, _| children(response))
+}
+
 /// Queues an atomic read of several nodes. It yields the result for each path, and the zxid of the read.
 pub(crate) fn nodes(client: &Client, paths: &[String]) -> Pending<(Vec<Result<Node>>, Zxid)> {
     let get = |path: &String| ReadRequest::Get { path: client.chroot.to_server_path(path), watch: None };

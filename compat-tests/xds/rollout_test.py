@@ -7,6 +7,7 @@ import contextlib
 import itertools
 import json
 import os
+import shutil
 import socket
 import socketserver
 import subprocess
@@ -79,6 +80,7 @@ class Rollout:
         self.service, self.east, self.west, self.callers, self.during_step = service, east, west, callers, during_step
         self.results, self.tls_relays, self.is_over = {name: [] for name in callers}, [], threading.Event()
         cli("tls", "create-cert", "service", service, "--dir", str(PKI))
+        self.first_ca = shutil.copy(CA, Path(WORK) / f"first-{service}.pem")
         west("service", "export", service, "--to", "east")
         self.remote = self.start(west, False)
         self.local = [self.start(east, False) for _ in range(2)]
@@ -98,6 +100,8 @@ class Rollout:
         options = [f"--port={relay.port}", f"--protocol={protocol}", f"--check={protocol}", "--check-interval=1s", "--check-rise=1"]
         if is_tls:
             options.append(f"--check-server-name={self.service}.default")
+            if cluster is self.west:
+                options.append(f"--check-ca={self.first_ca}")
             self.tls_relays.append(relay)
         cluster("service", "register", self.service, backend.name, "--address=127.0.0.1", "--persistent", *options)
         wait_for(["passing"], lambda: [one["status"] for one in self.shown() if one["id"].split(".")[0] == backend.name])
@@ -106,7 +110,8 @@ class Rollout:
     def settle(self):
         """Waits until every caller reaches exactly the instances that `service show --traffic` names."""
         expected = {backend.name for backend in self.local}
-        assert {one["id"] for one in self.shown() if one["traffic"]} == expected
+        shown = self.shown()
+        assert {one["id"] for one in shown if one["traffic"]} == expected, shown
         marks = {name: len(results) for name, results in self.results.items()}
         for name, results in self.results.items():
             wait_for((name, True, expected), lambda n=name, r=results: (n, len(r) > marks[n] + 40, set(r[-40:])))
@@ -144,6 +149,22 @@ class Rollout:
         for name in ("ca.pem", "ca-key.pem"):
             (following / name).replace(PKI / name)
         self.replace_instances(True)
+
+    def lose_last_of_a_kind(self):
+        """The only instance of one kind dies, and stays registered. Callers must move to the other kind."""
+        for is_tls in (True, False):
+            service, backends = f"mixed-{next(NUMBERS)}", {}
+            cli("tls", "create-cert", "service", service, "--dir", str(PKI))
+            for protocol in ("grpc", "grpcs"):
+                backend = backends[protocol == "grpcs"] = Backend(service if protocol == "grpcs" else None)
+                backend.name = protocol
+                options = ["--address=127.0.0.1", "--persistent", f"--port={backend.port}", f"--protocol={protocol}"]
+                self.east("service", "register", service, protocol, *options)
+            wait_until_all(self.callers, service, backends[is_tls].name.__eq__)
+            backends[is_tls].server.stop(None).wait()
+            for call in self.callers.values():
+                wait_for({backends[not is_tls].name}, lambda c=call, s=service: {c(s) for _ in range(40)})
+        print("passed: callers fail over between TLS and plaintext instances", flush=True)
 
     def run(self):
         identity = f"spiffe://quorate.internal/service/default/{self.service}"
@@ -184,7 +205,9 @@ def main():
             "sdk": through_process(os.environ["SDK_CALLER"], near.endpoints[0], METHOD, CA, *OWN),
         }
         callers = {name: stack.enter_context(client) for name, client in clients.items()}
-        Rollout("connected", east, west, callers, contextlib.nullcontext).run()
+        connected = Rollout("connected", east, west, callers, contextlib.nullcontext)
+        connected.lose_last_of_a_kind()
+        connected.run()
         Rollout("disconnected", east, west, callers, relay.cut).run()
 
 

@@ -20,8 +20,8 @@ import (
 
 var members []grpc.ClientConnInterface
 
-// call sends a request to one member after another. It returns the response, or nil if the lease has ended, and
-// when the last attempt was sent.
+// call sends a request to one member after another. It returns the response, or nil if the lease or the
+// instance is gone, and when the last attempt was sent.
 func call[C, Q, R any](stub func(grpc.ClientConnInterface) C,
 	method func(C, context.Context, Q, ...grpc.CallOption) (*R, error), request Q) (*R, time.Time) {
 	for {
@@ -29,8 +29,7 @@ func call[C, Q, R any](stub func(grpc.ClientConnInterface) C,
 		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 		response, err := method(stub(members[0]), ctx, request)
 		cancel()
-		// AlreadyExists means that the response to a registration was lost, and its lease with it.
-		if code := status.Code(err); err == nil || code == codes.FailedPrecondition || code == codes.AlreadyExists {
+		if code := status.Code(err); err == nil || code == codes.FailedPrecondition || code == codes.NotFound {
 			return response, sent
 		}
 		log.Print(err)
@@ -41,12 +40,11 @@ func call[C, Q, R any](stub func(grpc.ClientConnInterface) C,
 
 // serve runs until the lease ends, and returns true if an operator has removed the instance.
 func serve(instance *pb.Instance) bool {
-	instance.Generation = uint64(time.Now().UnixMilli())
 	registered, _ := call(pb.NewRegistryClient, pb.RegistryClient.Register,
-		&pb.RegisterRequest{Service: "orders", Instance: instance, TtlMs: 10000})
+		&pb.RegisterRequest{Service: "orders", Instance: instance, TtlMs: 10000, Resume: true})
 	lease := registered.GetLease()
 	if lease == nil {
-		return false
+		return true
 	}
 	call(pb.NewLocksClient, pb.LocksClient.Enqueue, &pb.EnqueueRequest{Lease: lease, Path: "/locks/orders"})
 	request := &pb.RenewRequest{Lease: lease, ShardCount: 64, WaitMs: 1000}
@@ -91,7 +89,9 @@ func main() {
 		}
 		members = append(members, member)
 	}
-	for !serve(&pb.Instance{Id: os.Args[1], Address: "127.0.0.1", Ports: map[string]uint32{"main": uint32(port)}}) {
+	instance := &pb.Instance{Id: os.Args[1], Address: "127.0.0.1", Ports: map[string]uint32{"main": uint32(port)}}
+	instance.Generation = uint64(time.Now().UnixMilli())
+	for !serve(instance) {
 		log.Print("the lease has ended; registering again")
 	}
 }

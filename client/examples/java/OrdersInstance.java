@@ -20,7 +20,7 @@ public final class OrdersInstance {
 
   private record Reply<R>(R message, long sentNanos) {}
 
-  /** Sends a request to one member after another, and throws only if the lease has ended. */
+  /** Sends a request to one member after another, and throws only if the lease or the instance is gone. */
   private static <Q, R> Reply<R> call(MethodDescriptor<Q, R> method, Q request) throws InterruptedException {
     while (true) {
       long sent = System.nanoTime();
@@ -29,8 +29,7 @@ public final class OrdersInstance {
         return new Reply<>(ClientCalls.blockingUnaryCall(members.peek(), method, options, request), sent);
       } catch (StatusRuntimeException error) {
         if (error.getStatus().getCode() == Status.Code.FAILED_PRECONDITION) throw error;
-        // The response to a registration was lost, and its lease with it.
-        if (error.getStatus().getCode() == Status.Code.ALREADY_EXISTS) throw error;
+        if (error.getStatus().getCode() == Status.Code.NOT_FOUND) throw error;
         System.err.println(error.getMessage());
         members.peek().resetConnectBackoff();
         members.add(members.remove());
@@ -41,9 +40,8 @@ public final class OrdersInstance {
 
   /** Runs until an operator removes the instance. */
   private static void serve(Instance.Builder instance) throws InterruptedException {
-    instance.setGeneration(System.currentTimeMillis());
     var register = RegisterRequest.newBuilder().setService("orders").setInstance(instance).setTtlMs(10_000);
-    Lease lease = call(RegistryGrpc.getRegisterMethod(), register.build()).message().getLease();
+    Lease lease = call(RegistryGrpc.getRegisterMethod(), register.setResume(true).build()).message().getLease();
     call(LocksGrpc.getEnqueueMethod(), EnqueueRequest.newBuilder().setLease(lease).setPath("/locks/orders").build());
     var request = RenewRequest.newBuilder().setLease(lease).setShardCount(64).setWaitMs(1000);
     while (true) {
@@ -71,11 +69,13 @@ public final class OrdersInstance {
       members.add(ManagedChannelBuilder.forTarget(arguments[index]).usePlaintext().build());
     }
     var instance = Instance.newBuilder().setId(arguments[0]).setAddress("127.0.0.1");
+    instance.setGeneration(System.currentTimeMillis());
     while (true) {
       try {
         serve(instance.putPorts("main", Integer.parseInt(arguments[1])));
         return;
       } catch (StatusRuntimeException error) {
+        if (error.getStatus().getCode() == Status.Code.NOT_FOUND) return;
         System.err.println("the lease has ended; registering again");
       }
     }

@@ -17,10 +17,11 @@ const members = addresses.map((address) => {
   const channel = [address, grpc.credentials.createInsecure(), { "grpc.max_reconnect_backoff_ms": 1000 }];
   return Object.fromEntries(["Registry", "Locks", "Shards", "Ring"].map((name) => [name, new v1[name](...channel)]));
 });
+const instance = { id, address: "127.0.0.1", ports: { main: Number(port) }, generation: Date.now() };
 let current = 0;
 
 /**
- * Sends a request to one member after another, and throws only if the lease has ended.
+ * Sends a request to one member after another, and throws only if the lease or the instance is gone.
  * @param {string} service
  * @param {string} method
  * @param {object} request
@@ -33,7 +34,7 @@ async function call(service, method, request) {
     try {
       return [await promisify(stub[method]).call(stub, request, { deadline: Date.now() + 2000 }), sent];
     } catch (error) {
-      if (hasEnded(error)) throw error;
+      if ([grpc.status.FAILED_PRECONDITION, grpc.status.NOT_FOUND].includes(codeOf(error))) throw error;
       console.error(String(error));
       current = (current + 1) % members.length;
       await sleep(100);
@@ -42,16 +43,13 @@ async function call(service, method, request) {
 }
 
 /** @param {unknown} error */
-function hasEnded(error) {
-  const { code } = /** @type {grpc.ServiceError} */ (error);
-  // ALREADY_EXISTS means that the response to a registration was lost, and its lease with it.
-  return code === grpc.status.FAILED_PRECONDITION || code === grpc.status.ALREADY_EXISTS;
+function codeOf(error) {
+  return /** @type {grpc.ServiceError} */ (error).code;
 }
 
 /** Runs until an operator removes the instance. */
 async function serve() {
-  const instance = { id, address: "127.0.0.1", ports: { main: Number(port) }, generation: Date.now() };
-  const [{ lease }] = await call("Registry", "Register", { service: "orders", instance, ttlMs: 10000 });
+  const [{ lease }] = await call("Registry", "Register", { service: "orders", instance, ttlMs: 10000, resume: true });
   await call("Locks", "Enqueue", { lease, path: "/locks/orders" });
   let report = {};
   for (;;) {
@@ -76,7 +74,8 @@ for (;;) {
     await serve();
     break;
   } catch (error) {
-    if (!hasEnded(error)) throw error;
+    if (codeOf(error) === grpc.status.NOT_FOUND) break;
+    if (codeOf(error) !== grpc.status.FAILED_PRECONDITION) throw error;
     console.error("the lease has ended; registering again");
   }
 }

@@ -37,7 +37,6 @@ pub(crate) use line::Lines;
 pub use lock::{Lock, LockGuard};
 pub use monitored::MonitoredGuard;
 pub use queue::{Item, Queue};
-pub(crate) use read_write_lock::WriterScans;
 pub use read_write_lock::{ReadGuard, ReadWriteLock, WriteGuard};
 pub use semaphore::{Permit, Semaphore};
 pub use tree_cache::{CacheChange, CacheUpdate, CachedNode, TreeCache};

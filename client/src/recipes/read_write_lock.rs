@@ -1,21 +1,15 @@
 //! A fair distributed lock for many readers or one writer.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
-
 use bytes::Bytes;
-use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, Shared, WeakShared};
 use quorate_core::id::Zxid;
 use quorate_core::operations::command::{CONTENDER, queue_number};
 use quorate_core::operations::contenders::READER;
 use quorate_core::operations::reply::Child;
-use quorate_core::operations::request::Consistency;
 
 use super::MonitoredGuard;
 use super::contender::Contender;
 use super::nearest::{AFTER_ALL, NEAR, is_sdk_name};
-use crate::calls::{Children, lists};
+use crate::calls::{list_except, lists};
 use crate::client::Client;
 use crate::error::{Error, Result};
 
@@ -113,42 +107,11 @@ impl ReadWriteLock {
             return Ok(writer);
         }
         // Only the whole queue shows that a long run of readers has no writer before it.
-        let seen = pages.iter().map(|page| page.zxid).fold(reader.token(), Ord::max);
-        loop {
-            let writers = self.scan().await?;
-            if writers.zxid >= seen {
-                reader.check_own_node().await?;
-                return Ok(last_writer(writers.children.iter(), own));
-            }
-        }
-    }
-
-    /// Lists all writers, or joins such a read that the session has in flight.
-    fn scan(&self) -> Shared<Scan> {
-        let session = self.client.handle.shared();
-        let mut scans = session.writer_scans.0.lock().unwrap_or_else(PoisonError::into_inner);
-        scans.retain(|_, scan| scan.upgrade().is_some_and(|scan| scan.peek().is_none()));
-        let path = self.client.chroot.to_server_path(&self.path);
-        if let Some(scan) = scans.get(&path).and_then(WeakShared::upgrade) {
-            return scan;
-        }
-        let list = self.client.list(&self.path).with_data().consistency(Consistency::Session).into_future();
-        let scan = async move {
-            let mut list = list.await?;
-            list.children.retain(is_writer);
-            Ok(Arc::new(list))
-        };
-        let scan = scan.boxed().shared();
-        scans.extend(scan.downgrade().map(|scan| (path, scan)));
-        scan
+        let writers = list_except(&self.client, &self.path, READER);
+        reader.check_own_node().await?;
+        Ok(last_writer(writers.await?.children.iter(), own))
     }
 }
-
-type Scan = BoxFuture<'static, Result<Arc<Children>>>;
-
-/// A session's reads of whole queues that are in flight, by path.
-#[derive(Debug, Default)]
-pub(crate) struct WriterScans(Mutex<HashMap<String, WeakShared<Scan>>>);
 
 fn is_writer(child: &Child) -> bool {
     child.data.as_deref() != Some(READER)

@@ -142,7 +142,6 @@ pub(crate) struct SharedState {
     /// Set before a close is sent, because the cluster frees the session's locks before it responds.
     pub(crate) closing: OnceLock<()>,
     pub(crate) lines: crate::recipes::Lines,
-    pub(crate) writer_scans: crate::recipes::WriterScans,
     /// The credentials that members have last accepted.
     credentials: Mutex<Vec<Credential>>,
 }

@@ -51,6 +51,13 @@ pub enum ReadRequest {
         /// If set, registers a one-shot child watch with this id.
         watch: Option<WatchId>,
     },
+    /// Lists a node's children with their data, except those that have certain data.
+    ListExcept {
+        /// The path of the parent.
+        path: String,
+        /// The data of the children to omit. A child that the caller may not READ is never omitted.
+        data: bytes::Bytes,
+    },
     /// Lists the session's own ephemeral nodes whose path starts with a prefix.
     Ephemerals {
         /// The path prefix. "/" or a blank string matches all paths.

@@ -65,6 +65,16 @@ impl State {
                 let page = (after.as_deref(), *limit);
                 self.list(slot, page, (*with_stat, *with_data), caller, budget)
             }
+            ReadRequest::ListExcept { path, data } => {
+                let slot = self.readable_or_traversable(path, caller)?;
+                // Omitted children count against the budget too, which bounds the work.
+                let mut list = self.list(slot, (None, 0), (false, true), caller, budget)?;
+                if let ReadResult::Children { children, .. } = &mut list {
+                    children.retain(|child| child.data.as_ref() != Some(data));
+                    children.shrink_to_fit();
+                }
+                Ok(list)
+            }
             ReadRequest::Ephemerals { prefix } => self.ephemerals_of(prefix, caller, budget),
             ReadRequest::CountDescendants { path } => {
                 let slot = self.readable(path, Permissions::READ, caller)?;
@@ -79,9 +89,9 @@ impl State {
                 let mut results = Vec::new();
                 for request in requests {
                     let result = match request {
-                        ReadRequest::Get { .. } | ReadRequest::List { .. } => {
-                            self.read_within(request, caller, budget)
-                        }
+                        ReadRequest::Get { .. }
+                        | ReadRequest::List { .. }
+                        | ReadRequest::ListExcept { .. } => self.read_within(request, caller, budget),
                         _ => {
                             let detail = "a multi-read may contain only get and list requests";
                             Err(Error::bad_arguments(detail))

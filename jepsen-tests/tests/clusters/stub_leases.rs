@@ -345,3 +345,120 @@ fn no_resumption_or_retry_of_a_registration_undoes_a_later_decision() -> Result<
         Ok(())
     })
 }
+
+#[test]
+fn a_retried_mode_or_deregistration_does_not_undo_a_later_decision() -> Result<(), Failure> {
+    on_one_member(async |cluster, client| {
+        let registry = client.registry();
+        let mut stub = RegistryClient::new(channel(cluster, 1));
+        let issued_at_ms = UNIX_EPOCH.elapsed().expect("a time").as_millis() as i64;
+        let request_id =
+            |name: &str| Some(v1::RequestId { issued_at_ms, nonce: format!("{name:16}").into() });
+        let set_mode = |mode: v1::Mode| v1::SetModeRequest {
+            service: "store".into(),
+            instance_id: "a".into(),
+            mode: mode.into(),
+            request_id: request_id(mode.as_str_name()),
+            ..Default::default()
+        };
+        let removal = v1::DeregisterRequest {
+            service: "store".into(),
+            instance_id: "a".into(),
+            request_id: request_id("removal"),
+            ..Default::default()
+        };
+        stub.register(registration("a", LONG_MS)).await.expect("a registration");
+        stub.set_mode(set_mode(v1::Mode::Serving)).await.expect("a mode");
+        stub.deregister(removal.clone()).await.expect("a removal");
+        stub.register(registration("a", LONG_MS)).await.expect("a registration");
+        stub.set_mode(set_mode(v1::Mode::Maintenance)).await.expect("a mode");
+        let decided = registry.service("store").await?;
+        stub.set_mode(set_mode(v1::Mode::Serving)).await.expect("a retry");
+        stub.deregister(removal).await.expect("a retry");
+        assert_eq!(registry.service("store").await?.entry("a"), decided.entry("a"));
+        assert!(client.exists(&decided.name().maintenance_path("a")).await?.is_some());
+        Ok(())
+    })
+}
+
+#[test]
+fn a_drain_and_a_deregistration_outlast_the_lease_of_a_process_that_resumes() -> Result<(), Failure> {
+    on_one_member(async |cluster, client| {
+        let registry = client.registry();
+        let new_process = || v1::RegisterRequest { resume: true, ..registration("a", LONG_MS) };
+        let register = async |request: &v1::RegisterRequest| {
+            let response = RegistryClient::new(channel(cluster, 1)).register(request.clone()).await;
+            response.map(|response| response.into_inner().lease).map_err(|status| status.code())
+        };
+        let end = async |lease: Result<_, Code>| {
+            let request = v1::ReleaseRequest { lease: lease.expect("a lease") };
+            LocksClient::new(channel(cluster, 1)).release(request).await.expect("a release");
+        };
+        let mode = async || {
+            registry.service("store").await.expect("a service").entry("a").map(|own| own.instance.mode)
+        };
+        let draining = Mode::Draining { window_ms: 0 };
+
+        let first = new_process();
+        let lease = register(&first).await;
+        registry.update("store", "a", |instance| instance.mode = draining).await?;
+        end(lease).await;
+        let lease = register(&first).await;
+        assert_eq!(mode().await, Some(draining));
+        registry.deregister("store", "a").await?;
+        assert_eq!(register(&first).await, Err(Code::NotFound));
+        end(lease).await;
+        assert_eq!(register(&first).await, Err(Code::NotFound));
+
+        let second = new_process();
+        let lease = register(&second).await;
+        assert_eq!(mode().await, Some(Mode::Serving));
+        register(&new_process()).await.expect("a replacement");
+        end(lease).await;
+        assert_eq!(register(&second).await, Err(Code::NotFound));
+        Ok(())
+    })
+}
+
+#[test]
+fn shards_without_a_holder_are_granted_faster_with_each_confirmation() -> Result<(), Failure> {
+    on_one_member(async |cluster, _| {
+        let mut a = Caller::register(cluster, "a", 64, LONG_MS).await;
+        for expected in [4, 20, 64] {
+            let confirmed = a.request.confirmed.len();
+            a.request.confirmed = a.until(|held| held.shards.len() > confirmed).await.shards;
+            assert_eq!(a.request.confirmed.len(), expected);
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_lease_that_waited_for_its_lock_outlasts_one_that_was_renewed_before_the_grant() -> Result<(), Failure> {
+    on_one_member(async |cluster, client| {
+        let stub = LocksClient::new(channel(cluster, 1));
+        let acquire = async |path: &str, ttl_ms| {
+            let request = v1::AcquireRequest {
+                path: path.into(),
+                ttl_ms,
+                wait_ms: Some(LONG_MS),
+                ..Default::default()
+            };
+            stub.clone().acquire(request).await.expect("the lock").into_inner().lease.expect("a lease")
+        };
+        let holder = acquire("/lock", LONG_MS).await;
+        // Both steps fall between the waiter's first two heartbeats, which are a third of its TTL apart.
+        let step = Duration::from_millis(SHORT_MS.into()) / 8;
+        let (waiter, earlier) = tokio::join!(acquire("/lock", SHORT_MS), async {
+            tokio::time::sleep(step).await;
+            let earlier = acquire("/other", SHORT_MS).await;
+            tokio::time::sleep(step).await;
+            stub.clone().release(v1::ReleaseRequest { lease: Some(holder) }).await.expect("a release");
+            earlier
+        });
+        let (_, expiry) = client.exists(&waiter.path).and_watch().await?;
+        tokio::time::timeout(TIMEOUT, expiry).await.expect("the lease expires")?;
+        assert_eq!(client.exists(&earlier.path).await?, None);
+        Ok(())
+    })
+}

@@ -21,6 +21,11 @@ impl From<v1::Exists> for ReadRequest {
 
 impl From<v1::List> for ReadRequest {
     fn from(list: v1::List) -> ReadRequest {
+        let is_whole = list.after.is_none() && list.limit == 0;
+        let has_only_data = list.with_data && !list.with_stat && list.watch_id.is_none();
+        if let Some(data) = list.except_data.filter(|_| is_whole && has_only_data) {
+            return ReadRequest::ListExcept { path: list.path, data };
+        }
         ReadRequest::List {
             path: list.path,
             after: list.after,
@@ -99,6 +104,7 @@ pub(super) fn inner_read(read: ReadRequest) -> Result<v1::Read, WireError> {
             with_stat,
             with_data,
             watch_id: watch.map(|id| id.0),
+            except_data: None,
         }),
         _ => return Err(WireError::Malformed { field: "reads", problem: "may only contain gets and lists" }),
     };

@@ -171,9 +171,12 @@ pub fn read_request(
         ReadRequest::GetAcl { path } => Wire::GetAcl(v1::GetAcl { path }),
         ReadRequest::List { path, after, limit, with_stat, with_data, watch } => {
             let watch_id = watch.map(|id| id.0);
-            Wire::List(v1::List { path, after, limit, with_stat, with_data, watch_id })
+            Wire::List(v1::List { path, after, limit, with_stat, with_data, watch_id, except_data: None })
         }
         ReadRequest::Ephemerals { prefix } => Wire::Ephemerals(v1::Ephemerals { prefix }),
+        ReadRequest::ListExcept { path, data } => {
+            Wire::List(v1::List { path, with_data: true, except_data: Some(data), ..Default::default() })
+        }
         ReadRequest::CountDescendants { path } => Wire::CountDescendants(v1::CountDescendants { path }),
         ReadRequest::Multi(reads) => Wire::MultiRead(v1::MultiRead {
             reads: reads.into_iter().map(inner_read).collect::<Result<_, _>>()?,

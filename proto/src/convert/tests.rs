@@ -112,6 +112,7 @@ fn every_read_arrives_unchanged() {
         ReadRequest::Exists { path: path(), watch: Some(WatchId(4)) },
         ReadRequest::GetAcl { path: path() },
         ReadRequest::Ephemerals { prefix: "/".into() },
+        ReadRequest::ListExcept { path: path(), data: "r".into() },
         ReadRequest::CountDescendants { path: path() },
         ReadRequest::Multi(vec![ReadRequest::Get { path: path(), watch: None }]),
         ReadRequest::WhoAmI,

@@ -6,7 +6,8 @@
 use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
-use quorate_core::operations::command::Operation;
+use quorate_core::operations::command::{Operation, RequestId};
+use quorate_core::operations::request::Consistency;
 use quorate_core::registry::{HealthCheck, Instance, Mode, ParsedEntry, ServiceName, plan, registration};
 
 use crate::admission::check_acceptable;
@@ -31,16 +32,37 @@ impl Instances {
         id: &str,
         identities: &[Identity],
     ) -> Result<Zxid, Error> {
+        self.deregister_once(service, id, None, identities).await
+    }
+
+    /// Like [`Instances::deregister`], but a retry with the same `request` changes nothing.
+    pub async fn deregister_once(
+        &self,
+        service: &ServiceName,
+        id: &str,
+        request: Option<&RequestId>,
+        identities: &[Identity],
+    ) -> Result<Zxid, Error> {
+        self.writer.directory.wait_fresh(Consistency::Linearizable).await?;
         let mut registered_at = None;
         let removal = |entry: &ParsedEntry| {
             let is_same = *registered_at.get_or_insert(entry.registered) == entry.registered;
             Ok(is_same.then(|| plan::deregister(service, entry)))
         };
-        let zxid = match self.writer.change_entry(service, id, identities, removal).await {
-            Err(error) if error.kind == ErrorKind::NoNode => Zxid(0),
+        let zxid = match self.writer.change_current_entry(service, id, identities, request, removal).await {
+            Err(error) if error.kind == ErrorKind::NoNode => {
+                return Ok(self
+                    .delete_maintenance_marker(service, id, request, identities)
+                    .await?
+                    .unwrap_or(Zxid(0)));
+            }
             outcome => outcome?,
         };
-        Ok(self.delete_maintenance_marker(service, id, identities).await?.unwrap_or(zxid))
+        // Maintenance that began after the removal is a later decision.
+        if self.writer.directory.stat(&service.maintenance_path(id)).is_some_and(|stat| stat.mzxid > zxid) {
+            return Ok(zxid);
+        }
+        Ok(self.delete_maintenance_marker(service, id, None, identities).await?.unwrap_or(zxid))
     }
 
     /// Changes an instance's weight.
@@ -77,6 +99,20 @@ impl Instances {
         reason: &str,
         identities: &[Identity],
     ) -> Result<Zxid, Error> {
+        self.set_mode_once(service, id, mode, reason, None, identities).await
+    }
+
+    /// Like [`Instances::set_mode`], but a retry with the same `request` changes nothing.
+    pub async fn set_mode_once(
+        &self,
+        service: &ServiceName,
+        id: &str,
+        mode: Mode,
+        reason: &str,
+        request: Option<&RequestId>,
+        identities: &[Identity],
+    ) -> Result<Zxid, Error> {
+        self.writer.directory.wait_fresh(Consistency::Linearizable).await?;
         let change = |entry: &ParsedEntry| {
             let mut instance = entry.instance.clone();
             instance.set_mode(mode, reason);
@@ -89,9 +125,9 @@ impl Instances {
             let has_marker = self.writer.directory.maintenance_marker(service, id).is_some();
             plan::change_mode(service, entry, &instance, has_marker).map(Some)
         };
-        match self.writer.change_entry(service, id, identities, change).await {
+        match self.writer.change_current_entry(service, id, identities, request, change).await {
             Err(error) if error.kind == ErrorKind::NoNode && mode == Mode::Serving => {
-                self.delete_maintenance_marker(service, id, identities).await?.ok_or(error)
+                self.delete_maintenance_marker(service, id, request, identities).await?.ok_or(error)
             }
             outcome => outcome,
         }
@@ -149,13 +185,15 @@ impl Instances {
         &self,
         service: &ServiceName,
         id: &str,
+        request: Option<&RequestId>,
         identities: &[Identity],
     ) -> Result<Option<Zxid>, Error> {
         if self.writer.directory.maintenance_marker(service, id).is_none() {
             return Ok(None);
         }
         let delete = Operation::Delete { path: service.maintenance_path(id), version: -1 };
-        let reply = self.writer.coordinator.writes().write(identities.to_vec(), delete, None).await?;
+        let reply =
+            self.writer.coordinator.writes().write(identities.to_vec(), delete, request.cloned()).await?;
         Ok(reply.result.is_ok().then_some(reply.zxid))
     }
 }

@@ -24,6 +24,7 @@ pub mod policies;
 pub mod registrar;
 pub mod reports;
 pub mod restore_grace;
+mod resumption;
 mod writer;
 
 use std::sync::Arc;

@@ -21,6 +21,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::admission::{check_acceptable, check_supported, wait_first_upgrade};
 use crate::lease_locks::LeaseLocks;
+use crate::resumption;
 use crate::writer::Writer;
 
 /// How often one instance may register. Further registrations are rejected with `Throttled`.
@@ -37,6 +38,8 @@ pub enum Lifetime {
     Leased {
         /// The session timeout in milliseconds, clamped to the allowed range.
         ttl_ms: u32,
+        /// Whether the instance continues an earlier registration of the same generation, whose lease has ended.
+        resumes: bool,
     },
     /// The instance is tied to an existing session.
     Shared {
@@ -184,6 +187,10 @@ impl Registrar {
             wait_first_upgrade(&self.writer.coordinator).await;
         }
         check_supported(self.writer.cluster_version(), &instance)?;
+        let resumes = matches!(lifetime, Lifetime::Leased { resumes: true, .. });
+        if resumes && authorized.is_ok() {
+            resumption::carry_over(&self.writer, service, &mut instance).await?;
+        }
         // Check for a conflicting registration first, to avoid opening a session for a registration that
         // would fail.
         let existing = self.writer.directory.service(service).entry(&instance.id).cloned();
@@ -200,7 +207,7 @@ impl Registrar {
                 (_permit, connection) = self.attach(session, password, &identities).await?;
                 Some(connection)
             }
-            Lifetime::Leased { ttl_ms } => {
+            Lifetime::Leased { ttl_ms, .. } => {
                 let resume = match request.clone() {
                     Some(request) => Some(
                         self.writer
@@ -222,9 +229,20 @@ impl Registrar {
                 Some(lease)
             }
         };
-        let registered = self
-            .register_with(service, &instance, inheritance, lease.as_mut(), request.as_ref(), &identities)
-            .await;
+        let register = Register {
+            service,
+            instance: &instance,
+            session: lease.as_ref().map(|lease| lease.attachment.session),
+            inheritance,
+            may_withhold: self.writer.cluster_version().withholds_starting_instances(),
+            recreates_own: false,
+        };
+        let marker = register
+            .session
+            .filter(|_| resumes)
+            .map(|session| resumption::marker_path(service, session, &instance));
+        let registered =
+            self.register_with(register, marker, lease.as_mut(), request.as_ref(), &identities).await;
         if let Some(guard) = &mut guard {
             guard.disarm_on_success(&registered);
         }
@@ -283,22 +301,14 @@ impl Registrar {
 
     async fn register_with(
         &self,
-        service: &ServiceName,
-        instance: &Instance,
-        inheritance: Inheritance,
+        request: Register<'_>,
+        marker: Option<String>,
         lease: Option<&mut Connection>,
         request_id: Option<&RequestId>,
         identities: &[Identity],
     ) -> Result<Zxid, Error> {
         let directory = &self.writer.directory;
-        let request = Register {
-            service,
-            instance,
-            session: lease.as_ref().map(|lease| lease.attachment.session),
-            inheritance,
-            may_withhold: self.writer.cluster_version().withholds_starting_instances(),
-            recreates_own: false,
-        };
+        let Register { service, instance, inheritance, .. } = request;
         let is_own = |entry: &Entry| {
             Some(entry.owner) == request.session && entry.instance.generation == instance.generation
         };
@@ -323,7 +333,11 @@ impl Registrar {
             let plan = request
                 .plan(existing.as_deref(), maintenance.as_deref())
                 .map_err(|conflict| directory.disclose(conflict, service, identities))?;
-            Ok(Some(plan.with_parents(&self.missing_parents(service))))
+            let plan = plan.with_parents(&self.missing_parents(service));
+            Ok(Some(match &marker {
+                Some(path) => plan.with_owner_marker(path),
+                None => plan,
+            }))
         };
         self.writer.commit_once(identities, lease, request_id, plan).await
     }

@@ -104,15 +104,17 @@ impl Writer {
         change: impl FnMut(&ParsedEntry) -> Planned,
     ) -> Result<Zxid, Error> {
         self.directory.wait_fresh(Consistency::Linearizable).await?;
-        self.change_current_entry(service, id, identities, change).await
+        self.change_current_entry(service, id, identities, None, change).await
     }
 
-    /// Like [`Writer::change_entry`], for a caller that has just passed a read barrier.
+    /// Like [`Writer::change_entry`], for a caller that has just passed a read barrier. A retry with the same
+    /// `request` changes nothing.
     pub(crate) async fn change_current_entry(
         &self,
         service: &ServiceName,
         id: &str,
         identities: &[Identity],
+        request: Option<&RequestId>,
         mut change: impl FnMut(&ParsedEntry) -> Planned,
     ) -> Result<Zxid, Error> {
         let plan = || {
@@ -127,7 +129,7 @@ impl Writer {
             }
             change(entry)
         };
-        self.commit(identities, None, plan).await
+        self.commit_once(identities, None, request, plan).await
     }
 
     /// Commits one operation, without a retry.

@@ -60,10 +60,19 @@ impl RegistryService {
                 Lifetime::Shared { session, password }
             }
             (None, 0) => Lifetime::Persistent,
-            (None, ttl_ms) => Lifetime::Leased { ttl_ms },
+            (None, ttl_ms) => Lifetime::Leased { ttl_ms, resumes: message.resume },
         };
-        let request: Option<RequestId> =
-            message.request_id.map(TryInto::try_into).transpose().map_err(to_status)?;
+        if message.resume && instance.generation == 0 {
+            return Err(to_status(Error::bad_arguments(
+                "instance.generation: resume needs one that identifies the process, such as its start time",
+            )));
+        }
+        if message.resume && !matches!(lifetime, Lifetime::Leased { .. }) {
+            return Err(to_status(Error::bad_arguments(
+                "resume: needs a new lease; set ttl_ms, and omit lease",
+            )));
+        }
+        let request = request_id(message.request_id)?;
         let path = service.instance_path(&instance.id);
         let policy = self
             .context
@@ -94,6 +103,10 @@ impl RegistryService {
             .await;
         Ok(register_response(registered.map_err(to_status)?, path, warnings))
     }
+}
+
+fn request_id(wire: Option<v1::RequestId>) -> Result<Option<RequestId>, Status> {
+    wire.map(TryInto::try_into).transpose().map_err(to_status)
 }
 
 #[tonic::async_trait]
@@ -150,7 +163,11 @@ impl v1::registry_server::Registry for RegistryService {
             leases::release(discovery.coordinator(), message.lease).await
         } else {
             let service = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
-            discovery.instances().deregister(&service, &message.instance_id, &identities).await
+            let request = request_id(message.request_id)?;
+            discovery
+                .instances()
+                .deregister_once(&service, &message.instance_id, request.as_ref(), &identities)
+                .await
         };
         Ok(Response::new(v1::DeregisterResponse { zxid: zxid.map_err(to_status)?.0 }))
     }
@@ -162,10 +179,18 @@ impl v1::registry_server::Registry for RegistryService {
         let (message, identities) = self.context.open(request, |message| &message.credentials)?;
         let service = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
         let mode = mode(message.mode, message.drain_window_ms).map_err(to_status)?;
+        let request = request_id(message.request_id)?;
         let discovery = &self.context.discovery;
         let zxid = discovery
             .instances()
-            .set_mode(&service, &message.instance_id, mode, &message.reason, &identities)
+            .set_mode_once(
+                &service,
+                &message.instance_id,
+                mode,
+                &message.reason,
+                request.as_ref(),
+                &identities,
+            )
             .await;
         Ok(Response::new(v1::SetModeResponse { zxid: zxid.map_err(to_status)?.0 }))
     }

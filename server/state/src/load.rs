@@ -217,6 +217,7 @@ pub fn path_of(request: &ReadRequest) -> &str {
         | ReadRequest::Exists { path, .. }
         | ReadRequest::GetAcl { path }
         | ReadRequest::List { path, .. }
+        | ReadRequest::ListExcept { path, .. }
         | ReadRequest::CountDescendants { path }
         | ReadRequest::Sync { path }
         | ReadRequest::AddWatch { path, .. }

@@ -289,14 +289,9 @@ impl ClientCache {
         self.has_generated_bootstrap
     }
 
-    /// Returns whether the client has named `service`.
-    pub fn is_named(&self, service: &ServiceName) -> bool {
-        self.named.contains(service)
-    }
-
-    /// Records the services that the client has named.
-    pub fn set_named(&mut self, named: BTreeSet<ServiceName>) {
-        self.named = named;
+    /// Returns the services that the client has named.
+    pub fn named(&mut self) -> &mut BTreeSet<ServiceName> {
+        &mut self.named
     }
 
     /// Checks that the client may read something that it asks for: a named service, or with `is_wildcard` a part of

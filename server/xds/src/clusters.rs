@@ -10,9 +10,9 @@ use quorate_core::registry::Balancing;
 use quorate_proto::xds;
 
 use super::endpoints::ring;
-use super::names::{AssignmentName, Settings};
+use super::names::{AssignmentName, Settings, aggregated};
 use super::protocols::{HTTP_OPTIONS, HttpVersion};
-use super::resources::{ServiceView, ads_source, duration};
+use super::resources::{ServiceView, ads_source, any, duration};
 use super::security;
 use super::subset::Subset;
 
@@ -45,6 +45,21 @@ pub fn cluster(view: &ServiceView, name: &str, subset: Subset<'_>) -> xds::Clust
     match view.client.is_envoy {
         true => configure_envoy(&mut cluster, view, subset),
         false => configure_grpc(&mut cluster, view, subset),
+    }
+    if let Some(clusters) = aggregated(name) {
+        let parts = xds::AggregateCluster { clusters: clusters.into() };
+        // Before gRFC A75, clients took the balancing from the aggregate, and everything else from its parts.
+        return xds::Cluster {
+            name: cluster.name,
+            cluster_type: Some(xds::Extension {
+                name: "envoy.clusters.aggregate".into(),
+                typed_config: Some(any("envoy.extensions.clusters.aggregate.v3.ClusterConfig", &parts)),
+            }),
+            lb_policy: cluster.lb_policy,
+            ring_hash_lb_config: cluster.ring_hash_lb_config,
+            load_balancing_policy: cluster.load_balancing_policy,
+            ..xds::Cluster::default()
+        };
     }
     security::configure(&mut cluster, view, subset.transport);
     cluster

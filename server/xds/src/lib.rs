@@ -9,6 +9,7 @@
 //! - [`resources`] defines the resource types, and a client's view of a service;
 //! - [`routes`](mod@routes), [`clusters`], [`endpoints`] and [`protocols`] translate that view into resources;
 //! - [`targets`] chooses the clusters of each route, and [`subset`] the instances of each cluster;
+//! - [`virtual_hosts`] sends Envoy each service's routes separately;
 //! - [`security`] adds the TLS settings;
 //! - [`cache`] shares the encoded resources between clients;
 //! - [`subscriptions`] tracks what one client has requested and received;
@@ -34,6 +35,7 @@ pub mod subscriptions;
 pub mod subset;
 pub mod targets;
 pub mod variants;
+pub mod virtual_hosts;
 
 use futures_util::stream::unfold;
 use quorate_core::operations::request::Consistency;

@@ -1,7 +1,7 @@
 //! Parses xDS resource names. A name is one of:
 //! - a service with its namespace (`shop/billing`);
 //! - one application version of a service (`shop/billing@2.0`);
-//! - the TLS instances of either, for a gRPC client (`shop/billing+tls@2.0`);
+//! - the instances of either by their [`Preference`], for a gRPC client (`shop/billing+tls@2.0`);
 //! - the endpoints of any of these, for given settings of the cluster (`shop/billing#tls,512-4096@2.0`);
 //! - the target of a gRPC channel (`billing.shop`).
 
@@ -14,9 +14,6 @@ use quorate_core::text::HostPort;
 
 use super::protocols::HttpVersion;
 use super::subset::Transport;
-
-/// Follows the service in the name of a cluster that [prefers TLS](ClusterName::prefers_tls).
-const PREFERS_TLS: &str = "+tls";
 
 /// Name of the route configuration that covers all services in an Envoy node's namespaces. The name is
 /// reserved: Envoy's bootstrap configuration also uses it for a static cluster, so it must never name the xDS
@@ -31,8 +28,51 @@ pub struct ClusterName {
     /// The release (instance version) that the name selects, as used in a traffic split. `None` selects all
     /// instances.
     pub release: Option<String>,
-    /// Whether a gRPC client gets the TLS instances rather than the plaintext ones, if there are both.
-    pub prefers_tls: bool,
+    /// Which instances a gRPC client gets, if some use TLS and some do not.
+    pub preference: Preference,
+}
+
+/// Chooses between TLS and plaintext instances for a gRPC client, which has one transport for a whole cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Preference {
+    /// The kind of the nearest instances, or plaintext if they differ.
+    Nearest,
+    /// The plaintext instances.
+    Plaintext,
+    /// The TLS instances.
+    Tls,
+    /// The plaintext instances, and the others if the client reaches none of those.
+    PlaintextFirst,
+    /// The TLS instances, and the others if the client reaches none of those.
+    TlsFirst,
+}
+
+impl Preference {
+    /// All values.
+    pub const ALL: [Preference; 5] =
+        [Self::Nearest, Self::Plaintext, Self::Tls, Self::PlaintextFirst, Self::TlsFirst];
+
+    /// Returns what follows the service in a cluster's name.
+    fn suffix(self) -> &'static str {
+        match self {
+            Preference::Nearest => "",
+            Preference::Plaintext => "+plaintext",
+            Preference::Tls => "+tls",
+            Preference::PlaintextFirst => "+plaintext+tls",
+            Preference::TlsFirst => "+tls+plaintext",
+        }
+    }
+}
+
+/// Returns the clusters that `cluster` fails over between, if it is an aggregate. It then has no endpoints of its own.
+pub fn aggregated(cluster: &str) -> Option<[String; 2]> {
+    let name = ClusterName::parse(cluster)?;
+    let order = match name.preference {
+        Preference::PlaintextFirst => [Preference::Plaintext, Preference::Tls],
+        Preference::TlsFirst => [Preference::Tls, Preference::Plaintext],
+        Preference::Nearest | Preference::Plaintext | Preference::Tls => return None,
+    };
+    Some(order.map(|preference| ClusterName { preference, ..name.clone() }.to_string()))
 }
 
 impl ClusterName {
@@ -42,25 +82,22 @@ impl ClusterName {
             Some((service, release)) => (service, Some(release.to_owned())),
             None => (name, None),
         };
-        let stripped = service.strip_suffix(PREFERS_TLS);
-        Some(ClusterName {
-            service: stripped.unwrap_or(service).parse().ok()?,
-            release,
-            prefers_tls: stripped.is_some(),
-        })
+        let (service, suffix) = service.split_at(service.find('+').unwrap_or(service.len()));
+        let preference = Preference::ALL.into_iter().find(|preference| preference.suffix() == suffix)?;
+        Some(ClusterName { service: service.parse().ok()?, release, preference })
     }
 }
 
 impl fmt::Display for ClusterName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let tls = if self.prefers_tls { PREFERS_TLS } else { "" };
+        let suffix = self.preference.suffix();
         match &self.release {
-            Some(release) => write!(f, "{}{tls}@{release}", self.service),
+            Some(release) => write!(f, "{}{suffix}@{release}", self.service),
             // The short name of this service is taken, both as a cluster and as a route configuration.
             None if self.service.to_string() == ALL_ROUTES => {
-                write!(f, "{}/{ALL_ROUTES}{tls}", self.service.namespace())
+                write!(f, "{}/{ALL_ROUTES}{suffix}", self.service.namespace())
             }
-            None => write!(f, "{}{tls}", self.service),
+            None => write!(f, "{}{suffix}", self.service),
         }
     }
 }

@@ -16,7 +16,7 @@ use quorate_core::registry::selection::{Pool, Selection};
 use quorate_core::registry::{Balancing, Entry, Policy, Service};
 use quorate_proto::xds;
 
-use super::names::ClusterName;
+use super::names::{ClusterName, Preference};
 use super::security::{self, ClientTls};
 use super::subset::Transport;
 
@@ -33,11 +33,14 @@ pub enum Kind {
     Listener,
     /// RDS: maps requests to clusters.
     Route,
+    /// VHDS: one service's part of the routes of all services.
+    VirtualHost,
 }
 
 impl Kind {
     /// All resource types, in update order.
-    pub const ALL: [Kind; 5] = [Kind::Cluster, Kind::Assignment, Kind::Secret, Kind::Listener, Kind::Route];
+    pub const ALL: [Kind; 6] =
+        [Kind::Cluster, Kind::Assignment, Kind::Secret, Kind::Listener, Kind::Route, Kind::VirtualHost];
 
     /// Returns the type URL used in requests and responses.
     pub fn url(self) -> &'static str {
@@ -47,6 +50,7 @@ impl Kind {
             Kind::Secret => "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret",
             Kind::Listener => "type.googleapis.com/envoy.config.listener.v3.Listener",
             Kind::Route => "type.googleapis.com/envoy.config.route.v3.RouteConfiguration",
+            Kind::VirtualHost => "type.googleapis.com/envoy.config.route.v3.VirtualHost",
         }
     }
 
@@ -63,6 +67,7 @@ impl Kind {
             Kind::Secret => "secret",
             Kind::Listener => "listener",
             Kind::Route => "route",
+            Kind::VirtualHost => "virtual host",
         }
     }
 
@@ -141,8 +146,8 @@ impl ServiceView {
 
     /// Returns the name of the xDS cluster for the application version `release`, or for the whole service if
     /// `release` is `None`.
-    pub fn cluster_name(&self, release: Option<&str>, prefers_tls: bool) -> String {
-        ClusterName { service: self.service.name().clone(), release: release.map(Into::into), prefers_tls }
+    pub fn cluster_name(&self, release: Option<&str>, preference: Preference) -> String {
+        ClusterName { service: self.service.name().clone(), release: release.map(Into::into), preference }
             .to_string()
     }
 
@@ -152,16 +157,16 @@ impl ServiceView {
     pub fn cluster_names(&self) -> impl Iterator<Item = String> {
         let parts = self.policy.split.iter().chain(self.routes.iter().flat_map(|route| &route.split));
         let releases = parts.map(|part| Some(part.version.as_str()));
-        let has_tls_clusters = self.has_tls_clusters();
+        let preferences: &[Preference] =
+            if self.has_tls_clusters() { &Preference::ALL } else { &[Preference::Nearest] };
         std::iter::once(None).chain(releases).flat_map(move |release| {
-            std::iter::once(self.cluster_name(release, false))
-                .chain(has_tls_clusters.then(|| self.cluster_name(release, true)))
+            preferences.iter().map(move |preference| self.cluster_name(release, *preference))
         })
     }
 
-    /// Returns whether the client needs, and can use, separate clusters for the TLS instances.
+    /// Returns whether the client needs separate clusters for the TLS instances.
     pub fn has_tls_clusters(&self) -> bool {
-        !self.client.is_envoy && self.client.tls.ca.is_some() && Transport::of_service(self) == Transport::Tls
+        !self.client.is_envoy && Transport::of_service(self) == Transport::Tls
     }
 
     /// Returns whether the client divides a cluster's requests by whatever weights its endpoints have.
@@ -170,17 +175,21 @@ impl ServiceView {
         self.client.is_envoy && !self.is_keyed() && !is_random
     }
 
-    /// Explains what a gRPC client does differently while both TLS and plaintext instances get traffic.
+    /// Explains what a gRPC client does differently, or may lack, while TLS instances get traffic.
     fn mixed_tls_warning(&self) -> Option<&'static str> {
-        if self.client.is_envoy || Transport::of_service(self) != Transport::Tls {
+        if !self.has_tls_clusters() {
             return None;
         }
-        if !self.select().pools.iter().any(is_mixed) {
-            return None;
+        let pools = self.select().pools;
+        if !pools.iter().any(is_mixed) {
+            let uses_tls = pools.iter().flat_map(|pool| &pool.entries).any(|entry| entry.instance.uses_tls());
+            return (uses_tls && self.client.tls.ca.is_none()).then_some(
+                "the instances use TLS, so this client needs --instance-ca or TLS credentials of its own",
+            );
         }
         match self.client.tls.ca {
             None => Some(
-                "this client calls only the plaintext instances; print its bootstrap file with --instance-ca",
+                "this client prefers the plaintext instances; print its bootstrap file with --instance-ca",
             ),
             Some(_) => {
                 self.is_keyed().then_some("keys miss their owners until all instances use TLS, or none does")
@@ -253,5 +262,9 @@ pub(super) fn duration(milliseconds: u32) -> prost_types::Duration {
 }
 
 pub(super) fn ads_source() -> Option<xds::ConfigSource> {
-    Some(xds::ConfigSource { ads: Some(xds::Empty {}), resource_api_version: xds::ApiVersion::V3.into() })
+    Some(xds::ConfigSource {
+        ads: Some(xds::Empty {}),
+        resource_api_version: xds::ApiVersion::V3.into(),
+        initial_fetch_timeout: None,
+    })
 }

@@ -15,9 +15,9 @@ use quorate_proto::xds::header_matcher::HeaderMatchSpecifier;
 use quorate_proto::xds::route_action::ClusterSpecifier;
 use quorate_proto::xds::route_match::PathSpecifier;
 
-use super::names::{ALL_ROUTES, ClusterName};
+use super::names::{ALL_ROUTES, ClusterName, Preference, aggregated};
 use super::resources::{Refusal, ServiceView, ads_source, any, duration};
-use super::targets;
+use super::{targets, virtual_hosts};
 
 /// The request header that carries the hash key, for policies that balance by key.
 pub const KEY_HEADER: &str = "quorate-key";
@@ -35,6 +35,8 @@ pub struct Routing {
     pub alone: Vec<u8>,
     /// The encoded virtual host for the route configuration of all services. It matches the service's names.
     pub among_all: Vec<u8>,
+    /// The same virtual host as a [resource of its own](super::virtual_hosts).
+    pub separate: Vec<u8>,
     /// The clusters that the routes refer to.
     pub clusters: Vec<String>,
 }
@@ -54,7 +56,7 @@ pub fn listener(name: &str, service: &ServiceName, refusal: Option<Refusal>) -> 
     });
     let router = any("envoy.extensions.filters.http.router.v3.Router", &xds::Empty {});
     let route_config_name =
-        ClusterName { service: service.clone(), release: None, prefers_tls: false }.to_string();
+        ClusterName { service: service.clone(), release: None, preference: Preference::Nearest }.to_string();
     let manager = xds::HttpConnectionManager {
         stat_prefix: service.to_string(),
         rds: Some(xds::Rds { config_source: ads_source(), route_config_name }),
@@ -73,6 +75,7 @@ pub fn configuration<'a>(name: &str, hosts: impl IntoIterator<Item = &'a [u8]>) 
     let header = xds::RouteConfiguration {
         name: name.into(),
         virtual_hosts: Vec::new(),
+        vhds: None,
         ignore_port_in_host_matching: name == ALL_ROUTES,
     };
     let mut encoded = header.encode_to_vec();
@@ -82,11 +85,12 @@ pub fn configuration<'a>(name: &str, hosts: impl IntoIterator<Item = &'a [u8]>) 
 
 /// Builds a service's xDS routes: one for each route in the service's policy, followed by a catch-all route.
 pub fn routing(view: &ServiceView) -> Routing {
-    let whole = view.cluster_name(None, false);
+    let whole = view.cluster_name(None, Preference::Nearest);
     let mut routes = Vec::new();
     let mut clusters = Vec::new();
     for (route, targets) in targets::of_routes(view) {
         clusters.extend(targets.iter().map(|(name, _)| name.clone()));
+        clusters.extend(targets.iter().filter_map(|(name, _)| aggregated(name)).flatten());
         let target = if matches!(&targets[..], [(only, _)] if *only == whole) {
             ClusterSpecifier::Cluster(whole.clone())
         } else {
@@ -109,20 +113,22 @@ pub fn routing(view: &ServiceView) -> Routing {
     let limit = view.policy.rate_limit.filter(|_| view.client.is_envoy);
     let filters: HashMap<_, _> =
         limit.map(|limit| (RATE_LIMIT_FILTER.to_owned(), rate_limit(name, limit))).into_iter().collect();
-    let encode = |domains: Vec<String>| {
-        let host = xds::VirtualHost {
-            name: name.to_string(),
-            domains,
-            routes: routes.clone(),
-            typed_per_filter_config: filters.clone(),
-        };
-        xds::RouteConfiguration { virtual_hosts: vec![host], ..Default::default() }.encode_to_vec()
+    let host = |name: String, domains| xds::VirtualHost {
+        name,
+        domains,
+        routes: routes.clone(),
+        typed_per_filter_config: filters.clone(),
+    };
+    let encode = |domains| {
+        let virtual_hosts = vec![host(name.to_string(), domains)];
+        xds::RouteConfiguration { virtual_hosts, ..Default::default() }.encode_to_vec()
     };
     let mut domains = vec![name.host(), format!("{}.svc.*", name.host())];
     if name.to_string() == name.service() {
         domains.push(name.service().into());
     }
-    Routing { alone: encode(vec!["*".into()]), among_all: encode(domains), clusters }
+    let separate = host(virtual_hosts::name(name), domains.clone()).encode_to_vec();
+    Routing { alone: encode(vec!["*".into()]), among_all: encode(domains), separate, clusters }
 }
 
 fn refuse(service: &ServiceName, refusal: Refusal) -> xds::DirectResponseAction {

@@ -18,13 +18,13 @@ use tokio::time::{Instant, sleep_until};
 use tonic::{Code, Status, Streaming};
 
 use super::cache::{ClientCache, Resource};
-use super::names::{ALL_ROUTES, AssignmentName, ClusterName, Settings, service_of, target};
+use super::names::{ALL_ROUTES, AssignmentName, ClusterName, Settings, aggregated, service_of, target};
 use super::ordering::{Published, UpdateOrder};
 use super::rejections::Rejections;
 use super::resources::Kind;
 use super::subscriptions::{NAMES_MAX, Subscriptions, TooManyNames};
 use super::variants::{Named, Names, Variant, XdsRequest, XdsResponse, split_into_messages};
-use super::{routes, security};
+use super::{routes, security, virtual_hosts};
 
 /// How long to delay the first response to a reconnected state-of-the-world client while waiting for its EDS
 /// request. Only that request reveals which clusters the client still uses. A CDS response sent earlier might
@@ -78,6 +78,8 @@ pub struct XdsStream<V: Variant> {
     /// The messages that are built but not sent yet.
     unsent: VecDeque<XdsResponse>,
     nonces: u64,
+    /// Whether the client gets [`ALL_ROUTES`] as separate [`virtual_hosts`].
+    uses_vhds: bool,
     is_paced: bool,
     /// The nonce of the response that the client has not acknowledged yet, and the time at which to stop
     /// waiting for the ACK. Set only for clients that must be sent one response at a time.
@@ -112,6 +114,7 @@ impl<V: Variant> XdsStream<V> {
             has_resources: false,
             unsent: VecDeque::new(),
             nonces: 0,
+            uses_vhds: false,
             is_paced: false,
             in_flight: None,
         }
@@ -180,6 +183,7 @@ impl<V: Variant> XdsStream<V> {
         if let Some(node) = request.node.as_ref().filter(|_| !self.has_node) {
             self.has_node = true;
             self.is_paced = node.user_agent_name.starts_with(PACED_USER_AGENT);
+            self.uses_vhds = V::IS_DELTA && virtual_hosts::is_supported(node);
             self.cache.set_node(node);
             self.client.name(&node.id, &format!("{} {}", node.user_agent_name, node.user_agent_version));
         }
@@ -246,10 +250,19 @@ impl<V: Variant> XdsStream<V> {
         })?;
         self.has_resources |= change.is_first && (is_resuming || !subscriptions.sent.is_empty());
         self.client.record_subscriptions(kind.name(), subscriptions.names.len());
-        // Endpoints get a new name with each size of a ring, which must not cost the client's other services anything.
+        if kind == Kind::Route && change.is_first {
+            // An Envoy that has whole routes from an older member would drop them before it has any virtual host.
+            let held = subscriptions.sent.get(ALL_ROUTES);
+            self.uses_vhds &= held.is_none_or(|version| *version == virtual_hosts::configuration().version);
+        }
+        // Envoy drops the virtual hosts with the last listener that uses them, and subscribes again for a new one.
+        if kind == Kind::VirtualHost && change.is_new && !change.is_first {
+            subscriptions.sent.clear();
+        }
+        // A new service, or a new name for a ring's endpoints, must not cost the client's other services anything.
         if kind == Kind::Assignment
             && !change.is_first
-            && let Some(services) = self.still_named(&change.names)
+            && let Some(services) = self.update_named(&change.names)
         {
             self.dirty[kind as usize].services.extend(services);
             return Ok(());
@@ -279,26 +292,42 @@ impl<V: Variant> XdsStream<V> {
         Ok(())
     }
 
-    /// Returns the services of the assignments `names`, if the client has named each of them before and still does.
-    fn still_named(&self, names: &[String]) -> Option<Vec<ServiceName>> {
-        let [clusters, assignments, ..] = &self.subscriptions;
-        let is_still_named = |service: &ServiceName| {
-            let mut references = clusters.sent_of_service(service).chain(assignments.of_service(service));
-            self.cache.is_named(service) && references.next().is_some()
-        };
-        names.iter().map(|name| service_of(name).filter(is_still_named)).collect()
+    /// Records whether the client still names the services of the assignments `names`, and returns those services.
+    /// Returns `None` if the change needs a full [check](Self::check_access).
+    fn update_named(&mut self, names: &[String]) -> Option<Vec<ServiceName>> {
+        let [clusters, assignments, _, listeners, routes, _] = &self.subscriptions;
+        let services: Vec<_> = names.iter().map(|name| service_of(name)).collect::<Option<_>>()?;
+        for service in &services {
+            let by_name =
+                [clusters, assignments, routes].into_iter().flat_map(|kind| kind.of_service(service));
+            let is_named = by_name.chain(clusters.sent_of_service(service)).any(|name| name != ALL_ROUTES);
+            if is_named == self.cache.named().contains(service) {
+                continue;
+            }
+            // Only a wildcard stream goes on whatever it names.
+            if !clusters.is_wildcard || !listeners.names.is_empty() {
+                return None;
+            }
+            if is_named {
+                self.cache.named().insert(service.clone());
+            } else {
+                self.cache.named().remove(service);
+                self.client.retain_warnings(self.cache.named());
+            }
+        }
+        Some(services)
     }
 
     /// Ends the stream if the client may read nothing that it asks for. The client then reports the denial, and
     /// keeps what it has. If it may read a part, the stream goes on, and only requests for the rest fail.
     fn check_access(&mut self, is_first: bool) -> Result<(), Status> {
-        let [clusters, assignments, _, listeners, routes] = &self.subscriptions;
+        let [clusters, assignments, _, listeners, routes, _] = &self.subscriptions;
         let names =
             clusters.sent.keys().chain(&clusters.names).chain(&assignments.names).chain(&routes.names);
         let named = names.filter(|name| *name != ALL_ROUTES).filter_map(|name| service_of(name));
         let named = named.chain(listeners.names.iter().filter_map(|name| target(name))).collect();
         self.client.retain_warnings(&named);
-        self.cache.set_named(named);
+        *self.cache.named() = named;
         // A wildcard stream outlives the last service that it may read.
         let is_wildcard = clusters.is_wildcard || routes.names.contains(ALL_ROUTES);
         if is_wildcard && !is_first {
@@ -324,8 +353,9 @@ impl<V: Variant> XdsStream<V> {
         if self.resume_deadline.or(self.held_until()).is_some() {
             return;
         }
-        let routes = &self.subscriptions[Kind::Route as usize];
-        let expired = self.order.expire(now, routes.is_accepted || routes.nonce == 0);
+        let [.., routes, hosts] = &self.subscriptions;
+        let are_routes_accepted = [routes, hosts].iter().all(|kind| kind.is_accepted || kind.nonce == 0);
+        let expired = self.order.expire(now, are_routes_accepted);
         self.dirty[Kind::Cluster as usize].services.extend(expired);
         for (kind, name) in self.rejections.take_due(now) {
             self.subscriptions[kind as usize].sent.entry(name).and_modify(|version| *version = 0);
@@ -333,9 +363,18 @@ impl<V: Variant> XdsStream<V> {
         }
         for kind in Kind::ALL {
             let mut dirty = std::mem::take(&mut self.dirty[kind as usize]);
-            if kind == Kind::Route && !self.update_routes(&mut dirty, now) {
-                self.dirty[kind as usize] = dirty;
+            if kind == Kind::VirtualHost {
+                self.respond_with_hosts(&dirty);
                 continue;
+            }
+            if kind == Kind::Route {
+                if !self.update_routes(&mut dirty, now) {
+                    self.dirty[kind as usize] = dirty;
+                    break;
+                }
+                let hosts = &mut self.dirty[Kind::VirtualHost as usize];
+                hosts.is_all |= dirty.is_all;
+                hosts.services.clone_from(&dirty.services);
             }
             let (names, candidates_for_removal) = self.names(kind, &dirty, now);
             self.respond(kind, names, candidates_for_removal);
@@ -354,7 +393,7 @@ impl<V: Variant> XdsStream<V> {
         if self.has_resources && self.is_blocked() && self.cache.has_generated_bootstrap() {
             return false;
         }
-        let [clusters, assignments, secrets, _, routes] = &self.subscriptions;
+        let [clusters, assignments, secrets, _, routes, _] = &self.subscriptions;
         let wants_all = routes.names.contains(ALL_ROUTES);
         dirty.services.extend(self.order.take_waiting());
         if dirty.is_all {
@@ -378,6 +417,7 @@ impl<V: Variant> XdsStream<V> {
             let must_wait = clusters.is_wildcard && uses_endpoints && snapshot.is_listed;
             let has_endpoints = |cluster: &String| {
                 assignments.sent.contains_key(&snapshot.resources.assignment_name(cluster))
+                    || aggregated(cluster).is_some()
             };
             let has_secrets =
                 || snapshot.resources.secret_names().iter().all(|name| secrets.sent.contains_key(*name));
@@ -385,6 +425,24 @@ impl<V: Variant> XdsStream<V> {
             self.order.offer(service, Published { routing, is_among_all: snapshot.is_listed }, is_ready, now);
         }
         !self.order.holds_routes(now)
+    }
+
+    /// Queues the virtual hosts whose routes have changed.
+    fn respond_with_hosts(&mut self, dirty: &Dirty) {
+        let [.., routes, hosts] = &self.subscriptions;
+        // A client that reconnects may request the hosts first, and no routes are published until it requests those.
+        if !self.uses_vhds || !hosts.has_begun || !routes.names.contains(ALL_ROUTES) {
+            return;
+        }
+        let mut candidates: Vec<String> = dirty.services.iter().map(virtual_hosts::name).collect();
+        if dirty.is_all {
+            candidates.extend(self.order.published().keys().map(virtual_hosts::name));
+            candidates.extend(hosts.sent.keys().cloned());
+            candidates.push(virtual_hosts::PLACEHOLDER.into());
+        }
+        let exists = |name: &&String| virtual_hosts::resource(&self.order, name).is_some();
+        let names = candidates.iter().filter(exists).cloned().collect();
+        self.respond(Kind::VirtualHost, names, candidates);
     }
 
     /// Returns two collections of resource names for the next response of type `kind`:
@@ -471,6 +529,9 @@ impl<V: Variant> XdsStream<V> {
             let all: Vec<String> = self.subscriptions[kind as usize].sent.keys().cloned().collect();
             let with_resource = |name: String| self.resource(kind, &name).map(|resource| (name, resource));
             vec![all.into_iter().filter_map(with_resource).collect()]
+        } else if kind == Kind::VirtualHost {
+            // Envoy opens its port after the first message.
+            vec![resources]
         } else if is_one_by_one && !resources.is_empty() {
             resources.into_iter().map(|resource| vec![resource]).collect()
         } else {
@@ -563,6 +624,8 @@ impl<V: Variant> XdsStream<V> {
             }
             Kind::Secret => security::secret(self.cache.client(), name, self.rejections.is_respelled(name))?
                 .encode_to_vec(),
+            Kind::VirtualHost => virtual_hosts::resource(&self.order, name)?,
+            Kind::Route if name == ALL_ROUTES && self.uses_vhds => virtual_hosts::configuration().value,
             Kind::Route if name == ALL_ROUTES => {
                 let listed = self.order.published().values().filter(|published| published.is_among_all);
                 routes::configuration(name, listed.map(|published| &published.routing.among_all[..]))

@@ -1,14 +1,14 @@
 //! Decides which instances an xDS cluster has, and how the client connects to them.
 //!
 //! Envoy chooses TLS for each endpoint, so one cluster can have TLS and plaintext instances. gRPC chooses for a whole
-//! cluster, so it gets a second cluster while there are both.
+//! cluster, so it gets one for each kind while there are both.
 
 use std::sync::Arc;
 
 use quorate_core::registry::{Entry, PeerName};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::names::ClusterName;
+use super::names::{ClusterName, Preference};
 use super::resources::ServiceView;
 
 /// How a cluster secures its connections.
@@ -54,11 +54,17 @@ impl<'a> Subset<'a> {
         if view.client.is_envoy || transport != Transport::Tls {
             return Subset { release, transport };
         }
-        // Only the instances that get the traffic count. If none is of the preferred kind, the cluster takes the other
-        // kind, because the client may still have routes to it.
-        let nearest = release_tiers(view, release).into_iter().next().unwrap_or_default();
-        let with_tls = nearest.iter().filter(|entry| entry.instance.uses_tls()).count();
-        let is_tls = with_tls > 0 && (name.prefers_tls || with_tls == nearest.len());
+        let tiers = release_tiers(view, release);
+        let uses_tls = |entry: &&Arc<Entry>| entry.instance.uses_tls();
+        // If no instance is of the preferred kind, the cluster takes the other kind, because the client may still have
+        // routes to it.
+        let is_tls = match name.preference {
+            Preference::Nearest => {
+                tiers.first().is_some_and(|nearest| !nearest.is_empty() && nearest.iter().all(uses_tls))
+            }
+            Preference::Plaintext | Preference::PlaintextFirst => tiers.iter().flatten().all(uses_tls),
+            Preference::Tls | Preference::TlsFirst => tiers.iter().flatten().any(uses_tls),
+        };
         Subset { release, transport: if is_tls { Transport::Tls } else { Transport::Plaintext } }
     }
 
@@ -83,7 +89,7 @@ impl<'a> Subset<'a> {
 ///
 /// If that version has no available instances, the result is the same as without `release`. The cluster then
 /// stands in for the other releases, so routes to it keep working.
-fn release_tiers<'a>(view: &'a ServiceView, release: Option<&str>) -> Vec<Vec<&'a Arc<Entry>>> {
+pub(super) fn release_tiers<'a>(view: &'a ServiceView, release: Option<&str>) -> Vec<Vec<&'a Arc<Entry>>> {
     let selection = view.select();
     if release.is_some()
         && let tiers = selection.tiers_of(release)

@@ -1,6 +1,6 @@
 //! Decides which clusters each route of a service sends its requests to.
 //!
-//! Envoy gets the routes of all services as one resource, so they should not follow the instances. A route therefore
+//! An older Envoy gets all services' routes as one resource, so they should not follow the instances. A route therefore
 //! keeps a release that has no instances, if that release's cluster can stand in: it then has the instances that the
 //! requests would reach anyway.
 
@@ -8,7 +8,9 @@ use quorate_core::registry::policy::Split;
 use quorate_core::registry::routes::Route;
 use quorate_core::registry::selection::{Pool, Selection, key_ranges, release_weights};
 
+use super::names::Preference;
 use super::resources::{ServiceView, is_mixed, weight_of};
+use super::subset::release_tiers;
 
 /// The names of clusters, with their weights.
 pub type Targets = Vec<(String, u32)>;
@@ -46,7 +48,7 @@ pub fn of_routes(view: &ServiceView) -> Vec<(Option<&Route>, Targets)> {
 }
 
 fn of_split(view: &ServiceView, split: &[Split]) -> Targets {
-    let target = |(release, weight)| (view.cluster_name(Some(release), false), weight);
+    let target = |(release, weight)| (view.cluster_name(Some(release), Preference::Nearest), weight);
     release_weights(split).into_iter().map(target).collect()
 }
 
@@ -56,15 +58,32 @@ fn of_pools<'a>(
     split: &[Split],
     pools: &[Pool<'a>],
 ) -> Targets {
-    let name = |pool: &Pool<'_>| view.cluster_name(pool.version.as_deref(), false);
+    let name = |pool: &Pool<'_>| view.cluster_name(pool.version.as_deref(), preference(view, pool));
     if pools.is_empty() {
-        vec![(view.cluster_name(None, false), 1)]
-    } else if view.has_tls_clusters() && pools.iter().any(is_mixed) {
+        vec![(view.cluster_name(None, Preference::Nearest), 1)]
+    } else if view.has_tls_clusters() && view.client.tls.ca.is_some() && pools.iter().any(is_mixed) {
         by_transport(view, selection, pools)
     } else if view.client.is_envoy && view.is_keyed() {
         key_ranges(split, pools).into_iter().map(|(index, length)| (name(&pools[index]), length)).collect()
     } else {
         pools.iter().map(|pool| (name(pool), pool.weight)).collect()
+    }
+}
+
+/// Chooses the one cluster for all requests to `pool`. gRPC needs an aggregate to fail over to the other kind of instance.
+fn preference(view: &ServiceView, pool: &Pool<'_>) -> Preference {
+    // A failover would move keys away from their owners.
+    if !view.has_tls_clusters() || view.enforces_ownership() {
+        return Preference::Nearest;
+    }
+    let is_tls = pool.entries.iter().all(|entry| entry.instance.uses_tls());
+    let tiers = release_tiers(view, pool.version.as_deref());
+    if tiers.iter().flatten().all(|entry| entry.instance.uses_tls() == is_tls) {
+        Preference::Nearest
+    } else if is_tls {
+        Preference::TlsFirst
+    } else {
+        Preference::PlaintextFirst
     }
 }
 
@@ -74,21 +93,24 @@ fn by_transport<'a>(view: &ServiceView, selection: &Selection<'a>, pools: &[Pool
     let mut alone = selection.clone();
     let mut targets = Vec::new();
     for pool in pools {
-        let target = |prefers_tls, share: f64| {
+        let target = |preference, share: f64| {
             (
-                view.cluster_name(pool.version.as_deref(), prefers_tls),
+                view.cluster_name(pool.version.as_deref(), preference),
                 weight_of(share * f64::from(pool.weight) / total),
             )
         };
         if !is_mixed(pool) {
-            targets.push(target(false, 1.0));
+            targets.push(target(preference(view, pool), 1.0));
             continue;
         }
         alone.pools = vec![pool.clone()];
         let shares = alone.expected_shares(&view.policy);
         let tls_share: f64 =
             shares.iter().filter(|(entry, _)| entry.instance.uses_tls()).map(|(_, share)| share).sum();
-        targets.extend([target(false, 1.0 - tls_share), target(true, tls_share)]);
+        targets.extend([
+            target(Preference::PlaintextFirst, 1.0 - tls_share),
+            target(Preference::TlsFirst, tls_share),
+        ]);
     }
     targets
 }

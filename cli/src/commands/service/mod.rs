@@ -303,9 +303,9 @@ async fn set_mode(
         mode: mode.into(),
         drain_window_ms,
         reason: reason.unwrap_or_default(),
+        request_id: context.api.request_id().await?,
         credentials: context.api.credentials(),
     };
-    // Setting a mode is idempotent, so it is safe to retry.
     let response =
         context.api.registry(Call::IdempotentWrite, async |client| client.set_mode(request.clone()).await);
     let zxid = response.await?.into_inner().zxid;
@@ -326,6 +326,7 @@ async fn deregister(context: &mut Context, service: ServiceName, id: String) -> 
         service: service.service().into(),
         instance_id: id.clone(),
         lease: None,
+        request_id: context.api.request_id().await?,
         credentials: context.api.credentials(),
     };
     let response =

@@ -122,6 +122,12 @@ pub async fn run(arguments: ScaleArguments, context: &mut Context) -> Outcome {
             "based on the current metrics, {} would run {} instances",
             document.service, document.instances
         ));
-        format!("{}{verdict}", table.render(style))
+        let is_remembered = document.active && desired == 0;
+        let note = if is_remembered {
+            "\nit stays active because it had load before its last instance left"
+        } else {
+            ""
+        };
+        format!("{}{verdict}{note}", table.render(style))
     })
 }

@@ -1748,6 +1748,10 @@ pub struct List {
     /// Register a one-shot child watch with this id, if the read succeeds.
     #[prost(uint64, optional, tag = "6")]
     pub watch_id: ::core::option::Option<u64>,
+    /// A hint to omit the children that have exactly this data. It applies only if `with_data` is the one other option,
+    /// and members up to release 0.5.0 ignore it.
+    #[prost(bytes = "bytes", optional, tag = "7")]
+    pub except_data: ::core::option::Option<::prost::bytes::Bytes>,
 }
 /// Lists the paths of the session's ephemeral nodes.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4532,7 +4536,8 @@ pub struct ProbeTls {
     /// The name to send with SNI and to verify. Defaults to the Host header, or else the instance's address.
     #[prost(string, tag = "1")]
     pub server_name: ::prost::alloc::string::String,
-    /// The CA certificates to trust, as PEM. Defaults to those of the members' operating system.
+    /// The CA certificates to trust, as PEM, besides the members' `check_tls_ca`. Defaults to those of the members'
+    /// operating system.
     #[prost(string, tag = "2")]
     pub ca_pem: ::prost::alloc::string::String,
     /// Accept any certificate.
@@ -4654,6 +4659,11 @@ pub struct RegisterRequest {
     /// A lease from an earlier Register or Keep, to reuse instead of creating a new one.
     #[prost(message, optional, tag = "5")]
     pub lease: ::core::option::Option<Lease>,
+    /// For a process that registers again whenever its lease has ended. Set it in each of those calls, including the
+    /// first, with `ttl_ms` and one `generation` for the life of the process. The instance then keeps its drain, weight
+    /// and reported health. If it was deregistered or replaced, the call fails with NOT_FOUND.
+    #[prost(bool, tag = "6")]
+    pub resume: bool,
     /// An idempotency key that makes retries safe on any member: a retry returns the lease of the first call. If
     /// a call fails or is cancelled, its lease expires after `ttl_ms`, or immediately if it had no id. Once the
     /// lease has ended, a retry fails with ERROR_KIND_SESSION_EXPIRED: register again with a new id.
@@ -4716,6 +4726,9 @@ pub struct DeregisterRequest {
     /// The lease whose instances to remove, if no service is named.
     #[prost(message, optional, tag = "4")]
     pub lease: ::core::option::Option<Lease>,
+    /// An idempotency key, with which a retry does not remove a later registration.
+    #[prost(message, optional, tag = "14")]
+    pub request_id: ::core::option::Option<RequestId>,
     /// Credentials of the caller.
     #[prost(message, repeated, tag = "15")]
     pub credentials: ::prost::alloc::vec::Vec<Credential>,
@@ -4748,6 +4761,9 @@ pub struct SetModeRequest {
     /// For MODE_MAINTENANCE: a reason to show with the instance. Requires cluster version 3.
     #[prost(string, tag = "6")]
     pub reason: ::prost::alloc::string::String,
+    /// An idempotency key, with which a retry does not undo a later change of the mode.
+    #[prost(message, optional, tag = "14")]
+    pub request_id: ::core::option::Option<RequestId>,
     /// Credentials of the caller.
     #[prost(message, repeated, tag = "15")]
     pub credentials: ::prost::alloc::vec::Vec<Credential>,

@@ -316,7 +316,7 @@ fn describe_read(request: &ReadRequest) -> Option<(&'static str, Option<&str>)> 
         ReadRequest::Get { path, .. } => ("get", path),
         ReadRequest::Exists { path, .. } => ("exists", path),
         ReadRequest::GetAcl { path } => ("get_acl", path),
-        ReadRequest::List { path, .. } => ("list", path),
+        ReadRequest::List { path, .. } | ReadRequest::ListExcept { path, .. } => ("list", path),
         ReadRequest::CountDescendants { path } => ("count", path),
         ReadRequest::AddWatch { path, .. } => ("watch", path),
         ReadRequest::Ephemerals { prefix } => ("ephemerals", prefix),

@@ -105,7 +105,7 @@ impl Heartbeats {
             result.state = state.clone();
             plan::update(service, entry, &plan::with_check_states(entry, &[result])).map(Some)
         };
-        self.writer.change_current_entry(service, id, identities, change).await
+        self.writer.change_current_entry(service, id, identities, None, change).await
     }
 
     /// Sends a TTL check's heartbeat to the leader. Retries until the leader has recorded the heartbeat and a

@@ -91,7 +91,8 @@ impl LocalState {
     /// Returns whether a read may take a millisecond or more.
     pub fn is_expensive(&self, request: &ReadRequest) -> bool {
         match request {
-            ReadRequest::List { path, limit, .. } if *limit == 0 || *limit >= LARGE_CHILDREN => {
+            ReadRequest::List { path, limit: 0 | LARGE_CHILDREN.., .. }
+            | ReadRequest::ListExcept { path, .. } => {
                 let caller = Caller { identities: &[Identity::superuser()], session: None };
                 self.with_state(|state| stat_of(state, path, &caller)).is_some_and(has_many_children)
             }

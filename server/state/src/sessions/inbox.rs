@@ -193,6 +193,7 @@ fn weight_of_read(request: &ReadRequest) -> usize {
             requests.iter().map(|request| ELEMENT_OVERHEAD + weight_of_read(request)).sum()
         }
         ReadRequest::List { path, after, .. } => path.len() + after.as_ref().map_or(0, String::len),
+        ReadRequest::ListExcept { path, data } => path.len() + data.len(),
         ReadRequest::Ephemerals { prefix: path }
         | ReadRequest::Get { path, .. }
         | ReadRequest::Exists { path, .. }

@@ -8,11 +8,12 @@ use prost_types::value::Kind;
 use quorate_core::ring::hash_key;
 use quorate_proto::v1::{Balancing, ServiceIdentity};
 use quorate_proto::xds::route_action::ClusterSpecifier;
-use quorate_proto::xds::{Cluster, LbEndpoint};
+use quorate_proto::xds::{AggregateCluster, BuildVersion, Cluster, LbEndpoint, SemanticVersion, VirtualHost};
 
 use super::*;
 
 const SECRETS: &str = "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret";
+const HOSTS: &str = "type.googleapis.com/envoy.config.route.v3.VirtualHost";
 const TLS_PORT: u32 = 443;
 
 /// A cluster that is in use, with its endpoints.
@@ -20,11 +21,14 @@ type Active = (Cluster, ClusterLoadAssignment);
 
 struct Model {
     agent: &'static str,
+    uses_vhds: bool,
     stream: Client<DeltaDiscoveryRequest, DeltaDiscoveryResponse>,
     /// The version of each resource, by type URL and name.
     versions: HashMap<String, HashMap<String, String>>,
     active: BTreeMap<String, Active>,
     warming: BTreeMap<String, Cluster>,
+    /// The parts of each aggregate cluster.
+    aggregates: BTreeMap<String, Vec<String>>,
     routes: Option<RouteConfiguration>,
     /// Whether the model has yet to request clusters on this stream. Envoy does not while one is warming.
     is_blocked: bool,
@@ -40,14 +44,16 @@ fn port(endpoint: &LbEndpoint) -> Option<u32> {
 
 impl Model {
     /// Returns a new client once it has the current state.
-    async fn current(member: &Member, agent: &'static str) -> Model {
+    async fn current(member: &Member, agent: &'static str, uses_vhds: bool) -> Model {
         let stream = Client::delta(member).await;
         let mut model = Model {
             agent,
+            uses_vhds,
             stream,
             versions: HashMap::new(),
             active: BTreeMap::new(),
             warming: BTreeMap::new(),
+            aggregates: BTreeMap::new(),
             routes: None,
             is_blocked: false,
         };
@@ -74,13 +80,22 @@ impl Model {
 
     async fn begin_routes(&self) {
         self.begin(SECRETS, vec!["quorate-instance-ca".into()]).await;
+        if self.uses_vhds {
+            self.begin(HOSTS, Vec::new()).await;
+        }
         self.begin(ROUTES, vec!["quorate".into()]).await;
     }
 
     async fn begin(&self, url: &str, resource_names_subscribe: Vec<String>) {
         let ca = prost_types::Value { kind: Some(Kind::StringValue("/ca.pem".into())) };
         let metadata = Some(prost_types::Struct { fields: [("instance_ca".to_owned(), ca)].into() });
-        let node = Some(Node { user_agent_name: self.agent.into(), metadata, ..Default::default() });
+        let version = self.uses_vhds.then_some(SemanticVersion { major_number: 1, minor_number: 40 });
+        let node = Some(Node {
+            user_agent_name: self.agent.into(),
+            user_agent_build_version: Some(BuildVersion { version }),
+            metadata,
+            ..Default::default()
+        });
         let initial_resource_versions = self.versions.get(url).cloned().unwrap_or_default();
         let request = DeltaDiscoveryRequest {
             node,
@@ -108,17 +123,22 @@ impl Model {
         for name in response.removed_resources.iter().filter(|_| url == CLUSTER) {
             self.active.remove(name);
             self.warming.remove(name);
+            self.aggregates.remove(name);
             self.versions.entry(url.clone()).or_default().remove(name);
         }
         for resource in response.resources {
             self.versions.entry(url.clone()).or_default().insert(resource.name.clone(), resource.version);
             let value = &resource.resource.expect("a resource").value[..];
             match url.as_str() {
-                CLUSTER => {
-                    drop(self.warming.insert(resource.name, Cluster::decode(value).expect("a cluster")))
+                CLUSTER => self.add(Cluster::decode(value).expect("a cluster")),
+                HOSTS if resource.name == "quorate/web.default" => {
+                    let virtual_hosts = vec![VirtualHost::decode(value).expect("a host")];
+                    self.routes = Some(RouteConfiguration { virtual_hosts, ..Default::default() });
                 }
                 ENDPOINTS => self.assign(&ClusterLoadAssignment::decode(value).expect("an assignment")),
-                ROUTES => self.routes = Some(RouteConfiguration::decode(value).expect("routes")),
+                ROUTES if !self.uses_vhds => {
+                    self.routes = Some(RouteConfiguration::decode(value).expect("routes"))
+                }
                 _ => {}
             }
         }
@@ -140,6 +160,15 @@ impl Model {
         if self.is_blocked && self.warming.is_empty() {
             self.is_blocked = false;
             self.begin(CLUSTER, Vec::new()).await;
+        }
+    }
+
+    fn add(&mut self, cluster: Cluster) {
+        if let Some(config) = cluster.cluster_type.clone().and_then(|kind| kind.typed_config) {
+            let parts = AggregateCluster::decode(&config.value[..]).expect("an aggregate");
+            self.aggregates.insert(cluster.name, parts.clusters);
+        } else {
+            self.warming.insert(cluster.name.clone(), cluster);
         }
     }
 
@@ -173,8 +202,10 @@ impl Model {
                     split.clusters.into_iter().map(|one| one.name).collect()
                 }
             };
+            let parts =
+                |name: &String| self.aggregates.get(name).cloned().unwrap_or_else(|| vec![name.clone()]);
             assert!(
-                names.iter().all(|name| self.active.contains_key(name)),
+                names.iter().flat_map(parts).all(|name| self.active.contains_key(&name)),
                 "a cluster of {names:?} is missing"
             );
         }
@@ -235,6 +266,7 @@ async fn change(member: &Member, below: &mut impl FnMut(u64) -> u64) {
 
 async fn run(agent: &'static str, seed: u64) {
     println!("{agent}, seed {seed}");
+    let uses_vhds = agent == "envoy" && seed.is_multiple_of(2);
     let mut state = seed;
     let mut below = |bound| {
         state = hash_key(state.to_le_bytes());
@@ -242,13 +274,13 @@ async fn run(agent: &'static str, seed: u64) {
     };
     let member = start().await;
     member.register("web", "v0", "10.0.0.1").await;
-    let mut model = Model::current(&member, agent).await;
+    let mut model = Model::current(&member, agent, uses_vhds).await;
     let mut rings = Vec::new();
     // A blocked client gets the current endpoints for an outdated ring, which is better than none.
     let mut was_blocked = false;
     for _ in 0..100 {
         change(&member, &mut below).await;
-        let current = Model::current(&member, agent).await;
+        let current = Model::current(&member, agent, uses_vhds).await;
         rings.extend(current.ring().cloned());
         if below(4) == 0 {
             model.reconnect(&member).await;

@@ -354,6 +354,13 @@ async fn check_reachability(
         Some(problem) => context.output.warn(&problem),
         None => {}
     }
+    if old.has_identity && !new.has_identity {
+        context.output.warn(&format!(
+            "without the identity, callers expect the name {} in the instances' certificates; if those lack it, all calls \
+             fail, except from callers with --no-instance-name-check",
+            arguments.service.host()
+        ));
+    }
     Ok(())
 }
 

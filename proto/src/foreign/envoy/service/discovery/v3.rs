@@ -111,6 +111,22 @@ pub struct Node {
     pub user_agent_name: ::prost::alloc::string::String,
     #[prost(string, tag = "7")]
     pub user_agent_version: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "8")]
+    pub user_agent_build_version: ::core::option::Option<BuildVersion>,
+}
+/// envoy.config.core.v3.BuildVersion: the release of an Envoy.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BuildVersion {
+    #[prost(message, optional, tag = "1")]
+    pub version: ::core::option::Option<SemanticVersion>,
+}
+/// envoy.type.v3.SemanticVersion, without the patch number.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SemanticVersion {
+    #[prost(uint32, tag = "1")]
+    pub major_number: u32,
+    #[prost(uint32, tag = "2")]
+    pub minor_number: u32,
 }
 /// The location of a client or an endpoint.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -127,6 +143,8 @@ pub struct Locality {
 pub struct ConfigSource {
     #[prost(message, optional, tag = "3")]
     pub ads: ::core::option::Option<Empty>,
+    #[prost(message, optional, tag = "4")]
+    pub initial_fetch_timeout: ::core::option::Option<::prost_types::Duration>,
     #[prost(enumeration = "ApiVersion", tag = "6")]
     pub resource_api_version: i32,
 }
@@ -188,8 +206,16 @@ pub struct RouteConfiguration {
     pub name: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "2")]
     pub virtual_hosts: ::prost::alloc::vec::Vec<VirtualHost>,
+    #[prost(message, optional, tag = "9")]
+    pub vhds: ::core::option::Option<Vhds>,
     #[prost(bool, tag = "14")]
     pub ignore_port_in_host_matching: bool,
+}
+/// Makes Envoy fetch each virtual host as a resource of its own.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Vhds {
+    #[prost(message, optional, tag = "1")]
+    pub config_source: ::core::option::Option<ConfigSource>,
 }
 /// The routes for a set of host names.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -400,10 +426,18 @@ pub struct Cluster {
         ::prost::alloc::string::String,
         ::prost_types::Any,
     >,
+    #[prost(message, optional, tag = "38")]
+    pub cluster_type: ::core::option::Option<Extension>,
     #[prost(message, optional, tag = "41")]
     pub load_balancing_policy: ::core::option::Option<LoadBalancingPolicy>,
     #[prost(message, repeated, tag = "43")]
     pub transport_socket_matches: ::prost::alloc::vec::Vec<TransportSocketMatch>,
+}
+/// envoy.extensions.clusters.aggregate.v3.ClusterConfig: uses the first of these clusters that can be reached.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AggregateCluster {
+    #[prost(string, repeated, tag = "1")]
+    pub clusters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The transport socket for the endpoints whose metadata matches.
 #[derive(Clone, PartialEq, ::prost::Message)]
