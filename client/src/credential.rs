@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_core::access::accounts::{TOKEN, TOKEN_PREFIX};
+use quorate_core::access::jwt::is_jwt;
 use quorate_core::text::decode;
 use quorate_proto::v1;
 use tokio::time::{Instant, sleep};
@@ -18,8 +19,8 @@ pub(crate) const RENEWAL_GRACE: Duration = Duration::from_secs(2);
 /// How often the files are read during that time.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A token or password. It parses from `SCHEME:CREDENTIAL` or a bare token. Its `Debug` output and errors omit
-/// the secret.
+/// A token or password. It parses from `SCHEME:CREDENTIAL` or a bare token, which may be a JWT. Its `Debug` output
+/// and errors omit the secret.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credential {
     scheme: String,
@@ -32,8 +33,8 @@ impl Credential {
         Credential { scheme: scheme.into(), secret: secret.into(), file: None }
     }
 
-    /// Reads a credential from a file. A client reads the file again when members reject the credential, and so
-    /// keeps its session through a rotation.
+    /// Reads a credential from a file. A session switches to a new token in the file without reconnecting, and any
+    /// client reads the file again when members reject the credential. Sessions and locks thus survive a rotation.
     ///
     /// # Errors
     /// [`Error::BadArguments`] if the file is unreadable or holds no credential.
@@ -61,6 +62,10 @@ impl Credential {
     /// Returns whether the credential has a file that can be read again.
     pub fn is_renewable(&self) -> bool {
         self.file.is_some()
+    }
+
+    pub(crate) fn has_file_of(&self, other: &Credential) -> bool {
+        self.is_renewable() && self.file == other.file
     }
 
     /// Returns the credential that the file holds now, or this one if it holds none, as while it is rewritten.
@@ -95,7 +100,7 @@ impl FromStr for Credential {
     fn from_str(text: &str) -> Result<Credential> {
         // Files and variables add these. A password may end with a space, but not with a line break.
         let text = text.trim_start_matches('\u{feff}').trim_start().trim_end_matches(['\r', '\n']);
-        let (scheme, secret) = match text.starts_with(TOKEN_PREFIX) {
+        let (scheme, secret) = match text.starts_with(TOKEN_PREFIX) || is_jwt(text.trim_end().as_bytes()) {
             true => (TOKEN, text),
             false => text.split_once(':').unwrap_or_default(),
         };

@@ -52,6 +52,7 @@ mod options;
 mod pending;
 pub mod recipes;
 pub mod registry;
+mod renewal;
 pub mod ring;
 mod session;
 pub mod testing;

@@ -73,6 +73,9 @@ pub async fn start(
     if config.replica.join {
         coordinator.authorizer().await_policy();
     }
+    if let Some(file) = config.jwt_issuers.clone() {
+        member.tasks.push(workers.enter(|| coordinator.authorizer().issuers().start(file)));
+    }
     let revoker = coordinator.clone();
     member
         .tasks

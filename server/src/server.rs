@@ -223,12 +223,13 @@ fn spawn_host_tasks(
     acceptors: &Acceptors,
     probes_max: usize,
     ready: oneshot::Sender<()>,
-) -> [TaskGuard; 3] {
+) -> [TaskGuard; 4] {
     let Backend { coordinator, discovery, links, .. } = backend.clone();
     let prober = NetworkProber::new(config.limits.check_targets.clone());
     let prober =
         Arc::new(prober.with_tls_files(config.tls.check_certificate.clone(), config.tls.check_ca.clone()));
     [
+        TaskGuard::spawn("sources", discovery.clone().run_sources()),
         TaskGuard::spawn("health checks", discovery.run_checks(prober, probes_max)),
         TaskGuard::spawn("links", links.run(LinkDialer::new(acceptors.certificates.clone()))),
         TaskGuard::spawn("ready", async move {

@@ -6,11 +6,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The crates below `server/`, from the bottom up. Each may depend only on those before it.
-const LAYERS: [&str; 16] = [
+const LAYERS: [&str; 17] = [
     "runtime",
     "state",
     "storage",
     "transport",
+    "jwt",
     "consensus",
     "coordination",
     "discovery",
@@ -27,8 +28,8 @@ const LAYERS: [&str; 16] = [
 /// The layers that serve clients.
 const FRONTENDS: [&str; 8] = ["frontends", "grpc", "xds", "zookeeper", "dns", "http", "console", "consul"];
 /// The copy of a subtree, which the console uses too, the SDK, and the crates of the command-line tool, from the bottom up.
-const CLIENT_LAYERS: [&str; 6] =
-    ["tools/subtree", "client", "tools/backup", "tools/migrate", "cli/terminal", "cli"];
+const CLIENT_LAYERS: [&str; 7] =
+    ["tools/subtree", "client", "tools/backup", "tools/migrate", "tools/kubernetes", "cli/terminal", "cli"];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("server/ is in the workspace").into()

@@ -14,6 +14,7 @@ pub mod edit;
 pub mod elect;
 pub mod find;
 pub mod get;
+pub mod kubernetes;
 pub mod link;
 pub mod lock;
 pub mod locks;

@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use quorate::admin;
 use quorate_backup::Cause;
 use quorate_core::access::accounts::TOKEN_PREFIX;
+use quorate_core::access::jwt::is_jwt;
 use quorate_core::error::ErrorKind;
 use serde_json::json;
 
@@ -256,6 +257,11 @@ impl From<quorate_migrate::Error> for Failure {
 pub fn without_tokens(message: &str) -> String {
     /// Fewer hexadecimal digits than a token's id has are more likely a name.
     const DIGITS_MIN: usize = 16;
+    /// A shorter word is more likely a host name than a JWT.
+    const JWT_BYTES_MIN: usize = 100;
+    let words = message.split(|letter: char| !letter.is_ascii_alphanumeric() && !"-_.".contains(letter));
+    let jwts = words.filter(|word| word.len() >= JWT_BYTES_MIN && is_jwt(word.as_bytes()));
+    let message = jwts.fold(message.to_owned(), |message, jwt| message.replace(jwt, "ey…"));
     let hide = |rest: &str| {
         let after = rest.trim_start_matches(|letter: char| letter.is_ascii_alphanumeric() || letter == '_');
         let digits = rest[..rest.len() - after.len()].bytes().filter(u8::is_ascii_hexdigit).count();

@@ -13,6 +13,7 @@ use clap::builder::{TypedValueParser, ValueParserFactory};
 use quorate::Credential;
 use quorate_core::access::accounts::{TOKEN, TOKEN_PREFIX};
 use quorate_core::access::acl::AclEntry;
+use quorate_core::access::jwt::{check_size, is_jwt};
 use quorate_core::id::SessionId;
 use quorate_core::text::{HostPort, decode};
 
@@ -109,7 +110,11 @@ impl AuthArgument {
         let secret = self.0.secret();
         let is_token = secret.starts_with(TOKEN_PREFIX.as_bytes()) && secret.iter().all(u8::is_ascii_graphic);
         let detail = match self.0.scheme() {
-            TOKEN if !is_token => "a token is one word that starts with qt_",
+            // HTTP/2 would reject a very large header without saying why.
+            TOKEN if is_jwt(secret) => {
+                return check_size(secret).map_err(|error| Failure::from_cluster(&error, ""));
+            }
+            TOKEN if !is_token => "a token is one word that starts with qt_, or a JWT",
             TOKEN | "user" | "digest" | "basic" => return Ok(()),
             _ => "unsupported scheme: use token:TOKEN, user:NAME:PASSWORD or digest:NAME:PASSWORD",
         };
@@ -209,7 +214,9 @@ pub fn parse_acl_entry(text: &str) -> Result<AclEntry, String> {
     };
     let permissions = letters.parse()?;
     let id = match scheme {
-        "x509" | "spiffe" | "user" | "token" => quorate_ca::identity::parse(&format!("{scheme}:{id}"))?.id,
+        "x509" | "spiffe" | "user" | "token" | "jwt" | "jwt-group" => {
+            quorate_ca::identity::parse(&format!("{scheme}:{id}"))?.id
+        }
         _ => id.into(),
     };
     Ok(AclEntry { permissions, scheme: scheme.into(), id })

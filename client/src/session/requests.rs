@@ -16,6 +16,7 @@ use quorate_core::id::WriteNumber;
 use quorate_proto::v1;
 
 use super::{OnDenial, ReadOrder, Responder};
+use crate::credential::Credential;
 
 /// A request that has no response yet.
 #[derive(Debug)]
@@ -40,7 +41,7 @@ pub(crate) enum Purpose {
     /// watch's client-side id.
     Watch(u64),
     /// The response confirms this credential, which is then sent on every later connection.
-    Auth(v1::Credential),
+    Auth(Credential),
     /// The response says whether a recipe's node is gone.
     Cleanup(OnDenial),
     /// The response confirms that the session is closed.

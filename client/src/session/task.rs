@@ -19,7 +19,7 @@ use prost::Message as _;
 use quorate_core::error::{Error as Rejection, ErrorKind};
 use quorate_core::id::{SessionId, WriteNumber, Zxid};
 use quorate_core::operations::command::{CloseReason, Operation};
-use quorate_core::operations::reply::{ReadReply, WriteReply};
+use quorate_core::operations::reply::{ReadReply, ReadResult, WriteReply};
 use quorate_core::watches::change::WatchEvent;
 use quorate_proto::convert::{SessionReply, read_request, write_request};
 use quorate_proto::v1;
@@ -36,6 +36,7 @@ use crate::credential::{Credential, RENEWAL_GRACE};
 use crate::error::{Error, Result};
 use crate::failover::Backoff;
 use crate::options::Options;
+use crate::renewal::Renewal;
 
 /// The maximum number of jobs to dequeue at once.
 const JOB_BATCH_MAX: usize = 1024;
@@ -75,6 +76,7 @@ pub(crate) struct Task {
     cleanups_due: Instant,
     cleanup_backoff: Backoff,
     watches: Watches,
+    renewal: Renewal,
     session: SessionId,
     password: Bytes,
     timeout: Duration,
@@ -126,6 +128,7 @@ impl Task {
             cleanups_due: Instant::now(),
             cleanup_backoff: Backoff::default(),
             watches: Watches::default(),
+            renewal: Renewal::default(),
             session: SessionId(0),
             password: Bytes::new(),
             timeout,
@@ -251,7 +254,11 @@ impl Task {
                     Err(status) => return ConnectionEnd::Lost(stream_error(&status)),
                 },
                 () = cleanup_timer, if !self.rejected_cleanups.is_empty() && !self.closing => self.retry_cleanups(),
-                _ = heartbeat.tick() => self.schedule_heartbeat(),
+                _ = heartbeat.tick() => {
+                    self.schedule_heartbeat();
+                    let renewed = self.renewal.new_in_files(&self.options.credentials);
+                    self.present(renewed);
+                }
                 () = &mut heartbeat_timeout => match self.heartbeat_timeout() {
                     Some(until) => heartbeat_timeout.as_mut().reset(until),
                     None => {
@@ -262,6 +269,19 @@ impl Task {
                     return ConnectionEnd::Ended(if self.is_abandoned() { Error::Closed } else { Error::SessionExpired });
                 }
             }
+        }
+    }
+
+    /// Queues `auth` requests for which no caller waits.
+    fn present(&mut self, credentials: Vec<Credential>) {
+        for credential in credentials {
+            let (respond, _) = tokio::sync::oneshot::channel();
+            self.requests.push(
+                auth_request(&credential),
+                respond,
+                Purpose::Auth(credential),
+                ReadOrder::Relaxed,
+            );
         }
     }
 
@@ -423,9 +443,10 @@ impl Task {
                 (read_request(0, request, consistency), Purpose::Watch(key))
             }
             JobKind::Auth(scheme, credential) => {
-                let credential = v1::Credential { scheme, credential };
-                let operation = Some(v1::request::Operation::Auth(credential.clone()));
-                (Ok(v1::Request { operation, ..Default::default() }), Purpose::Auth(credential))
+                let credential = Credential::new(scheme, credential);
+                let earlier = self.renewal.without_owner(&self.options.credentials, &credential);
+                self.present(earlier);
+                (Ok(auth_request(&credential)), Purpose::Auth(credential))
             }
         };
         match request {
@@ -601,9 +622,12 @@ impl Task {
                 _ => self.cleanup_backoff.reset(),
             },
             Purpose::Auth(credential) => {
-                let credential = Credential::new(credential.scheme, credential.credential);
-                if outcome.is_ok() && !self.options.credentials.contains(&credential) {
-                    self.options.credentials.push(credential);
+                if let Ok(outcome) = &outcome {
+                    let owner = match outcome {
+                        Outcome::Read(ReadResult::Identities(identities)) => identities.first(),
+                        _ => None,
+                    };
+                    self.renewal.adopt(&mut self.options.credentials, credential, owner);
                     self.shared.set_credentials(&self.options.credentials);
                 }
             }
@@ -681,6 +705,10 @@ impl Task {
         let closed = error == Error::Closed;
         self.state.publish(if closed { SessionState::Closed } else { SessionState::Expired });
     }
+}
+
+fn auth_request(credential: &Credential) -> v1::Request {
+    v1::Request { operation: Some(v1::request::Operation::Auth(credential.into())), ..Default::default() }
 }
 
 fn is_exists(request: &v1::Request) -> bool {

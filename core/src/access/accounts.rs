@@ -32,8 +32,8 @@ pub const CREDENTIAL: &str = "credential";
 pub const USERS: &str = "/quorate/roles/.access/users";
 /// The path of the znode that has one child per bearer token.
 pub const TOKENS: &str = "/quorate/roles/.access/tokens";
-/// The prefix of every bearer token that Quorate issues. The server ignores a bearer token without this
-/// prefix, because it may be meant for a proxy in front of the server.
+/// The prefix of every bearer token that Quorate issues. The server ignores other bearer tokens, except
+/// for [JWTs](super::jwt), because they may be meant for a proxy in front of the server.
 pub const TOKEN_PREFIX: &str = "qt_";
 /// The maximum length of a user's or token's name, in bytes.
 const NAME_BYTES_MAX: usize = 64;

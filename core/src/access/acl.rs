@@ -12,7 +12,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
-use crate::access::accounts;
+use crate::access::{accounts, jwt};
 use crate::cluster::version::ClusterVersion;
 use crate::error::{Error, ErrorKind};
 use crate::tree::path::excerpt;
@@ -90,8 +90,8 @@ impl FromStr for Permissions {
 pub struct AclEntry {
     /// The permissions granted.
     pub permissions: Permissions,
-    /// The authentication scheme: `world`, `auth`, `digest`, `ip`, `x509`, `spiffe`, `sasl`, `user`, `token`
-    /// or `link`.
+    /// The authentication scheme: `world`, `auth`, `digest`, `ip`, `x509`, `spiffe`, `sasl`, `user`, `token`,
+    /// `jwt`, `jwt-group` or `link`.
     pub scheme: String,
     /// The id within the scheme, such as `anyone`, `user:base64(sha1(user:password))` or `10.0.0.0/8`.
     pub id: String,
@@ -161,6 +161,8 @@ impl Identity {
             "spiffe" => cluster_version.supports_spiffe(),
             accounts::USER | accounts::TOKEN => cluster_version.supports_access_policy(),
             "sasl" => cluster_version.supports_sasl(),
+            // Not the groups, or `auth` would share the caller's node with their other members.
+            jwt::SUBJECT => cluster_version.supports_jwt(),
             _ => false,
         }
     }
@@ -189,9 +191,9 @@ pub fn permits(list: &[AclEntry], requested: Permissions, identities: &[Identity
             "ip" => {
                 identities.iter().any(|caller| caller.scheme == "ip" && ip_matches(&entry.id, &caller.id))
             }
-            "spiffe" => identities
+            scheme if has_prefixes(scheme) => identities
                 .iter()
-                .any(|caller| caller.scheme == "spiffe" && spiffe_matches(&entry.id, &caller.id)),
+                .any(|caller| caller.scheme == scheme && prefix_matches(&entry.id, &caller.id)),
             scheme => identities.iter().any(|caller| caller.scheme == scheme && caller.id == entry.id),
         }
     };
@@ -318,6 +320,7 @@ fn is_valid(entry: &AclEntry, cluster_version: ClusterVersion) -> bool {
         }
         "sasl" => cluster_version.supports_sasl(),
         "spiffe" => cluster_version.supports_spiffe() && is_spiffe_pattern(&entry.id),
+        jwt::SUBJECT | jwt::GROUP => cluster_version.supports_jwt() && jwt::is_pattern(&entry.id),
         _ => false,
     }
 }
@@ -330,7 +333,12 @@ fn is_spiffe_pattern(text: &str) -> bool {
         .is_some_and(|name| !name.is_empty() && !name.starts_with('/') && !name.contains('*'))
 }
 
-fn spiffe_matches(pattern: &str, id: &str) -> bool {
+/// Returns whether an id of this scheme that ends with `*` matches all ids with that prefix.
+pub(super) fn has_prefixes(scheme: &str) -> bool {
+    matches!(scheme, "spiffe" | jwt::SUBJECT | jwt::GROUP)
+}
+
+fn prefix_matches(pattern: &str, id: &str) -> bool {
     match pattern.strip_suffix('*') {
         Some(above) => id.len() > above.len() && id.starts_with(above),
         None => pattern == id,
@@ -484,6 +492,23 @@ mod tests {
         }
         assert!(permits(&list, Permissions::READ, &caller));
         assert!(!permits(&list, Permissions::READ, &[identity("sasl", "app")]));
+    }
+
+    #[test]
+    fn jwt_ids_need_cluster_version_6_and_their_prefixes_end_with_a_separator() {
+        for (id, is_valid) in [
+            ("k8s:a", true),
+            ("k8s:*", true),
+            ("k8s:a/*", true),
+            ("k8s:a*", false),
+            ("*", false),
+            ("k8s:", false),
+        ] {
+            for list in [[entry(1, "jwt", id)], [entry(1, "jwt-group", id)]] {
+                assert!(resolve(&list, &[], ClusterVersion(5)).is_err(), "release 0.5.0 rejects the scheme");
+                assert_eq!(resolve(&list, &[], NEWEST_VERSION).is_ok(), is_valid, "{id}");
+            }
+        }
     }
 
     #[test]

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! - [`policy`] defines the cluster-wide access settings, such as whether to deny access by default.
-//! - [`accounts`] defines users and tokens.
+//! - [`accounts`] defines users and tokens, and [`jwt`] the identities from other issuers' tokens.
 //! - [`validation`] rejects rules that can match no node, and identities that can match no client.
 //!
 //! The roles are stored as znodes below `/quorate/roles`. The policy, users and tokens are in the same
@@ -20,6 +20,7 @@
 pub mod accounts;
 pub mod acl;
 pub(crate) mod acl_table;
+pub mod jwt;
 pub mod policy;
 pub mod roles;
 pub mod tenants;
@@ -111,7 +112,7 @@ impl Access {
             match line.clone() {
                 Line::Holder(Identity { scheme, id })
                     if matches!(scheme.as_str(), "world" | "ip")
-                        || scheme == "spiffe" && id.ends_with('*') =>
+                        || acl::has_prefixes(&scheme) && id.ends_with('*') =>
                 {
                     role.patterns.push(AclEntry { permissions: Permissions::READ, scheme, id });
                 }

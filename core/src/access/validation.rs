@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 
 use super::accounts::{self, Token};
+use super::jwt;
 use super::policy::{self, Policy};
 use crate::access::acl::{self, Identity};
 use crate::access::roles::{self, Line};
@@ -142,6 +143,12 @@ fn check_line(line: &Line, cluster_version: ClusterVersion) -> Result<(), Error>
         Line::Holder(holder) => {
             if matches!(holder.scheme.as_str(), accounts::USER | accounts::TOKEN) {
                 require_support(cluster_version, "users and tokens")?;
+            }
+            if matches!(holder.scheme.as_str(), jwt::SUBJECT | jwt::GROUP) && !cluster_version.supports_jwt()
+            {
+                let detail =
+                    "cluster version 6 is required for JWT identities: run `quorate cluster upgrade`";
+                return Err(Error::bad_arguments(detail));
             }
             check_holder(holder)
         }

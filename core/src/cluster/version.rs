@@ -185,6 +185,17 @@ impl ClusterVersion {
         self.0 >= 6
     }
 
+    /// Returns whether clients may log in with a JWT, and ACLs and roles may name them. Since version 6.
+    pub fn supports_jwt(self) -> bool {
+        self.0 >= 6
+    }
+
+    /// Returns whether every leader maintains the instances of a stale [source](crate::registry::source). Since
+    /// version 6.
+    pub fn marks_stale_sources(self) -> bool {
+        self.0 >= 6
+    }
+
     /// Returns whether unused [lock nodes](crate::tree::znode::CreateMode::LOCK) are deleted. Since version 5.
     pub fn removes_lock_nodes(self) -> bool {
         self.0 >= 5

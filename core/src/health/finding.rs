@@ -76,6 +76,10 @@ pub enum Cause {
     SlowDisk,
     /// A member has replaced a ZooKeeper server, and still depends on that server's files.
     UnfinishedMove,
+    /// The instances from a Kubernetes cluster are not kept up to date.
+    Source,
+    /// A member cannot update the keys of a JWT issuer.
+    Issuer,
 }
 
 /// A problem that a health check found, or a check that could not be completed.
@@ -151,6 +155,8 @@ impl Cause {
             Cause::Repair => "repair",
             Cause::SlowDisk => "slow_disk",
             Cause::UnfinishedMove => "unfinished_move",
+            Cause::Source => "source",
+            Cause::Issuer => "issuer",
         }
     }
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Masked;
 use super::finding::{Cause, Finding, Severity, name_members};
-use super::view::{Backup, ClusterView, MemberView, Repairs, Report};
+use super::view::{Backup, ClusterView, MemberView, Repairs, Report, Source};
 use crate::id::Timestamp;
 use crate::text::human::{duration, size};
 
@@ -46,6 +46,10 @@ pub(super) fn of_member(
             add(finding, !report.problems.is_empty());
         }
         resources(report, view.now, findings);
+        for problem in report.diagnostics.iter().flat_map(|own| &own.issuer_problems) {
+            let remedy = "check the issuer and jwt_issuers_file; the member keeps using the keys that it has";
+            findings.push(Finding::new(Severity::Warning, Cause::Issuer, problem, remedy));
+        }
     }
     if let Some(Repairs { count: count @ 1.., last, .. }) = member.diagnostics().map(|own| &own.repairs) {
         let (severity, times) = match count {
@@ -130,12 +134,28 @@ fn low_sequence(path: &str, remaining: u32) -> Finding {
     Finding::new(severity, Cause::SequenceNumbers, what, remedy)
 }
 
+fn source(Source { name, has_syncer, is_stale, problem }: &Source) -> Option<Finding> {
+    if *has_syncer {
+        let what = format!("the source {name} is partly out of date: {problem}");
+        let remedy = "for details, run: quorate kubernetes list";
+        return (!problem.is_empty()).then(|| Finding::new(Severity::Warning, Cause::Source, what, remedy));
+    }
+    let effect =
+        if *is_stale { "are stale, and used only if no others are available" } else { "are not updated" };
+    let what = format!("the source {name} has no working syncer: its instances {effect}");
+    let remedy = format!(
+        "start `quorate kubernetes sync`, or see its log; if the source is gone for good, run: quorate kubernetes remove {name}"
+    );
+    Some(Finding::new(Severity::Warning, Cause::Source, what, remedy))
+}
+
 /// Checks for cluster-wide problems, such as mixed releases or stalled backups, and appends them to
 /// `findings`.
 pub(super) fn of_cluster(view: &ClusterView, findings: &mut Vec<Finding>) {
     findings.extend(different_data(view));
     findings.extend(releases(view));
     backups(view, findings);
+    findings.extend(view.sources.iter().filter_map(source));
     findings.extend(view.low_sequences.iter().map(|(path, remaining)| low_sequence(path, *remaining)));
     for link in view.links.iter().filter(|link| link.is_stale || !link.problem.is_empty()) {
         let name = &link.name;

@@ -24,6 +24,8 @@ pub struct ClusterView {
     /// The status of each link, which is a connection that imports services and configuration from another
     /// cluster.
     pub links: Vec<Link>,
+    /// The status of each Kubernetes cluster whose pods are in the registry.
+    pub sources: Vec<Source>,
     /// The path and the remaining sequence numbers of the nodes that are closest to running out of them.
     pub low_sequences: Vec<(String, u32)>,
     /// Each member's state digest at one common log index, by member id; `None` for a member that sent no
@@ -117,6 +119,8 @@ pub struct Diagnostics {
     pub repairs: Repairs,
     /// Whether the member still runs from a ZooKeeper server's configuration and directory.
     pub has_unfinished_move: bool,
+    /// Why the member cannot update its JWT issuers or their keys.
+    pub issuer_problems: Vec<String>,
     /// How much of a snapshot has arrived from the leader; `None` unless the member is receiving one.
     pub snapshot_received_bytes: Option<u64>,
 }
@@ -180,6 +184,19 @@ pub struct Link {
     /// Whether the service instances imported from the other cluster are out of date, because that cluster is
     /// unreachable.
     pub is_stale: bool,
+}
+
+/// The status of a [source](crate::registry::source) of instances.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Source {
+    /// The source's name.
+    pub name: String,
+    /// Whether a syncer holds the source's lock.
+    pub has_syncer: bool,
+    /// Whether the source's instances are only the last resort.
+    pub is_stale: bool,
+    /// The first failure that a syncer has reported; empty if there is none.
+    pub problem: String,
 }
 
 impl ClusterView {

@@ -10,6 +10,7 @@ use sha2::{Digest, Sha256};
 
 use crate::access::accounts::{CREDENTIAL, TOKEN, USER};
 use crate::access::acl::Identity;
+use crate::access::jwt;
 use crate::cluster::version::ClusterVersion;
 use crate::id::{SessionId, Zxid};
 
@@ -106,7 +107,9 @@ pub(crate) fn creator_of(identities: &[Identity], version: ClusterVersion) -> Ve
         return if authenticated.is_empty() { address } else { authenticated };
     }
     let first_of = |scheme: &str| authenticated.iter().find(|identity| identity.scheme == scheme).cloned();
-    let owner = [TOKEN, USER, "digest", CLIENT_ADDRESS, "spiffe", "x509"].into_iter().find_map(first_of);
+    let owner = [TOKEN, jwt::SUBJECT, USER, "digest", CLIENT_ADDRESS, "spiffe", "x509"]
+        .into_iter()
+        .find_map(first_of);
     Vec::from_iter(owner.or_else(|| client_address(identities)))
 }
 

@@ -28,7 +28,8 @@ pub(super) fn rank(entry: &Entry, policy: &Policy, locale: &Locale) -> Rank {
 /// Returns the sort key of an instance's cluster: whether that cluster is unreachable, and its position in
 /// the policy's failover order. `own` is the caller's cluster, which has position 0.
 pub(super) fn rank_of_cluster(entry: &Entry, policy: &Policy, own: &str) -> (bool, usize) {
-    (entry.is_stale, rank_in(&policy.failover_clusters, own, &entry.instance.cluster))
+    // A stale local instance loses its traffic through its health, on which clients of all releases agree.
+    (entry.is_stale && entry.is_imported(), rank_in(&policy.failover_clusters, own, &entry.instance.cluster))
 }
 
 fn rank_in(order: &[String], own: &str, name: &str) -> usize {

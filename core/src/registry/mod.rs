@@ -25,7 +25,7 @@
 //! - `address` checks that clients can dial an instance.
 //! - `entries` stores a service's instances so that its versions share memory.
 //! - [`catalog`] indexes all services, and follows the tree's changes.
-//! - [`import`] stores the instances copied from linked clusters.
+//! - [`import`] stores the instances copied from linked clusters, and [`source`] marks those from Kubernetes.
 //! - [`locality`] ranks instances by their distance from a caller.
 //! - [`selection`] decides which instances receive a caller's traffic, and [`routes`] routes by path and
 //!   header.
@@ -57,6 +57,7 @@ pub mod routes;
 pub mod selection;
 pub mod service;
 pub mod shards;
+pub mod source;
 pub mod state;
 
 pub use catalog::Catalog;

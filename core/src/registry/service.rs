@@ -28,7 +28,8 @@ pub struct Entry {
     pub version: i32,
     /// The session that owns the instance; 0 for a persistent instance.
     pub owner: SessionId,
-    /// Whether the instance was imported from a linked cluster that has become unreachable.
+    /// Whether the instance was imported from a linked cluster that has become unreachable, or comes from a
+    /// Kubernetes cluster whose syncer is gone.
     pub is_stale: bool,
 }
 
@@ -36,13 +37,14 @@ impl Entry {
     /// Creates the entry of a local instance from its node's data and `stat`.
     #[doc(hidden)]
     pub fn decode(data: &[u8], stat: &Stat) -> Result<Entry, Error> {
+        let instance = Instance::decode(data)?;
         Ok(Entry {
-            instance: Instance::decode(data)?,
+            is_stale: super::source::is_stale(&instance),
+            instance,
             registered: stat.czxid,
             changed: stat.mzxid,
             version: stat.version,
             owner: stat.ephemeral_owner,
-            is_stale: false,
         })
     }
 

@@ -4,6 +4,7 @@ use super::State;
 use crate::access::ROOT;
 use crate::access::accounts::{CREDENTIAL, TOKEN, TOKENS, Token, USERS, User, check_name, identities};
 use crate::access::acl::Identity;
+use crate::access::jwt::Proof;
 use crate::error::{Error, ErrorKind};
 use crate::id::Timestamp;
 
@@ -34,7 +35,9 @@ impl State {
     /// # Errors
     /// [`ErrorKind::AuthFailed`] if a user was removed, a password has changed, or a token was revoked or has expired.
     pub fn check_credentials(&self, identities: &[Identity], now: Timestamp) -> Result<(), Error> {
-        for Identity { id, .. } in identities.iter().filter(|identity| identity.scheme == CREDENTIAL) {
+        // The state knows nothing of a JWT, so the member checks that itself.
+        let is_stored = |identity: &&Identity| identity.scheme == CREDENTIAL && Proof::of(identity).is_none();
+        for Identity { id, .. } in identities.iter().filter(is_stored) {
             let (node, zxid) = id.rsplit_once('@').unwrap_or_default();
             let stored = self
                 .system_node(&format!("{ROOT}/{node}"))

@@ -1,7 +1,9 @@
 //! Evaluates the cluster's health from protobuf messages. It converts the members' health reports into the
 //! input of `quorate_core::health`, and converts the result back into protobuf messages.
 
-use quorate_core::health::view::{Backup, Diagnostics, Link, MemberView, Path, Peer, Repairs, Report};
+use quorate_core::health::view::{
+    Backup, Diagnostics, Link, MemberView, Path, Peer, Repairs, Report, Source,
+};
 use quorate_core::health::{self, ClusterView, Evaluation, Finding, MemberState, Severity};
 use quorate_core::id::Timestamp;
 
@@ -106,6 +108,12 @@ fn view(response: &v1::HealthResponse) -> ClusterView {
         problem: link.problem.clone(),
         is_stale: link.is_stale,
     };
+    let source = |source: &v1::SourceHealth| Source {
+        name: source.name.clone(),
+        has_syncer: source.has_syncer,
+        is_stale: source.is_stale,
+        problem: source.problem.clone(),
+    };
     let digest = |of: &v1::MemberDigest| (of.member_id, (!of.digest.is_empty()).then(|| of.digest.to_vec()));
     let low_sequences = status.diagnostics.iter().flat_map(|own| &own.low_sequences);
     ClusterView {
@@ -116,6 +124,7 @@ fn view(response: &v1::HealthResponse) -> ClusterView {
         cluster_version: status.rules_version,
         backups: status.backups.iter().map(backup).collect(),
         links: response.links.iter().map(link).collect(),
+        sources: response.sources.iter().map(source).collect(),
         low_sequences: low_sequences.map(|low| (low.path.clone(), low.remaining)).collect(),
         digests: response.digests.iter().map(digest).collect(),
     }
@@ -156,6 +165,7 @@ fn diagnostics(wire: &v1::Diagnostics) -> Diagnostics {
     Diagnostics {
         repairs: Repairs { count, last, waits_for },
         has_unfinished_move: wire.has_unfinished_move,
+        issuer_problems: wire.issuer_problems.clone(),
         snapshot_received_bytes: wire.snapshot_received_bytes,
         stale_reason: wire.stale_reason.clone(),
         disk_stalled_ms: wire.disk_stalled_ms,

@@ -13,7 +13,7 @@ use std::net::IpAddr;
 
 use quorate_core::access::acl::Identity;
 use quorate_core::access::validation::check_holder;
-use quorate_core::access::{accounts, roles};
+use quorate_core::access::{accounts, jwt, roles};
 
 use crate::der;
 use crate::names::{SHORT_NAMES, escaped};
@@ -52,6 +52,11 @@ pub fn parse(text: &str) -> Result<Identity, String> {
             );
         }
         "spiffe" if id.starts_with("//") => format!("spiffe:{id}"),
+        jwt::SUBJECT | jwt::GROUP if !jwt::is_pattern(id) => {
+            return Err(
+                "expected jwt:ISSUER:SUBJECT or jwt-group:ISSUER:GROUP; a prefix ends with :* or /*".into()
+            );
+        }
         "ip" => id
             .trim_matches(['[', ']'])
             .parse()

@@ -13,6 +13,7 @@ use quorate_coordination::Coordinator;
 use quorate_coordination::auth::{BASIC, merge_identities, split_password};
 use quorate_core::access::accounts::{CREDENTIAL, TOKEN, Token};
 use quorate_core::access::acl::Identity;
+use quorate_core::access::jwt::is_jwt;
 use quorate_core::access::roles::Role;
 use quorate_core::codec::reason::Reason;
 use quorate_core::error::{Error, ErrorKind};
@@ -140,8 +141,13 @@ impl Principal {
     pub async fn authenticate(&self, credential: &[u8]) -> Result<Vec<Identity>, Error> {
         // The login form has two fields, so a token arrives as the password of any name.
         let password = split_password(credential).map_or(credential, |(_, password)| password);
-        let (scheme, credential) =
-            if Token::id_in(password).is_some() { (TOKEN, password) } else { (BASIC, credential) };
+        let (scheme, credential) = if Token::id_in(password).is_some()
+            || is_jwt(password) && !self.coordinator().authorizer().issuers().is_empty()
+        {
+            (TOKEN, password)
+        } else {
+            (BASIC, credential)
+        };
         self.components.authenticator.log_in(self.coordinator(), &self.identities, scheme, credential).await
     }
 }

@@ -5,16 +5,19 @@
 //! | `digest` | `name:password` | its SHA-1 digest, unverified as in ZooKeeper; the super digest is the superuser |
 //! | `user` | `name:password` | `user:NAME`, if the account has that password |
 //! | `token` | a bearer token | `token:NAME`, if the token is valid |
+//! | `token` | a JWT | `jwt:ISSUER:SUBJECT` and its groups, if a trusted issuer has signed it |
 //! | [`BASIC`] | `name:password` | as for `user` if the name is a user's, and otherwise as for `digest` |
 //!
 //! The `ip` scheme takes no credential: each frontend supplies its client's address.
 
 use std::net::IpAddr;
 
-use quorate_core::access::accounts::{TOKEN, USER, User};
+use quorate_core::access::accounts::{CREDENTIAL, TOKEN, USER, User};
 use quorate_core::access::acl::{self, ID_BYTES_MAX, Identity};
+use quorate_core::access::jwt::{Proof, is_jwt};
 use quorate_core::access::roles;
 use quorate_core::error::{Error, ErrorKind};
+use quorate_core::id::Timestamp;
 use quorate_core::operations::request::Consistency;
 use quorate_core::text;
 use quorate_transport::security::socket::Caller;
@@ -94,6 +97,10 @@ impl Authenticator {
         scheme: &str,
         credential: &[u8],
     ) -> Result<Vec<Identity>, Error> {
+        if scheme == TOKEN && is_jwt(credential.trim_ascii()) {
+            let result = verify_jwt(coordinator, credential.trim_ascii()).await;
+            return result.inspect_err(|error| audit_failure(coordinator, known, scheme, credential, error));
+        }
         let attempt = async || match scheme {
             USER => verify_password(coordinator, known, credential).await,
             BASIC => self.basic(coordinator, known, credential).await,
@@ -138,6 +145,10 @@ impl Authenticator {
         }
         coordinator.authorizer().note_revocable_caller();
         let now = coordinator.view().cluster_time();
+        if is_jwt(credential.trim_ascii()) {
+            check_jwt_support(coordinator)?;
+            return coordinator.authorizer().issuers().verify_now(credential.trim_ascii(), now);
+        }
         coordinator.view().with_state(|state| state.authenticate_token(credential.trim_ascii(), now))
     }
 
@@ -218,6 +229,28 @@ fn find_user(coordinator: &Coordinator, credential: &[u8]) -> Option<User> {
     coordinator.view().with_state(|state| state.find_user(name))
 }
 
+async fn verify_jwt(coordinator: &Coordinator, token: &[u8]) -> Result<Vec<Identity>, Error> {
+    if check_jwt_support(coordinator).is_err() {
+        // The cluster may be new, or may just have been upgraded through another member.
+        coordinator.availability().wait_first_upgrade().await?;
+        coordinator.reads().wait_fresh(Consistency::Linearizable).await?;
+        check_jwt_support(coordinator)?;
+    }
+    coordinator.authorizer().note_revocable_caller();
+    coordinator.authorizer().issuers().verify(token, coordinator.view().cluster_time()).await
+}
+
+/// Members of earlier releases would apply the writes of a JWT's identities differently.
+fn check_jwt_support(coordinator: &Coordinator) -> Result<(), Error> {
+    if coordinator.view().cluster_version().supports_jwt() {
+        return Ok(());
+    }
+    Err(Error::new(
+        ErrorKind::AuthFailed,
+        "cluster version 6 is required for JWTs: run `quorate cluster upgrade`",
+    ))
+}
+
 async fn verify_password(
     coordinator: &Coordinator,
     known: &[Identity],
@@ -262,13 +295,39 @@ fn audit_failure(
 
 /// Adds newly authenticated identities to the caller's `known` identities, skipping duplicates.
 ///
+/// A login with a password or token replaces an older one under the same name, whose expiry then no longer ends the
+/// connection. The identities of such a login stay together: first its name, and last its [`CREDENTIAL`].
+///
 /// # Errors
 /// `TooLarge` if the total would exceed the limit. In that case `known` is unchanged.
 pub fn merge_identities(known: &mut Vec<Identity>, authenticated: &[Identity]) -> Result<(), Error> {
+    if let [name, .., credential] = authenticated
+        && credential.scheme == CREDENTIAL
+    {
+        let start = known.iter().position(|identity| identity == name).unwrap_or(known.len());
+        let earlier = known[start..]
+            .split_inclusive(|identity| identity.scheme == CREDENTIAL)
+            .next()
+            .unwrap_or_default();
+        // ZooKeeper clients replay their tokens in any order.
+        if earlier.last().is_some_and(|earlier| issued(earlier) > issued(credential)) {
+            return Ok(());
+        }
+        let replaced = start..start + earlier.len();
+        check_count("identities", known.len() - replaced.len() + authenticated.len())?;
+        known.splice(replaced, authenticated.iter().cloned());
+        return Ok(());
+    }
     let added: Vec<_> = authenticated.iter().filter(|identity| !known.contains(identity)).cloned().collect();
     check_count("identities", known.len() + added.len())?;
     known.extend(added);
     Ok(())
+}
+
+/// Returns the zxid or the time at which the password or token behind a [`CREDENTIAL`] was issued. JWTs from the
+/// same second are ordered by their expiry.
+fn issued(credential: &Identity) -> Option<(u64, Option<Timestamp>)> {
+    Some((credential.id.rsplit_once('@')?.1.parse().ok()?, Proof::of(credential).map(|proof| proof.expiry)))
 }
 
 /// Checks that a caller does not have too many credentials or identities. `item_kind` names what `count`

@@ -10,6 +10,7 @@
 //! - [`policies`] writes traffic policies.
 //! - [`reports`] stores the load and health that instances report, and [`checks`] runs health checks.
 //! - [`demand`] counts the requests that are waiting for a service, for scaling it up from zero.
+//! - [`sources`] marks and removes the instances of a Kubernetes cluster whose syncer is gone.
 //! - [`links`] imports services and configuration from linked clusters, and exports them to such clusters.
 
 mod admission;
@@ -24,6 +25,7 @@ pub mod policies;
 pub mod registrar;
 pub mod reports;
 pub mod restore_grace;
+pub mod sources;
 mod resumption;
 mod writer;
 

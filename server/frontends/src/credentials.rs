@@ -2,11 +2,11 @@
 //!
 //! | header | credential |
 //! |---|---|
-//! | `authorization: Bearer TOKEN`, `x-consul-token: TOKEN` | a token |
+//! | `authorization: Bearer TOKEN`, `x-consul-token: TOKEN` | one of Quorate's tokens, or a JWT if the member trusts any issuer |
 //! | `authorization: Password BASE64` | an account's `name:password` |
 //! | `authorization: Basic BASE64` | an account's `name:password`, or else a `digest` credential |
 //!
-//! Other schemes, and tokens without Quorate's prefix, are ignored, because they may be meant for a proxy.
+//! Other schemes and tokens are ignored, because they may be meant for a proxy.
 //! They fail if the policy denies by default and the caller has no other credential. A request that stays open
 //! must also await [`Authorizer::until_revoked`](quorate_coordination::Authorizer::until_revoked).
 
@@ -15,6 +15,7 @@ use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use quorate_core::access::accounts::{TOKEN, TOKEN_PREFIX, USER};
 use quorate_core::access::acl::Identity;
+use quorate_core::access::jwt::is_jwt;
 use quorate_core::error::{Error, ErrorKind};
 
 use quorate_coordination::Coordinator;
@@ -42,7 +43,7 @@ pub async fn authenticate(
         coordinator.authorizer().wait_policy_known().await?;
     }
     coordinator.authorizer().check_connection(caller)?;
-    let credentials = credentials_in(headers)?;
+    let credentials = credentials_in(headers, !coordinator.authorizer().issuers().is_empty())?;
     let is_anonymous = credentials.is_empty() && caller.authenticated.is_empty();
     let has_foreign = || {
         [AUTHORIZATION.as_str(), CONSUL_TOKEN]
@@ -50,8 +51,9 @@ pub async fn authenticate(
             .any(|name| headers.get(*name).is_some_and(|value| !value.is_empty()))
     };
     if is_anonymous && has_foreign() && coordinator.authorizer().access().policy().denies_by_default {
-        let detail =
-            format!("the credential is neither a password nor a token, which starts with {TOKEN_PREFIX}");
+        let detail = format!(
+            "the credential is neither a password nor a token, which starts with {TOKEN_PREFIX}, nor the JWT of a trusted issuer"
+        );
         return Err(Error::new(ErrorKind::AuthFailed, detail));
     }
     check_count("credentials", credentials.len())?;
@@ -91,11 +93,12 @@ pub fn has_credentials(headers: &HeaderMap) -> bool {
 }
 
 /// Returns the scheme and the content of each credential in `headers`.
-fn credentials_in(headers: &HeaderMap) -> Result<Vec<(&'static str, Vec<u8>)>, Error> {
+fn credentials_in(headers: &HeaderMap, has_issuers: bool) -> Result<Vec<(&'static str, Vec<u8>)>, Error> {
     // A token in quotes, or with the CLI's `token:` before it, is a wrong credential and not a foreign one.
     let token = |text: &[u8]| {
         let mut words = text.split(|byte| b"\"': ".contains(byte));
-        words.any(|word| word.starts_with(TOKEN_PREFIX.as_bytes())).then(|| (TOKEN, text.to_vec()))
+        let is_token = |word: &[u8]| word.starts_with(TOKEN_PREFIX.as_bytes()) || has_issuers && is_jwt(word);
+        words.any(is_token).then(|| (TOKEN, text.to_vec()))
     };
     let mut credentials: Vec<_> =
         headers.get_all(CONSUL_TOKEN).iter().filter_map(|value| token(value.as_bytes())).collect();

@@ -30,6 +30,7 @@ use quorate_proto::v1;
 use quorate_runtime::tasks::TaskGuard;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::authorization::CallIdentities;
 use super::caller::{ServiceContext, to_status};
 use super::decoding::{SessionFrame, SessionFrames, Undecoded};
 use super::large_responses::{Reply, streaming_replies};
@@ -67,6 +68,10 @@ impl v1::session_server::Session for SessionService {
 
     async fn open(&self, request: Request<Streaming<v1::ClientFrame>>) -> Result<Response<Frames>, Status> {
         let known = self.context.identities_of(&request);
+        // The session checks its own credentials, among which a renewed token replaces the one in the headers.
+        if let Some(call) = request.extensions().get::<CallIdentities>() {
+            call.complete(&[]);
+        }
         let mut incoming = SessionFrames::of(&request)?;
         let Some(mut first) = incoming.next().await? else {
             return Err(Status::invalid_argument(

@@ -46,6 +46,7 @@ impl Settings {
             ("check_tls_certificate", path(&self.check_tls_certificate)),
             ("check_tls_ca", path(&self.check_tls_ca)),
             ("check_tls_key", path(&self.check_tls_key)),
+            ("jwt_issuers_file", path(&self.jwt_issuers_file)),
             ("audit_log", path(&self.audit_log)),
             ("zookeeper_jaas_file", path(&self.zookeeper_jaas_file)),
             ("zookeeper_required_auth", self.zookeeper_required_auth.clone()),

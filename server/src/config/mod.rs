@@ -33,6 +33,7 @@ use quorate_coordination::auth::Authenticator;
 use quorate_coordination::limits::Limits;
 use quorate_dns::responder::DnsSettings;
 use quorate_frontends::hosts::AllowedHosts;
+use quorate_jwt::IssuersFile;
 use quorate_transport::security::AdminAccess;
 use quorate_zookeeper::settings::ZooKeeperSettings;
 
@@ -97,6 +98,8 @@ pub struct Config {
     pub resources: Resources,
     /// Authenticates clients and recognizes the superuser.
     pub authenticator: Authenticator,
+    /// The issuers whose JWTs clients may log in with.
+    pub jwt_issuers: Option<IssuersFile>,
     /// Which clients may administer the cluster.
     pub admin_access: AdminAccess,
     /// Whether the `default_access` setting is `deny`. If so, this member serves no clients until the

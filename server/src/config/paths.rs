@@ -14,6 +14,7 @@ impl Settings {
         let paths = [
             ("data_dir", &self.data_dir),
             ("initial_admin_password_file", &self.initial_admin_password_file),
+            ("jwt_issuers_file", &self.jwt_issuers_file),
             ("audit_log", &self.audit_log),
             ("tls_certificate", &self.tls_certificate),
             ("tls_key", &self.tls_key),

@@ -244,6 +244,8 @@ settings! {
     super_digest: String,
     /// Comma-separated identities that have superuser access, such as `x509:CN=ann`.
     super_identities: String,
+    /// TOML file with the issuers whose JWTs clients may log in with. Changes apply without a restart.
+    jwt_issuers_file: PathBuf,
     /// Who may administer the cluster: any client (anyone), or only clients with a role (roles).
     #[arg(value_enum)]
     admin_access: AdminAccess,

@@ -13,6 +13,7 @@ use quorate_coordination::limits::Limits;
 use quorate_core::id::MemberId;
 use quorate_core::text::HostPort;
 use quorate_frontends::hosts::AllowedHosts;
+use quorate_jwt::IssuersFile;
 use quorate_storage::types::MemberAddress;
 use quorate_transport::security::AdminAccess;
 
@@ -138,6 +139,8 @@ impl Settings {
             return Err(invalid("request_bytes", "must satisfy znode_bytes <= request_bytes <= 64 MiB"));
         }
         let supers = super_identities(self.super_identities.as_deref().unwrap_or_default())?;
+        let jwt_issuers = self.jwt_issuers_file.as_deref().map(IssuersFile::read).transpose();
+        let jwt_issuers = jwt_issuers.map_err(|reason| invalid("jwt_issuers_file", reason))?;
         let checkpoints = Checkpoints {
             log_bytes: self.checkpoint_log_mb.map_or(Checkpoints::default().log_bytes, |mb| mb << 20),
             interval: self.checkpoint_seconds.map_or(Checkpoints::default().interval, Duration::from_secs),
@@ -188,6 +191,7 @@ impl Settings {
                 self.super_digest.map(|digest| SecretDigest(digest.trim().into())),
                 supers,
             ),
+            jwt_issuers,
             admin_access: self.admin_access.unwrap_or_default(),
             denies_by_default: self.default_access == Some(super::DefaultAccess::Deny),
             missing_admin_password: self

@@ -15,7 +15,7 @@ const FRAME_BYTES: std::ops::RangeInclusive<usize> = 1 << 10..=64 << 20;
 /// for the node's path and ACL.
 const FRAME_OVERHEAD_BYTES: usize = 16 << 10;
 /// The schemes of the identities that a ZooKeeper client can have.
-const SCHEMES: [&str; 6] = ["sasl", "x509", "spiffe", "user", "digest", "ip"];
+const SCHEMES: [&str; 8] = ["sasl", "x509", "spiffe", "user", "token", "jwt", "digest", "ip"];
 
 impl Settings {
     /// Validates the ZooKeeper settings, and reads the JAAS file.

@@ -58,7 +58,7 @@ pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Serves one connection until it closes. `identities` are those from the client's address and TLS
 /// certificate.
 pub async fn serve<R, W>(
-    frontend: ZooKeeperFrontend,
+    mut frontend: ZooKeeperFrontend,
     reader: R,
     writer: W,
     address: SocketAddr,
@@ -80,6 +80,9 @@ pub async fn serve<R, W>(
         Ok(Some(FirstInput::Word(word))) => four_letter::respond(&frontend, word, &identities, writer).await,
         Ok(Some(FirstInput::Frame(frame))) => {
             let Ok(connect_request) = ConnectRequest::read(&mut Jute::new(frame)) else { return };
+            if let Some((session, _)) = connect_request.resume() {
+                frontend.replay.begin(session);
+            }
             if connect_request.read_only == Some(true)
                 && frontend.coordinator.availability().ensure_serving().await.is_err()
             {
@@ -335,6 +338,9 @@ impl<R: AsyncRead + Unpin> RequestReader<R> {
             };
             self.counters[1].record_request(xid, code);
             let request = requests::read(code, &mut jute, self.attachment.session);
+            if self.frontend.replay.fails_before(&request.0) {
+                return "the client has no valid token";
+            }
             let (decoded, response_type) = self.frontend.require_authentication(&self.identities, request);
             let is_close = matches!(&decoded, DecodedRequest::Write(Operation::CloseSession { .. }));
             if !self.take(xid, decoded, response_type).await {
@@ -415,8 +421,9 @@ impl<R: AsyncRead + Unpin> RequestReader<R> {
     }
 
     async fn authenticate(&mut self, xid: i32, scheme: &str, credential: &[u8]) -> bool {
+        let frontend = self.frontend.clone();
         let verifying = Box::pin(self.frontend.authenticate(&mut self.identities, scheme, credential));
-        let authenticated = keep_alive_during(&self.frontend, self.attachment, verifying).await;
+        let authenticated = keep_alive_during(&frontend, self.attachment, verifying).await;
         if authenticated.as_ref().is_err_and(|error| error.kind.is_retryable()) {
             return false;
         }

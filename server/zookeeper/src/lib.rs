@@ -21,6 +21,7 @@ pub mod four_letter;
 mod pending;
 pub mod read_only;
 pub mod reconfig;
+mod replay;
 pub mod replies;
 pub mod requests;
 pub mod sasl;
@@ -54,6 +55,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use crate::replay::Replay;
 use crate::sasl::Exchange;
 use crate::settings::ZooKeeperSettings;
 use crate::traffic::Traffic;
@@ -77,6 +79,8 @@ pub struct ZooKeeperFrontend {
     /// The state of one connection's SASL exchange. Each connection has its own clone of the frontend, so
     /// this field is not shared.
     exchange: Exchange,
+    /// The state of one connection's replay of credentials.
+    replay: Replay,
     /// Whether the connection uses TLS. Each connection has its own clone of the frontend, so this field is
     /// not shared.
     is_encrypted: bool,
@@ -113,6 +117,7 @@ impl ZooKeeperFrontend {
             started: Instant::now(),
             failed_authentications: Arc::default(),
             exchange: Exchange::New,
+            replay: Replay::default(),
             is_encrypted: false,
         }
     }
@@ -123,7 +128,7 @@ impl ZooKeeperFrontend {
     /// After a retryable error, the caller must close the connection without a response. Clients reconnect
     /// then, whereas they treat any error in the response as final.
     async fn authenticate(
-        &self,
+        &mut self,
         known: &mut Vec<Identity>,
         scheme: &str,
         credential: &[u8],
@@ -133,7 +138,11 @@ impl ZooKeeperFrontend {
             return Ok(known.iter().filter(|identity| identity.scheme == "ip").cloned().collect());
         }
         let authenticated =
-            Box::pin(self.authenticator.log_in(&self.coordinator, known, scheme, credential)).await?;
+            Box::pin(self.authenticator.log_in(&self.coordinator, known, scheme, credential)).await;
+        if self.replay.tolerates(scheme, authenticated.as_ref().err()) {
+            return Ok(Vec::new());
+        }
+        let authenticated = authenticated?;
         // ZooKeeper clients expect `AuthFailed` for every failed `auth` request.
         merge_identities(known, &authenticated)
             .map_err(|error| Error::new(ErrorKind::AuthFailed, error.detail))?;

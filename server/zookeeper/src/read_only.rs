@@ -118,6 +118,9 @@ impl ReadOnlySession {
     async fn respond(&mut self, out: &mut BytesMut, xid: i32, code: i32, jute: &mut Jute) -> bool {
         let zxid = self.frontend.coordinator.view().last_zxid().0;
         let request = requests::read(code, jute, self.session);
+        if self.frontend.replay.fails_before(&request.0) {
+            return false;
+        }
         let (decoded, response_type) = self.frontend.require_authentication(&self.identities, request);
         let is_last = matches!(&decoded, DecodedRequest::Rejected(_, true)) || code == opcode::CLOSE_SESSION;
         let result = match decoded {

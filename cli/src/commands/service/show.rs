@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
+use quorate_core::registry::source::SOURCE_KEY;
 use quorate_core::registry::{Alias, Instance, InstanceState, ServiceName};
 use quorate_proto::v1;
 use serde::Serialize;
@@ -327,7 +328,10 @@ fn table_of(instances: &[InstanceJson], shows_traffic: bool) -> Table {
 fn note(instance: &InstanceJson) -> String {
     let mut clauses = Vec::from_iter(instance.excluded_by.map(|step| step.explain(instance.state)));
     clauses.push(instance.maintenance_reason.clone());
-    clauses.extend(instance.stale.then(|| format!("cluster {} is unreachable", instance.cluster)));
+    clauses.extend(instance.stale.then(|| match instance.metadata.get(SOURCE_KEY) {
+        Some(source) if instance.cluster.is_empty() => format!("source {source} is stale"),
+        _ => format!("cluster {} is unreachable", instance.cluster),
+    }));
     let failures = Vec::from_iter(instance.checks.iter().filter_map(CheckJson::failure));
     if instance.state.has_never_passed() {
         // The exclusion has already named the state.

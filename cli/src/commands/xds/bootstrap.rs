@@ -11,6 +11,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use quorate_core::access::jwt::is_jwt;
 use serde_json::{Value, json};
 use tonic::service::Interceptor;
 
@@ -90,6 +91,11 @@ pub(super) async fn run(arguments: BootstrapArguments, context: &mut Context) ->
     let credentials: Vec<&str> =
         request.metadata().get_all("authorization").iter().filter_map(|value| value.to_str().ok()).collect();
     let mut warnings = option_warnings(&arguments, context, &members, credentials.len());
+    if arguments.envoy
+        && credentials.first().is_some_and(|header| is_jwt(header.trim_start_matches("Bearer ").as_bytes()))
+    {
+        warnings.push("Envoy cannot renew a JWT, and gets no updates once it has expired; prefer a certificate or `quorate token create`");
+    }
     warnings.extend(failover_warning(&arguments, &members)?);
     let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let node = Node {

@@ -76,10 +76,11 @@ pub struct Acl {
 /// A credential that authenticates the caller.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Credential {
-    /// The authentication scheme: `digest`.
+    /// The authentication scheme: `digest`, `user` or `token`.
     #[prost(string, tag = "1")]
     pub scheme: ::prost::alloc::string::String,
-    /// For `digest`: `user:password`.
+    /// For `digest` and `user`: `name:password`. For `token`: one of Quorate's tokens, or a JWT. In a session, a
+    /// token replaces an older one of the same name or subject.
     #[prost(bytes = "bytes", tag = "2")]
     pub credential: ::prost::bytes::Bytes,
 }
@@ -2219,6 +2220,9 @@ pub struct Diagnostics {
     /// How much of a snapshot has arrived from the leader. Absent unless the member is receiving one.
     #[prost(uint64, optional, tag = "15")]
     pub snapshot_received_bytes: ::core::option::Option<u64>,
+    /// Why the member cannot update its JWT issuers or their keys.
+    #[prost(string, repeated, tag = "16")]
+    pub issuer_problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A member's repairs within the last week.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2304,6 +2308,9 @@ pub struct HealthResponse {
     /// The cluster's time, in milliseconds since the Unix epoch.
     #[prost(int64, tag = "10")]
     pub time_ms: i64,
+    /// The Kubernetes clusters whose pods are in the registry.
+    #[prost(message, repeated, tag = "11")]
+    pub sources: ::prost::alloc::vec::Vec<SourceHealth>,
 }
 /// The health of one member.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2346,6 +2353,22 @@ pub struct LinkHealth {
     /// Whether imported instances are stale.
     #[prost(bool, tag = "3")]
     pub is_stale: bool,
+}
+/// The health of one Kubernetes cluster whose pods are in the registry.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SourceHealth {
+    /// The name of the source.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Whether a syncer holds the source's lock.
+    #[prost(bool, tag = "2")]
+    pub has_syncer: bool,
+    /// Whether the source's instances are only the last resort.
+    #[prost(bool, tag = "3")]
+    pub is_stale: bool,
+    /// The first failure that a syncer has reported; empty if there is none.
+    #[prost(string, tag = "4")]
+    pub problem: ::prost::alloc::string::String,
 }
 /// A problem that the health evaluation found, or a check that it could not perform.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4386,8 +4409,8 @@ pub struct Instance {
     /// Output only: the session that owns the instance; 0 if there is none.
     #[prost(uint64, tag = "23")]
     pub session_id: u64,
-    /// Output only: the instance was imported from a linked cluster that has been unreachable for a while. Use
-    /// it only if there is no other instance.
+    /// Output only: the instance was imported from a linked cluster that has been unreachable for a while, or comes
+    /// from a Kubernetes cluster whose syncer is gone. Use it only if there is no other instance.
     #[prost(bool, tag = "24")]
     pub stale: bool,
     /// Never send traffic to the instance while it is critical, even in panic mode. Set this if a failing check is

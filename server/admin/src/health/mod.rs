@@ -32,7 +32,8 @@ use quorate_consensus::peers::routes::Topic;
 use quorate_coordination::Coordinator;
 use quorate_core::health::Evaluation;
 use quorate_core::id::MemberId;
-use quorate_discovery::Links;
+use quorate_core::text::escape;
+use quorate_discovery::{Links, sources};
 use quorate_proto::convert::health::evaluate;
 use quorate_proto::quorate::peer::v1::ReportRequest;
 use quorate_proto::v1;
@@ -196,10 +197,23 @@ impl Monitor {
                 problem: state.unwrap_or_default().problem,
                 name: link.name,
             });
+        let sources = sources::list(self.coordinator()).into_iter().map(|source| v1::SourceHealth {
+            name: source.name,
+            has_syncer: source.has_syncer,
+            is_stale: source.record.is_stale,
+            // A client has written this text.
+            problem: source
+                .record
+                .failures
+                .first()
+                .map(|text| format!("{:.500}", escape(text)))
+                .unwrap_or_default(),
+        });
         let mut response = v1::HealthResponse {
             members: status.members.iter().map(health).collect(),
             status: Some(status),
             links: links.collect(),
+            sources: sources.collect(),
             digests,
             time_ms: self.coordinator().view().cluster_time().0,
             ..Default::default()

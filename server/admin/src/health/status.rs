@@ -143,6 +143,7 @@ impl Monitor {
             peers: peers.collect(),
             removed_running: observed.removed_running.keys().copied().collect(),
             low_sequences,
+            issuer_problems: self.coordinator().authorizer().issuers().problems(),
             snapshot_received_bytes: self.coordinator().replica().snapshot_received_bytes(),
             has_unfinished_move: observed.has_unfinished_move,
             repairs: Some(self.repairs()).filter(|repairs| *repairs != v1::Repairs::default()),

@@ -18,6 +18,7 @@ use quorate_core::access::acl::{Identity, Permissions};
 use quorate_core::access::policy::Connections;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::operations::command::Operation;
+use quorate_jwt::Issuers;
 use quorate_transport::security::socket::Caller;
 use tokio::sync::watch;
 
@@ -55,6 +56,7 @@ pub(crate) struct AccessControl {
     /// Notified after the roles or the policy have changed.
     changed: watch::Sender<()>,
     passwords: Passwords,
+    issuers: Arc<Issuers>,
 }
 
 impl Authorizer {
@@ -109,6 +111,11 @@ impl Authorizer {
     /// Returns the password hasher, which all frontends share.
     pub fn passwords(&self) -> &Passwords {
         &self.access.passwords
+    }
+
+    /// Returns the issuers whose JWTs this member accepts.
+    pub fn issuers(&self) -> &Arc<Issuers> {
+        &self.access.issuers
     }
 
     /// Checks that the policy allows the caller's kind of connection.

@@ -64,6 +64,7 @@ impl Authorizer {
             return Ok(());
         }
         let now = self.view.cluster_time();
+        self.issuers().check(identities, now)?;
         self.view.with_state(|state| state.check_credentials(identities, now))
     }
 
@@ -149,7 +150,10 @@ impl Authorizer {
                 self.replica.ticker().next(CREDENTIAL_INTERVAL).await;
                 if self.access.has_revocable_callers.load(Ordering::Relaxed) {
                     let now = self.view.cluster_time();
-                    self.local.close_watchers(|state, caller| state.check_credentials(caller, now));
+                    self.local.close_watchers(|state, caller| {
+                        self.issuers().check(caller, now)?;
+                        state.check_credentials(caller, now)
+                    });
                 }
             }
         };

@@ -249,6 +249,7 @@ fn relocate_files(settings: &mut Settings, mut locate: impl FnMut(&Path) -> Path
         &mut settings.check_tls_certificate,
         &mut settings.check_tls_key,
         &mut settings.check_tls_ca,
+        &mut settings.jwt_issuers_file,
         &mut settings.tls_peer_ca,
         &mut settings.tls_link_cas,
         &mut settings.tls_crl,

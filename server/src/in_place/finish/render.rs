@@ -34,7 +34,7 @@ pub fn config(mut settings: Settings, flags: &[(String, String)]) -> Result<Stri
     add! {
         data_dir audit_log initial_admin_password_file tls_certificate tls_key tls_client_ca tls_peer_certificate
         tls_peer_key tls_peer_ca tls_link_cas tls_crl tls_store_password_file zookeeper_jaas_file
-        check_tls_certificate check_tls_key check_tls_ca
+        check_tls_certificate check_tls_key check_tls_ca jwt_issuers_file
         member_id join initial_cluster cluster_name peer_listen client_listen client_advertise http_listen
         zookeeper_listen zookeeper_tls_listen zookeeper_reconfig zookeeper_connections zookeeper_frame_bytes
         zookeeper_commands zookeeper_required_auth session_timeout_min_ms session_timeout_max_ms znode_bytes

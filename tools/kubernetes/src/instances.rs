@@ -1,0 +1,187 @@
+//! Derives a service's instances from Services and their EndpointSlices.
+//!
+//! An invalid annotation is reported and ignored, so that a typo takes no pod out of service.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_core::registry::instance::{PORTS_MAX, TEXT_BYTES_MAX, WEIGHT_MAX};
+use quorate_core::registry::names::{check_text, scoped_label, to_label};
+use quorate_core::registry::source::SOURCE_KEY;
+use quorate_core::registry::{Health, Instance, Mode, ServiceName, registration};
+
+use crate::Options;
+use crate::objects::{ANNOTATION_PREFIX, Endpoint, ObjectName, Service, Slice};
+
+/// The reason of an instance that the syncer has drained, as opposed to an operator.
+const TERMINATING: &str = "the pod is terminating";
+/// The port that clients call, unless the service's policy names another.
+const MAIN_PORT: &str = "main";
+
+/// What one source should contribute to a service.
+#[derive(Debug, Default)]
+pub(crate) struct Desired {
+    /// The instances, by id.
+    pub instances: BTreeMap<String, Instance>,
+    /// What was renamed or left out.
+    pub notes: BTreeSet<String>,
+}
+
+/// What a Service's annotations select.
+struct Settings<'a> {
+    is_selected: bool,
+    weight: u32,
+    release: &'a str,
+    ports: &'a [String],
+    main_port: Option<&'a String>,
+}
+
+/// Returns a Service's name in the registry. No annotation changes the namespace, which would let a team add its
+/// pods to another team's service.
+pub(crate) fn registry_name(name: &ObjectName, service: &Service) -> Option<ServiceName> {
+    let own = service.annotations.get("name").filter(|own| !own.is_empty()).unwrap_or(&name.name);
+    ServiceName::new(&name.namespace, &to_label(own)).ok()
+}
+
+/// Returns `desired` with what operators and the instance itself have set in its `stored` record.
+pub(crate) fn merge(desired: &Instance, stored: &Instance) -> Instance {
+    let mut merged = Instance { load: stored.load, ..desired.clone() };
+    let is_operators_drain = desired.mode == Mode::Serving && stored.reason != TERMINATING;
+    if stored.mode == Mode::Maintenance || is_operators_drain {
+        merged.set_mode(stored.mode, stored.maintenance_reason());
+    }
+    merged
+}
+
+impl Desired {
+    /// Adds the endpoints of one Service, if it is selected.
+    pub fn add<'a>(
+        &mut self,
+        options: &Options,
+        name: &ObjectName,
+        service: &Service,
+        slices: impl Iterator<Item = &'a Slice>,
+    ) {
+        let mut note =
+            |text: String| _ = self.notes.insert(format!("{}/{}: {text}", name.namespace, name.name));
+        let settings = Settings::of(service, options, &mut note);
+        if !settings.is_selected {
+            return;
+        }
+        // A dual-stack pod is in a slice of each family, and becomes one instance.
+        let mut slices = Vec::from_iter(slices);
+        slices.sort_by_key(|slice| slice.family != service.family);
+        for slice in slices.into_iter().filter(|slice| !slice.endpoints.is_empty()) {
+            let template = settings.template(slice, &mut note);
+            for endpoint in &slice.endpoints {
+                let mut instance = instance(&options.source, endpoint, template.clone());
+                if let Err(error) =
+                    instance.normalize_address().and_then(|()| registration::validate(&instance))
+                {
+                    note(format!("left out {}: {}", endpoint.address, error.detail));
+                    continue;
+                }
+                // While a pod moves between slices, or is replaced under its name, two slices have it.
+                if self.instances.get(&instance.id).is_none_or(|other| instance.status() < other.status()) {
+                    self.instances.insert(instance.id.clone(), instance);
+                }
+            }
+        }
+    }
+}
+
+impl<'a> Settings<'a> {
+    fn of(service: &'a Service, options: &Options, note: &mut impl FnMut(String)) -> Settings<'a> {
+        let main_port = service.ports.iter().find(|name| *name == MAIN_PORT).or(service.ports.first());
+        let mut settings = Settings {
+            is_selected: !options.is_opt_in,
+            weight: 1,
+            release: "",
+            ports: &service.ports,
+            main_port,
+        };
+        for (key, value) in &service.annotations {
+            if let Err(problem) = settings.apply(key, value) {
+                note(format!("the annotation {ANNOTATION_PREFIX}{key} {problem}"));
+            }
+        }
+        settings
+    }
+
+    fn apply(&mut self, key: &str, value: &'a String) -> Result<(), String> {
+        let ignored = |expected: &str| format!("is ignored: it must be {expected}");
+        match key {
+            "sync" => {
+                self.is_selected = value.to_ascii_lowercase().parse().map_err(|_| ignored("true or false"))?
+            }
+            "weight" => {
+                let weight = value.parse().ok().filter(|weight| (1..=WEIGHT_MAX).contains(weight));
+                self.weight = weight.ok_or_else(|| ignored(&format!("a number from 1 to {WEIGHT_MAX}")))?;
+            }
+            "release" if check_text(key, value, TEXT_BYTES_MAX).is_ok() => self.release = value,
+            "release" => return Err(ignored(&format!("one line of at most {TEXT_BYTES_MAX} bytes"))),
+            "port" if self.ports.contains(value) => self.main_port = Some(value),
+            "port" => return Err(ignored("the name of one of the Service's ports")),
+            "name" if value.is_empty() || to_label(value) == *value => {}
+            "name" => return Err(format!("is not a DNS label, so the service is named {}", to_label(value))),
+            _ => return Err("is unknown: use sync, name, weight, release or port".into()),
+        }
+        Ok(())
+    }
+
+    /// Returns the fields that all instances of a slice share.
+    fn template(&self, slice: &Slice, note: &mut impl FnMut(String)) -> Instance {
+        let mut template = Instance::new("", "", 0);
+        template.ports.clear();
+        template.weight = self.weight;
+        template.version = self.release.into();
+        // Kubernetes sends nothing to a pod that is not ready, however few are.
+        template.set_allows_panic(false);
+        let main = slice.ports.iter().find(|port| Some(&port.name) == self.main_port);
+        // A Service changes before its slices do. Until they follow, a renamed port has its old name there.
+        let renamed = slice.ports.iter().find(|port| !self.ports.contains(&port.name));
+        match main.or(renamed) {
+            Some(port) => {
+                template.ports.insert(MAIN_PORT.into(), port.number);
+                template.protocol = label_or_empty(port.protocol.trim_start_matches("kubernetes.io/"));
+            }
+            // Clients would call one of their other ports instead.
+            None if self.main_port.is_some() => {
+                note("some pods lack the main port, and get no traffic".into());
+                template.health = Health::Critical;
+                template.reason = "the pod lacks the main port".into();
+            }
+            None => {}
+        }
+        for port in slice.ports.iter().filter(|port| !port.name.is_empty()) {
+            if template.ports.len() == PORTS_MAX {
+                note(format!("left out some ports, because an instance has at most {PORTS_MAX}"));
+                break;
+            }
+            template.ports.entry(to_label(&port.name)).or_insert(port.number);
+        }
+        template
+    }
+}
+
+fn instance(source: &str, endpoint: &Endpoint, mut instance: Instance) -> Instance {
+    instance.address = endpoint.address.trim_end_matches('.').into();
+    instance.id = scoped_label(source, &endpoint.pod.clone().unwrap_or_else(|| instance.endpoint("")));
+    instance.locality.zone = label_or_empty(&endpoint.zone);
+    instance.metadata.insert(SOURCE_KEY.into(), source.into());
+    instance.metadata.extend(endpoint.pod.clone().map(|pod| ("pod".into(), pod)));
+    // With `publishNotReadyAddresses`, `ready` is always true. An absent condition counts as true.
+    if endpoint.serving.or(endpoint.ready) == Some(false) {
+        instance.health = Health::Critical;
+        instance.reason = "the pod is not ready".into();
+    }
+    if endpoint.is_terminating {
+        // Kubernetes decides when the drain ends.
+        instance.mode = Mode::Draining { window_ms: 0 };
+        instance.reason = TERMINATING.into();
+    }
+    instance
+}
+
+fn label_or_empty(text: &str) -> String {
+    if text.is_empty() { String::new() } else { to_label(text) }
+}

@@ -1,0 +1,61 @@
+//! Keeps the pods of Kubernetes Services in the registry, as one [source](quorate_core::registry::source).
+//!
+//! ```text
+//!   api_server ── events ──▶ view ──▶ instances ──▶ syncer ◀──▶ registry
+//! ```
+//!
+//! - `api_server` watches Kubernetes, and reports the [`objects`] that change.
+//! - `view` holds those objects, and `instances` derives from them what a service should contain.
+//! - `registry` makes one service equal to that, and notices changes by other clients.
+//! - `syncer` holds the lock, and takes the services that may differ from its `queue`.
+//!
+//! Nothing is written to Kubernetes.
+
+#[cfg(feature = "api-server")]
+mod api_server;
+mod instances;
+pub mod objects;
+mod queue;
+mod registry;
+mod syncer;
+mod view;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+#[cfg(feature = "api-server")]
+pub use self::api_server::connect;
+pub use self::syncer::run;
+
+/// What to sync, and under which name.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The source's name, which all its replicas share.
+    pub source: String,
+    /// The name of this replica, for operators.
+    pub replica: String,
+    /// The namespaces to watch; empty for all.
+    pub namespaces: BTreeSet<String>,
+    /// A label selector for Services; empty for all.
+    pub selector: String,
+    /// Whether a Service must opt in with its annotation.
+    pub is_opt_in: bool,
+    /// How long the source may lack a syncer before it is stale.
+    pub stale_after: Duration,
+}
+
+impl Options {
+    fn scopes(&self) -> Vec<objects::Scope> {
+        if self.namespaces.is_empty() {
+            vec![None]
+        } else {
+            self.namespaces.iter().cloned().map(Some).collect()
+        }
+    }
+}
+
+/// Fails, because this build has no client for Kubernetes.
+#[cfg(not(feature = "api-server"))]
+pub async fn connect(_options: &Options) -> Result<objects::Kubernetes, String> {
+    Err("this build cannot connect to Kubernetes; build quorate with the feature `kubernetes`, as `cargo build` does".into())
+}
