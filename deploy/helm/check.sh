@@ -25,6 +25,11 @@ helm template quorate quorate --set backup.keep=1month >/dev/null
 helm template quorate quorate --set backup.enabled=true,backup.keep= >/dev/null
 # The members and the job start without the admin's Secret.
 test "$(helm template quorate quorate --set adminSecret=admin | grep --count 'secretName: "admin".*optional: true')" = 2
+rejects sync.source=East source
+rejects sync.enabled=true,settings.client_tls=required sync.tlsSecret
+helm template quorate quorate --set sync.enabled=true,sync.tlsSecret=client,sync.selector=a=b >"$work/sync.yaml"
+grep --quiet '^kind: ClusterRole$' "$work/sync.yaml"
+[[ $(helm template quorate quorate --set 'sync.enabled=true,sync.namespaces={shop,pay}' | tee --append "$work/sync.yaml") != *ClusterRole* ]]
 ./job-test.sh
 long=$(printf 'a%.0s' {1..53})
 helm template "$long" quorate --set zookeeper=true --set 'members={1,4,3}' --set storage.className=fast --set tlsSecret=certificates \
@@ -42,7 +47,7 @@ test "$(pod)" = "$(pod --set replicas=5 --is-upgrade)"
 
 python3 -m venv "$work/venv"
 "$work/venv/bin/pip" install --quiet --disable-pip-version-check kubernetes-validate==1.35.0
-"$work/venv/bin/kubernetes-validate" --strict "$work/plain.yaml" "$work/other.yaml"
+"$work/venv/bin/kubernetes-validate" --strict "$work/plain.yaml" "$work/other.yaml" "$work/sync.yaml"
 
 if ! unshare --mount --net true 2>/dev/null; then
   echo "namespaces are unavailable: skipped starting the members"

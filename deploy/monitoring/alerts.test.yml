@@ -238,6 +238,21 @@ tests:
     alert_rule_test:
       - {eval_time: 5m, alertname: QuorateLinkSilent, exp_alerts: [{exp_labels: {job: quorate, link: west, severity: warning}, exp_annotations: {summary: 'quorate: the linked cluster west is unreachable, and 3 of its services are stale'}}]}
       - {eval_time: 15m, alertname: QuorateLinkSilent, exp_alerts: []}
+  - name: QuorateSourceOutdated
+    interval: 1m
+    input_series:
+      - {series: 'quorate_cluster_findings{job="quorate",instance="m1",cause="source",severity="warning"}', values: '_ 1x9 stale'}
+      - {series: 'quorate_has_leader{job="quorate",instance="m1"}', values: '1x30'}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: QuorateSourceOutdated, exp_alerts: [{exp_labels: {job: quorate, severity: warning}, exp_annotations: {summary: 'quorate: the pods of a Kubernetes cluster are not kept up to date in the registry'}}]}
+      - {eval_time: 15m, alertname: QuorateSourceOutdated, exp_alerts: []}
+  - name: QuorateIssuerKeysOutdated
+    interval: 1m
+    input_series:
+      - {series: 'quorate_cluster_findings{job="quorate",instance="m1",cause="issuer",member="2",severity="warning"}', values: '1x20'}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: QuorateIssuerKeysOutdated, exp_alerts: []}
+      - {eval_time: 15m, alertname: QuorateIssuerKeysOutdated, exp_alerts: [{exp_labels: {job: quorate, member: "2", severity: warning}, exp_annotations: {summary: 'quorate: member 2 cannot update the keys of a JWT issuer'}}]}
   - name: QuorateCertificateEnds
     interval: 1m
     input_series:

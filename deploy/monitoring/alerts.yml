@@ -168,6 +168,20 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: the linked cluster {{ $labels.link }} is unreachable, and {{ $value }} of its services are stale"
+      - alert: QuorateSourceOutdated
+        expr: >-
+          max by (job) (quorate_cluster_findings{cause="source"}
+          and on (job, instance) quorate_has_leader == 1)
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the pods of a Kubernetes cluster are not kept up to date in the registry"
+      - alert: QuorateIssuerKeysOutdated
+        expr: max by (job, member) (quorate_cluster_findings{cause="issuer"})
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: member {{ $labels.member }} cannot update the keys of a JWT issuer"
       - alert: QuorateCertificateEnds
         expr: quorate_certificate_end_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}

@@ -54,6 +54,26 @@ backup:
     className: ""
   resources: {}
 
+# Login by JWT; see docs/jwt.md.
+jwt:
+  kubernetes: false   # trust this cluster's service-account tokens, as the issuer k8s; sync.enabled implies it
+  audience: quorate   # the audience that those tokens need; give each release in a Kubernetes cluster its own
+  issuers: ""         # further issuers, as the text of a jwt_issuers_file
+
+# Runs `quorate kubernetes sync`, which keeps the pods of Services in the registry; see docs/kubernetes-sync.md.
+sync:
+  enabled: false
+  source: kubernetes  # each Kubernetes cluster needs its own name
+  namespaces: []      # they must exist; default: all, which needs a ClusterRole
+  selector: ""        # a label selector for Services
+  annotated: false    # sync only the Services with the annotation quorate/sync: "true"
+  staleAfter: 1m
+  replicas: 2
+  endpoints: ""       # the members' addresses; default: this release's Service
+  tlsSecret: ""       # a Secret from cert-manager, or with ca.pem and optionally sync.pem and sync-key.pem
+  resources:
+    requests: {cpu: 50m, memory: 64Mi}
+
 # Setting `from` verifies that backup, and then replaces the cluster's data with it, once. Clearing a value never
 # restores: an empty `at`, `claim` or `id` matches that of any earlier restore from the same location.
 restore:

@@ -233,6 +233,33 @@ prepare_backup() {
   echo "tokens need cluster version 3: grant the backup the role operator yourself"
 }
 
+# Creates a node, whose ancestors the syncer may not create. Exit code 4 means that it exists.
+ensure_node() { admin create --parents "$1" >/dev/null 2>&1 || (($? == 4)); }
+
+# Lets the syncer write a part of the registry, without taking that part from its other users.
+allow_sync() {
+  local decisions
+  ensure_node "$1" && decisions=$(admin role check "$SYNC_IDENTITY" "$1") || return
+  # The first rule for a path closes it to all other clients, even to admins.
+  [[ $decisions != *"the default is allow"* ]] || return 0
+  [[ $decisions != *"the default is deny"* ]] || admin role allow admin cdrwa "$1" >/dev/null || return
+  admin role allow chart-sync cdrw "$1" >/dev/null
+}
+
+authorize_sync() {
+  local namespace source=/quorate/sources/$SYNC_SOURCE
+  read_pods || return
+  [[ $via ]] || blocked "no pod is ready" || return
+  if ! obstacle=$(admin role grant chart-sync "$SYNC_IDENTITY" 2>&1); then
+    [[ $obstacle != *"cluster upgrade"* ]] || fail "the sync cannot log in: $obstacle, and then run this job again"
+    return 1
+  fi
+  obstacle="cannot give the sync its rights"
+  for namespace in ${SYNC_NAMESPACES:-""}; do allow_sync "/quorate/registry${namespace:+/$namespace}" || return; done
+  # The syncer starts once it can read this node.
+  { admin role allow admin cdrwa "$source" && admin role allow chart-sync cdrw "$source"; } >/dev/null && ensure_node "$source"
+}
+
 repeat read_statefulset
 # can-stop reserves nothing, so no other job may run. This also lets earlier values create their job again.
 repeat kubectl delete jobs --ignore-not-found --output name --cascade=foreground --timeout 60s --field-selector "metadata.name!=$JOB" \
@@ -247,5 +274,6 @@ progress_at=$SECONDS restore=${restore:-$earlier_restore}
 # Record the restore on new volumes too, so that it is never repeated by accident.
 for pod in ${restore:+"${pods[@]}"}; do repeat in_pod "$pod" touch "$restore.done"; done
 [[ -z $BACKUP_SECRET ]] || repeat prepare_backup
+[[ -z ${SYNC_SOURCE:-} ]] || repeat authorize_sync
 admin cluster check
 echo "all $REPLICAS pods are up-to-date voters"

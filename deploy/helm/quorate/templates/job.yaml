@@ -54,6 +54,11 @@ spec:
             - {name: TIMEOUT, value: {{ int .Values.job.timeoutSeconds | quote }}}
             - {name: UPDATE_STRATEGY, value: {{ .Values.updateStrategy | default "" | quote }}}
             - {name: BACKUP_SECRET, value: "{{ if .Values.backup.enabled }}{{ $name }}-backup-token{{ end }}"}
+            {{- if and (.Values.sync).enabled (not (.Values.sync).endpoints) }}
+            - {name: SYNC_SOURCE, value: {{ quote .Values.sync.source }}}
+            - {name: SYNC_NAMESPACES, value: {{ join " " .Values.sync.namespaces | quote }}}
+            - {name: SYNC_IDENTITY, value: "jwt:k8s:system:serviceaccount:{{ .Release.Namespace }}:{{ $name }}-sync"}
+            {{- end }}
             - name: START
               value: | {{- .Files.Get "scripts/start.sh" | trim | nindent 16 }}
             {{- if $restore.from }}
