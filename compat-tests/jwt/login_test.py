@@ -1,0 +1,169 @@
+"""Which JWTs log in, where, and with which rights."""
+
+import json
+import os
+import subprocess
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from http.client import HTTPConnection
+from queue import SimpleQueue
+
+import grpc
+import jwt
+import pytest
+from command_line import Quorate, eventually, replace
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+
+
+def http(cluster, frontend, request, headers, body=None):
+    with closing(HTTPConnection(cluster.addresses(frontend)[0], timeout=60)) as connection:
+        connection.request(*request.split(), body, headers)
+        response = connection.getresponse()
+        return response.status, response.read().decode(), response.headers
+
+
+def put_key(cluster, token):
+    return http(cluster, "consul", "PUT /v1/kv/shop/key", {"X-Consul-Token": token})[:2]
+
+
+def test_subjects_prefixes_and_groups_get_their_rights(issuer, cluster):
+    def caller(**claims):
+        return Quorate(cluster.endpoints, issuer.token(**claims))
+
+    caller(groups=["sre"])("create", "/apps/shop/own", "--acl", "auth::cdrwa")
+    caller()("create", "/apps/shop/shared", "--acl", "jwt-group:sso:ops/*:r")
+    caller(aud="quorate")("get", "/apps/shop/own")
+    caller(sub="shop:cart", groups=["sre"]).denial("get", "/apps/shop/own")
+    caller(groups="ops/east")("get", "/apps/shop/shared")
+    caller().denial("get", "/apps/shop/shared")
+    caller(sub="shopping:web").denial("ls", "/apps/shop")
+    Quorate.superuser(cluster)("role", "grant", "admin", "jwt-group:sso:sre")
+    caller(sub="ann", groups=["a", "sre"])("token", "create", "ci")
+    caller(sub="sre").denial("token", "create", "ci")
+    assert ":* or /*" in Quorate.superuser(cluster).attempt("role", "grant", "shop", "jwt:sso:shop*").stderr
+
+
+def test_a_rejection_names_the_failed_check(issuer, cluster):
+    other_key = ec.generate_private_key(ec.SECP256R1())
+    for token, check in [
+        (issuer.token(aud="vault"), "audience"),
+        (issuer.token(aud=[]), "audience"),
+        (issuer.token(aud=None), "claim aud"),
+        (issuer.token(iss="another"), "issuer (iss)"),
+        (issuer.token(iss=None), "issuer (iss)"),
+        (issuer.token(ttl=-5), "expired"),
+        (issuer.token(exp=None), "no expiry"),
+        (issuer.token(nbf=time.time() + 600), "nbf"),
+        (issuer.token(nbf="tomorrow"), "nbf"),
+        (issuer.token(sub=None), "claim sub"),
+        (issuer.token(sub="shop:*"), "subject"),
+        (issuer.token(groups=[str(number) for number in range(49)]), "at most 48"),
+        (issuer.token(padding="x" * 70000), "at most 8192"),
+        (jwt.encode(issuer.claims(), None, "none"), "algorithm"),
+        (jwt.encode(issuer.claims(), "s" * 32, "HS256", {"kid": issuer.kid}), "algorithm"),
+        (jwt.encode(issuer.claims(), other_key, "ES256", {"kid": issuer.kid}), "signature"),
+    ]:
+        for command in (["ls", "/apps/shop"], ["auth"]):
+            message = Quorate(cluster.endpoints, token).denial(*command)
+            assert check in message and token not in message
+    assert "at most 8192" in put_key(cluster, issuer.token(padding="x" * 7000))[1]
+
+
+def test_every_algorithm_works_from_a_key_set_and_from_pem(issuer, cluster, tmp_path):
+    keys = dict.fromkeys(["RS256", "RS384", "RS512", "PS256", "PS384", "PS512"], rsa.generate_private_key(65537, 2048))
+    keys |= {"ES256": issuer.key, "ES384": ec.generate_private_key(ec.SECP384R1())}
+    keys |= {"EdDSA": ed25519.Ed25519PrivateKey.generate()}
+    tokens = []
+    for algorithm, key in keys.items():
+        issuer.rotate(algorithm, key)
+        tokens += [issuer.token(), issuer.token(iss="static")]
+    public = [key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo) for key in keys.values()]
+    (tmp_path / "keys.pem").write_bytes(b"".join(public))
+    table = f'[static]\nissuer = "static"\naudience = "quorate"\nkeys_file = "{tmp_path}/keys.pem"\n'
+    replace(issuer.file, issuer.file.read_text() + table)
+    Quorate.superuser(cluster)("role", "grant", "shop", "jwt:static:*")
+    eventually(lambda: {put_key(cluster, token)[0] for token in tokens}, {200})
+
+    issuer.rotate()
+    assert put_key(cluster, issuer.token())[0] == 200
+    assert "signature" in put_key(cluster, issuer.token(iss="static"))[1], "a key counts only for its own issuer"
+
+
+def test_the_console_consuls_sessions_and_xds_accept_a_jwt(issuer, cluster):
+    own_page = {"Sec-Fetch-Site": "same-origin", "X-Quorate-Console": "1"}
+    cookie = http(cluster, "console", "POST /api/login", own_page, f"any:{issuer.token()}")[2]["Set-Cookie"]
+    assert "jwt:sso:shop:web" in http(cluster, "console", "GET /api/me", {"Cookie": cookie.split(";")[0]})[1]
+
+    def consul(request, **claims):
+        return http(cluster, "consul", request, {"X-Consul-Token": issuer.token(**claims)}, '{"TTL": "60s"}')
+
+    session = json.loads(consul("PUT /v1/session/create")[1])["ID"]
+    assert consul(f"PUT /v1/session/renew/{session}")[0] == 200
+    assert consul(f"PUT /v1/session/renew/{session}", sub="shop:cart")[0] == 403
+
+    Quorate.superuser(cluster)("service", "register", "shop/web", "web-1", "--port", "80", "--persistent")
+    name, kind = b"web.shop", b"type.googleapis.com/envoy.config.listener.v3.Listener"
+    request = b"\x1a%c%s\x22%c%s" % (len(name), name, len(kind), kind)
+    with grpc.insecure_channel(cluster.endpoints[0]) as channel:
+        stream = channel.stream_stream(
+            "/envoy.service.discovery.v3.AggregatedDiscoveryService/StreamAggregatedResources"
+        )
+        requests = SimpleQueue()
+        requests.put(request)
+        metadata = [("authorization", f"Bearer {issuer.token(ttl=5)}")]
+        responses = stream(iter(requests.get, None), metadata=metadata, timeout=60)
+        assert name in next(responses)
+        with pytest.raises(grpc.RpcError, match="expired"):
+            list(responses)
+        requests.put(None)
+
+
+def test_unknown_keys_cause_few_fetches_and_known_ones_outlast_an_outage(issuer, cluster):
+    known = issuer.token()
+    issuer.rotate()
+    unpublished = issuer.keys.pop()
+    began = time.monotonic()
+    with ThreadPoolExecutor(20) as pool:
+        assert all("signature" in text for _, text in pool.map(lambda _: put_key(cluster, issuer.token()), range(40)))
+    assert len([at for at in issuer.fetches if at > began]) <= (time.monotonic() - began) / 2 + 2
+
+    issuer.is_down = True
+    issuer.keys.append(unpublished)
+    assert put_key(cluster, issuer.token())[0] >= 500, "the token may be valid, so its client must retry"
+    assert put_key(cluster, known)[0] == 200
+    eventually(lambda: "503" in str(Quorate.superuser(cluster).findings("issuer")))
+    issuer.is_down = False
+    eventually(lambda: put_key(cluster, issuer.token())[0], 200)
+    assert not Quorate.superuser(cluster).findings("issuer")
+
+
+def test_withdrawing_a_key_or_an_issuer_ends_its_logins(issuer, cluster):
+    with Quorate(cluster.endpoints, issuer.token()).holding("/apps/shop/first") as first:
+        issuer.keys.clear()
+        issuer.rotate()
+        with Quorate(cluster.endpoints, issuer.token()).holding("/apps/shop/second") as second:
+            assert first.wait(60) != 0
+            replace(issuer.file, "[sso")
+            eventually(lambda: "line 1" in str(Quorate.superuser(cluster).findings("issuer")))
+            assert second.poll() is None
+            replace(issuer.file, "# No issuers.")
+            assert second.wait(60) == 6
+
+
+@pytest.mark.parametrize(
+    ("table", "problem"),
+    [
+        ('issuer = "https://127.0.0.1"', "audience is required"),
+        ('audience = "a"', "issuer is required"),
+        ('audience = "a"\nissuer = "http://sso.invalid"', "use https"),
+        ('audience = "a"\nissuer = "i"\nkeys_file = "missing"', "cannot read missing"),
+        ('audiences = "a"', "line 2"),
+    ],
+)
+def test_an_invalid_issuer_is_a_configuration_error(tmp_path, table, problem):
+    (tmp_path / "issuers.toml").write_text(f"[sso]\n{table}")
+    command = [os.environ["QUORATED"], "check", "--member-id=1", "--data-dir=data", "--jwt-issuers-file=issuers.toml"]
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert result.returncode != 0 and problem in result.stderr
