@@ -13,6 +13,7 @@ use crate::cluster::version::ClusterVersion;
 use crate::error::{Error, ErrorKind};
 use crate::id::Zxid;
 use crate::operations::bulk::RETIREMENT_MARK;
+use crate::watches::backdated::BackdatedChanges;
 
 /// Identifies one boot of a member from its data directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -46,6 +47,8 @@ pub struct ClusterRecord {
     pub imports: BTreeSet<String>,
     /// Since cluster version 4.
     pub indexes: Indexes,
+    /// The changes of bulk writes that the nodes' zxids do not show. Since cluster version 6.
+    pub backdated: BackdatedChanges,
 }
 
 /// The zxids of the last changes that leave no newer zxid in the nodes that they affect. With them, all members
@@ -77,6 +80,7 @@ impl Default for ClusterRecord {
             boots: BTreeMap::new(),
             imports: BTreeSet::new(),
             indexes: Indexes::default(),
+            backdated: BackdatedChanges::default(),
         }
     }
 }

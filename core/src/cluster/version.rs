@@ -223,6 +223,12 @@ impl ClusterVersion {
         self.0 >= 5
     }
 
+    /// Returns whether the state lists the changes of bulk writes that the nodes' zxids do not show, for the watches
+    /// of reconnecting clients. Since version 6.
+    pub(crate) fn records_backdated_changes(self) -> bool {
+        self.0 >= 6
+    }
+
     /// Returns whether a `%lock` node shows that its session [deletes the key](crate::kv::layout::DELETES_KEY).
     /// Since version 5.
     pub(crate) fn marks_deleting_locks(self) -> bool {

@@ -14,6 +14,7 @@ use crate::operations::reply::WriteResult;
 use crate::tree::NewNode;
 use crate::tree::node::{Kind, Slot};
 use crate::tree::path;
+use crate::watches::backdated::Extent;
 use crate::watches::change::ChangeKind;
 
 /// How a bulk write treats a node that already exists: it merges the new node into it, or replaces it.
@@ -60,6 +61,7 @@ impl State {
         if write.operations.iter().any(is_unstamped) {
             self.raise_index(|indexes| indexes.restored = transaction.zxid);
         }
+        let backdated = self.cluster.backdated.clone();
         let mut applied = Vec::with_capacity(write.operations.len());
         for operation in &write.operations {
             let is_applied = match operation {
@@ -94,7 +96,20 @@ impl State {
             };
             applied.push(is_applied);
         }
+        if self.cluster.backdated != backdated {
+            self.rehash_cluster();
+        }
         Ok(WriteResult::Bulk { applied })
+    }
+
+    /// Records a change that leaves an older zxid in its node, so that the watches of reconnecting clients fire.
+    fn record_backdated(&mut self, path: &str, extent: Extent, zxid: Zxid) {
+        // Without a session, no client has a watch to register again. The sessions that a migration brings along
+        // have seen the source's zxids, so for them the nodes' zxids are right.
+        let is_watched = !self.sessions.is_empty() && !self.is_importing_all();
+        if self.cluster_version().records_backdated_changes() && is_watched {
+            self.cluster.backdated.record(path, extent, zxid);
+        }
     }
 
     /// Returns whether a change at `path` gets the zxid of the bulk write. Consul's API reports that zxid as an
@@ -235,7 +250,11 @@ impl State {
             let creates = self.incremented_creates(parent);
             let parent = self.tree.node_mut(parent);
             (parent.pzxid, parent.creates) = (transaction.zxid, creates);
+        } else {
+            self.record_backdated(path::parent(&image.path), Extent::Children, transaction.zxid);
         }
+        // A client may still watch an earlier node of this name, or one of its descendants.
+        self.record_backdated(&image.path, Extent::Subtree, transaction.zxid);
         self.finish_insert(transaction, slot, &image.path, image.data.as_ref());
         true
     }
@@ -271,6 +290,9 @@ impl State {
         if (&image.data, image.mzxid, image.version) != (&live.data, live.mzxid, live.version) {
             let value = self.value_to_keep(image.data.as_ref());
             self.record_change(transaction, ChangeKind::DataChanged, slot, path, value);
+            if image.mzxid != transaction.zxid {
+                self.record_backdated(path, Extent::Data, transaction.zxid);
+            }
         }
     }
 
@@ -295,6 +317,7 @@ impl State {
         self.remove_node(transaction, slot, path);
         if !updates_parent && !self.is_stamped(path) {
             self.tree.node_mut(parent).pzxid = pzxid;
+            self.record_backdated(path::parent(path), Extent::Children, transaction.zxid);
         }
         true
     }

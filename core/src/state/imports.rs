@@ -5,12 +5,17 @@
 //! The superuser is exempt. An import of `/` does not block `/quorate` and `/zookeeper`, which are needed to
 //! administer the cluster.
 
-use super::State;
-use crate::access::acl::Identity;
+use super::{Caller, State};
+use crate::access::acl::{Identity, Permissions};
 use crate::error::{Error, ErrorKind};
+use crate::id::Zxid;
 use crate::operations::command::{CloseReason, Operation};
+use crate::operations::request::WatchKind;
 use crate::operations::step::Rights;
 use crate::tree::path::{self, is_within};
+use crate::tree::znode::Stat;
+use crate::watches::change::EventKind;
+use crate::watches::rearm;
 
 /// The system subtrees that stay accessible while the whole tree is being imported.
 const SYSTEM_ROOTS: [&str; 2] = ["/quorate", "/zookeeper"];
@@ -70,6 +75,32 @@ impl State {
             }
         }
         Ok(())
+    }
+
+    /// Returns the event that a watch has missed since the transaction `since`, with the node's Stat. Unlike
+    /// [`rearm`] alone, this covers what imports and other bulk writes have changed.
+    pub fn missed_event(
+        &self,
+        kind: WatchKind,
+        path: &str,
+        since: Zxid,
+        caller: &Caller<'_>,
+    ) -> Option<(EventKind, Stat)> {
+        let slot = match self.readable_or_traversable(path, caller) {
+            Ok(slot) => Some(slot),
+            Err(error) if error.kind == ErrorKind::NoAuth => return None,
+            // An import blocks reads, but not events.
+            Err(error) if error.kind == ErrorKind::Unavailable => match self.tree.lookup(path) {
+                Some(slot) if !self.permits(slot, Permissions::READ, caller.identities) => return None,
+                Some(_) if self.hides_role(path, caller.identities) => return None,
+                slot => slot,
+            },
+            // An invalid path counts as a missing node.
+            Err(_) => None,
+        };
+        let stat = slot.map(|slot| self.tree.stat(slot));
+        let corrected = stat.map(|stat| self.cluster.backdated.correct(path, stat));
+        Some((rearm(kind, corrected.as_ref(), since)?, stat.unwrap_or_default()))
     }
 
     fn closed(&self, kind: ErrorKind, root: &str) -> Error {

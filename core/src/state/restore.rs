@@ -92,6 +92,7 @@ impl State {
             boots: BTreeMap::new(),
             indexes: Indexes { restored: self.zxid, ..Indexes::default() },
             imports: std::mem::take(&mut self.cluster.imports),
+            backdated: Default::default(),
         };
         self.recount_quotas();
         self.reload_roles();

@@ -14,6 +14,7 @@
 //!
 //! The code that serves a connection can use [`Watches::count_of`] to limit the connection's watches.
 
+pub mod backdated;
 pub mod change;
 pub(crate) mod change_log;
 mod listing;

@@ -6,7 +6,7 @@ use quorate_core::id::{Position, Zxid};
 use quorate_core::operations::reply::ReadResult;
 use quorate_core::operations::request::{ReadRequest, WatchId, WatchKind};
 use quorate_core::state::Caller;
-use quorate_core::watches::{WatcherId, Watches, rearm};
+use quorate_core::watches::{WatcherId, Watches};
 
 use super::show::{self, Detail};
 use super::words::Words;
@@ -90,15 +90,9 @@ impl World {
             let (kind, path) =
                 word.split_once(':').expect("each watch of `rearm` must have the form kind:/path");
             let kind = watch_kind(kind).expect("each watch of `rearm` must have the form kind:/path");
-            let all = [Identity::superuser()];
-            let caller = Caller { identities: &all, session: None };
-            let request = ReadRequest::Exists { path: path.into(), watch: None };
-            let stat = match self.state.read(&request, &caller) {
-                Ok(ReadResult::Exists(stat)) => Some(stat),
-                _ => None,
-            };
-            match rearm(kind, stat.as_ref(), since) {
-                Some(event) => self.print(name, format!("synthetic {event:?} {path}")),
+            let caller = Caller { identities: &[], session: None };
+            match self.state.missed_event(kind, path, since, &caller) {
+                Some((event, _)) => self.print(name, format!("synthetic {event:?} {path}")),
                 None => {
                     self.watches.add(watcher, WatchId(0), path, kind, false);
                 }

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::version::ClusterVersion;
 use crate::cluster::{Boot, ClusterRecord, Indexes};
 use crate::codec::primitives::{DecodeError, from_postcard};
+use crate::watches::backdated::{BackdatedChanges, Entries};
 
 /// One entry of the stored cluster record.
 #[derive(Debug, Serialize, Deserialize)]
@@ -20,6 +21,7 @@ enum ClusterField {
     UniqueId(u128),
     Import(String),
     Indexes(Indexes),
+    Backdated(Entries),
 }
 
 impl ClusterRecord {
@@ -34,6 +36,9 @@ impl ClusterRecord {
         );
         fields.extend(self.unique_id.map(ClusterField::UniqueId));
         fields.extend((self.indexes != Indexes::default()).then_some(ClusterField::Indexes(self.indexes)));
+        if *self.backdated.0 != Entries::default() {
+            fields.push(ClusterField::Backdated(Entries::clone(&self.backdated.0)));
+        }
         let encode = || postcard::to_stdvec(&fields).expect("the cluster record is always serializable");
         self.cluster_version.has_cluster_record().then(encode)
     }
@@ -49,6 +54,7 @@ impl ClusterRecord {
                 }
                 ClusterField::Id(id) => record.id = id,
                 ClusterField::Indexes(indexes) => record.indexes = indexes,
+                ClusterField::Backdated(entries) => record.backdated = BackdatedChanges(entries.into()),
                 ClusterField::UniqueId(id) => record.unique_id = Some(id),
                 ClusterField::Ancestor(id) => record.ancestors.push(id),
                 ClusterField::Boot { member, start } => {

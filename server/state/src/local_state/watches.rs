@@ -13,7 +13,7 @@ use quorate_core::operations::reply::{ReadReply, ReadResult};
 use quorate_core::operations::request::{ReadRequest, WatchId, WatchKind};
 use quorate_core::state::{Caller, State};
 use quorate_core::watches::change::{EventBody, Value, WatchEvent};
-use quorate_core::watches::{WatcherId, Watches, rearm};
+use quorate_core::watches::{WatcherId, Watches};
 
 use super::fan_out::filter_by_roles;
 use super::large_reads::Found;
@@ -187,23 +187,12 @@ impl LocalState {
             if state.authorize_watch(path, identities).is_err() {
                 continue;
             }
-            let exists = ReadRequest::Exists { path: path.clone(), watch: None };
-            let stat = match state.read(&exists, &caller) {
-                Ok(ReadResult::Exists(stat)) => Ok(Some(stat)),
-                // If the caller may not read the node, report no missed event. The watch is still registered.
-                Err(error) if matches!(error.kind, ErrorKind::NoAuth | ErrorKind::Unavailable) => Err(()),
-                // Treat an invalid path as a missing node.
-                Ok(_) | Err(_) => Ok(None),
-            };
-            let missed =
-                stat.ok().and_then(|stat| rearm(*kind, stat.as_ref(), since).map(|kind| (kind, stat)));
-            match missed {
+            match state.missed_event(*kind, path, since, &caller) {
                 None => {
                     inner.watches.add(watcher, REARMED, path, *kind, false);
                 }
                 Some((event, stat)) => {
                     let position = Position { zxid: NO_TRANSACTION, ordinal: 0 };
-                    let stat = stat.unwrap_or_default();
                     let (path, value) = (path.as_str().into(), Value::NotKept);
                     let body = Arc::new(EventBody { position, kind: event, path, stat, value });
                     outbox.push(Outgoing::Event(WatchEvent {
