@@ -27,6 +27,11 @@ pub const IMPORTS_MAX: usize = 256;
 /// stays, and another system can continue from the state.
 pub const RETIREMENT_MARK: &str = "/zookeeper/retired";
 
+/// How many epochs above ZooKeeper a cluster continues after a migration. The old ensemble rejects clients that have
+/// seen a higher zxid, so they cannot resume a session there without its later locks until it has held this many
+/// elections.
+pub const EPOCH_GAP: u64 = 10_000;
+
 /// The exclusive upper limit of a TTL: 2^40 ms, about 34 years.
 pub(crate) const TTL_END_MS: i64 = 1 << 40;
 

@@ -6,7 +6,8 @@
 //! contrast, can have any nonzero value, and can be imported again after its session is deleted.
 
 use super::State;
-use crate::id::{MemberId, SessionId};
+use crate::id::{MemberId, SessionId, Zxid};
+use crate::operations::bulk::EPOCH_GAP;
 use crate::sessions::Session;
 
 /// The placeholder member id of an imported session that its client has not resumed yet. No real member has
@@ -14,6 +15,15 @@ use crate::sessions::Session;
 const NO_MEMBER: MemberId = MemberId(0);
 
 impl State {
+    /// Returns whether the client of an imported session, which has never connected to this cluster, has `seen` a
+    /// later epoch than the imported data has. Another cluster has then served the session, as in a move that was
+    /// abandoned, and the client may rely on locks that this cluster lacks.
+    pub fn was_served_elsewhere(&self, id: SessionId, seen: Zxid) -> bool {
+        let Some(imported_epoch) = (self.zxid.0 >> 32).checked_sub(EPOCH_GAP) else { return false };
+        seen.0 >> 32 > imported_epoch
+            && self.sessions.get(&id).is_some_and(|session| session.member == NO_MEMBER)
+    }
+
     /// Creates a session that is imported from another system, or updates its password and timeout. Returns
     /// false, without changing anything, if `may_import_session` forbids it, for example because a client has
     /// already connected to the session.

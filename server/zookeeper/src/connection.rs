@@ -6,6 +6,7 @@
 //! produces responses in request order, as ZooKeeper requires, so the writer pops one queue entry per
 //! response. Watch events and ping responses are interleaved with these responses.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -122,7 +123,13 @@ async fn open<R, W>(
     };
     let read_only = connect_request.read_only.map(|_| false);
     let mut out = BytesMut::new();
-    let connection = match attach(&frontend, &connect).await {
+    let attached = async {
+        check_imported_session(&frontend, &connect, seen).await?;
+        let connection = attach(&frontend, &connect).await?;
+        ensure_config_is_published(&frontend).await?;
+        Ok::<_, Error>(connection)
+    };
+    let connection = match attached.await {
         Ok(connection) => connection,
         Err(error) => {
             tracing::debug!(%address, %error, "rejected a ZooKeeper client");
@@ -162,6 +169,37 @@ async fn is_ahead_of_cluster(frontend: &ZooKeeperFrontend, seen: Zxid) -> bool {
     is_ahead()
         && frontend.coordinator.reads().wait_fresh(Consistency::Linearizable).await.is_ok()
         && is_ahead()
+}
+
+/// Reports an imported session as expired if its client has used it on another cluster since the imported data.
+async fn check_imported_session(
+    frontend: &ZooKeeperFrontend,
+    connect: &Connect,
+    seen: Zxid,
+) -> Result<(), Error> {
+    let Some((session, _)) = connect.resume else { return Ok(()) };
+    let is_outdated =
+        || frontend.coordinator.view().with_state(|state| state.was_served_elsewhere(session, seen));
+    if is_outdated() {
+        // The client may just have resumed the session at another member.
+        frontend.coordinator.reads().wait_fresh(Consistency::Linearizable).await?;
+        if is_outdated() {
+            return Err(Error::new(
+                ErrorKind::SessionExpired,
+                "the imported session lacks its client's later writes",
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Fills `/zookeeper/config` in a new cluster, unless the leader has. Curator reads it as soon as it is connected.
+async fn ensure_config_is_published(frontend: &ZooKeeperFrontend) -> Result<(), Error> {
+    if frontend.coordinator.view().with_state(|state| state.published_members().is_empty()) {
+        // Boxed, so that this rare step does not enlarge the future of every connection.
+        Box::pin(frontend.admin.publisher.publish_members(&BTreeMap::new())).await?;
+    }
+    Ok(())
 }
 
 /// Opens or resumes the session, retrying while a leader is being elected. Fails if this member can no longer

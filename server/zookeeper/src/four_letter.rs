@@ -53,6 +53,8 @@ async fn response(frontend: &ZooKeeperFrontend, word: &str, identities: &[Identi
         return Some(format!("{}\n", error.detail));
     }
     Some(match word.as_bytes() {
+        // This is what a ZooKeeper server responds while it serves neither reads nor writes.
+        b"isro" if frontend.is_closed() => "null".into(),
         b"isro" => {
             if frontend.coordinator.availability().serving() == Serving::Current { "rw" } else { "ro" }.into()
         }

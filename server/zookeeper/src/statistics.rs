@@ -21,10 +21,10 @@ pub(super) const NOT_SERVING: &str = "This ZooKeeper instance is not currently s
 
 impl ZooKeeperFrontend {
     /// Returns this member's role as ZooKeeper names it: `leader`, `follower`, `observer` or `standalone`.
-    /// Returns `None` if this member may be out of date or knows no leader.
+    /// Returns `None` if this member may be out of date, knows no leader, or opens no sessions.
     pub(super) fn mode(&self) -> Option<&'static str> {
         let coordinator = &self.coordinator;
-        if coordinator.availability().serving() != Serving::Current {
+        if coordinator.availability().serving() != Serving::Current || self.is_closed() {
             return None;
         }
         let leader = self.admin.membership.leader()?;
@@ -36,6 +36,11 @@ impl ZooKeeperFrontend {
             (false, _, true) => "follower",
             (false, _, false) => "observer",
         })
+    }
+
+    /// Returns whether the cluster opens no sessions, because it is importing the whole tree or is retired.
+    pub(super) fn is_closed(&self) -> bool {
+        self.coordinator.view().with_state(|state| state.is_importing_all() || state.cluster().is_retired())
     }
 
     /// Returns the values of `mntr` for a member in this [mode](ZooKeeperFrontend::mode).

@@ -64,6 +64,7 @@ impl Monitor {
         let certificates = monitor.certificates.get();
         let cluster = self.backups.cluster_ids();
         let mut problems = replica.problems();
+        problems.extend(self.migration_problem().map(String::from));
         problems.extend(self.configuration_conflict());
         problems.extend(self.observed().initial_access_differences.clone());
         problems.extend(certificates.into_iter().flat_map(Certificates::problems));
@@ -106,6 +107,18 @@ impl Monitor {
         }
     }
 
+    /// Returns why a migration keeps this member from serving clients, although Raft works.
+    fn migration_problem(&self) -> Option<&'static str> {
+        let cluster = self.coordinator().local().cluster();
+        if cluster.is_retired() {
+            return Some(
+                "it serves no clients, because the cluster is retired; complete `quorate migrate back` on every host, \
+                 stop the members, and start ZooKeeper",
+            );
+        }
+        cluster.imports.contains("/").then_some("it serves no clients until the import of / is complete")
+    }
+
     fn diagnostics(&self) -> v1::Diagnostics {
         let stalls = self.sample_progress();
         let (members, membership_index) = self.coordinator().replica().committed_members();
@@ -116,6 +129,7 @@ impl Monitor {
                 .map(|(path, remaining)| v1::LowSequence { path, remaining })
                 .collect()
         });
+        let is_retired = self.coordinator().local().cluster().is_retired();
         let observed = self.observed();
         let peers = others.into_iter().map(|MemberId(id)| {
             let replication = stalls.replication.get(&id).copied().unwrap_or_default();
@@ -145,7 +159,7 @@ impl Monitor {
             low_sequences,
             issuer_problems: self.coordinator().authorizer().issuers().problems(),
             snapshot_received_bytes: self.coordinator().replica().snapshot_received_bytes(),
-            has_unfinished_move: observed.has_unfinished_move,
+            has_unfinished_move: observed.has_unfinished_move && !is_retired,
             repairs: Some(self.repairs()).filter(|repairs| *repairs != v1::Repairs::default()),
         }
     }
