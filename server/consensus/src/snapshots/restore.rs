@@ -20,7 +20,7 @@ use quorate_storage::checkpoint::{
     CheckpointError, CheckpointMeta, SledCheckpoints, load_state, store_state,
 };
 use quorate_storage::data_dir::{DataDirLock, LOCK, lock_data_dir};
-use quorate_storage::files::{DiskFiles, Files, temporary_name};
+use quorate_storage::files::{DiskFiles, Files, ReadOnlyFiles, temporary_name};
 use quorate_storage::log_store::{LogError, LogOptions, LogStore, OpenMode, WriterMode, synced_end_path};
 use quorate_storage::snapshot_store::SnapshotReader;
 use quorate_storage::types::{CommittedLeaderId, LogId, Membership, StoredMembership, Vote};
@@ -262,7 +262,7 @@ fn begin_log(directory: PathBuf, applied: LogId) -> Result<(), StorageError> {
 /// Reads and verifies the snapshot.
 fn read(snapshot: &Path, scratch: &Path) -> Result<State, CheckpointError> {
     let seekable = spool(snapshot, scratch).map_err(io_error("copy", snapshot))?;
-    let state = SnapshotReader::open(&DiskFiles, &seekable)?.load()?;
+    let state = SnapshotReader::open(&ReadOnlyFiles::default(), &seekable)?.load()?;
     // The checkpoint needs the space of the copy.
     if seekable != snapshot {
         std::fs::remove_file(&seekable).map_err(io_error("remove", &seekable))?;
