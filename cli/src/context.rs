@@ -1,11 +1,12 @@
 //! State shared by all commands: the cluster connection, the output, and a lazily opened session.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use quorate::{Client, ClientBuilder};
 
 use crate::api::{Api, with_call_options};
-use crate::arguments::{GlobalArguments, TlsArguments};
+use crate::arguments::{DEFAULT_ENDPOINTS, GlobalArguments, TlsArguments};
 use crate::failure::{Failure, Outcome};
 use crate::output::Output;
 use crate::values::AuthArgument;
@@ -36,6 +37,15 @@ impl Context {
     /// Returns a context with the same options and separate connections, for concurrent work.
     pub fn duplicate(&self) -> Outcome<Context> {
         Context::new(&self.global)
+    }
+
+    /// Like [`Context::duplicate`], but a member's admin `socket` takes the place of the default endpoints.
+    pub fn preferring(&self, socket: Option<&Path>) -> Outcome<Context> {
+        let mut global = self.global.clone();
+        if let Some(socket) = socket.filter(|_| global.endpoints.join(",") == DEFAULT_ENDPOINTS) {
+            global.endpoints = vec![format!("unix:{}", socket.display())];
+        }
+        Context::new(&global)
     }
 
     /// Returns whether `--gzip` or `--zstd` is set.

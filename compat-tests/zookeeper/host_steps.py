@@ -180,7 +180,7 @@ def members_leave_zookeepers_directories_one_at_a_time(stack: ExitStack, work: P
     identity, published = holder.client_id, wait_until(lambda: holder.get("/zookeeper/config")[0], "it is published")
 
     for number, server in enumerate(ensemble.servers):
-        home, old = work / f"host-{number}", server.directory / "quorate"
+        home = work / f"host-{number}"
         paths = {"data-dir": "data", "config": "etc/quorate.toml", "unit": "quorated.service", "audit-log": "log/audit.log"}
         finish = ["migrate", "finish", f"--zoo-cfg={server.directory}/zoo.cfg", f"--user={user}"]
         finish += [*(f"--{name}={home}/{path}" for name, path in paths.items())]
@@ -211,7 +211,7 @@ def members_leave_zookeepers_directories_one_at_a_time(stack: ExitStack, work: P
             expect_exit(server, f"{home}/data")
         assert json.loads(server.quorate("--output=json", *finish, *options)) == result
         server.start_quorate()
-        expect_exit(server, f"has moved this member out of {old}")
+        expect_exit(server, f"has moved this member out of {server.directory}, to {home}/data")
 
         settings = tomllib.loads((home / "etc/quorate.toml").read_text())
         assert (settings["admin_access"], settings["disk_reserve_mb"], settings["audit_reads"]) == ("roles", 16, True)
@@ -247,7 +247,7 @@ def key_stores_and_their_passwords_leave_with_the_member(stack: ExitStack, work:
     finish += [f"--config={work}/quorate.toml", f"--unit={work}/quorated.service"]
     assert "which a purge deletes" in server.quorate(*finish, f"--data-dir={server.directory}/own", "--", *options, status=1)
     assert "trust.jks" in server.quorate(*finish, f"--data-dir={work}/data", "--", *options)
-    assert "belongs to the member in" in server.quorate(*finish, f"--data-dir={work}/other", "--", *options, status=1)
+    assert f"has moved to {work}/data" in server.quorate(*finish, f"--data-dir={work}/other", "--", *options, status=1)
     shutil.rmtree(server.directory)
     server.directory.mkdir()
     server.start_own(work / "quorate.toml")
@@ -292,7 +292,7 @@ def the_way_back_gives_no_lock_early_and_leaves_no_expired_node(stack: ExitStack
     assert not list(first.directory.glob("version-2.old-*")) and (first.directory / "myid.retired").exists()
     assert [run.wait(120) for run in [back(server) for server in ensemble.servers]] == [0, 0, 0]
     assert time.monotonic() - started >= timeout, "ZooKeeper could start while the holder trusts its lock"
-    assert not list(first.directory.glob("version-2.new-*")), "the interrupted run's files remain"
+    assert not list(first.directory.glob("version-2/quorate.*")), "the interrupted run's files remain"
     assert back(first).wait(120) == 0 and not acquired.ready() and KazooState.LOST not in states
     ensemble.stop()
     for server in [*others, first]:

@@ -69,7 +69,7 @@ def all_voters_are_awaited_and_the_newest_files_win(stack: ExitStack, work: Path
         client = session(stack, early[1])
         assert dump(client) == (FIXTURE / "nodes").read_text().splitlines()
         assert before.items() <= contents(work, "*/*/version-2/*").items() and not contents(work, "*/*/myid")
-        published = wait_until(lambda c=client: c.get("/zookeeper/config")[0], "the membership is published")
+        published = client.get("/zookeeper/config")[0]
         assert re.match(rb"(server\.\d=127\.0\.0\.1:\d+:\d+:participant\n){3}", published), published
         client.stop()
         ensemble.stop()
@@ -155,7 +155,7 @@ def a_standalone_server_keeps_its_behaviour_there_and_back(stack: ExitStack, wor
     other = Server(work / "other")
     restore = ["migrate", "back", f"--data-dir={other.directory}", f"--snapshot={work}/old.qsnap"]
     assert "at least 10000" in server.quorate(*restore, "--epoch=10000", status=2)
-    assert "still running" in server.quorate(*back, restore[-1], "--epoch=10005", status=4)
+    assert "is running" in server.quorate(*back, restore[-1], "--epoch=10005", status=4)
     assert "stay exclusive only if" in server.quorate(*restore, "--epoch=10005")
     stack.callback(other.stop)
     other.start()

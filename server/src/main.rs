@@ -97,9 +97,9 @@ enum Command {
         #[arg(long)]
         zoo_cfg: PathBuf,
         #[command(flatten)]
-        destination: in_place::finish::Destination,
+        options: in_place::finish::Options,
         #[command(flatten)]
-        settings: check::Unparsed,
+        settings: Box<Settings>,
     },
     /// Create the data directory of a new cluster's first member from a snapshot file.
     Restore {
@@ -112,6 +112,9 @@ enum Command {
         /// Read settings from this TOML file. Flags and environment variables override it.
         #[arg(long, env = "QUORATE_CONFIG")]
         config: Option<PathBuf>,
+        /// Use the recorded settings of the member that starts from this zoo.cfg, instead of --config.
+        #[arg(long, conflicts_with = "config")]
+        zoo_cfg: Option<PathBuf>,
         #[command(flatten)]
         settings: Box<Settings>,
     },
@@ -132,6 +135,9 @@ enum Command {
         /// Read settings from this TOML file. Flags and environment variables override it.
         #[arg(long, env = "QUORATE_CONFIG")]
         config: Option<PathBuf>,
+        /// Use the recorded settings of the member that starts from this zoo.cfg, instead of --config.
+        #[arg(long, conflicts_with = "config")]
+        zoo_cfg: Option<PathBuf>,
         #[command(flatten)]
         settings: Box<Settings>,
     },
@@ -180,14 +186,14 @@ fn main() -> ExitCode {
             check::run(config.as_deref(), zoo_cfg.as_deref(), &settings)
         }
         Command::CheckMigration { zoo_cfg, settings } => in_place::check::run(&zoo_cfg, *settings),
-        Command::FinishMigration { zoo_cfg, destination, settings } => {
-            in_place::finish::run(&zoo_cfg, &destination, &settings)
+        Command::FinishMigration { zoo_cfg, options, settings } => {
+            in_place::finish::run(&zoo_cfg, &options, *settings)
         }
-        Command::Restore { snapshot, json, config, settings } => {
-            restore::run(&snapshot, json, config, *settings)
+        Command::Restore { snapshot, json, config, zoo_cfg, settings } => {
+            restore::run(&snapshot, json, config, zoo_cfg, *settings)
         }
-        Command::Recover { from, dry_run, json, config, settings } => {
-            recovery::run(&from, dry_run, json, config, *settings)
+        Command::Recover { from, dry_run, json, config, zoo_cfg, settings } => {
+            recovery::run(&from, dry_run, json, config, zoo_cfg, *settings)
         }
         Command::Verify { json, config, zoo_cfg, settings } => {
             match verify::run(config.as_deref(), zoo_cfg.as_deref(), *settings, json) {

@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 
 use crate::config::Settings;
 use crate::error::ServerError;
+use crate::in_place;
 use crate::server::serve;
 
 /// How long the process waits for blocking threads at exit. The wait is bounded because a thread stuck in a
@@ -54,7 +55,8 @@ pub fn run(
     for warning in crate::config::unknown_variables(variables) {
         tracing::warn!("{warning}");
     }
-    let mut config = settings.into_config().inspect_err(|_| log.drain())?;
+    let mut config = in_place::recorded::into_config(settings).inspect_err(|_| log.drain())?;
+    in_place::check_before_start(&config).inspect_err(|_| log.drain())?;
     config.tls.reloads_on_hangup = true;
     let denies = config.denies_by_default || config.initial_access.denies_by_default == Some(true);
     if config.admin_access == AdminAccess::Anyone && !denies {

@@ -11,6 +11,7 @@ use quorate_runtime::logging;
 
 use crate::config::{Config, Settings, check_literal};
 use crate::error::ServerError;
+use crate::in_place::recorded;
 use crate::stdout::print_output;
 
 /// Prints the last log position in the data directory `from`. Unless this is a dry run, also creates the data
@@ -24,12 +25,13 @@ pub fn run(
     is_dry_run: bool,
     json: bool,
     config_path: Option<PathBuf>,
+    zoo_cfg: Option<PathBuf>,
     settings: Settings,
 ) -> Result<(), ServerError> {
-    let (settings, _) = settings.with_file(config_path.as_deref(), None)?;
+    let settings = recorded::for_restore(settings, config_path.as_deref(), zoo_cfg.as_deref(), Some(from))?;
     logging::install(settings.log_json.unwrap_or(false), "warn");
     check_literal("--from", from)?;
-    let new = if is_dry_run { None } else { Some(settings.into_config()?) };
+    let new = if is_dry_run { None } else { Some(recorded::into_config(settings)?) };
     new.iter().try_for_each(|new| restore::check_target(&new.replica, from))?;
     // The new directory is created only once there is data for it.
     let spare_scratch = new.as_ref().and_then(|new| existing_ancestor(&new.replica.data_dir));

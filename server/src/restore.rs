@@ -7,6 +7,7 @@ use quorate_runtime::logging;
 
 use crate::config::{Config, Settings};
 use crate::error::ServerError;
+use crate::in_place::recorded;
 use crate::stdout::print_output;
 
 /// Creates a data directory from a snapshot file, and prints the result as text or JSON.
@@ -14,11 +15,12 @@ pub fn run(
     snapshot: &Path,
     json: bool,
     config_path: Option<PathBuf>,
+    zoo_cfg: Option<PathBuf>,
     settings: Settings,
 ) -> Result<(), ServerError> {
-    let (settings, _) = settings.with_file(config_path.as_deref(), None)?;
+    let settings = recorded::for_restore(settings, config_path.as_deref(), zoo_cfg.as_deref(), None)?;
     logging::install(settings.log_json.unwrap_or(false), "warn");
-    let config = settings.into_config()?;
+    let config = recorded::into_config(settings)?;
     let restored =
         quorate_consensus::snapshots::restore::restore(&config.replica, snapshot, &Environment::system())?;
     let (member, data_dir) = (config.replica.member, config.replica.data_dir.display());
@@ -44,8 +46,11 @@ pub(crate) fn next_steps(config: &Config) -> String {
         [] => "quorate cluster add ID --peer H:P --client H:P, then promote them".into(),
         peers => format!("quorate cluster reconcile {}", peers.join(" ")),
     };
+    // The `server.N` lines would otherwise make them bootstrap a cluster.
+    let join =
+        if config.member_record.is_some() && config.replica.peers.is_empty() { " and --join" } else { "" };
     format!(
         "This is a new single-member cluster. Start it with `quorated serve` and the same settings.\n\
-         Start the other members with empty data directories, and add them: {add}\n"
+         Start the other members with empty data directories{join}, and add them: {add}\n"
     )
 }

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use quorate_consensus::repair::report::{self, Finding, Impact, Outlook, Report};
 use quorate_core::text::{escape, escape_bytes};
+use quorate_migrate::in_place::Host;
 use serde_json::json;
 
 use crate::config::Settings;
@@ -25,7 +26,10 @@ pub fn run(
     settings: Settings,
     json: bool,
 ) -> Result<ExitCode, ServerError> {
-    let (settings, _) = settings.with_file(config_path, zoo_cfg)?;
+    let (mut settings, _) = settings.with_file(config_path, None)?;
+    if let Some(path) = zoo_cfg.filter(|_| settings.data_dir.is_none()) {
+        settings.data_dir = Some(Host::read(&crate::zoo_cfg::directory(path)?)?.member_dir);
+    }
     // No other setting matters, so a disk can be verified on any host.
     let settings = Settings { member_id: Some(1), data_dir: settings.data_dir, ..Settings::default() };
     let directory = settings.into_config()?.replica.data_dir;

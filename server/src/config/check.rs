@@ -22,6 +22,7 @@ use super::environment::edit_distance;
 use super::error::invalid;
 use super::{Config, ConfigError, Settings, unknown_variables, zoo_cfg_table};
 use crate::error::ServerError;
+use crate::in_place;
 use crate::listeners::Acceptors;
 use crate::stdout::print_output;
 
@@ -91,7 +92,8 @@ pub fn run(file: Option<&Path>, zoo_cfg: Option<&Path>, given: &Unparsed) -> Res
         let Err(error) = validate(&remaining, &rejected, zoo_cfg, &mut warnings) else { break };
         let message = error.to_string();
         let Some(value) = blame(&remaining, &error) else {
-            let source = zoo_cfg.map_or("not set".into(), Path::to_string_lossy);
+            let source = zoo_cfg.or(file.filter(|_| matches!(error, ServerError::Migration(_))));
+            let source = source.map_or("not set".into(), Path::to_string_lossy);
             problems.push(format!("{source}: {message}"));
             break;
         };
@@ -112,17 +114,6 @@ fn keys() -> Command {
 }
 
 impl Unparsed {
-    /// Returns the settings, and the key and text of each.
-    pub(crate) fn parse(&self) -> Result<(Settings, Vec<(String, String)>), ConfigError> {
-        let (mut settings, mut texts) = (Settings::default(), Vec::new());
-        for Value { key, text, source, parsed, .. } in self.values() {
-            settings = settings
-                .or(parsed.map_err(|reason| ConfigError::Check(vec![format!("{source}: {reason}")]))?);
-            texts.push((key, text));
-        }
-        Ok((settings, texts))
-    }
-
     fn values(&self) -> Vec<Value> {
         let parser = keys().mut_args(|key| key.env(None));
         let value = |argument: &clap::Arg| {
@@ -206,9 +197,10 @@ fn validate(
     if lacks_id || rejected.contains(&"data_dir") {
         settings.data_dir = Some(nowhere.clone());
     }
-    let mut config = settings.into_config()?;
+    let mut config = in_place::recorded::into_config(settings)?;
     check_addresses(&config, warnings)?;
     if config.replica.data_dir != nowhere {
+        in_place::admit_start(&config)?;
         check_writable(&config.replica.data_dir, warnings)?;
         check_bootstrap(&config, warnings)?;
     }

@@ -21,6 +21,7 @@ mod sources;
 mod tests;
 mod tls;
 mod validation;
+mod values;
 mod zoo_cfg_table;
 mod zookeeper;
 
@@ -92,6 +93,8 @@ pub struct Config {
     pub zookeeper: ZooKeeperSettings,
     /// The files of the ZooKeeper server that this member replaces.
     pub zookeeper_source: Option<quorate_migrate::in_place::Source>,
+    /// What a member that came from ZooKeeper records about itself before it serves clients.
+    pub member_record: Option<quorate_migrate::in_place::MemberRecord>,
     /// Limits on client requests and sessions, such as sizes and timeouts.
     pub limits: Limits,
     /// The threads, connections and memory for clients.

@@ -52,6 +52,15 @@ macro_rules! settings {
             pub fn or(self, base: Settings) -> Settings {
                 Settings { $($key: self.$key.or(base.$key),)* $($field: self.$field.or(base.$field),)* }
             }
+
+            /// Returns the name and the value of each key that is set.
+            pub(super) fn values_mut(&mut self) -> Vec<(&'static str, &mut dyn super::values::Value)> {
+                let mut values: Vec<(&'static str, &mut dyn super::values::Value)> = Vec::new();
+                $(if let Some(value) = &mut self.$key {
+                    values.push((stringify!($key), value));
+                })*
+                values
+            }
         }
     };
 }

@@ -25,7 +25,7 @@ impl Settings {
     }
 
     /// Like [`Settings::with_file`], for a TOML file that is already parsed.
-    pub(super) fn with_base(
+    pub(crate) fn with_base(
         mut self,
         base: Settings,
         zoo_cfg: Option<&Path>,

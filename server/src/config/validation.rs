@@ -186,6 +186,7 @@ impl Settings {
             zookeeper_reconfig: self.zookeeper_reconfig.unwrap_or(false),
             zookeeper,
             zookeeper_source: self.zoo_cfg_source,
+            member_record: None,
             limits,
             authenticator: Authenticator::new(
                 self.super_digest.map(|digest| SecretDigest(digest.trim().into())),

@@ -7,13 +7,13 @@ use std::path::Path;
 use parking_lot::Mutex;
 use quorate_admin::audit::Audit;
 use quorate_core::text::HostPort;
-use quorate_migrate::in_place::{Condition, Source};
+use quorate_migrate::in_place::{Command, Condition, Host, Phase, Source};
 use quorate_migrate::{Finding, Report};
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_transport::security::AdminAccess;
 
-use super::preflight;
+use super::{REPEATED, preflight, recorded};
 use crate::config::check::check_addresses;
 use crate::config::{Config, Settings};
 use crate::error::ServerError;
@@ -24,6 +24,18 @@ use crate::{keytab, zoo_cfg};
 
 /// Prints the findings as JSON, blockers first.
 pub fn run(path: &Path, given: Settings) -> Result<(), ServerError> {
+    let host = zoo_cfg::directory(path).ok().and_then(|directory| Host::read(&directory).ok());
+    let mut findings = match host.as_ref().map(|host| host.admit(Command::Check)) {
+        // Once the move has begun, this shell's view of the settings and of ZooKeeper's files would only mislead.
+        Some(Err(reason)) => vec![reason.into()],
+        _ => check_start(path, given)?,
+    };
+    findings.sort_by_key(|finding| !finding.blocking);
+    print_output(&serde_json::json!(findings).to_string());
+    Ok(())
+}
+
+fn check_start(path: &Path, given: Settings) -> Result<Vec<Finding>, ServerError> {
     let (checked, mut findings) = zoo_cfg::check(path, given)?;
     if let Some(Checked { mut settings, ports }) = checked {
         let has_tls =
@@ -41,7 +53,7 @@ pub fn run(path: &Path, given: Settings) -> Result<(), ServerError> {
                 "list the wanted ones in 4lw.commands.whitelist",
             ));
         }
-        let (source, config) = (settings.zoo_cfg_source.clone(), settings.into_config());
+        let (source, config) = (settings.zoo_cfg_source.clone(), recorded::into_config(settings));
         match &config {
             Ok(config) => {
                 check_config(config, &mut findings);
@@ -53,9 +65,7 @@ pub fn run(path: &Path, given: Settings) -> Result<(), ServerError> {
             check_data(&source, config.as_ref().ok(), &missing, &mut findings);
         }
     }
-    findings.sort_by_key(|finding| !finding.blocking);
-    print_output(&serde_json::json!(findings).to_string());
-    Ok(())
+    Ok(findings)
 }
 
 /// Tries all ports. Those that `zookeeper` may still hold are allowed to be in use.
@@ -119,22 +129,18 @@ fn check_config(config: &Config, findings: &mut Vec<Finding>) {
     if let Err(error) = config.check_admin_password() {
         findings.push(Finding::blocker(error.to_string(), "create the file"));
     }
-    if let Some(source) = &config.zookeeper_source {
-        match super::check_directory(config, &source.directory) {
-            Ok((false, _)) if !config.replica.join => findings.push(Finding::blocker(
-                format!(
-                    "{} has a cluster's data, so nothing would be imported",
-                    config.replica.data_dir.display()
-                ),
-                "if that data is no longer needed, run `quorate migrate reset`",
-            )),
-            Ok(_) => {
-                findings.extend(
-                    preflight::directory_problems(config, &source.directory).into_iter().map(Finding::from),
-                );
+    match super::admit_start(config) {
+        Ok(Some(host)) if host.phase == Phase::Moved => findings.push(host.reason().into()),
+        Ok(Some(host)) => {
+            findings.extend(
+                preflight::directory_problems(config, &host.directory).into_iter().map(Finding::from),
+            );
+            if host.directory.history().is_ok_and(|history| host.would_repeat(history)) {
+                findings.push(Finding::notice(REPEATED.0, REPEATED.1));
             }
-            Err(error) => findings.push(error.into()),
         }
+        Ok(None) => {}
+        Err(error) => findings.push(error.into()),
     }
     let notices = [
         (

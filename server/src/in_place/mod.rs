@@ -7,17 +7,17 @@ pub mod check;
 pub mod finish;
 mod preflight;
 mod progress;
+pub(crate) mod recorded;
 mod survey;
 
 use quorate_frontends::Backend;
 use quorate_migrate::in_place::{
-    Condition, Directory, History, Loaded, Marker, Plan, Source, Stage, is_complete,
+    Command, Condition, Directory, History, Host, Loaded, MemberRecord, Phase, Plan, Source, Stage,
+    is_complete, member_dir,
 };
 use quorate_migrate::{Error, Loader, Report, Result};
 use quorate_runtime::backoff::Backoff;
 use quorate_runtime::threads::blocking_io;
-use quorate_storage::bootstrap_file;
-use quorate_storage::files::DiskFiles;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
@@ -27,60 +27,76 @@ use self::survey::Offer;
 use crate::config::Config;
 use crate::member::Platform;
 
-/// A move that the voters have agreed on.
+/// What a repeated move cannot ensure, and the remedy.
+const REPEATED: (&str, &str) = (
+    "an abandoned move has imported these files before: its writes and locks are lost, and no session resumes",
+    "locks stay exclusive only if its members have been stopped for one session timeout",
+);
+
+/// What is left to do for a member that came from ZooKeeper, before it serves clients.
 pub(crate) struct Move {
-    source: Source,
-    /// `None` if there is nothing to import.
+    record: MemberRecord,
+    /// ZooKeeper's directory, unless the member has left it.
+    directory: Option<Directory>,
+    /// `None` if there was nothing to import.
     plan: Option<Plan>,
+    import: Option<Import>,
+}
+
+/// An import that is not complete on this member.
+struct Import {
+    source: Source,
     /// The data, if this member imports it and has read it already.
     loaded: Option<Loaded>,
+    is_repeated: bool,
 }
 
 impl Move {
     /// Checks that this member may start, and agrees with the other voters of a new cluster on what to import.
     pub async fn prepare(config: &Config, platform: &Platform) -> Result<Option<Move>> {
-        let Some(source) = config.zookeeper_source.clone() else { return Ok(None) };
-        let (replica, directory) = (&config.replica, &source.directory);
-        let (is_new, marker) = check_directory(config, directory)?;
-        let (mut plan, mut loaded) = (marker.as_ref().map(|marker| marker.plan), None);
+        let Some(record) = config.member_record.clone() else { return Ok(None) };
+        // Only now does the member hold the lock that keeps other commands from changing the phase.
+        let Some((host, source)) = admit_start(config)?.zip(config.zookeeper_source.clone()) else {
+            return Ok(Some(Move { record, directory: None, plan: None, import: None }));
+        };
+        let (replica, directory) = (&config.replica, &host.directory);
+        let mut plan = host.plan();
+        let mut loaded = None;
+        let mut is_repeated = host.marker.as_ref().is_some_and(|marker| marker.is_repeated);
+        let is_new = is_new(config);
         if is_new {
-            if let Some(problem) = preflight::directory_problems(config, directory).into_iter().next() {
-                return Err(problem);
-            }
-            let progress = Progress::new(&platform.switch);
-            let (own, limits, report) = (source.clone(), bulk::describe(&config.limits), progress.clone());
-            let (condition, data) = blocking_io(move || own.inspect(&limits, &report)).await?;
-            if let Some(problem) = condition.problem() {
-                progress.warn(&problem.to_string());
-            }
-            if condition != Condition::Empty {
-                preflight::check_disk(config, data.as_ref())?;
-                preflight::check_memory()?;
-            }
-            plan = survey::agree(replica, platform, &source, condition, plan).await?;
+            (plan, loaded) = choose_files(config, platform, &source, &host).await?;
             if let Some(plan) = plan {
-                tracing::info!(
-                    "member {} has ZooKeeper's newest files ({}), and imports them",
-                    plan.member,
-                    plan.history
-                );
-                directory.mark(Stage::Importing, plan)?;
-                loaded = data.filter(|_| plan.member == replica.member.0);
+                is_repeated = host.would_repeat(plan.history);
+                if is_repeated {
+                    tracing::warn!("{}; {}", REPEATED.0, REPEATED.1);
+                }
+                // A reset must find the member, even if it never completes the import.
+                MemberRecord { served: host.record.served, ..record.clone() }.write(&directory.data_dir)?;
+                directory.begin_import(plan, is_repeated)?;
             }
         } else {
             Offer::Member(plan).publish(&platform.switch);
         }
-        let is_pending = is_new || marker.is_some_and(|marker| marker.stage == Stage::Importing);
+        let is_pending = is_new || host.phase == Phase::Importing;
         if plan.is_some() {
             match directory.take_over((replica.initial_members.len() == 1).then_some(replica.member.0)) {
                 // Stopping a member that has served clients would not keep ZooKeeper out.
                 Err(error) if !is_pending => tracing::error!("cannot keep ZooKeeper from starting: {error}"),
                 fenced => fenced?,
             }
-        } else if directory.history().is_ok_and(|history| history != History::default()) {
+        } else {
+            host.remove_obsolete_marker()?;
+            if directory.history().is_ok_and(|history| history != History::default()) {
+                tracing::warn!(
+                    "ZooKeeper's files in {} are not imported into an existing cluster",
+                    directory.data_dir.display()
+                );
+            }
+        }
+        if let Some(keys) = recorded::opening_changes(&host.record, &record) {
             tracing::warn!(
-                "ZooKeeper's files in {} are not imported into an existing cluster",
-                directory.data_dir.display()
+                "these settings have changed since the last start, and may make the member more open: {keys}"
             );
         }
         if is_unfinished(config) {
@@ -88,13 +104,57 @@ impl Move {
                 "purging ZooKeeper's package would delete this member's data or settings; run `quorate migrate finish` first"
             );
         }
-        Ok(is_pending.then_some(Move { source, plan, loaded }))
+        let import = is_pending.then_some(Import { source, loaded, is_repeated });
+        Ok(Some(Move { record, directory: Some(host.directory), plan, import }))
     }
 
-    /// Imports the files, or waits until another member has.
+    /// Completes the import, and records the settings with which the member will serve clients.
     pub async fn complete(self, backend: &Backend, platform: &Platform) -> Result {
-        Offer::Member(self.plan).publish(&platform.switch);
-        let Some(plan) = self.plan else { return Ok(()) };
+        let Move { record, directory, plan, import } = self;
+        Offer::Member(plan).publish(&platform.switch);
+        if let Some((import, plan)) = import.zip(plan) {
+            import.complete(plan, backend, platform).await?;
+        }
+        blocking_io(move || recorded::store(&record, directory.as_ref(), plan)).await;
+        Ok(())
+    }
+}
+
+/// Inspects this server's files, and agrees with the other voters. Also returns the data if this member imports it.
+async fn choose_files(
+    config: &Config,
+    platform: &Platform,
+    source: &Source,
+    host: &Host,
+) -> Result<(Option<Plan>, Option<Loaded>)> {
+    let progress = Progress::new(&platform.switch);
+    let (own, limits, report) = (source.clone(), bulk::describe(&config.limits), progress.clone());
+    let (mut condition, data) = blocking_io(move || own.inspect(&limits, &report)).await?;
+    if let Some(problem) = condition.problem() {
+        progress.warn(&problem.to_string());
+    }
+    if condition != Condition::Empty {
+        preflight::check_disk(config, data.as_ref())?;
+        preflight::check_memory()?;
+    }
+    // Fencing tokens must exceed those that an abandoned move has given out.
+    if let (Condition::Intact { accepted_epoch, .. }, Some(served)) = (&mut condition, host.record.served) {
+        *accepted_epoch = (*accepted_epoch).max(served.accepted_epoch.saturating_add(1));
+    }
+    let Some(plan) = survey::agree(&config.replica, platform, source, condition, host.plan()).await? else {
+        return Ok((None, None));
+    };
+    tracing::info!(
+        "member {} has ZooKeeper's newest files ({}), and imports them",
+        plan.member,
+        plan.history
+    );
+    Ok((Some(plan), data.filter(|_| plan.member == config.replica.member.0)))
+}
+
+impl Import {
+    /// Imports the files, or waits until another member has.
+    async fn complete(self, plan: Plan, backend: &Backend, platform: &Platform) -> Result {
         let bulk = LocalBulk { backend: backend.clone(), environment: platform.environment.clone() };
         let (progress, workers) =
             (Progress::new(&platform.switch), platform.threads.workers.enter(Handle::current));
@@ -128,7 +188,7 @@ impl Move {
             }
             backoff.wait().await;
         }
-        self.source.directory.mark(Stage::Imported(coordinator.view().cluster_id()), plan)
+        self.source.directory.mark(Stage::Imported(coordinator.view().cluster_id()))
     }
 
     async fn import(&mut self, plan: Plan, bulk: &LocalBulk, progress: &Progress) -> Result {
@@ -148,7 +208,12 @@ impl Move {
         let changed = || {
             Error::conflict(format!("cannot resume the import: the files no longer end at {}", plan.history))
         };
-        let summary = self.loaded.as_ref().ok_or_else(changed)?.import(&mut cluster, plan, progress).await?;
+        let summary = self
+            .loaded
+            .as_ref()
+            .ok_or_else(changed)?
+            .import(&mut cluster, plan, self.is_repeated, progress)
+            .await?;
         tracing::info!(
             nodes = summary.nodes,
             sessions = summary.sessions,
@@ -167,53 +232,51 @@ pub(crate) fn is_unfinished(config: &Config) -> bool {
     })
 }
 
-/// Fails if a start would serve outdated data. Returns whether the member would bootstrap a new cluster, and
-/// the marker of the current move.
-fn check_directory(config: &Config, directory: &Directory) -> Result<(bool, Option<Marker>)> {
-    let record = bootstrap_file::read(&DiskFiles, &config.replica.data_dir);
-    let has_data =
-        record.map_err(|error| Error::other(error.to_string()))?.is_some_and(|record| record.is_member);
-    let is_new = !has_data && !config.replica.join;
-    let (own, theirs) = (config.replica.data_dir.display(), directory.data_dir.display());
-    let start_over = "run `quorate migrate reset` on every host";
-    if finish::has_left(&config.replica.data_dir) {
-        return Err(Error::conflict(format!("`quorate migrate finish` has moved this member out of {own}")).with_hint(
-            "start it with its own configuration, or repeat that command if it was interrupted. To move again \
-             after `quorate migrate back`, remove that directory",
-        ));
-    }
-    let outdated = || {
-        Error::conflict(format!(
-            "ZooKeeper's files in {theirs} were imported before and are outdated, but {own} is empty"
-        ))
-        .with_hint(format!(
-            "replace this member (`quorate cluster replace`), or restore a backup. To import them again and \
-                 lose all later writes, {start_over}"
-        ))
+/// Returns whether the member would bootstrap a new cluster.
+fn is_new(config: &Config) -> bool {
+    !member_dir::has_data(&config.replica.data_dir) && !config.replica.join
+}
+
+/// Makes the checks that come before a member takes ZooKeeper's ports, or creates its data directory.
+pub(crate) fn check_before_start(config: &Config) -> Result {
+    let Some(host) = admit_start(config)?.filter(|_| is_new(config)) else { return Ok(()) };
+    preflight::directory_problems(config, &host.directory).into_iter().next().map_or(Ok(()), Err)
+}
+
+/// Fails if a start would serve outdated data, or lacks the restrictions of the last one. It changes no file. Returns
+/// the state of the host if the member starts in ZooKeeper's place.
+pub(crate) fn admit_start(config: &Config) -> Result<Option<Host>> {
+    let own = &config.replica.data_dir;
+    let Some(Source { directory, .. }) = &config.zookeeper_source else {
+        return Host::check_usable(own).map(|()| None);
     };
-    let Some(marker) = directory.marker()? else {
-        return if is_new && directory.is_taken_over() { Err(outdated()) } else { Ok((is_new, None)) };
-    };
-    match marker.stage {
-        Stage::Returned if has_data => {
-            Err(Error::conflict(format!("{own} is retired: its data has moved back to ZooKeeper"))
-                .with_hint("to move to Quorate again, remove that directory on every host"))
-        }
-        Stage::Returned => Ok((is_new, None)),
-        Stage::Imported(_) if is_new => Err(outdated()),
-        Stage::Importing if is_new => Ok((is_new, Some(marker))),
-        Stage::Importing | Stage::Imported(_) => {
-            let (found, imported) = (directory.history()?, marker.plan.history);
-            if found <= imported {
-                return Ok((is_new, Some(marker)));
-            }
-            Err(Error::conflict(format!(
-                "ZooKeeper has run since the import: its files in {theirs} ({found}) are newer than the imported ones \
-                 ({imported})"
-            ))
-            .with_hint(format!(
-                "to keep Quorate's data, move version-2 out of dataDir and dataLogDir. To keep ZooKeeper's, {start_over}"
-            )))
+    if is_new(config) {
+        // A forgotten --data-dir must not create a second member beside the recorded one.
+        let recorded = Host::read(directory)?;
+        if recorded.phase == Phase::Moved {
+            return Err(recorded.reason());
         }
     }
+    let host = Host::for_member(directory, own)?;
+    host.admit(if config.replica.join { Command::Join } else { Command::Serve })?;
+    Host::check_usable(own)?;
+    if let Some(record) = &config.member_record {
+        recorded::check_variables(&host.record, record)?;
+    }
+    // A new member compares its files with the other voters' again.
+    let Some(Plan { history: imported, .. }) = host.plan().filter(|_| !is_new(config)) else {
+        return Ok(Some(host));
+    };
+    let found = directory.history()?;
+    if found <= imported {
+        return Ok(Some(host));
+    }
+    Err(Error::conflict(format!(
+        "ZooKeeper has run since the import: its files in {} ({found}) are newer than the imported ones ({imported})",
+        directory.data_dir.display()
+    ))
+    .with_hint(
+        "to keep Quorate's data, move version-2 out of dataDir and dataLogDir. To keep ZooKeeper's, run `quorate \
+         migrate reset` on every host",
+    ))
 }

@@ -79,6 +79,26 @@ pub fn read(path: &Path, settings: Settings) -> Result<(Settings, Vec<String>), 
     Ok((settings.or(base), warnings.chain(scripts.findings.iter().map(ToString::to_string)).collect()))
 }
 
+/// Returns the directories that the `zoo.cfg` at `path` names. They do not depend on this process's variables.
+pub(crate) fn directory(path: &Path) -> Result<Directory, ConfigError> {
+    let text = open(path).map_err(|source| ConfigError::Unreadable { path: path.into(), source })?;
+    let mut file = File::new(&text, "");
+    let mut take = |key| file.take(key).filter(|path| !path.is_empty()).map(PathBuf::from);
+    let missing = || ConfigError::Malformed { path: path.into(), reason: "dataDir is missing".into() };
+    Ok(Directory { data_dir: take("dataDir").ok_or_else(missing)?, log_dir: take("dataLogDir") })
+}
+
+/// Returns the names of this process's variables that set security keys.
+pub(crate) fn security_variables() -> Vec<String> {
+    let has_security_key =
+        |flags: String| File::new("", &flags).keys.keys().any(|key| security::is_security_key(key));
+    JVM_FLAGS
+        .into_iter()
+        .filter(|name| std::env::var(name).is_ok_and(has_security_key))
+        .map(String::from)
+        .collect()
+}
+
 /// Collects the keys of the file, this process's environment and the start scripts. The earlier of these wins.
 fn load(path: &Path) -> Result<(File, Scripts), ConfigError> {
     let text = open(path).map_err(|source| ConfigError::Unreadable { path: path.into(), source })?;
@@ -138,9 +158,10 @@ fn convert(
         let record = bootstrap_file::read(&DiskFiles, &directory).ok()??;
         (record.is_member && servers.contains_key(&record.id)).then(|| record.id.to_string())
     };
+    let given_id = given.member_id.filter(|id| servers.contains_key(id)).map(|id| id.to_string());
     let id_text = match id_text {
         Ok(text) if id_of(text.trim()).is_some() => Ok(text),
-        unusable => stored().map_or(unusable, Ok),
+        unusable => stored().or(given_id).map_or(unusable, Ok),
     };
     let member = match (id_text, servers.is_empty()) {
         // ZooKeeper's container images give a standalone server the id 1.

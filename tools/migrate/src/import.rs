@@ -2,6 +2,7 @@
 //! or aborts that migration.
 
 use quorate_core::id::Zxid;
+use quorate_core::operations::bulk::EPOCH_GAP;
 use serde::Serialize;
 
 use crate::cluster::Cluster;
@@ -10,10 +11,6 @@ use crate::record::{Phase, Record};
 use crate::replica::{DigestCheck, Replica, epoch_of};
 use crate::target::{Target, check_available, check_nodes, read_record};
 use crate::{Error, Report, differences};
-
-/// How many epochs the cluster starts above ZooKeeper. The old ensemble rejects clients that have seen a higher
-/// zxid, so they cannot resume a session there without its later locks until it has held this many elections.
-pub(crate) const EPOCH_GAP: u64 = 10_000;
 
 /// The options of [`import_files`].
 #[derive(Clone, Copy, Debug, Default)]

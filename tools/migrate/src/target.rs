@@ -37,6 +37,8 @@ pub struct Target<'a, C> {
     pub record: Record,
     /// The version of the node that stores the record, as last written by this command.
     version: i32,
+    /// If set, every session gets this password instead of ZooKeeper's, so that no client can resume it.
+    pub unknown_password: Option<[u8; 16]>,
 }
 
 /// The changes that would make the cluster's contents equal to a source tree. Parents precede their children.
@@ -135,7 +137,8 @@ impl<'a, C: Cluster> Target<'a, C> {
         // A random first version keeps a command of an aborted migration from matching a later one.
         let random = getrandom::u32()
             .map_err(|error| Error::other(format!("cannot generate a random number: {error}")))?;
-        let mut target = Target { cluster, report, record, version: (random >> 2).cast_signed() };
+        let mut target =
+            Target { cluster, report, record, version: (random >> 2).cast_signed(), unknown_password: None };
         target.cluster.set_guard(BulkOperation::Check { path: RECORD_PATH.into(), version: None });
         target.cluster.push(BulkOperation::BeginImport { path: "/".into() }).await?;
         target.save().await?;
@@ -149,7 +152,8 @@ impl<'a, C: Cluster> Target<'a, C> {
 
     /// Takes over the unfinished migration from the command that owns it.
     pub async fn take_over(cluster: &'a mut C, report: &'a dyn Report) -> Result<Target<'a, C>, Error> {
-        let mut target = Target { cluster, report, record: Record::default(), version: 0 };
+        let mut target =
+            Target { cluster, report, record: Record::default(), version: 0, unknown_password: None };
         for _ in 0..TAKEOVER_ATTEMPTS {
             (target.record, target.version) = read_record(target.cluster).await?.ok_or_else(no_migration)?;
             target.guard();
@@ -248,7 +252,8 @@ impl<'a, C: Cluster> Target<'a, C> {
     async fn write(&mut self, tree: &Tree, difference: Difference<'_>) -> Result<(), Error> {
         let Difference { written, deleted, sessions } = difference;
         for (id, timeout_ms) in sessions.iter().filter_map(|id| Some((*id, *tree.sessions().get(id)?))) {
-            let (session, password) = (SessionId(id), password_of(id));
+            let session = SessionId(id);
+            let password = self.unknown_password.unwrap_or_else(|| password_of(id));
             self.cluster.push(BulkOperation::PutSession { session, password, timeout_ms }).await?;
         }
         for path in deleted.into_iter().rev() {

@@ -13,10 +13,14 @@ use crate::context::Context;
 use crate::failure::{CONFLICT, Failure, Outcome};
 use crate::reporter::Reporter;
 
+const UNREACHABLE_HINT: &str =
+    "start this host's member and run the command again as root, or pass --endpoints";
+
 /// Write a ZooKeeper server's data directory from the cluster or a backup.
 ///
 /// Run it on all voters' hosts at once, then stop the members and start ZooKeeper. It waits out the sessions that
 /// cannot resume, sets ZooKeeper's outdated files aside, restores myid, and lists what ZooKeeper cannot represent.
+/// Without --endpoints, it uses the admin socket of the member that has moved from --data-dir.
 #[derive(Args, Debug)]
 #[command(group(ArgGroup::new("source").required(true).args(["retire", "backup", "snapshot"])))]
 pub struct BackArguments {
@@ -60,7 +64,7 @@ pub async fn run(arguments: BackArguments, context: &Context, progress: &Reporte
         }
         None => snapshot.map(|file| snapshot_file::read(&file)).transpose()?.map(|file| file.state),
     };
-    let mut admin = context.api.admin.duplicate();
+    let mut admin = context.preferring(back::local_socket(&options.directory).as_deref())?.api.admin;
     let written = match saved {
         Some(state) => {
             let live = admin.current_member().await.ok().map(|(_, zxid)| zxid);
@@ -71,7 +75,12 @@ pub async fn run(arguments: BackArguments, context: &Context, progress: &Reporte
             }
             back::from_backup(&state, live, &options, progress).await?
         }
-        None => back::from_cluster(admin, &options, progress).await?,
+        None => back::from_cluster(admin, &options, progress).await.map_err(|error| {
+            match error.is_unavailable() {
+                true => Failure::from(error).with_hint(UNREACHABLE_HINT),
+                false => error.into(),
+            }
+        })?,
     };
     let Written { data_dir, nodes, sessions, epoch, findings, .. } = &written;
     let (verb, findings) = (if dry_run { "would write" } else { "wrote" }, super::check::list(findings));

@@ -32,7 +32,7 @@ pub fn run(arguments: &CheckArguments, progress: &Reporter) -> Outcome {
     })?;
     let is_ready = !findings.iter().any(|finding| finding.blocking);
     progress.show(&serde_json::json!({ "ready": is_ready, "findings": findings }), |_| {
-        list(&findings) + if is_ready { "this server can move" } else { "this server cannot move yet" }
+        list(&findings) + if is_ready { "this server can move" } else { "this server cannot begin a move" }
     })?;
     if is_ready { Ok(()) } else { Err(Failure::Silent(CONFLICT)) }
 }
@@ -45,7 +45,11 @@ pub fn run_server<T: DeserializeOwned>(prepare: impl FnOnce(&mut Command)) -> Ou
         Failure::other(format!("cannot run quorated: {error}")).with_hint("install the server on this host")
     })?;
     serde_json::from_slice(&ended.stdout).map_err(|_| {
-        Failure::other(String::from_utf8_lossy(&ended.stderr).trim().trim_start_matches("quorated: "))
+        match String::from_utf8_lossy(&ended.stderr).trim().trim_start_matches("quorated: ") {
+            "" => Failure::other(format!("quorated has ended with {}", ended.status))
+                .with_hint("run the command again"),
+            reason => Failure::other(reason),
+        }
     })
 }
 

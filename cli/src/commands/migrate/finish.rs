@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use quorate_backup::Report;
-use serde::{Deserialize, Serialize};
+use quorate_migrate::in_place::{CopiedFile, Destination};
 
 use super::check::run_server;
 use crate::failure::Outcome;
@@ -14,7 +14,8 @@ use crate::reporter::Reporter;
 /// Give a member that has moved in place its own directory, configuration and systemd unit (runs quorated).
 ///
 /// Run it as root, for one stopped member at a time. ZooKeeper's package can then be purged. It sets existing files
-/// aside, deletes nothing of the member's, and can be repeated after an interruption.
+/// aside, deletes nothing of the member's, and can be repeated after an interruption. The configuration gets the
+/// settings that the member has recorded at its last start.
 #[derive(Args, Debug)]
 pub struct FinishArguments {
     /// The zoo.cfg that the member starts from.
@@ -38,29 +39,15 @@ pub struct FinishArguments {
     /// Make all checks, but change nothing. The member may be running.
     #[arg(long)]
     dry_run: bool,
-    /// The further options that `quorated serve` has had.
+    /// Options of `quorated serve` to change. Those that could make the member more open are rejected.
     #[arg(last = true)]
     options: Vec<String>,
-}
-
-#[derive(Debug, Deserialize, Serialize)]
-struct FinishedJson {
-    data_dir: String,
-    config: String,
-    unit: PathBuf,
-    copied: Vec<CopyJson>,
-}
-
-#[derive(Debug, Deserialize, Serialize)]
-struct CopyJson {
-    from: String,
-    to: String,
 }
 
 pub fn run(arguments: &FinishArguments, progress: &Reporter) -> Outcome {
     let FinishArguments { zoo_cfg, data_dir, config, unit, audit_log, user, dry_run, options } = arguments;
     progress.set_status("copying the member's data");
-    let finished: FinishedJson = run_server(|command| {
+    let finished: Destination = run_server(|command| {
         command.args(["finish-migration", "--user", user]).args(dry_run.then_some("--dry-run"));
         let paths = [
             ("--zoo-cfg", zoo_cfg),
@@ -72,16 +59,24 @@ pub fn run(arguments: &FinishArguments, progress: &Reporter) -> Outcome {
             command.arg(flag).arg(path);
         }
         command.args(options);
+        // This shell's variables are not the member's.
+        for (name, _) in
+            std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("QUORATE_"))
+        {
+            command.env_remove(name);
+        }
     })?;
     progress.finish();
     progress.show(&finished, |_| {
-        let FinishedJson { data_dir, config, unit, copied } = &finished;
+        let Destination { data_dir, config, unit, copied } = &finished;
         let mut lines = vec![
-            format!("data directory: {data_dir}"),
-            format!("configuration: {config}"),
+            format!("data directory: {}", data_dir.display()),
+            format!("configuration: {}", config.display()),
             format!("systemd unit: {}", unit.display()),
         ];
-        lines.extend(copied.iter().map(|CopyJson { from, to }| format!("copy of {from}, to renew from now on: {to}")));
+        for CopiedFile { from, to } in copied {
+            lines.push(format!("copy of {}, to renew from now on: {}", from.display(), to.display()));
+        }
         lines.push(match dry_run {
             true => "nothing was changed; stop the member, and run the command without --dry-run".into(),
             false => format!(

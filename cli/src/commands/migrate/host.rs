@@ -4,10 +4,11 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use quorate_migrate::in_place::Directory;
+use quorate_migrate::in_place::{Directory, Host};
 
 use crate::failure::Outcome;
 use crate::output::Output;
+use crate::reporter::Reporter;
 
 /// Keep a stopped ZooKeeper server from starting again, even if its myid is put back.
 ///
@@ -25,8 +26,8 @@ pub struct FenceArguments {
 
 /// Abandon a move on this host: let ZooKeeper start from the files that it had before.
 ///
-/// It removes the fence, restores myid, and sets the stopped member's data aside. To return with all writes, use
-/// `migrate back` instead.
+/// It removes the fence, restores myid, and keeps the stopped member from starting with its data, wherever that is. To
+/// return with all writes, use `migrate back` instead.
 #[derive(Args, Debug)]
 pub struct ResetArguments {
     #[command(flatten)]
@@ -42,9 +43,9 @@ pub fn fence(FenceArguments { data_dir, log_dir }: FenceArguments, output: Outpu
     output.show(&document, |_| format!("ZooKeeper can no longer start on {}", data_dir.display()))
 }
 
-pub fn reset(ResetArguments { server, discard_writes }: ResetArguments, output: Output) -> Outcome {
+pub fn reset(ResetArguments { server, discard_writes }: ResetArguments, output: &Reporter) -> Outcome {
     let FenceArguments { data_dir, log_dir } = server;
-    let kept = Directory { data_dir: data_dir.clone(), log_dir }.reset(discard_writes)?;
+    let kept = Host::reset(Directory { data_dir: data_dir.clone(), log_dir }, discard_writes, output)?;
     let kept = kept.map(|path| path.to_string_lossy().into_owned());
     let document =
         serde_json::json!({ "data_dir": data_dir.to_string_lossy(), "fenced": false, "set_aside": kept });

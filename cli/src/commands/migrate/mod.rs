@@ -125,7 +125,7 @@ async fn execute(command: MigrateCommand, context: &Context, progress: &Arc<Repo
         MigrateCommand::Check(arguments) => check::run(&arguments, progress),
         MigrateCommand::Finish(arguments) => finish::run(&arguments, progress),
         MigrateCommand::Fence(arguments) => host::fence(arguments, context.output),
-        MigrateCommand::Reset(arguments) => host::reset(arguments, context.output),
+        MigrateCommand::Reset(arguments) => host::reset(arguments, progress),
         MigrateCommand::Back(arguments) => back::run(arguments, context, progress).await,
         MigrateCommand::Files { data_dir, log_dir, snapshot_only, ignore_digest, enforce_quota } => {
             let files = ServerFiles::open(&data_dir, log_dir.as_deref())?;

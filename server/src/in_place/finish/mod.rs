@@ -1,6 +1,7 @@
 //! The work of `quorate migrate finish`: gives a stopped member its own data directory, configuration file and systemd
 //! unit, so that ZooKeeper's package can be purged.
 //!
+//! The settings are those that the member has [recorded], never those of this process's environment.
 //! [`Plan::new`] makes every check and changes nothing, which is all that a dry run does. [`relocation`] ensures that
 //! only one copy of the data can ever start, wherever the command is interrupted.
 
@@ -14,7 +15,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use quorate_migrate::in_place::{Source, Stage};
+use quorate_migrate::in_place::member_dir::Tombstone;
+use quorate_migrate::in_place::{Command, CopiedFile, Destination, Host, MemberRecord, Phase};
 use quorate_migrate::{Error, Result};
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
@@ -23,13 +25,13 @@ use rustix::fs::Access;
 
 use self::owner::Owner;
 use self::relocation::Relocation;
-pub(super) use self::relocation::has_left;
 use super::preflight::{check_writable, nearest, resolve};
+use super::recorded;
 use crate::config::Settings;
-use crate::config::check::Unparsed;
 use crate::error::ServerError;
 use crate::listeners::Acceptors;
 use crate::stdout::print_output;
+use crate::zoo_cfg;
 
 /// The data directory of the packaged service.
 const DATA_DIR: &str = "/var/lib/quorate";
@@ -38,7 +40,7 @@ const COPIES: &str = "from-zookeeper";
 
 /// Where the member goes. `quorate migrate finish` describes these options, and has their defaults.
 #[derive(Args, Debug)]
-pub struct Destination {
+pub struct Options {
     #[arg(long)]
     to_data_dir: Option<PathBuf>,
     #[arg(long)]
@@ -53,21 +55,64 @@ pub struct Destination {
     dry_run: bool,
 }
 
-/// Finishes the move of the member that starts from `zoo_cfg` and `given`, and prints the result as JSON.
-pub fn run(zoo_cfg: &Path, destination: &Destination, given: &Unparsed) -> Result<(), ServerError> {
-    let plan = Plan::new(zoo_cfg, destination, given)?;
-    if !destination.dry_run {
-        plan.execute()?;
-    }
-    let copies = plan.copies.iter().map(|(from, to)| [from.to_string_lossy(), to.to_string_lossy()]);
-    let document = serde_json::json!({
-        "data_dir": plan.relocation.to.to_string_lossy(),
-        "config": plan.config.0.to_string_lossy(),
-        "unit": plan.unit.0.to_string_lossy(),
-        "copied": Vec::from_iter(copies.map(|[from, to]| serde_json::json!({ "from": from, "to": to }))),
-    });
-    print_output(&document.to_string());
+/// Finishes the move of the member that starts from `zoo_cfg`, and prints its [`Destination`] as JSON.
+pub fn run(zoo_cfg: &Path, options: &Options, given: Settings) -> Result<(), ServerError> {
+    let directory = zoo_cfg::directory(zoo_cfg)?;
+    let _lock = directory.lock()?;
+    let host = match &given.data_dir {
+        Some(data_dir) => Host::for_member(&directory, data_dir)?,
+        None => Host::read(&directory)?,
+    };
+    host.admit(Command::Finish)?;
+    let destination = if host.phase == Phase::Moved {
+        let plan = Plan::new(zoo_cfg, &host, options, given)?;
+        if !options.dry_run {
+            plan.execute(&host)?;
+        }
+        plan.destination()
+    } else {
+        resume(&host, options)?
+    };
+    print_output(&serde_json::to_string(&destination).map_err(|error| Error::other(error.to_string()))?);
     Ok(())
+}
+
+/// Completes an earlier run that has passed its commit, and so has written all files.
+fn resume(host: &Host, options: &Options) -> Result<Destination> {
+    let to = options.to_data_dir.as_deref().map(resolve);
+    let destination = match host.destination.clone() {
+        Some(recorded) if to.as_ref().is_some_and(|to| *to != recorded.data_dir) => {
+            let problem = format!("this member has moved to {} already", recorded.data_dir.display());
+            return Err(Error::conflict(problem).with_hint("pass the same --data-dir as before"));
+        }
+        Some(recorded) => recorded,
+        // Release 0.5.0 has recorded nothing. The bootstrap files prove that the options name the same member.
+        None => Destination {
+            data_dir: Relocation::new(host.origin.clone(), to.unwrap_or(DATA_DIR.into()), 0)?.to,
+            config: resolve(&options.to_config),
+            unit: resolve(&options.to_unit),
+            copied: Vec::new(),
+        },
+    };
+    if host.phase == Phase::Finishing && !options.dry_run {
+        record_destination(host, destination.clone())?;
+        relocation::complete(&destination.data_dir)?;
+    }
+    Ok(destination)
+}
+
+fn record_destination(host: &Host, destination: Destination) -> Result {
+    let directory = &host.directory.data_dir;
+    // A member with a data directory elsewhere can run without ZooKeeper's.
+    if !directory.exists() {
+        return Ok(());
+    }
+    MemberRecord {
+        data_dir: Some(host.origin.clone()),
+        destination: Some(destination),
+        ..host.record.clone()
+    }
+    .write(directory)
 }
 
 struct Plan {
@@ -85,33 +130,38 @@ struct Plan {
 }
 
 impl Plan {
-    fn new(zoo_cfg: &Path, destination: &Destination, given: &Unparsed) -> Result<Plan, ServerError> {
-        let (flags, texts) = given.parse()?;
-        let (mut settings, _) = flags.with_file(None, Some(zoo_cfg))?;
-        let source = settings.zoo_cfg_source.take();
-        check_stage(source.as_ref())?;
+    fn new(zoo_cfg: &Path, host: &Host, options: &Options, given: Settings) -> Result<Plan, ServerError> {
+        let (mut settings, record) = recorded::for_finish(&host.origin, given)?;
+        // If its data is ever missing, the member must wait for its cluster, and not bootstrap an empty one.
+        // Only a standalone server whose certificate does not suit peers cannot have that setting.
+        if check_settings(Settings { join: Some(true), ..settings.clone() }).is_ok() {
+            settings.join = Some(true);
+        }
         let reserve_bytes = check_settings(settings.clone())?;
-        let (owner, theirs) =
-            (Owner::find(&destination.user)?, source.map(|source| resolve(&source.directory.data_dir)));
+        let owner = Owner::find(&options.user)?;
+        let theirs = resolve(&host.directory.data_dir);
+        if theirs.exists() {
+            check_writable(&theirs)?;
+        }
         let conf = resolve(zoo_cfg).parent().map(Path::to_owned);
         let is_zookeepers = |path: &Path| {
             [path.to_owned(), resolve(path)].iter().any(|path| {
                 path.iter().any(|name| name == "zookeeper")
-                    || theirs.iter().chain(&conf).any(|own| path.starts_with(own))
+                    || conf.iter().chain([&theirs]).any(|own| path.starts_with(own))
             })
         };
 
-        let from = resolve(&settings.data_dir.take().unwrap_or_default());
+        let from = resolve(&host.origin);
         let default = if is_zookeepers(&from) { DATA_DIR.into() } else { from.clone() };
-        let to = resolve(destination.to_data_dir.as_ref().unwrap_or(&default));
-        let (config, unit) = (resolve(&destination.to_config), resolve(&destination.to_unit));
+        let to = resolve(options.to_data_dir.as_ref().unwrap_or(&default));
+        let (config, unit) = (resolve(&options.to_config), resolve(&options.to_unit));
         let audit_log = settings.audit_log.take().map(|old| resolve(&old)).map(|old| {
             let stays = !is_zookeepers(&old) && owner.may(Access::WRITE_OK, directory_of(&old));
-            (old.clone(), if stays { old } else { resolve(&destination.to_audit_log) })
+            (old.clone(), if stays { old } else { resolve(&options.to_audit_log) })
         });
         (settings.data_dir, settings.audit_log) = (Some(to.clone()), audit_log.clone().map(|(_, new)| new));
         let files = || [&config, &unit].into_iter().chain(&settings.audit_log);
-        if let Some(path) = files().chain([&to]).find(|path| theirs.iter().any(|own| path.starts_with(own))) {
+        if let Some(path) = files().chain([&to]).find(|path| path.starts_with(&theirs)) {
             let error =
                 Error::usage(format!("{} is in ZooKeeper's dataDir, which a purge deletes", path.display()));
             return Err(error.with_hint("choose a path outside it").into());
@@ -133,7 +183,7 @@ impl Plan {
             (settings.sasl()?.kerberos.and_then(|own| own.keytab), settings.zookeeper_jaas_file.clone());
         let mut copies = BTreeMap::new();
         let mut locate = |path: &Path, is_forced: bool| {
-            let path = std::path::absolute(path).unwrap_or_else(|_| path.into());
+            let path = record.working_dir.join(path);
             if !path.exists() || !is_forced && !is_zookeepers(&path) && owner.may(Access::READ_OK, &path) {
                 return path;
             }
@@ -150,27 +200,38 @@ impl Plan {
         }
         let copied_jaas = jaas.as_ref().map(|(path, _)| path.clone());
         settings.zookeeper_jaas_file.take_if(|_| copied_jaas.is_some());
-        relocate_files(&mut settings, |path| locate(path, false));
+        // Every other path names something that the member reads.
+        let outputs = (settings.data_dir.take(), settings.audit_log.take());
+        settings.map_paths(|path| locate(path, false));
+        (settings.data_dir, settings.audit_log) = outputs;
         settings.zookeeper_jaas_file = settings.zookeeper_jaas_file.or(copied_jaas);
 
         let program = std::env::current_exe()
             .map_err(|error| Error::other(format!("cannot locate quorated: {error}")))?;
         let written = [Some(&*relocation.to), settings.audit_log.as_deref().map(directory_of)];
         let unit = (unit, render::unit(&program, &config, &owner, written.into_iter().flatten()));
-        let config = (config, render::config(settings, &texts)?);
+        let config = (config, render::config(&settings)?);
         Ok(Plan { owner, relocation, config, unit, copies, jaas, audit_log })
     }
 
-    fn execute(&self) -> Result<(), ServerError> {
-        let Plan { owner, relocation, .. } = self;
-        if !relocation.is_committed() {
-            // The data comes first, so that the new unit never finds an empty directory and bootstraps a cluster.
-            let _locks = relocation.copy(owner)?;
-            self.write_files()?;
-            check_settings(Settings::default().with_file(Some(&self.config.0), None)?.0)?;
-            relocation.commit()?;
+    fn destination(&self) -> Destination {
+        Destination {
+            data_dir: self.relocation.to.clone(),
+            config: self.config.0.clone(),
+            unit: self.unit.0.clone(),
+            copied: self.copies.clone().into_iter().map(|(from, to)| CopiedFile { from, to }).collect(),
         }
-        Ok(relocation.complete()?)
+    }
+
+    fn execute(&self, host: &Host) -> Result<(), ServerError> {
+        let Plan { owner, relocation, .. } = self;
+        // The data comes first, so that the new unit never finds an empty directory and bootstraps a cluster.
+        let _locks = relocation.copy(owner)?;
+        self.write_files()?;
+        check_settings(Settings::default().with_file(Some(&self.config.0), None)?.0)?;
+        record_destination(host, self.destination())?;
+        relocation.commit()?;
+        Ok(relocation::complete(&relocation.to)?)
     }
 
     fn write_files(&self) -> Result {
@@ -199,16 +260,6 @@ impl Plan {
     }
 }
 
-fn check_stage(source: Option<&Source>) -> Result {
-    let marker = source.map(|source| source.directory.marker()).transpose()?.flatten();
-    match marker.map(|marker| marker.stage) {
-        Some(Stage::Importing) => Err(Error::conflict("this member has not completed the import")
-            .with_hint("start it with --zoo-cfg, and wait until it serves clients")),
-        Some(Stage::Returned) => Err(Error::conflict("this member's data has moved back to ZooKeeper")),
-        Some(Stage::Imported(_)) | None => Ok(()),
-    }
-}
-
 /// Validates settings and loads their files as a start does. Returns the disk reserve.
 fn check_settings(settings: Settings) -> Result<u64, ServerError> {
     let mut config = settings.into_config()?;
@@ -229,38 +280,13 @@ fn check_file(path: &Path, data_dir: &Path) -> Result {
 fn check_config_is_unused(config: &Path, own: &[&Path]) -> Result {
     let other =
         Settings::default().with_file(Some(config), None).ok().and_then(|(settings, _)| settings.data_dir);
+    let other = other.filter(|path| Tombstone::find(path).is_none());
     match other.filter(|path| !own.contains(&&*resolve(path)) && path.join(bootstrap_file::NAME).exists()) {
         Some(path) => {
             Err(Error::conflict(format!("{} belongs to the member in {}", config.display(), path.display()))
                 .with_hint("pass another --config and --unit"))
         }
         None => Ok(()),
-    }
-}
-
-/// Replaces the path of each file that a member reads.
-fn relocate_files(settings: &mut Settings, mut locate: impl FnMut(&Path) -> PathBuf) {
-    let paths = [
-        &mut settings.tls_certificate,
-        &mut settings.tls_key,
-        &mut settings.tls_client_ca,
-        &mut settings.tls_peer_certificate,
-        &mut settings.tls_peer_key,
-        &mut settings.check_tls_certificate,
-        &mut settings.check_tls_key,
-        &mut settings.check_tls_ca,
-        &mut settings.jwt_issuers_file,
-        &mut settings.tls_peer_ca,
-        &mut settings.tls_link_cas,
-        &mut settings.tls_crl,
-        &mut settings.tls_store_password_file,
-        &mut settings.zookeeper_jaas_file,
-        &mut settings.initial_admin_password_file,
-    ];
-    paths.into_iter().flatten().for_each(|path| *path = locate(path));
-    if let Some(passwords) = &mut settings.zoo_cfg_store_passwords {
-        let by_path = std::mem::take(&mut passwords.by_path).into_iter();
-        passwords.by_path = by_path.map(|(path, password)| (locate(&path), password)).collect();
     }
 }
 

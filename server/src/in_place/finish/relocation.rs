@@ -13,27 +13,22 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use quorate_migrate::in_place::member_dir::{self, MOVED, PENDING, REMOVED, Tombstone, has_left};
 use quorate_migrate::in_place::rename;
 use quorate_migrate::{Error, Result};
 use quorate_storage::bootstrap_file::{self, IncarnationId, NAME};
 use quorate_storage::data_dir::{DataDirLock, LOCK, LOST_AND_FOUND, lock_data_dir};
+use quorate_storage::files::{DiskFiles, TEMPORARY_ENDING, replace_whole};
 
 use super::owner::Owner;
 use crate::in_place::preflight::{check_space, check_writable};
 
-const PENDING: &str = "founding.pending";
-const MOVED: &str = "founding.moved";
 /// The entries of a data directory that are neither copied nor removed as data.
-const SPECIAL: [&str; 4] = [NAME, PENDING, LOCK, LOST_AND_FOUND];
+const SPECIAL: [&str; 5] = [NAME, PENDING, LOCK, LOST_AND_FOUND, REMOVED];
 
 pub struct Relocation {
     from: PathBuf,
     pub to: PathBuf,
-}
-
-/// Returns whether the data in `directory` is an outdated copy of a member that now has another directory.
-pub fn has_left(directory: &Path) -> bool {
-    directory.join(MOVED).exists()
 }
 
 impl Relocation {
@@ -44,12 +39,14 @@ impl Relocation {
         let (old, new) = (from.display(), to.display());
         let Some(own) = incarnation(from, if has_left(from) { MOVED } else { NAME }) else {
             let error = Error::conflict(format!("{old} has no member's data"));
-            return Err(error.with_hint("pass the options of `quorated serve` after --"));
+            return Err(error.with_hint("start the member, and wait until it serves clients"));
         };
         if has_left(from) {
             if [NAME, PENDING].iter().all(|name| incarnation(to, name) != Some(own)) {
                 let error = Error::conflict(format!("the data in {old} has moved already, but not to {new}"));
-                return Err(error.with_hint("pass the same --data-dir as before"));
+                return Err(error.with_hint(format!(
+                    "pass the same --data-dir as before. If that data is lost, remove {old}"
+                )));
             }
             return Ok(relocation);
         }
@@ -58,19 +55,20 @@ impl Relocation {
             let is_resumed = incarnation(to, PENDING) == Some(own);
             let is_empty = data_in(to).map_err(|error| Error::in_file(to, error))?.is_empty()
                 && to.join(PENDING).metadata().ok().is_none_or(|file| file.len() == 0);
-            if to.starts_with(from) || to.join(NAME).exists() || !is_resumed && !is_empty {
+            let is_unused = !to.join(NAME).exists() && (is_resumed || is_empty);
+            // The outdated data of an earlier move makes way.
+            if to.starts_with(from) || !is_unused && Tombstone::find(to).is_none() {
                 let error = Error::conflict(format!("{new} is not an empty directory outside {old}"));
-                return Err(error.with_hint("pass another --data-dir"));
+                return Err(
+                    error.with_hint("pass another --data-dir, or empty this one if its data is outdated")
+                );
             }
             check_writable(to)?;
             let bytes = size_of(from);
-            check_space(to, reserve_bytes, 0, bytes.saturating_sub(size_of(to)))?;
+            let freed = if is_resumed { size_of(to) } else { 0 };
+            check_space(to, reserve_bytes, 0, bytes.saturating_sub(freed))?;
         }
         Ok(relocation)
-    }
-
-    pub fn is_committed(&self) -> bool {
-        has_left(&self.from)
     }
 
     /// Copies the data. No member can start in either directory until the result is dropped.
@@ -86,19 +84,18 @@ impl Relocation {
             Error::other(format!("cannot copy {} to {}: {error}", from.display(), to.display()))
         };
         let mut locks = vec![lock(from)?];
-        if self.is_committed() {
-            return Err(Error::conflict("another command has just moved this member"));
-        }
         if from != to {
             owner.create_directory(to).map_err(failed)?;
             locks.push(lock(to)?);
             let copy = || {
+                // This comes first, so that an earlier move's unit never finds the directory empty.
+                replace_whole(&DiskFiles, &to.join(PENDING), &fs::read(from.join(NAME))?)?;
+                if Tombstone::find(to).is_some() {
+                    member_dir::clear(to, &[PENDING])?;
+                }
                 for path in data_in(to)? {
                     if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }?;
                 }
-                // An interrupted write leaves this file empty.
-                fs::write(to.join(PENDING), fs::read(from.join(NAME))?)?;
-                fs::File::open(to.join(PENDING))?.sync_all()?;
                 let mut paths = data_in(from)?.into_iter();
                 paths.try_for_each(|path| owner.copy(&path, &to.join(path.file_name().unwrap_or_default())))
             };
@@ -116,14 +113,14 @@ impl Relocation {
         rename(&self.from.join(NAME), &self.from.join(MOVED))
             .map_err(|error| Error::in_file(&self.from, error))
     }
+}
 
-    /// Lets the new directory start.
-    pub fn complete(&self) -> Result {
-        if self.to.join(NAME).exists() {
-            return Ok(());
-        }
-        rename(&self.to.join(PENDING), &self.to.join(NAME)).map_err(|error| Error::in_file(&self.to, error))
+/// Lets the new directory start.
+pub fn complete(to: &Path) -> Result {
+    if to.join(NAME).exists() {
+        return Ok(());
     }
+    rename(&to.join(PENDING), &to.join(NAME)).map_err(|error| Error::in_file(to, error))
 }
 
 /// Returns the incarnation id in a copy of a member's bootstrap file.
@@ -139,6 +136,7 @@ fn data_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut paths =
         fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
     paths.retain(|path| !SPECIAL.iter().any(|name| path.ends_with(name)));
+    paths.retain(|path| !path.to_string_lossy().ends_with(TEMPORARY_ENDING));
     Ok(paths)
 }
 

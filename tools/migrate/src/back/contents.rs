@@ -67,7 +67,7 @@ const SESSION: Problem = (
 /// A state as ZooKeeper will store it.
 pub(super) struct Contents<'a> {
     pub state: &'a State,
-    is_final: bool,
+    pub is_final: bool,
     /// The sessions that are left out.
     expired: BTreeSet<SessionId>,
     /// Whether the cluster still serves clients, so that no wait would end their locks.

@@ -4,6 +4,7 @@
 //! every host, and can be repeated. Each run waits out the sessions that cannot resume, on its own monotonic clock.
 
 mod contents;
+pub(crate) mod installation;
 mod output;
 
 use std::path::PathBuf;
@@ -15,17 +16,20 @@ use quorate_backup::{download, snapshot_file};
 use quorate_core::id::Zxid;
 use quorate_core::operations::bulk::{BulkOperation, RETIREMENT_MARK, ZXID_MAX};
 use quorate_core::state::State;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use self::contents::Contents;
+use self::installation::Receipt;
 use self::output::Output;
-use crate::in_place::Directory;
+use crate::in_place::{Directory, Host, member_dir};
 use crate::replica::epoch_of;
 use crate::{Cluster, Error, Finding, Loader, Report, Result};
 
 /// How often the remaining wait is shown.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a host checks whether another one has retired the cluster first.
+const RETIREMENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The options of the way back.
 #[derive(Clone, Debug, Default)]
@@ -40,7 +44,7 @@ pub struct Options {
 }
 
 /// What was written, or would be.
-#[derive(Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Written {
     pub data_dir: PathBuf,
     pub nodes: u64,
@@ -52,13 +56,22 @@ pub struct Written {
     pub findings: Vec<Finding>,
 }
 
+/// Returns the admin socket of the member that runs in ZooKeeper's place on this host, if there is one.
+pub fn local_socket(directory: &Directory) -> Option<PathBuf> {
+    member_dir::socket(&Host::read(directory).ok()?.member_dir)
+}
+
 /// Retires the cluster, unless it is retired already, and writes its final state.
 ///
 /// # Errors
 /// Checks the state, the options and the directory before it retires the cluster. After a later failure, a
 /// second call continues.
 pub async fn from_cluster(admin: Admin, options: &Options, report: &dyn Report) -> Result<Written> {
-    let output = Output::open(options)?;
+    let mut output = Output::open(options)?;
+    if let Some(written) = output.resume(|receipt| receipt.is_final, report)? {
+        return Ok(written);
+    }
+    output.prepare()?;
     let mut reader = admin.duplicate();
     let mut download = async || -> Result<State> {
         let path = output.scratch_file()?;
@@ -75,14 +88,17 @@ pub async fn from_cluster(admin: Admin, options: &Options, report: &dyn Report) 
             let error = Error::conflict("retiring a cluster needs cluster version 4");
             return Err(error.with_hint("run `quorate cluster upgrade`"));
         }
-        let mut cluster = Loader::connect(admin).await?;
+        let mut cluster = Loader::connect(admin.duplicate()).await?;
         let planned = stage(&Contents::new(&state, true), &output, options)?;
         if options.is_dry_run {
             return Ok(planned);
         }
         drop(state);
         // The snapshot decides, because the response may be lost, or another host may have been first.
-        let retired = retire(&mut cluster).await;
+        let retired = tokio::select! {
+            retired = retire(&mut cluster) => retired,
+            () = until_retired(admin) => Ok(()),
+        };
         state = download().await?;
         if !state.cluster().is_retired() {
             retired?;
@@ -114,14 +130,24 @@ pub async fn from_backup(
         ))
         .with_hint("a cluster's epoch is its zxid divided by 2^32; a restore raises it"));
     }
+    let mut output = Output::open(options)?;
+    // A member that is not retired must not run now, and must never start again.
+    let _stopped = (!is_final).then(|| output.host.lock_member()).transpose()?;
+    let is_same = |Receipt { written, .. }: &Receipt| {
+        written.zxid == state.zxid().0 && options.epoch.is_none_or(|epoch| epoch == written.epoch)
+    };
+    if let Some(written) = output.resume(is_same, report)? {
+        return Ok(written);
+    }
     let directory = &options.directory;
-    if !is_final && (directory.has_running_member() || (live.is_some() && directory.is_locked_out())) {
+    if !is_final && live.is_some() && directory.is_locked_out() {
         return Err(Error::conflict(format!(
             "the cluster on {} is still running",
             directory.data_dir.display()
         ))
         .with_hint("use --retire, which loses nothing, or stop all members first"));
     }
+    output.prepare()?;
     if is_final {
         report.warn(
             "this is the final state of a retired cluster, so its imported sessions resume. If ZooKeeper has served \
@@ -135,7 +161,7 @@ pub async fn from_backup(
     }
     let mut contents = Contents::new(state, is_final);
     contents.is_cluster_live = !is_final && live.is_some();
-    write(&contents, &Output::open(options)?, options, report).await
+    write(&contents, &output, options, report).await
 }
 
 pub(crate) async fn retire(cluster: &mut impl Cluster) -> Result {
@@ -144,6 +170,18 @@ pub(crate) async fn retire(cluster: &mut impl Cluster) -> Result {
         cluster.push(BulkOperation::BeginImport { path: path.into() }).await?;
     }
     cluster.flush(Zxid(0)).await.map(drop)
+}
+
+/// Resolves once the cluster is retired. A retired cluster rejects a write as unavailable, so a host that comes second
+/// would retry its own until the timeout.
+async fn until_retired(mut admin: Admin) {
+    loop {
+        sleep(RETIREMENT_POLL_INTERVAL).await;
+        let cluster = admin.describe_bulk().await;
+        if cluster.is_ok_and(|cluster| cluster.imports.iter().any(|mark| mark == RETIREMENT_MARK)) {
+            return;
+        }
+    }
 }
 
 async fn write(
@@ -165,10 +203,10 @@ async fn write(
             report.set_status(&format!("{} s left", left.as_secs() + 1));
             sleep(left.min(STATUS_INTERVAL)).await;
         }
-        // Another run may have finished meanwhile, and ZooKeeper may have started from its files.
+        // ZooKeeper may have started meanwhile, on a directory without a fence.
         output.check(contents.state.cluster(), written.epoch)?;
     }
-    output.install()?;
+    output.commit(report)?;
     Ok(written)
 }
 
@@ -198,7 +236,8 @@ fn stage(contents: &Contents<'_>, output: &Output, options: &Options) -> Result<
         let problem = format!("{} has no myid", options.directory.data_dir.display());
         findings.push(Finding::notice(problem, "check --data-dir, or add that file for a new server"));
     }
-    output.stage(contents, epoch)?;
     let (data_dir, sessions) = (options.directory.data_dir.clone(), contents.sessions().len() as u64);
-    Ok(Written { data_dir, nodes, sessions, zxid, epoch, findings })
+    let written = Written { data_dir, nodes, sessions, zxid, epoch, findings };
+    output.stage(contents, &written)?;
+    Ok(written)
 }

@@ -1,53 +1,80 @@
-//! Replaces the files in a ZooKeeper server's directory. The old ones are renamed, never deleted.
-//!
-//! The new files are first staged beside them, which a dry run does too. The fence leaves with the old files in
-//! `dataDir`, which go last, so that ZooKeeper cannot start on a directory that is partly replaced.
+//! Checks a ZooKeeper server's directory, and stages its new files for the [`installation`]. A dry run does that too.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use quorate_core::cluster::ClusterRecord;
 use quorate_core::id::Zxid;
 
-use super::Options;
 use super::contents::Contents;
+use super::installation::{self, RECEIPT, Receipt, STAGED};
+use super::{Options, Written};
 use crate::files::{History, VERSION_DIR, snapshot_writer};
-use crate::in_place::directory::{rename, set_aside, sync_directory};
-use crate::in_place::{Directory, Stage};
-use crate::{Error, Result};
+use crate::in_place::disk::{copy_owner, create, create_directory, list, sync_directory};
+use crate::in_place::{Command, Host, Phase, Stage};
+use crate::{Error, Report, Result};
 
-/// The start of a staging directory's name.
-const STAGING_PREFIX: &str = "version-2.new-";
+/// The staging directory of a dry run, which leaves even the files of an interrupted run alone.
+const DRY_RUN: &str = "quorate.dry-run";
 
 pub(super) struct Output {
-    directory: Directory,
-    stage: Option<Stage>,
+    pub host: Host,
+    is_dry_run: bool,
     /// A private directory for the new files, which is removed on drop.
     staging: PathBuf,
-    /// The lock on that directory, which shows other runs that it is in use.
+    /// `version-2`, if this run has created it.
+    created: Option<PathBuf>,
     _lock: Option<File>,
 }
 
 impl Output {
-    /// Checks that the directories are writable, and creates the staging directory.
+    /// Locks the directory, and reads the host's phase.
     pub fn open(options: &Options) -> Result<Output> {
         let directory = options.directory.clone().resolve()?;
-        let stage = directory.marker()?.map(|marker| marker.stage);
-        let name = format!("{STAGING_PREFIX}{}-{}", quorate_backup::now_ms(), std::process::id());
-        for parent in directory.log_dir.iter().chain([&directory.data_dir]) {
-            let probe = parent.ancestors().find(|path| path.exists()).unwrap_or(Path::new(".")).join(&name);
-            let probed = fs::create_dir(&probe).and_then(|()| fs::remove_dir(&probe));
-            probed.map_err(|error| Error::in_file(parent, error))?;
-            check_movable(&parent.join(VERSION_DIR))?;
+        let lock = directory.lock()?;
+        let is_dry_run = options.is_dry_run;
+        let staging = directory.data_dir.join(VERSION_DIR).join(if is_dry_run { DRY_RUN } else { STAGED });
+        Ok(Output { host: Host::read(&directory)?, is_dry_run, staging, created: None, _lock: lock })
+    }
+
+    /// Completes an earlier run that was committed. Returns that run's result if this one `is_same`, so that nothing
+    /// is left to do.
+    pub fn resume(&self, is_same: impl Fn(&Receipt) -> bool, report: &dyn Report) -> Result<Option<Written>> {
+        let Host { directory, phase, .. } = &self.host;
+        let Some(receipt) = installation::receipt(directory)? else { return Ok(None) };
+        match phase {
+            Phase::Returning if !is_same(&receipt) => {
+                return Err(self.host.reason().with_hint("run it again with the same source and --epoch"));
+            }
+            Phase::Returning if self.is_dry_run => installation::rehearse(directory)?,
+            Phase::Returning => installation::complete(&self.host, report)?,
+            _ if !is_same(&receipt) || directory.is_locked_out() => return Ok(None),
+            Phase::Returned => report.note("this host has its files already"),
+            // A host without a member's data shows no other sign of the earlier run.
+            Phase::ZooKeeper if self.is_repeat(receipt.written.epoch) => {
+                report.note("this host has its files already");
+            }
+            _ => return Ok(None),
         }
-        remove_abandoned(&directory.data_dir);
-        let staging = directory.data_dir.join(name);
+        Ok(Some(receipt.written))
+    }
+
+    /// Creates the staging directory, and tries every step of the installation.
+    pub fn prepare(&mut self) -> Result {
+        self.host.admit(Command::Back)?;
+        let files = self.host.directory.data_dir.join(VERSION_DIR);
+        self.created = (!files.exists()).then(|| files.clone());
         let mut builder = fs::DirBuilder::new();
         #[cfg(unix)]
         std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-        builder.create(&staging).map_err(|error| Error::in_file(&staging, error))?;
-        Ok(Output { directory, stage, _lock: lock(&staging), staging })
+        create_directory(&files)
+            .and_then(|()| builder.recursive(true).create(&self.staging))
+            // ZooKeeper's user owns at least one of the two directories.
+            .and_then(|()| copy_owner(&files, &self.staging))
+            .and_then(|()| copy_owner(&self.host.directory.data_dir, &self.staging))
+            .map_err(|error| self.failure(error))?;
+        installation::rehearse(&self.host.directory)
     }
 
     /// Empties the staging directory, and returns a path in it.
@@ -58,104 +85,68 @@ impl Output {
 
     /// Checks that the state of `cluster` supersedes what the directory holds.
     pub fn check(&self, cluster: &ClusterRecord, epoch: u64) -> Result {
-        let (path, found) = (self.directory.data_dir.display(), self.directory.history()?);
-        if matches!(self.stage, Some(Stage::Imported(id)) if id != cluster.id && !cluster.ancestors.contains(&id))
+        let Host { directory, marker, .. } = &self.host;
+        let (path, found) = (directory.data_dir.display(), directory.history()?);
+        let stage = marker.as_ref().map(|marker| marker.stage);
+        if matches!(stage, Some(Stage::Imported(id)) if id != cluster.id && !cluster.ancestors.contains(&id))
         {
             let error = Error::conflict(format!("the data of {path} has moved to another cluster"));
             return Err(error.with_hint("check --endpoints, or the backup's location"));
         }
-        let is_superseded = self.directory.is_locked_out() && found.epoch < epoch;
+        let is_superseded = directory.is_locked_out() && found.epoch < epoch;
         if found == History::default() || is_superseded || self.is_repeat(epoch) {
             return Ok(());
         }
         Err(Error::conflict(format!("{path} has ZooKeeper's files ({found}), which may be in use"))
-            .with_hint(format!("if they are not, move {VERSION_DIR} out of dataDir and dataLogDir")))
+            .with_hint(format!("if they are not, empty {VERSION_DIR} in dataDir and dataLogDir")))
     }
 
     /// Returns whether an earlier run has installed the files of this epoch.
     pub fn is_repeat(&self, epoch: u64) -> bool {
-        self.directory.history().is_ok_and(|found| found == History { epoch, zxid: epoch << 32 })
+        self.host.directory.history().is_ok_and(|found| found == History { epoch, zxid: epoch << 32 })
     }
 
     /// Writes the new files into the staging directory, in place of earlier ones.
-    pub fn stage(&self, contents: &Contents<'_>, epoch: u64) -> Result {
-        let (directory, zxid) = (&self.directory, epoch << 32);
+    pub fn stage(&self, contents: &Contents<'_>, written: &Written) -> Result {
+        let epoch = written.epoch;
+        let zxid = epoch << 32;
+        let receipt = Receipt { written: written.clone(), is_final: contents.is_final };
         let write = || {
             self.clear()?;
-            directory.create(&self.staging.join(format!("snapshot.{zxid:x}")), |file| {
+            create(&self.staging.join(format!("snapshot.{zxid:x}")), 0o600, |file| {
                 snapshot_writer::write(file, zxid, &contents.sessions(), || contents.nodes(Zxid(zxid)))
             })?;
             for name in ["currentEpoch", "acceptedEpoch"] {
-                directory.create(&self.staging.join(name), |mut file| write!(file, "{epoch}"))?;
+                create(&self.staging.join(name), 0o644, |mut file| write!(file, "{epoch}"))?;
             }
-            directory.give_to_owner(&self.staging)?;
+            create(&self.staging.join(RECEIPT), 0o600, |mut file| {
+                file.write_all(&serde_json::to_vec(&receipt)?)
+            })?;
             sync_directory(&self.staging)
         };
         write().map_err(|error| self.failure(error))
     }
 
     /// Replaces ZooKeeper's files with the staged ones.
-    pub fn install(&self) -> Result {
-        let directory = &self.directory;
-        let replace = || {
-            // With its old logs, a leader would send an outdated server only those, and not the snapshot.
-            for parent in directory.log_dir.iter().chain([&directory.data_dir]) {
-                set_aside(&parent.join(VERSION_DIR))?;
-            }
-            rename(&self.staging, &directory.data_dir.join(VERSION_DIR))?;
-            if let Some(logs) = directory.log_dir.as_ref().map(|parent| parent.join(VERSION_DIR)) {
-                fs::create_dir_all(&logs)?;
-                directory.give_to_owner(&logs)?;
-            }
-            Ok(())
-        };
-        replace().map_err(|error| self.failure(error))?;
-        directory.hand_back()
+    pub fn commit(&self, report: &dyn Report) -> Result {
+        installation::commit(&self.host.directory)?;
+        installation::complete(&self.host, report)
     }
 
     fn clear(&self) -> io::Result<()> {
-        fs::read_dir(&self.staging)?.try_for_each(|entry| fs::remove_file(entry?.path()))
+        list(&self.staging)?.iter().try_for_each(fs::remove_file)
     }
 
     fn failure(&self, error: io::Error) -> Error {
-        Error::in_file(&self.directory.data_dir, error)
+        Error::in_file(&self.host.directory.data_dir.join(VERSION_DIR), error)
             .with_hint("remove the cause, and run the command again")
     }
 }
 
 impl Drop for Output {
     fn drop(&mut self) {
-        // It no longer exists after a success.
+        // After a commit, the first no longer exists, and the second is not empty.
         let _ = fs::remove_dir_all(&self.staging);
+        let _ = self.created.as_ref().map(fs::remove_dir);
     }
-}
-
-/// Removes the staging directories of interrupted runs, each of which can hold a whole snapshot.
-fn remove_abandoned(data_dir: &Path) {
-    for entry in fs::read_dir(data_dir).into_iter().flatten().flatten() {
-        if entry.file_name().to_string_lossy().starts_with(STAGING_PREFIX)
-            && let Some(_lock) = lock(&entry.path())
-        {
-            // One that stays only takes space.
-            let _ = fs::remove_dir_all(entry.path());
-        }
-    }
-}
-
-fn lock(directory: &Path) -> Option<File> {
-    File::open(directory).ok().filter(|directory| directory.try_lock().is_ok())
-}
-
-/// Checks that `path` is no mount point, which cannot be renamed.
-fn check_movable(path: &Path) -> Result {
-    #[cfg(unix)]
-    {
-        let device =
-            |path: &Path| path.symlink_metadata().ok().map(|file| std::os::unix::fs::MetadataExt::dev(&file));
-        if device(path).is_some_and(|own| Some(own) != device(&path.with_file_name("."))) {
-            let error = Error::in_file(path, "is a mount point, so it cannot be set aside");
-            return Err(error.with_hint("mount that disk at dataDir or dataLogDir instead"));
-        }
-    }
-    Ok(())
 }

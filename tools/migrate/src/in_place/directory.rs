@@ -5,13 +5,13 @@
 //! ZooKeeper is kept out by a *fence*: files that it takes for its newest transaction logs, and cannot read. Renaming
 //! `myid` is not enough, because packages and entry points put that file back.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::fs::{File, TryLockError};
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use super::Plan;
+use super::disk::{create_directory, read_json, remove_if_present, rename, replace, try_moving};
+use super::{Command, Host, MemberRecord, Plan};
 use crate::files::{History, ServerFiles, VERSION_DIR, read_number};
 use crate::{Error, Result};
 
@@ -25,7 +25,7 @@ const INVALID_ID: &str = "(this data has moved to Quorate; see `quorate migrate 
 pub const MEMBER_DIR: &str = "quorate";
 /// The files of the fence. ZooKeeper names the first in its error, but reads a log with a suffix only since 3.6. Every
 /// release reads the second, because Java drops the empty suffix. No release of Quorate takes either for a log.
-const FENCE_FILES: [&str; 2] = ["log.7ffffffffffffffe.moved-to-quorate", "log.7fffffffffffffff."];
+pub(crate) const FENCE_FILES: [&str; 2] = ["log.7ffffffffffffffe.moved-to-quorate", "log.7fffffffffffffff."];
 const FENCE_TEXT: &str = "This data has moved to Quorate and is outdated. This file keeps ZooKeeper from serving it.\n\
      To return with all writes, run `quorate migrate back`. To discard them, run `quorate migrate reset`.\n";
 
@@ -43,6 +43,9 @@ pub struct Marker {
     pub plan: Plan,
     /// The `dataLogDir`, which the way back must clear.
     pub log_dir: Option<PathBuf>,
+    /// Whether an abandoned move has imported the same files. Their sessions may have taken locks since.
+    #[serde(default)]
+    pub is_repeated: bool,
 }
 
 /// How far a move has come on this host.
@@ -74,18 +77,23 @@ impl Directory {
     }
 
     pub fn marker(&self) -> Result<Option<Marker>> {
-        let path = self.marker_path();
-        match fs::read(&path) {
-            Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| Error::in_file(&path, error)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(Error::in_file(&path, error)),
-        }
+        read_json(&self.marker_path())
     }
 
-    pub fn mark(&self, stage: Stage, plan: Plan) -> Result {
+    /// Records that this host takes part in the import of `plan`.
+    pub fn begin_import(&self, plan: Plan, is_repeated: bool) -> Result {
+        self.write_marker(Marker { stage: Stage::Importing, plan, log_dir: None, is_repeated })
+    }
+
+    /// Advances the marker, if there is one.
+    pub fn mark(&self, stage: Stage) -> Result {
+        self.marker()?.map_or(Ok(()), |marker| self.write_marker(Marker { stage, ..marker }))
+    }
+
+    fn write_marker(&self, marker: Marker) -> Result {
         let write = || {
             let log_dir = self.log_dir.as_ref().map(std::path::absolute).transpose()?;
-            self.replace(&self.marker_path(), &serde_json::to_vec(&Marker { stage, plan, log_dir })?)
+            replace(&self.marker_path(), &serde_json::to_vec(&Marker { log_dir, ..marker })?)
         };
         write().map_err(|error| Error::in_file(&self.marker_path(), error))
     }
@@ -108,7 +116,7 @@ impl Directory {
         logs.into_iter().chain([self.data_dir.join(VERSION_DIR)])
     }
 
-    /// Takes the `dataLogDir` from the marker unless it is set, and checks for mistyped paths.
+    /// Takes the `dataLogDir` from the marker or the member's record unless it is set, and checks for mistyped paths.
     pub(crate) fn resolve(mut self) -> Result<Directory> {
         if self.data_dir.ends_with(VERSION_DIR) {
             return Err(Error::usage(format!(
@@ -120,7 +128,14 @@ impl Directory {
             return Err(error.with_hint("pass the dataDir of zoo.cfg, or create it for a new server"));
         }
         let marked = self.marker()?.and_then(|marker| marker.log_dir);
-        self.log_dir = self.log_dir.or(marked);
+        let record = MemberRecord::read(&self.data_dir)?.unwrap_or_default();
+        let is_copy = record.is_in_copy(&self.data_dir);
+        let recorded = marked.or(record.log_dir);
+        if is_copy && recorded.is_some() && self.log_dir.is_none() {
+            let problem = format!("--data-dir is a copy of {}", record.written_to.display());
+            return Err(Error::usage(problem).with_hint("pass its own dataLogDir as --log-dir"));
+        }
+        self.log_dir = self.log_dir.or(recorded);
         Ok(self)
     }
 
@@ -129,27 +144,33 @@ impl Directory {
         [ID_FILE, RETIRED_ID_FILE].iter().any(|name| self.data_dir.join(name).exists())
     }
 
-    /// Returns whether a member holds the lock of its default data directory.
-    pub(crate) fn has_running_member(&self) -> bool {
-        File::open(self.data_dir.join(MEMBER_DIR).join("LOCK"))
-            .is_ok_and(|lock| lock.try_lock_shared().is_err())
+    /// Keeps other commands from changing this directory until the result is dropped.
+    pub fn lock(&self) -> Result<Option<File>> {
+        let Ok(lock) = File::open(&self.data_dir) else { return Ok(None) };
+        // Some network file systems cannot lock a directory, which must not prevent the way back.
+        if let Err(TryLockError::WouldBlock) = lock.try_lock() {
+            let problem =
+                format!("another `quorate migrate` command is working on {}", self.data_dir.display());
+            return Err(Error::conflict(problem).with_hint("wait until it has ended"));
+        }
+        Ok(Some(lock))
     }
 
     /// Keeps ZooKeeper from starting here. `standalone` is the id of a server without peers.
     pub fn take_over(&self, standalone: Option<u64>) -> Result {
-        for directory in self.fenced_directories() {
-            self.write_fence(&directory).map_err(|error| Error::in_file(&directory, error))?;
-        }
+        self.write_fence()?;
         let id_file = self.data_dir.join(ID_FILE);
         let retire = || {
-            if read_number(&id_file).is_ok() {
-                rename(&id_file, &self.data_dir.join(RETIRED_ID_FILE))?;
+            if let Ok(id) = read_number(&id_file) {
+                let retired = self.data_dir.join(RETIRED_ID_FILE);
+                // A `myid` that is a mount point stays. The fence suffices.
+                rename(&id_file, &retired).or_else(|_| replace(&retired, format!("{id}\n").as_bytes()))?;
             }
             let Some(id) = standalone.filter(|_| !id_file.exists()) else { return Ok(()) };
             if !self.is_taken_over() {
-                self.replace(&self.data_dir.join(RETIRED_ID_FILE), format!("{id}\n").as_bytes())?;
+                replace(&self.data_dir.join(RETIRED_ID_FILE), format!("{id}\n").as_bytes())?;
             }
-            self.replace(&id_file, INVALID_ID.as_bytes())
+            replace(&id_file, INVALID_ID.as_bytes())
         };
         retire().map_err(|error| Error::in_file(&id_file, error))
     }
@@ -160,129 +181,61 @@ impl Directory {
     /// Fails if the directory has no files of ZooKeeper, or is not writable.
     pub fn fence(self) -> Result {
         let directory = self.resolve()?;
+        let _lock = directory.lock()?;
+        let host = Host::read(&directory)?;
+        host.admit(Command::Fence)?;
         if ServerFiles::open(&directory.data_dir, directory.log_dir.as_deref())?.directory().is_none() {
             return Err(Error::usage(format!(
                 "--data-dir must be the dataDir of zoo.cfg, which has {VERSION_DIR}"
             )));
         }
-        directory.take_over(None)
+        directory.take_over(None)?;
+        host.remove_obsolete_marker()
     }
 
-    /// Abandons a move on this host, so that ZooKeeper can start from the files that it had before. Returns where
-    /// the member's data was set aside, if it was in `dataDir`. It can be repeated after an interruption.
-    ///
-    /// # Errors
-    /// Fails without a change if the member is running, or the operator has not confirmed the loss of later writes.
-    pub fn reset(self, is_confirmed: bool) -> Result<Option<PathBuf>> {
-        let directory = self.resolve()?;
-        let (path, marker) = (directory.data_dir.display(), directory.marker_path());
-        if directory.has_running_member() {
-            return Err(Error::conflict(format!("the member on {path} is running")).with_hint("stop it"));
+    /// Tries the steps of [`Directory::release`] and of a change to the marker, and leaves everything as it was.
+    pub(crate) fn try_release(&self) -> Result {
+        let mut files = vec![self.marker_path(), self.data_dir.join(RETIRED_ID_FILE)];
+        files.extend(self.needs_id().then(|| self.data_dir.join(ID_FILE)));
+        try_moving(&self.data_dir, &files)?;
+        for directory in self.fenced_directories().filter(|directory| directory.exists()) {
+            try_moving(&directory, &FENCE_FILES.map(|name| directory.join(name)))?;
         }
-        if directory.is_locked_out() && !is_confirmed {
-            return Err(Error::conflict(format!(
-                "ZooKeeper's files in {path} lack all writes and locks since the move. Unless a leader with newer \
-                 files synchronizes this server, the writes are lost, and locks that are held can be given again"
-            ))
-            .with_hint(
-                "use `quorate migrate back`, which loses nothing; or pass --discard-writes, and stop all members one \
-                 session timeout before ZooKeeper starts",
-            ));
-        }
-        let member = directory.data_dir.join(MEMBER_DIR);
-        let kept = set_aside(&member).map_err(|error| Error::in_file(&member, error))?;
-        directory.release()?;
-        remove_if_present(&marker).map_err(|error| Error::in_file(&marker, error))?;
-        Ok(kept)
-    }
-
-    /// Lets ZooKeeper start here again, and no longer Quorate.
-    pub(crate) fn hand_back(&self) -> Result {
-        if let Some(marker) = self.marker()? {
-            self.mark(Stage::Returned, marker.plan)?;
-        }
-        self.release()
+        Ok(())
     }
 
     /// Undoes [`Directory::take_over`].
-    fn release(&self) -> Result {
+    pub(crate) fn release(&self) -> Result {
         for path in
             self.fenced_directories().flat_map(|directory| FENCE_FILES.map(|name| directory.join(name)))
         {
             remove_if_present(&path).map_err(|error| Error::in_file(&path, error))?;
         }
         let (retired, id_file) = (self.data_dir.join(RETIRED_ID_FILE), self.data_dir.join(ID_FILE));
-        let restored = match self.is_taken_over() {
-            true if retired.exists() || read_number(&id_file).is_err() => rename(&retired, &id_file),
-            _ => remove_if_present(&retired),
+        let restored = match self.needs_id() {
+            true => rename(&retired, &id_file),
+            false => remove_if_present(&retired),
         };
         restored.map_err(|error| Error::in_file(&retired, error))
     }
 
-    fn write_fence(&self, directory: &Path) -> io::Result<()> {
-        if !directory.exists() {
-            fs::create_dir(directory)?;
-            self.give_to_owner(directory)?;
-            sync_directory(&self.data_dir)?;
+    /// Returns whether `myid.retired` must replace `myid`. A `myid` that is right already stays, because it may be a
+    /// mount point.
+    fn needs_id(&self) -> bool {
+        let retired = self.data_dir.join(RETIRED_ID_FILE);
+        match read_number(&self.data_dir.join(ID_FILE)) {
+            Ok(id) => read_number(&retired).is_ok_and(|original| original != id),
+            Err(_) => self.is_taken_over(),
         }
-        let paths = FENCE_FILES.map(|name| directory.join(name));
-        paths
-            .iter()
-            .filter(|path| !path.exists())
-            .try_for_each(|path| self.replace(path, FENCE_TEXT.as_bytes()))
     }
 
-    /// Creates a file for the owner of `dataDir`, and makes its contents durable.
-    pub(crate) fn create(&self, path: &Path, fill: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
-        let file = File::create_new(path)?;
-        fill(&file)?;
-        self.give_to_owner(path)?;
-        file.sync_all()
-    }
-
-    /// Gives what root has created to the owner of `dataDir`, who runs the servers.
-    pub(crate) fn give_to_owner(&self, path: &Path) -> io::Result<()> {
-        #[cfg(unix)]
-        {
-            use std::os::unix::fs::{MetadataExt, lchown};
-            let owner = self.data_dir.metadata()?;
-            if path.metadata()?.uid() == 0 {
-                lchown(path, Some(owner.uid()), Some(owner.gid()))?;
+    pub(crate) fn write_fence(&self) -> Result {
+        for directory in self.fenced_directories() {
+            create_directory(&directory).map_err(|error| Error::in_file(&directory, error))?;
+            for path in FENCE_FILES.map(|name| directory.join(name)).iter().filter(|path| !path.exists()) {
+                replace(path, FENCE_TEXT.as_bytes()).map_err(|error| Error::in_file(&directory, error))?;
             }
         }
         Ok(())
     }
-
-    fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        // ZooKeeper would read a temporary file whose name starts like a log's.
-        let temporary = path.with_file_name("quorate.tmp");
-        remove_if_present(&temporary)?;
-        self.create(&temporary, |mut file| file.write_all(bytes))?;
-        rename(&temporary, path)
-    }
-}
-
-/// Renames `path`, if it exists, to an unused name that ends in `.old-N`. Returns the new path.
-pub fn set_aside(path: &Path) -> io::Result<Option<PathBuf>> {
-    let mut names = (1..u32::MAX).map(|number| path.with_added_extension(format!("old-{number}")));
-    let unused = names.find(|name| !name.exists()).filter(|_| path.exists());
-    unused.map(|unused| rename(path, &unused).map(|()| unused)).transpose()
-}
-
-fn remove_if_present(path: &Path) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed.and_then(|()| path.parent().map_or(Ok(()), sync_directory)),
-    }
-}
-
-/// Renames durably within one directory.
-pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    fs::rename(from, to)?;
-    to.parent().map_or(Ok(()), sync_directory)
-}
-
-/// Makes the entries of a directory durable.
-pub fn sync_directory(path: &Path) -> io::Result<()> {
-    if cfg!(unix) { File::open(path)?.sync_all() } else { Ok(()) }
 }

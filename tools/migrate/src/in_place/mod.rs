@@ -5,25 +5,35 @@
 //! 3. Each records the plan and [locks ZooKeeper out](Directory::take_over). Only then do they bootstrap.
 //! 4. The chosen member [imports](Loaded::import). The others wait until that [is complete](is_complete).
 //!
+//! Every later command reads the host's [`Phase`] and the [`MemberRecord`] through [`Host`].
+//!
 //! The server runs the exchange. docs/decisions/0029-move-in-place.md gives the reasons.
 
 pub(crate) mod directory;
+pub(crate) mod disk;
+mod host;
+pub mod member_dir;
+mod phase;
 mod plan;
+mod record;
 
+use quorate_core::access::acl::{self, Permissions};
 use quorate_core::access::roles::is_admin_only;
 use quorate_core::cluster::version::NEWEST_VERSION;
-use quorate_core::operations::bulk::NodeKind;
+use quorate_core::operations::bulk::{EPOCH_GAP, NodeKind};
 use quorate_core::state::State;
 use quorate_core::tree::path::is_within;
 use quorate_proto::v1::DescribeBulkResponse;
 
-pub use self::directory::{
-    Directory, MEMBER_DIR, Marker, RETIRED_ID_FILE, Stage, rename, set_aside, sync_directory,
-};
+pub use self::directory::{Directory, MEMBER_DIR, Marker, RETIRED_ID_FILE, Stage};
+pub use self::disk::{rename, set_aside, sync_directory};
+pub use self::host::Host;
+pub use self::phase::{Command, Phase, Verdict};
 pub use self::plan::{Condition, Plan, choose};
+pub use self::record::{CopiedFile, Destination, MemberRecord};
 pub use crate::files::History;
 use crate::finding::Tally;
-use crate::import::{EPOCH_GAP, complete};
+use crate::import::complete;
 use crate::loader::check_sizes;
 use crate::replica::{Replica, epoch_of};
 use crate::target::{Target, list_rejections};
@@ -119,8 +129,16 @@ impl Loaded {
             "name the JAAS file (sasl) in SERVER_JVMFLAGS, or set secureClientPort (x509)",
         );
         let restarted = ("TTLs start again at the move", "delete nodes that must not live longer");
+        let unreadable = (
+            "`exists` needs the permission READ, as in ZooKeeper 3.9 but not in older releases such as 3.8.0, so it \
+             fails with NoAuth for clients that may not read these nodes",
+            "if the ensemble is older, grant READ to the clients that test or watch these nodes, or create paths below them",
+        );
         let mut tally = Tally::default();
         for entry in self.replica.tree.entries() {
+            if !acl::permits(entry.acl(), Permissions::READ, &[]) {
+                tally.add(unreadable, entry.path);
+            }
             if matches!(entry.kind, NodeKind::Ttl(_)) {
                 tally.add(restarted, entry.path);
             }
@@ -132,6 +150,7 @@ impl Loaded {
     }
 
     /// Copies the data into an empty cluster, or resumes that, verifies it, and opens the cluster to clients.
+    /// If the move [is repeated](Marker::is_repeated), the sessions cannot resume, and expire after their timeouts.
     ///
     /// # Errors
     /// Fails if the cluster has other data, or a request fails.
@@ -139,9 +158,14 @@ impl Loaded {
         &self,
         cluster: &mut impl Cluster,
         plan: Plan,
+        is_repeated: bool,
         report: &dyn Report,
     ) -> Result<Summary, Error> {
         let mut target = Target::begin(cluster, report).await?;
+        if is_repeated {
+            getrandom::fill(target.unknown_password.insert([0; 16]))
+                .map_err(|error| Error::other(format!("cannot generate a random number: {error}")))?;
+        }
         target.copy_all(&self.replica.tree).await?;
         complete(target, &self.replica, plan.accepted_epoch, self.enforces_quota, report).await
     }
