@@ -38,6 +38,15 @@ for issuer in issuing twin old-root old-ca too-deep no-signing constrained weak-
   issue "by-$issuer" "$issuer" "$leaf subjectAltName=DNS:localhost"
 done
 for issuer in issuing twin web; do issue "v1-by-$issuer" "$issuer" ""; done
+issue shop-root shop-root "$ca nameConstraints=critical,permitted;URI:shop.example.org"
+issue domains root "$ca nameConstraints=critical,permitted;URI:.example.org,excluded;URI:pay.example.org,permitted;DNS:example.org"
+issue below-domains domains "$ca"
+for issuer in shop-root domains below-domains; do
+  for host in shop.example.org pay.example.org example.org; do
+    issue "${host%%.*}-by-$issuer" "$issuer" "$leaf subjectAltName=URI:spiffe://$host/web"
+  done
+done
+issue host-by-domains domains "$leaf subjectAltName=URI:spiffe://shop.example.org/web,DNS:localhost"
 issue v1-expired root "" "${past[@]}"
 issue expired root "$leaf" "${past[@]}"
 issue early root "$leaf" -startdate 20900101000000Z -enddate 20910101000000Z

@@ -42,6 +42,17 @@ CHAINS = [
     ("by-too-deep", "short too-deep", "", "pathlen", None),
     ("by-no-signing no-signing", "root", "", "cannot issue", None),
     ("by-constrained", "root constrained", "", "name constraints", None),
+    *(
+        (f"{host}-by-{chain}", trusted, "", None if host == "shop" else "name constraints", None)
+        for host in ("shop", "pay", "example")
+        for chain, trusted in [
+            ("shop-root", "shop-root"),
+            ("domains", "root domains"),
+            ("domains domains", "root"),
+            ("below-domains below-domains domains", "root"),
+        ]
+    ),
+    ("host-by-domains domains", "root", "", "name constraints", None),
     ("by-web", "root web", "", "cannot issue", None),
     ("by-web web", "root", "", '"CN=web" cannot issue', None),
     ("v1-by-web web", "root", "", '"CN=web" cannot issue', None),

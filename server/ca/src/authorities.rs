@@ -19,6 +19,7 @@ use crate::bundle::Bundle;
 use crate::certificate::{Certificate, Usage};
 use crate::rejection::{OTHER_KEY, Rejection};
 use crate::revocation::Revocations;
+use crate::uri_constraints::{self, without_uri_constraints};
 use crate::version_1::{OverOriginal, Upgraded};
 
 /// How many issuers are examined to explain a rejection. webpki builds no longer path.
@@ -31,7 +32,24 @@ pub struct Authorities {
     anchors: Vec<TrustAnchor<'static>>,
     /// The certificate of each anchor.
     roots: Vec<Certificate>,
-    intermediates: Vec<CertificateDer<'static>>,
+    intermediates: Vec<Certificate>,
+}
+
+/// A certificate that may be an intermediate CA's.
+struct Issuer<'a> {
+    original: &'a Certificate,
+    /// What webpki gets instead, if that differs.
+    copy: Option<Upgraded>,
+}
+
+impl<'a> Issuer<'a> {
+    fn new(original: &'a Certificate) -> Issuer<'a> {
+        Issuer { original, copy: without_uri_constraints(original) }
+    }
+
+    fn der(&self) -> &CertificateDer<'static> {
+        self.copy.as_ref().map_or(&self.original.der, |copy| &copy.der)
+    }
 }
 
 impl Authorities {
@@ -42,9 +60,12 @@ impl Authorities {
             let is_intermediate = listed.iter().any(|issuer| ca.is_signed_by(issuer) == Some(true))
                 && EndEntityCert::try_from(&ca.der).is_ok()
                 && ca.parsed().signature_algorithm.algorithm != OID_PKCS1_SHA1WITHRSA;
+            let copy = without_uri_constraints(ca);
             if is_intermediate {
-                own.intermediates.push(ca.der.clone());
-            } else if let Ok(anchor) = anchor_from_trusted_cert(&ca.der) {
+                own.intermediates.push(ca.clone());
+            } else if let Ok(anchor) =
+                anchor_from_trusted_cert(copy.as_ref().map_or(&ca.der, |copy| &copy.der))
+            {
                 own.anchors.push(anchor.to_owned());
                 own.roots.push(ca.clone());
             }
@@ -104,20 +125,19 @@ impl Authorities {
         let upgraded = Upgraded::of(&leaf.der);
         let end = EndEntityCert::try_from(upgraded.as_ref().map_or(&leaf.der, |upgraded| &upgraded.der))?;
         if !self.listed.iter().any(|listed| listed.der == leaf.der) {
+            let issuers: Vec<Issuer<'_>> =
+                presented.iter().chain(&self.intermediates).map(Issuer::new).collect();
+            let copies: Vec<&Upgraded> =
+                issuers.iter().filter_map(|issuer| issuer.copy.as_ref()).chain(&upgraded).collect();
             let supported = ring::default_provider().signature_verification_algorithms.all;
-            let algorithms: Vec<_> =
-                supported.iter().map(|inner| OverOriginal(*inner, upgraded.as_ref())).collect();
+            let algorithms: Vec<_> = supported.iter().map(|inner| OverOriginal(*inner, &copies)).collect();
             let algorithms: Vec<&dyn SignatureVerificationAlgorithm> =
                 algorithms.iter().map(|one| one as _).collect();
-            let candidates: Vec<_> = others
-                .iter()
-                .chain(&self.intermediates)
-                .map(|der| CertificateDer::from(der.as_ref()))
-                .collect();
+            let candidates: Vec<_> = issuers.iter().map(|issuer| issuer.der().clone()).collect();
             // webpki tries the next path after an error, but cannot carry our reason.
             let rejected = RefCell::new(None);
             let check = |path: &VerifiedPath<'_>| {
-                self.check_path(path, usage, revocations, now).map_err(|rejection| {
+                self.check_path(path, leaf, &issuers, usage, revocations, now).map_err(|rejection| {
                     rejected.replace(Some(rejection));
                     webpki::Error::UnknownIssuer
                 })
@@ -139,24 +159,31 @@ impl Authorities {
         presented.iter().try_for_each(|other| revocations.check(other))
     }
 
-    /// Checks what webpki does not: revocation, the CAs' key usage, and the anchor's own certificate.
+    /// Checks what webpki does not: revocation, the CAs' key usage and constraints on URIs, and the anchor's own certificate.
     fn check_path(
         &self,
         path: &VerifiedPath<'_>,
+        leaf: &Certificate,
+        issuers: &[Issuer<'_>],
         usage: Usage,
         revocations: &Revocations,
         now: UnixTime,
     ) -> Result<(), Rejection> {
-        for intermediate in path.intermediate_certificates() {
-            let ca = Certificate::parse(&intermediate.der()).ok_or(webpki::Error::BadDer)?;
+        // Check every certificate that webpki may have seen as this one. Otherwise a client could present the copy
+        // itself beside the original, and so shed the constraints.
+        let originals = path.intermediate_certificates().flat_map(|seen| {
+            issuers.iter().filter(move |issuer| signed_part(issuer.der()) == signed_part(&seen.der()))
+        });
+        for ca in originals.map(|issuer| issuer.original) {
             if !ca.is_ca {
-                return Err(not_a_ca(&ca));
+                return Err(not_a_ca(ca));
             }
+            uri_constraints::check(ca, leaf)?;
             if let Some(pinned) = self.listed.iter().find(|listed| !listed.is_ca && listed.der == ca.der) {
                 return Err(not_a_ca(pinned));
             }
-            revocations.check(&ca)?;
-            revocations.verify_lists_of(&ca)?;
+            revocations.check(ca)?;
+            revocations.verify_lists_of(ca)?;
         }
         // Compare addresses, because a renewed CA certificate gives an anchor equal to the expired one's.
         let root =
@@ -166,6 +193,7 @@ impl Authorities {
         if root.path_length_max.is_some_and(|max| below > max as usize) {
             return Err(webpki::Error::PathLenConstraintViolated.into());
         }
+        uri_constraints::check(root, leaf)?;
         root.check_time(now)?;
         root.check_extended_usage(usage)?;
         revocations.check(root)
@@ -206,6 +234,10 @@ impl Authorities {
         }
         Ok(())
     }
+}
+
+fn signed_part(certificate: &[u8]) -> Option<&[u8]> {
+    crate::der::fields(certificate)?.first().copied()
 }
 
 fn not_a_ca(issuer: &Certificate) -> Rejection {

@@ -25,6 +25,7 @@ pub mod names;
 pub mod rejection;
 pub mod revocation;
 pub mod trust;
+mod uri_constraints;
 pub mod version_1;
 
 pub use issue::{CaError, CertificateAuthority, Owner, Pair};

@@ -13,7 +13,7 @@ use crate::der;
 /// The field `[0] INTEGER 2`, which means version 3.
 const VERSION_3: &[u8] = &[0xa0, 3, 2, 1, 2];
 
-/// A version 3 copy of a version 1 certificate.
+/// A copy of a certificate that was edited so that webpki accepts it.
 #[derive(Debug)]
 pub struct Upgraded {
     /// The copy. It has the original's key, so it can verify a handshake's signature.
@@ -25,9 +25,19 @@ pub struct Upgraded {
 impl Upgraded {
     /// Returns `None` unless `certificate` has version 1.
     pub fn of(certificate: &[u8]) -> Option<Upgraded> {
+        Upgraded::edited(certificate, |signed| {
+            let fields = der::contents(signed).filter(|fields| fields.first() != VERSION_3.first())?;
+            Some(der::sequence(&[VERSION_3, fields]))
+        })
+    }
+
+    /// Returns a copy of `certificate` whose signed part is the result of `edit`.
+    pub(crate) fn edited(
+        certificate: &[u8],
+        edit: impl FnOnce(&[u8]) -> Option<Vec<u8>>,
+    ) -> Option<Upgraded> {
         let [signed, algorithm, signature] = der::fields(certificate)?[..] else { return None };
-        let fields = der::contents(signed).filter(|fields| fields.first() != VERSION_3.first())?;
-        let signed_copy = der::sequence(&[VERSION_3, fields]);
+        let signed_copy = edit(signed)?;
         let der = der::sequence(&[&signed_copy, algorithm, signature]).into();
         Some(Upgraded { der, signed_original: signed.to_vec(), signed_copy })
     }
@@ -35,11 +45,15 @@ impl Upgraded {
 
 /// A signature algorithm that verifies the original in place of an [`Upgraded`] copy.
 #[derive(Debug)]
-pub(crate) struct OverOriginal<'a>(pub &'a dyn SignatureVerificationAlgorithm, pub Option<&'a Upgraded>);
+pub(crate) struct OverOriginal<'a>(pub &'a dyn SignatureVerificationAlgorithm, pub &'a [&'a Upgraded]);
 
 impl SignatureVerificationAlgorithm for OverOriginal<'_> {
     fn verify_signature(&self, key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
-        let upgraded = self.1.filter(|upgraded| upgraded.signed_copy == message);
+        // Two certificates can have the same copy, so the signature must be the same too.
+        let upgraded = self
+            .1
+            .iter()
+            .find(|upgraded| upgraded.signed_copy == message && upgraded.der.ends_with(signature));
         self.0.verify_signature(
             key,
             upgraded.map_or(message, |upgraded| &upgraded.signed_original),
