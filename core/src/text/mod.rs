@@ -4,12 +4,14 @@
 mod host_port;
 pub mod human;
 pub mod pem;
+mod secrets;
 
 use std::borrow::Cow;
 
 use thiserror::Error;
 
 pub use self::host_port::HostPort;
+pub use self::secrets::without_tokens;
 
 /// Returns whether a character can move the cursor, start a line or reorder the text around it: a C0 or C1
 /// control, a Unicode line or paragraph separator, or a bidirectional control.

@@ -1,9 +1,9 @@
 //! Escapes control characters in the log, so that a client's text can neither forge a line nor control a
-//! terminal. Call sites do not need to escape their fields.
+//! terminal, and hides tokens. Call sites need to do neither.
 
 use std::{fmt, io};
 
-use quorate_core::text::{escape, escape_json};
+use quorate_core::text::{escape, escape_json, without_tokens};
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 use tracing_subscriber::fmt::{FormatFields, MakeWriter};
@@ -15,7 +15,7 @@ impl<'writer> FormatFields<'writer> for EscapedFields {
     fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> fmt::Result {
         let mut text = String::new();
         DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
-        writer.write_str(&escape(&text))
+        writer.write_str(&escape(&without_tokens(&text)))
     }
 }
 
@@ -33,7 +33,8 @@ impl<'a, W: MakeWriter<'a>> MakeWriter<'a> for EscapedJson<W> {
 impl<W: io::Write> io::Write for EscapedJson<W> {
     /// Escapes and writes one log event. The tracing subscriber passes a whole line in each call.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let escaped = escape_json(String::from_utf8_lossy(line.trim_ascii_end()).into_owned()) + "\n";
+        let escaped =
+            escape_json(without_tokens(&String::from_utf8_lossy(line.trim_ascii_end())).into_owned()) + "\n";
         self.0.write_all(escaped.as_bytes()).map(|()| line.len())
     }
 

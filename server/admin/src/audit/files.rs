@@ -113,6 +113,7 @@ impl Writer {
     /// Queues an entry without blocking. Drops and counts the entry if the queue is full.
     pub(super) fn write(&self, entry: &impl Serialize) {
         let Ok(line) = serde_json::to_string(entry) else { return };
+        let line = quorate_core::text::without_tokens(&line).into_owned();
         let mut line = quorate_core::text::escape_json(line).into_bytes();
         line.push(b'\n');
         if self.waiting.bytes.load(Ordering::Relaxed) + line.len() > QUEUE_BYTES_MAX {
