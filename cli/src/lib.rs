@@ -86,7 +86,7 @@ fn exit_with_clap_error(error: &clap::Error) -> ! {
         wants_json = value.map_or(wants_json, |value| value.trim_start_matches('=') == "json");
     }
     let text = error.render().to_string();
-    let quotes_token = failure::without_tokens(&text) != text;
+    let quotes_token = quorate_core::text::without_tokens(&text) != text;
     if !(wants_json || quotes_token) || !error.use_stderr() {
         error.exit();
     }

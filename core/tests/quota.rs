@@ -1,10 +1,11 @@
-//! Tests that a quota's tracked usage always matches the tree, and that a hard limit is never exceeded.
+//! Tests that the tracked usage of quotas and budgets always matches the tree, and that a hard limit is never exceeded.
 
 mod runs;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
 use quorate_core::access::acl::{AclEntry, Identity};
+use quorate_core::access::teams;
 use quorate_core::error::ErrorKind;
 use quorate_core::id::{AttachEpoch, MemberId, SessionId, WriteNumber};
 use quorate_core::operations::command::{
@@ -13,11 +14,13 @@ use quorate_core::operations::command::{
 use quorate_core::operations::reply::{ReadResult, WriteReply};
 use quorate_core::operations::request::ReadRequest;
 use quorate_core::state::{Caller, CommandOutcome, State, StateLoader};
+use quorate_core::tree::path::{join, last_name};
 use quorate_core::tree::znode::CreateMode;
 use runs::config;
 
 const COUNT_MAX: u64 = 8;
 const BYTES_MAX: u64 = 60;
+const TEAMS: [&str; 2] = ["pay", "shop"];
 const STATS: &str = "/zookeeper/quota/q/zookeeper_stats";
 
 #[derive(Clone, Debug)]
@@ -62,6 +65,17 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
+/// A transaction that gives a team other places, amid writes that may roll it back.
+fn change_of_budget() -> impl Strategy<Value = Operation> {
+    let places =
+        proptest::sample::subsequence(vec!["/q", "/q/a", "/q/a*", "/q/b/c", "/qq*", "nodes=4"], 0..4);
+    let team = proptest::sample::select(&TEAMS[..]);
+    (vec(operation(), 0..2), team, places, vec(operation(), 0..2)).prop_map(|(before, team, lines, after)| {
+        let (path, data) = (format!("{}/{team}", teams::ROOT), Some(lines.join("\n").into()));
+        Operation::Multi([before, vec![MultiOperation::SetData { path, data, version: -1 }], after].concat())
+    })
+}
+
 struct Harness {
     state: State,
     session: u64,
@@ -91,9 +105,42 @@ impl Harness {
     fn open(&mut self) {
         self.session += 1;
         self.number = 0;
-        let operation = Operation::OpenSession { timeout_ms: 5000, member: MemberId(1) };
+        self.administer(Operation::OpenSession { timeout_ms: 5000, member: MemberId(1) });
+    }
+
+    fn administer(&mut self, operation: Operation) {
         let origin = Origin::Call { member: MemberId(1), ticket: 0, request: None };
-        self.state.apply(&EntryHeader::default(), &Command { origin, identities: Vec::new(), operation });
+        let command = Command { origin, identities: vec![Identity::superuser()], operation };
+        self.state.apply(&EntryHeader::default(), &command);
+    }
+
+    /// Adds two teams that own nothing yet.
+    fn with_teams() -> Harness {
+        let mut harness = Harness::new();
+        let operation = Operation::Upgrade { cluster_version: 6, release: "test".into(), cluster: 1 };
+        let upgrade = Command { origin: Origin::Internal, identities: Vec::new(), operation };
+        harness.state.apply(&EntryHeader::default(), &upgrade);
+        let parents =
+            ["/quorate", "/quorate/roles", "/quorate/roles/.access", teams::ROOT].map(str::to_owned);
+        for path in parents.into_iter().chain(TEAMS.map(|team| format!("{}/{team}", teams::ROOT))) {
+            let mode = CreateMode::Persistent;
+            harness.administer(Operation::Create(Create { path, data: None, acl: AclEntry::open(), mode }));
+        }
+        assert_eq!(harness.state.access().teams().budgets().len(), TEAMS.len());
+        harness
+    }
+
+    /// Compares each team's usage with a count of the nodes that it owns.
+    fn check_teams(&self) {
+        for team in TEAMS {
+            let is_owned =
+                |path: &str| self.state.access().teams().owner_of(path).is_some_and(|own| **own == *team);
+            let owned = self.nodes("/").into_iter().filter(|(path, _)| is_owned(path));
+            let sizes: Vec<i64> =
+                owned.map(|(path, bytes)| last_name(&path).len() as i64 + bytes as i64).collect();
+            let usage = self.state.team_usage(team);
+            assert_eq!((usage.nodes, usage.bytes), (sizes.len() as i64, sizes.iter().sum()), "{team}");
+        }
     }
 
     fn write(&mut self, operation: Operation) -> WriteReply {
@@ -148,16 +195,20 @@ impl Harness {
 
     /// Returns the number of nodes and data bytes in the subtree /q, counted by traversing it.
     fn usage(&self) -> (u64, u64) {
-        let mut left = vec!["/q".to_owned()];
-        let (mut count, mut bytes) = (0, 0);
+        let nodes = self.nodes("/q");
+        (nodes.len() as u64, nodes.iter().map(|(_, bytes)| bytes).sum())
+    }
+
+    /// Returns the path and the size of each readable node in a subtree.
+    fn nodes(&self, top: &str) -> Vec<(String, u64)> {
+        let (mut left, mut nodes) = (vec![top.to_owned()], Vec::new());
         while let Some(path) = left.pop() {
             let Ok(ReadResult::Data { data, .. }) =
                 self.read(ReadRequest::Get { path: path.clone(), watch: None })
             else {
                 continue;
             };
-            count += 1;
-            bytes += data.map_or(0, |data| data.len() as u64);
+            nodes.push((path.clone(), data.map_or(0, |data| data.len() as u64)));
             let list = ReadRequest::List {
                 path: path.clone(),
                 after: None,
@@ -167,10 +218,10 @@ impl Harness {
                 watch: None,
             };
             if let Ok(ReadResult::Children { children, .. }) = self.read(list) {
-                left.extend(children.iter().map(|child| format!("{path}/{}", child.name)));
+                left.extend(children.iter().map(|child| join(&path, &child.name)));
             }
         }
-        (count, bytes)
+        nodes
     }
 
     fn data(&self, path: &str) -> String {
@@ -204,6 +255,19 @@ proptest! {
         for step in steps {
             harness.step(step);
             harness.check();
+        }
+    }
+
+    #[test]
+    fn the_usage_of_teams_matches_the_tree(rounds in vec((change_of_budget(), vec(step(), 0..6)), 1..20)) {
+        let mut harness = Harness::with_teams();
+        for (change, steps) in rounds {
+            harness.administer(change);
+            harness.check_teams();
+            for step in steps {
+                harness.step(step);
+                harness.check_teams();
+            }
         }
     }
 }

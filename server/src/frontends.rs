@@ -140,6 +140,7 @@ impl Frontends {
         let mut tasks = self.tasks;
         let authenticator = &config.authenticator;
         self.backend.get_or_init(|| backend.clone());
+        backend.coordinator.local().connections().resize(self.limits.admitted_clients);
         drop(self.rejecting);
         self.console.components.get_or_init(|| console::ConsoleComponents {
             backend: backend.clone(),

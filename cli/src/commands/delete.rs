@@ -3,17 +3,19 @@
 
 use clap::Args;
 use indicatif::ProgressBar;
-use quorate_core::error::ErrorKind;
+use quorate_core::error::{Error, ErrorKind};
 use quorate_core::operations::command::MultiOperation;
 use quorate_core::tree::path::join;
 use quorate_proto::v1;
 
 use crate::api::Call;
 use crate::context::Context;
-use crate::failure::Outcome;
+use crate::failure::{Failure, Outcome};
+use crate::output::human::line;
 use crate::output::json::DoneJson;
+use crate::output::listing::Listing;
 use crate::values::parse_node_path;
-use crate::walk::Page;
+use crate::walk::{Page, Walk};
 
 /// The maximum number of nodes that one transaction deletes.
 const ATOMIC_NODES_MAX: u32 = 100_000;
@@ -40,10 +42,13 @@ pub struct DeleteArguments {
     /// --version requires a specific version.
     #[arg(long, requires = "recursive", default_value_t = 0)]
     limit: u32,
+    /// Count the nodes that would be deleted, and delete nothing.
+    #[arg(long)]
+    dry_run: bool,
 }
 
 pub async fn run(arguments: DeleteArguments, context: &mut Context) -> Outcome {
-    let DeleteArguments { path, version, recursive, limit } = arguments;
+    let DeleteArguments { path, version, recursive, limit, dry_run } = arguments;
     let request = v1::DeleteRequest {
         path: path.clone(),
         version,
@@ -53,6 +58,9 @@ pub async fn run(arguments: DeleteArguments, context: &mut Context) -> Outcome {
         credentials: context.api.credentials(),
     };
     let may_batch = recursive && limit == 0 && version.is_none_or(|version| version == -1);
+    if dry_run {
+        return preview(context, request, may_batch).await;
+    }
     let (count, zxid) = match delete(context, request).await {
         Err(failure) if may_batch && failure.is(ErrorKind::TooLarge) => {
             let bar = "{spinner} deleting in batches  {human_pos} nodes  {per_sec}  {elapsed}";
@@ -74,6 +82,42 @@ pub async fn run(arguments: DeleteArguments, context: &mut Context) -> Outcome {
     context.output.show(&document, |_| match count {
         1 => format!("deleted {}", document.path),
         count => format!("deleted {} ({count} nodes)", document.path),
+    })
+}
+
+/// Shows what a request would delete, or fails as it would. Also fails if it cannot count a subtree.
+async fn preview(context: &mut Context, request: v1::DeleteRequest, may_batch: bool) -> Outcome {
+    let path = request.path.clone();
+    let fail = |kind, detail: &str| Err(Failure::from_cluster(&Error::new(kind, detail), &path));
+    let mut walk = Walk::start(context, &path, usize::MAX, false).await?;
+    let (stat, zxid) = walk.start;
+    // The cluster checks the version after the caller's rights. This one is a billion changes away, and never -1.
+    let unmatched = stat.version.wrapping_add(1 << 30) & !1;
+    match delete(context, v1::DeleteRequest { version: Some(unmatched), ..request }).await {
+        Err(failure) if !failure.is(ErrorKind::BadVersion) => return Err(failure),
+        _ if request.version.is_some_and(|version| version != -1 && version != stat.version) => {
+            return fail(ErrorKind::BadVersion, &format!("{path} has version {}", stat.version));
+        }
+        _ if !request.recursive && stat.num_children > 0 => return fail(ErrorKind::NotEmpty, &path),
+        _ => {}
+    }
+    let listing = Listing::new(context.output);
+    let mut count = 1;
+    while let Some(visit) = walk.next(context).await? {
+        listing.advance();
+        count += 1;
+        if visit.is_denied {
+            return fail(ErrorKind::NoAuth, &visit.path);
+        }
+    }
+    drop(listing);
+    if count > request.limit && !may_batch {
+        return fail(ErrorKind::TooLarge, &format!("more than {} nodes would be deleted", request.limit));
+    }
+    let document = serde_json::json!({ "path": path, "zxid": zxid, "count": count, "dry_run": true });
+    context.output.show(&document, |_| match count {
+        1 => format!("would delete {}", line(&path)),
+        count => format!("would delete {} ({count} nodes)", line(&path)),
     })
 }
 

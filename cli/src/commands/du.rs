@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use clap::Args;
 use futures_util::TryStreamExt;
 use quorate_core::tree::path::is_within;
+use quorate_core::tree::znode::memory_of;
 use quorate_migrate::mirror::Connection;
 use serde::Serialize;
 
@@ -17,7 +18,7 @@ use crate::output::table::{Cell, Table};
 use crate::values::parse_node_path;
 use crate::walk::Walk;
 
-/// List the largest subtrees of a node, by the bytes of their data.
+/// List the largest subtrees of a node, by the memory that they take in a member.
 ///
 /// Subtrees that you may not read are named on standard error, and count as one node.
 #[derive(Args, Debug)]
@@ -41,6 +42,8 @@ struct Usage {
     path: String,
     bytes: u64,
     nodes: u64,
+    /// An estimate that includes the nodes' names and metadata.
+    memory: u64,
 }
 
 /// Adds up nodes that arrive in tree order.
@@ -49,6 +52,8 @@ struct Tally<'a> {
     /// The root and those of the current node's ancestors that are within `--depth`.
     open: Vec<Usage>,
     largest: BTreeSet<(Reverse<(u64, u64)>, Usage)>,
+    /// The number of smaller subtrees.
+    omitted: u64,
 }
 
 impl Tally<'_> {
@@ -57,9 +62,11 @@ impl Tally<'_> {
         if self.open.len() <= self.arguments.depth {
             self.open.push(Usage { path: path.into(), ..Usage::default() });
         }
-        self.open
-            .iter_mut()
-            .for_each(|usage| (usage.bytes, usage.nodes) = (usage.bytes + bytes, usage.nodes + 1));
+        for usage in &mut self.open {
+            usage.bytes += bytes;
+            usage.nodes += 1;
+            usage.memory += memory_of(path, bytes);
+        }
     }
 
     /// Ranks the open subtrees that are complete, except the root.
@@ -68,10 +75,11 @@ impl Tally<'_> {
             && let Some(usage) = self.open.pop_if(|usage| is_complete(&usage.path))
         {
             let rank =
-                if self.arguments.nodes { (usage.nodes, usage.bytes) } else { (usage.bytes, usage.nodes) };
+                if self.arguments.nodes { (usage.nodes, usage.bytes) } else { (usage.memory, usage.nodes) };
             self.largest.insert((Reverse(rank), usage));
             if self.largest.len() > self.arguments.limit {
                 self.largest.pop_last();
+                self.omitted += 1;
             }
         }
     }
@@ -79,7 +87,7 @@ impl Tally<'_> {
 
 pub async fn run(arguments: DuArguments, context: &mut Context) -> Outcome {
     let (top, listing) = (&arguments.path, Listing::new(context.output));
-    let mut tally = Tally { arguments: &arguments, open: Vec::new(), largest: BTreeSet::new() };
+    let mut tally = Tally { arguments: &arguments, open: Vec::new(), largest: BTreeSet::new(), omitted: 0 };
     // An admin's reads need no request for each parent.
     if let Ok(admin) = Connection::exact(context.api.admin.duplicate()).await? {
         let mut nodes = admin.tree().scan(top);
@@ -91,28 +99,51 @@ pub async fn run(arguments: DuArguments, context: &mut Context) -> Outcome {
     if tally.open.is_empty() {
         let mut walk = Walk::start(context, top, usize::MAX, false).await?;
         tally.add(top, walk.start.0.data_length.unsigned_abs().into());
+        // A listing omits the children that lead only to other teams' nodes.
+        let mut unlisted = i64::from(walk.start.0.num_children);
         while let Some(visit) = walk.next(context).await? {
             listing.advance();
             tally.add(&visit.path, visit.node.stat.map_or(0, |stat| stat.data_length.unsigned_abs().into()));
+            unlisted -= 1;
             if visit.is_denied {
                 listing.warn_denied(&visit.path);
+            } else {
+                unlisted += i64::from(visit.node.children());
             }
+        }
+        if unlisted > 0 {
+            context
+                .output
+                .warn("some nodes were deleted meanwhile, or are hidden from you; the role admin sees all");
         }
     }
     drop(listing);
     tally.close(|_| true);
     let (total, subtrees) = (&tally.open[0], Vec::from_iter(tally.largest.iter().map(|(_, usage)| usage)));
-    let document =
-        serde_json::json!({ "path": top, "bytes": total.bytes, "nodes": total.nodes, "subtrees": subtrees });
+    let document = serde_json::json!({
+        "path": top,
+        "bytes": total.bytes,
+        "nodes": total.nodes,
+        "memory": total.memory,
+        "subtrees": subtrees,
+        "omitted": tally.omitted,
+    });
     context.output.show(&document, |style| {
-        let mut table = Table::new(&["SIZE", "NODES", "PATH"]);
+        let mut table = Table::new(&["MEMORY", "DATA", "NODES", "PATH"]);
         for usage in [total].iter().chain(&subtrees) {
             table.row(vec![
+                Cell::number(size(usage.memory)),
                 Cell::number(size(usage.bytes)),
                 Cell::number(usage.nodes),
                 Cell::text(&usage.path),
             ]);
         }
-        table.render(style)
+        match tally.omitted {
+            0 => table.render(style),
+            omitted => {
+                table.render(style)
+                    + &style.dim(&format!("{omitted} smaller subtrees are not shown; see --limit"))
+            }
+        }
     })
 }

@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::session::{ClientJson, clients_of};
 use crate::context::Context;
 use crate::failure::Outcome;
-use crate::output::human::{duration, excerpt, line, now_ms};
+use crate::output::human::{duration, excerpt, line};
 use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
 use crate::values::parse_node_path;
@@ -19,7 +19,7 @@ use crate::values::parse_node_path;
 /// `quorate session close`.
 #[derive(Args, Debug)]
 pub struct LocksArguments {
-    /// List only the locks at or below this path.
+    /// List only the locks at or below this path. The lock at this path is shown with its whole queue.
     #[arg(default_value = "/", value_parser = parse_node_path)]
     path: String,
 }
@@ -27,7 +27,7 @@ pub struct LocksArguments {
 #[derive(Debug, Serialize)]
 struct LocksJson {
     locks: Vec<LockJson>,
-    /// The number of locks that the caller may not read.
+    /// The number of locks that a member of release 0.5.0 has hidden.
     hidden: u32,
 }
 
@@ -37,7 +37,7 @@ struct LockJson {
     kind: String,
     holders: u32,
     waiters: u32,
-    /// The holders and then the waiters, up to 20.
+    /// The holders and then the waiters. It is truncated if shorter than their sum.
     queue: Vec<ContenderJson>,
 }
 
@@ -48,7 +48,12 @@ struct ContenderJson {
     holds: bool,
     session: Option<String>,
     token: Option<u64>,
+    /// When it joined the queue.
     since_ms: Option<i64>,
+    /// How long it has held the lock, or has waited.
+    duration_ms: Option<u64>,
+    /// Whether it may have held the lock for longer.
+    is_lower_bound: bool,
     data: String,
     #[serde(flatten)]
     client: ClientJson,
@@ -75,6 +80,8 @@ pub async fn run(arguments: LocksArguments, context: &mut Context) -> Outcome {
                     session: is_readable.then(|| SessionId(contender.session_id).to_string()),
                     token: is_readable.then_some(contender.token),
                     since_ms: is_readable.then_some(contender.since_ms),
+                    duration_ms: contender.duration_ms,
+                    is_lower_bound: contender.is_lower_bound,
                     data: String::from_utf8_lossy(&contender.data).into(),
                     client: clients.next().unwrap_or_default(),
                     name: contender.name,
@@ -84,11 +91,10 @@ pub async fn run(arguments: LocksArguments, context: &mut Context) -> Outcome {
             document.locks.push(LockJson { path, kind, holders, waiters, queue });
         }
         if !page.more {
-            return context.output.show(&document, |style| match (document.hidden, &document.locks[..]) {
-                (0, locks) => table(style, locks),
-                (hidden, []) => format!("locks that you may not read: {hidden}"),
-                (hidden, locks) => format!("{}\nlocks that you may not read: {hidden}", table(style, locks)),
-            });
+            if document.hidden > 0 {
+                context.output.note(&format!("locks that you may not read: {}", document.hidden));
+            }
+            return context.output.show(&document, |style| table(style, &document.locks));
         }
     }
 }
@@ -101,9 +107,8 @@ fn table(style: &Style, locks: &[LockJson]) -> String {
     let mut notes = String::new();
     for lock in locks {
         for contender in &lock.queue {
-            let age = contender
-                .since_ms
-                .map(|since| duration(now_ms().saturating_sub(since).try_into().unwrap_or(0)));
+            let bound = if contender.is_lower_bound { "≥ " } else { "" };
+            let age = contender.duration_ms.map(|age| format!("{bound}{}", duration(age)));
             table.row(vec![
                 Cell::text(&lock.path),
                 Cell::text(&lock.kind),
@@ -119,7 +124,11 @@ fn table(style: &Style, locks: &[LockJson]) -> String {
             (line(&lock.path), ((lock.holders + lock.waiters) as usize).saturating_sub(lock.queue.len()));
         match (lock.holders, unlisted) {
             (0, _) => notes += &format!("{path} has too many children to scan\n"),
-            (_, 1..) => notes += &format!("{path} has {unlisted} more holders or waiters\n"),
+            (_, 1..) => {
+                notes += &format!(
+                    "{path} has {unlisted} more holders or waiters; name the lock to see up to 5,000\n"
+                )
+            }
             _ => {}
         }
     }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use clap::{Args, Subcommand};
 use quorate_core::access::acl::AclEntry;
 use quorate_core::access::tenants::{LIMITS, Limits, QUOTA_ROOT};
+use quorate_core::health::{format_amount, is_near_limit};
 use quorate_core::tree::znode::CreateMode;
 use quorate_proto::v1;
 use serde::Serialize;
@@ -11,16 +12,14 @@ use serde::Serialize;
 use super::config::read;
 use super::create::{create, create_parents};
 use super::set::set;
+use super::team::budget::make_room;
 use crate::context::Context;
 use crate::failure::{Failure, NOT_FOUND, Outcome};
-use crate::output::human::size;
 use crate::output::table::{Cell, Table};
 
 /// The name of the node in which ZooKeeper stores the limits of a quota.
 const ZOOKEEPER_LIMITS: &str = "zookeeper_limits";
 const ZOOKEEPER_STATS: &str = "zookeeper_stats";
-/// Usage is highlighted once it reaches this fraction of the limit.
-const WARNING_FRACTION: f64 = 0.8;
 
 /// Manage resource quotas for subtrees.
 ///
@@ -33,7 +32,7 @@ pub struct QuotaArguments {
 
 #[derive(Debug, Subcommand)]
 enum QuotaCommand {
-    /// List the quotas and their usage.
+    /// List the quotas and the teams' budgets, with their usage.
     List,
     /// Set limits for a subtree. Omitted limits are unchanged; `none` removes a limit.
     Set(SetArguments),
@@ -67,7 +66,7 @@ pub(super) struct SetArguments {
 
 /// A limit given on the command line. `None` removes the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Amount(Option<u64>);
+pub(super) struct Amount(pub Option<u64>);
 
 pub(super) fn amount(text: &str) -> Result<Amount, String> {
     if text == "none" {
@@ -106,7 +105,10 @@ struct QuotaJson {
 pub async fn run(arguments: QuotaArguments, context: &mut Context) -> Outcome {
     match arguments.command {
         QuotaCommand::List => {}
-        QuotaCommand::Set(limits) => limit(context, &limits).await?,
+        QuotaCommand::Set(limits) => {
+            limit(context, &limits).await?;
+            make_room(context, &limits).await?;
+        }
         QuotaCommand::Delete { path } => {
             let lifted = Some(Amount(None));
             let quota_path = quota_path(&path)?;
@@ -124,6 +126,7 @@ pub async fn run(arguments: QuotaArguments, context: &mut Context) -> Outcome {
                 writes: lifted,
             };
             limit(context, &all).await?;
+            make_room(context, &all).await?;
         }
     }
     list(context).await
@@ -180,7 +183,7 @@ pub(super) async fn limit(context: &mut Context, requested: &SetArguments) -> Ou
 }
 
 /// Sets a node's data, creating the node if necessary.
-async fn put(context: &mut Context, path: &str, text: String) -> Outcome {
+pub(super) async fn put(context: &mut Context, path: &str, text: String) -> Outcome {
     let data = Bytes::from(text);
     match set(context, path, data.clone(), None).await {
         Err(failure) if failure.exit_code() == NOT_FOUND => {
@@ -208,29 +211,27 @@ async fn list(context: &mut Context) -> Outcome {
     let quotas = response.quotas.into_iter().filter(|quota| quota.most.is_some());
     let document = QuotasJson {
         quotas: quotas
-            .map(|v1::QuotaUse { path, kind, used, most }| QuotaJson { path, kind, used, most })
+            .map(|v1::QuotaUse { path, kind, used, most, .. }| QuotaJson { path, kind, used, most })
             .collect(),
     };
     context.output.show(&document, |style| {
         let mut table = Table::new(&["PATH", "QUOTA", "USED", "LIMIT"]);
         for QuotaJson { path, kind, used, most } in &document.quotas {
-            let show = |amount: &Option<u64>| match amount {
-                Some(bytes) if kind == "bytes" => size(*bytes),
-                Some(amount) => amount.to_string(),
-                None => "-".into(),
-            };
-            let is_nearly_full =
-                used.zip(*most).is_some_and(|(used, most)| used as f64 >= most as f64 * WARNING_FRACTION);
-            let used = Cell::number(show(used));
-            table.row(vec![
-                Cell::text(path),
-                Cell::text(kind),
-                if is_nearly_full { used.painted(|style, text| style.warn(text)) } else { used },
-                Cell::number(show(most)),
-            ]);
+            table.row(usage_row(path, kind, *used, *most));
         }
         table.render(style)
     })
+}
+
+/// Returns the cells for one limit of a quota or team. Usage near the limit is highlighted.
+pub(super) fn usage_row(owner: &str, kind: &str, used: Option<u64>, limit: Option<u64>) -> Vec<Cell> {
+    let cell =
+        |amount: Option<u64>| Cell::number(amount.map_or("-".into(), |amount| format_amount(kind, amount)));
+    let usage = match used.zip(limit).is_some_and(|(used, limit)| is_near_limit(used, limit)) {
+        true => cell(used).painted(|style, text| style.warn(text)),
+        false => cell(used),
+    };
+    vec![Cell::text(owner), Cell::text(kind), usage, cell(limit)]
 }
 
 #[cfg(test)]

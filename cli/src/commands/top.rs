@@ -17,7 +17,8 @@ use crate::values::parse_duration;
 
 /// Show the busiest clients and paths.
 ///
-/// All members count their requests for a while. The table shows rates per second, and JSON shows the totals.
+/// All members count their requests for a while. The table shows rates per second, and JSON shows the totals. A team's
+/// member sees the team's own load.
 #[derive(Args, Debug)]
 pub struct TopArguments {
     /// How long to count, from 100ms to 1m.
@@ -32,6 +33,9 @@ pub struct TopArguments {
     /// Number of clients and of paths to show.
     #[arg(long, short = 'n', default_value_t = 10)]
     limit: usize,
+    /// Show each session instead of each client, to tell the programs of one host apart.
+    #[arg(long)]
+    sessions: bool,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -57,14 +61,16 @@ impl Order {
 }
 
 pub async fn run(
-    TopArguments { duration, depth, sort, limit }: TopArguments,
+    TopArguments { duration, depth, sort, limit, sessions }: TopArguments,
     context: &mut Context,
 ) -> Outcome {
     let duration_ms = u32::try_from(duration.as_millis()).unwrap_or(u32::MAX).max(1);
     // One attempt gets half of this.
     context.api.admin.extend_timeout(context.timeout().saturating_add(duration).saturating_mul(2));
     let mut document = TopJson::from(context.api.admin.top(v1::TopRequest { duration_ms, depth }).await?);
-    for rows in [&mut document.clients, &mut document.paths] {
+    let clients = if sessions { document.sessions.len() } else { document.clients.len() };
+    let omitted = clients.saturating_sub(limit) + document.paths.len().saturating_sub(limit);
+    for rows in [&mut document.clients, &mut document.sessions, &mut document.paths] {
         rows.sort_by_key(|row| Reverse(sort.key(row)));
         rows.truncate(limit);
     }
@@ -73,9 +79,14 @@ pub async fn run(
         if document.clients.is_empty() {
             return style.dim("no requests");
         }
-        let tables = [("CLIENT", &document.clients), ("PATH", &document.paths)];
+        let clients = if sessions { ("SESSION", &document.sessions) } else { ("CLIENT", &document.clients) };
+        let tables = [clients, ("PATH", &document.paths)];
         tables.map(|(heading, rows)| table(style, heading, rows, document.duration_ms)).join("\n")
-    })
+    })?;
+    if omitted > 0 {
+        context.output.note(&format!("{omitted} less busy rows are not shown; see --limit"));
+    }
+    Ok(())
 }
 
 fn table(style: &Style, heading: &'static str, rows: &[LoadJson], duration_ms: u32) -> String {

@@ -7,9 +7,8 @@ use std::process::ExitCode;
 
 use quorate::admin;
 use quorate_backup::Cause;
-use quorate_core::access::accounts::TOKEN_PREFIX;
-use quorate_core::access::jwt::is_jwt;
 use quorate_core::error::ErrorKind;
+use quorate_core::text::without_tokens;
 use serde_json::json;
 
 use crate::output::Format;
@@ -251,28 +250,6 @@ impl From<quorate_migrate::Error> for Failure {
         };
         error.hint.into_iter().fold(failure, Failure::with_hint)
     }
-}
-
-/// Replaces each token in a message, wherever on the command line it was put by mistake.
-pub fn without_tokens(message: &str) -> String {
-    /// Fewer hexadecimal digits than a token's id has are more likely a name.
-    const DIGITS_MIN: usize = 16;
-    /// A shorter word is more likely a host name than a JWT.
-    const JWT_BYTES_MIN: usize = 100;
-    let words = message.split(|letter: char| !letter.is_ascii_alphanumeric() && !"-_.".contains(letter));
-    let jwts = words.filter(|word| word.len() >= JWT_BYTES_MIN && is_jwt(word.as_bytes()));
-    let message = jwts.fold(message.to_owned(), |message, jwt| message.replace(jwt, "ey…"));
-    let hide = |rest: &str| {
-        let after = rest.trim_start_matches(|letter: char| letter.is_ascii_alphanumeric() || letter == '_');
-        let digits = rest[..rest.len() - after.len()].bytes().filter(u8::is_ascii_hexdigit).count();
-        if digits < DIGITS_MIN {
-            format!("{TOKEN_PREFIX}{rest}")
-        } else {
-            format!("{TOKEN_PREFIX}…{after}")
-        }
-    };
-    let mut parts = message.split(TOKEN_PREFIX);
-    parts.next().map(str::to_owned).into_iter().chain(parts.map(hide)).collect()
 }
 
 /// Returns the exit code for an error kind.

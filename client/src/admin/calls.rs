@@ -134,6 +134,25 @@ impl Admin {
         unary!(self, Read, MemberClient::list_quotas, v1::ListQuotasRequest {})
     }
 
+    /// Lists the limits on the nodes and bytes that the caller can write at or below `path`.
+    pub async fn list_subtree_quotas(&mut self, path: &str) -> Result<v1::ListQuotasResponse> {
+        let request = v1::ListSubtreeQuotasRequest { path: path.into() };
+        unary!(self, Read, MemberClient::list_subtree_quotas, request)
+    }
+
+    /// Describes one session, or says why it has ended.
+    pub async fn get_session(&mut self, request: v1::GetSessionRequest) -> Result<v1::GetSessionResponse> {
+        unary!(self, Read, MemberClient::get_session, request)
+    }
+
+    /// Ends all sessions of a team or of an identity.
+    pub async fn close_sessions(
+        &mut self,
+        request: v1::CloseSessionsRequest,
+    ) -> Result<v1::CloseSessionsResponse> {
+        unary!(self, Write, MemberClient::close_sessions, request)
+    }
+
     /// Lists one member's xDS clients.
     pub async fn list_xds_clients(&mut self) -> Result<v1::ListXdsClientsResponse> {
         unary!(self, Read, MemberClient::list_xds_clients, v1::ListXdsClientsRequest {})

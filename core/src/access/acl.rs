@@ -250,7 +250,10 @@ pub fn resolve<'a>(
                 "the ACL uses the scheme \"auth\", but the client is not authenticated",
             ));
         }
-        for identity in authenticated {
+        // SPIFFE identifies a workload by its id alone. Its subject is often that of all other workloads.
+        let skips_subject =
+            cluster_version.prefers_spiffe_ids() && identities.iter().any(|own| own.scheme == "spiffe");
+        for identity in authenticated.filter(|identity| !(skips_subject && identity.scheme == "x509")) {
             let Identity { scheme, id } = identity.clone();
             if id.len() > ID_BYTES_MAX {
                 let detail = format!(

@@ -11,6 +11,7 @@
 //!
 //! - [`policy`] defines the cluster-wide access settings, such as whether to deny access by default.
 //! - [`accounts`] defines users and tokens, and [`jwt`] the identities from other issuers' tokens.
+//! - [`teams`] defines the budgets of the teams that share a cluster.
 //! - [`validation`] rejects rules that can match no node, and identities that can match no client.
 //!
 //! The roles are stored as znodes below `/quorate/roles`. The policy, users and tokens are in the same
@@ -23,12 +24,15 @@ pub(crate) mod acl_table;
 pub mod jwt;
 pub mod policy;
 pub mod roles;
+pub mod teams;
 pub mod tenants;
 pub mod validation;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use self::policy::Policy;
+use self::teams::{Payer, Teams};
 use crate::access::acl::{AclEntry, Identity, Permissions};
 use crate::access::roles::{Line, Role, lines};
 use crate::cluster::version::ClusterVersion;
@@ -48,6 +52,7 @@ pub struct Access {
     /// The ids of all `digest` identities that hold a role.
     digests: BTreeSet<String>,
     root: TrieNode,
+    pub(crate) teams: Teams,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -153,8 +158,8 @@ impl Access {
 
     /// Returns whether `self` and `other` were built from the same roles, access policy and cluster version.
     pub(crate) fn is_same(&self, other: &Access) -> bool {
-        (self.policy, self.cluster_version, &self.by_name, &self.roles)
-            == (other.policy, other.cluster_version, &other.by_name, &other.roles)
+        (self.policy, self.cluster_version, &self.by_name, &self.roles, &self.teams)
+            == (other.policy, other.cluster_version, &other.by_name, &other.roles, &other.teams)
     }
 
     /// Returns the access policy.
@@ -179,6 +184,32 @@ impl Access {
             self.by_name.get(role.name()).is_some_and(|index| self.roles[*index].is_held_by(identities))
         };
         if is_superuser(identities) { Some(Role::Admin) } else { Role::ALL.into_iter().rev().find(is_held) }
+    }
+
+    /// Returns the teams that have a budget.
+    pub fn teams(&self) -> &Teams {
+        &self.teams
+    }
+
+    /// Returns the team that a caller belongs to. Of several, one that names the caller exactly comes before one
+    /// that matches it by a pattern, and then the first by name.
+    pub fn team_of(&self, identities: &[Identity]) -> Option<&Arc<str>> {
+        let teams = self.teams.budgets().keys();
+        let mut roles = teams.filter_map(|team| Some((team, &self.roles[*self.by_name.get(&**team)?])));
+        let exact = roles.clone().find(|(_, role)| identities.iter().any(|own| role.exact.contains(own)));
+        let (team, _) = exact.or_else(|| roles.find(|(_, role)| role.is_held_by(identities)))?;
+        // An admin who has joined a team to read its data must not be locked out with that team.
+        (self.built_in_role(identities) != Some(Role::Admin)).then_some(team)
+    }
+
+    /// Returns who is charged for what a caller holds, or `None` for the member itself and its admin socket.
+    pub fn payer_of(&self, identities: &[Identity]) -> Option<Payer> {
+        let address = identities.iter().find(|identity| identity.scheme == "ip")?.id.parse().ok()?;
+        Some(match self.team_of(identities) {
+            Some(team) => Payer::Team(team.clone()),
+            None if self.built_in_role(identities) == Some(Role::Admin) => Payer::Admin(address),
+            None => Payer::Address(address),
+        })
     }
 
     /// Returns what the caller's roles grant, as pairs of permissions and the path that they apply to.

@@ -10,16 +10,19 @@ use std::collections::BTreeSet;
 use super::accounts::{self, Token};
 use super::jwt;
 use super::policy::{self, Policy};
+use super::teams::{self, Budget};
+use super::tenants::QUOTA_ROOT;
 use crate::access::acl::{self, Identity};
 use crate::access::roles::{self, Line};
 use crate::cluster::version::ClusterVersion;
 use crate::error::Error;
 use crate::operations::command::Operation;
+use crate::operations::step::{Effect, Step};
 use crate::registry::names::check_label;
 use crate::registry::{configuration, layout};
 use crate::state::State;
 use crate::text;
-use crate::tree::path::{excerpt, is_within};
+use crate::tree::path::{self, excerpt, is_within};
 
 /// Validates the data that `operation` writes to the znodes that store roles, users, tokens and the access
 /// policy. Writes to other znodes always pass. `check_spelling` checks each identity that a role gains.
@@ -33,6 +36,84 @@ pub fn check_write(
     check_spelling: fn(&Identity) -> Result<(), String>,
 ) -> Result<(), Error> {
     operation.written_data().try_for_each(|(path, data)| check_node(state, path, data, check_spelling))
+}
+
+/// Rejects a write that would delete the policy, a role or an account as part of something else. Deleting any of
+/// them can widen access, so it takes a request that names one node.
+///
+/// # Errors
+/// `BadArguments`, with the commands that change access.
+pub fn check_deletions(state: &State, operation: &Operation) -> Result<(), Error> {
+    for step in access_deletions(operation) {
+        let is_protected = if step.is_recursive() && step.path != policy::PATH {
+            let top = if roles::is_in_roles_subtree(step.path) { step.path } else { roles::ROOT };
+            state.scan(top, None).nth(1).is_some()
+        } else {
+            step.path == policy::PATH || operation.paths().nth(1).is_some()
+        };
+        if is_protected {
+            return Err(protected(step.path));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the steps that can delete the policy, a role or an account.
+pub fn access_deletions(operation: &Operation) -> impl Iterator<Item = Step<'_>> {
+    operation.steps().filter(|step| step.is_client_write() && step.effect == Effect::Change).filter(|step| {
+        roles::is_in_roles_subtree(step.path) || step.is_recursive() && is_within(roles::ROOT, step.path)
+    })
+}
+
+/// Rejects a policy that omits a setting which is in force. The setting would return to its default, which is open.
+fn check_policy(current: Policy, data: &[u8]) -> Result<(), Error> {
+    let written = Policy::decode(data)?;
+    if written != Policy::decode(&[current.to_string().as_bytes(), data].concat())? {
+        return Err(Error::bad_arguments(
+            "this access policy omits a setting: change it with `quorate policy set`",
+        ));
+    }
+    Ok(())
+}
+
+/// Returns the error for a deletion of `path` that would change access as a side effect.
+fn protected(path: &str) -> Error {
+    Error::bad_arguments(format!(
+        "deleting {} would remove the access policy, roles or accounts: change those with `quorate policy`, `role`, \
+         `user` and `token`, and delete other subtrees by their own paths",
+        excerpt(path)
+    ))
+}
+
+/// Rejects a new quota on a path that no node can have, or that is never counted.
+///
+/// # Errors
+/// `BadArguments`, with the reason.
+pub fn check_quota_paths(state: &State, operation: &Operation) -> Result<(), Error> {
+    for (node, _) in operation.written_data().filter(|(node, _)| is_within(node, QUOTA_ROOT)) {
+        let is_leaf = node.ends_with("_limits") || node.ends_with("/zookeeper_stats");
+        let subtree = &(if is_leaf { path::parent(node) } else { node })[QUOTA_ROOT.len()..];
+        // A stored quota can still be changed or lifted.
+        if state.node_image(node).is_some() {
+            continue;
+        }
+        let problem = if is_within(subtree, QUOTA_ROOT) || is_within(subtree, path::CONFIG_PATH) {
+            "these nodes are never counted"
+        } else if state.node_image(subtree).is_some() {
+            continue;
+        } else if subtree.contains('*') {
+            "a quota has no wildcards; a team's budget covers its configuration values"
+        } else if check_rule_path(subtree).is_err() {
+            "no namespace, service or configuration value can have this name"
+        } else {
+            continue;
+        };
+        return Err(Error::bad_arguments(format!(
+            "a quota on {:?} cannot match: {problem}",
+            excerpt(subtree)
+        )));
+    }
+    Ok(())
 }
 
 /// Checks that the cluster version is at least 3. `feature` names the feature that needs this version, and is
@@ -115,13 +196,17 @@ fn check_node(
         require_support(state.cluster_version(), "users, tokens and the access policy")?;
     }
     match path.rsplit_once('/').unwrap_or_default() {
-        _ if path == policy::PATH => Policy::decode(data).map(drop),
+        _ if path == policy::PATH => check_policy(state.access().policy(), data),
         (accounts::USERS, _) if !data.starts_with(b"$argon2id$") => {
             Err(Error::bad_arguments("a user's node must contain an Argon2id hash: use `quorate user`"))
         }
         (accounts::TOKENS, _) if Token::decode(data).is_none() => Err(Error::bad_arguments(
             "the node's data is not a valid token record: manage tokens with `quorate token`",
         )),
+        (teams::ROOT, _) if !state.cluster_version().supports_budgets() => Err(Error::bad_arguments(
+            "a team's budget needs cluster version 6: run `quorate cluster upgrade`",
+        )),
+        (teams::ROOT, _) => Budget::decode(data).map(drop),
         (roles::ROOT, role) => {
             let known: BTreeSet<String> = state.access().lines_of(role).iter().map(Line::to_string).collect();
             // Apply rejects the lines that cannot be parsed.

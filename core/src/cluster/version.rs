@@ -196,6 +196,21 @@ impl ClusterVersion {
         self.0 >= 6
     }
 
+    /// Returns whether [teams](crate::access::teams) have budgets, and sessions record their team. Since version 6.
+    pub fn supports_budgets(self) -> bool {
+        self.0 >= 6
+    }
+
+    /// Returns whether a denied write enters the log without its values. Since version 6.
+    pub(crate) fn omits_denied_values(self) -> bool {
+        self.0 >= 6
+    }
+
+    /// Returns whether `auth` in an ACL leaves out the subject of a certificate with a SPIFFE id. Since version 6.
+    pub(crate) fn prefers_spiffe_ids(self) -> bool {
+        self.0 >= 6
+    }
+
     /// Returns whether unused [lock nodes](crate::tree::znode::CreateMode::LOCK) are deleted. Since version 5.
     pub fn removes_lock_nodes(self) -> bool {
         self.0 >= 5

@@ -70,6 +70,12 @@ pub enum Cause {
     Endpoint,
     /// A node is running out of numbers for its sequential children.
     SequenceNumbers,
+    /// A team is close to a limit of its budget.
+    Budget,
+    /// All clients together are close to one of a member's limits.
+    ClientLimit,
+    /// An ACL names a certificate's subject that many clients may have.
+    SharedIdentity,
     /// A member is repairing damaged files, or has recently done so.
     Repair,
     /// A member's writes to its log complete, but slowly.
@@ -152,6 +158,9 @@ impl Cause {
             Cause::OpenAdministration => "open_administration",
             Cause::Endpoint => "endpoint",
             Cause::SequenceNumbers => "sequence_numbers",
+            Cause::Budget => "budget",
+            Cause::ClientLimit => "client_limit",
+            Cause::SharedIdentity => "shared_identity",
             Cause::Repair => "repair",
             Cause::SlowDisk => "slow_disk",
             Cause::UnfinishedMove => "unfinished_move",

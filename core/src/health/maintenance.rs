@@ -154,6 +154,7 @@ fn source(Source { name, has_syncer, is_stale, problem }: &Source) -> Option<Fin
 pub(super) fn of_cluster(view: &ClusterView, findings: &mut Vec<Finding>) {
     findings.extend(different_data(view));
     findings.extend(releases(view));
+    super::clients::check(view, findings);
     backups(view, findings);
     findings.extend(view.sources.iter().filter_map(source));
     findings.extend(view.low_sequences.iter().map(|(path, remaining)| low_sequence(path, *remaining)));

@@ -11,6 +11,7 @@
 //! - [`maintenance`] checks resources, clocks, releases, backups, links to other clusters, and data
 //!   consistency.
 
+mod clients;
 mod faults;
 pub mod finding;
 mod maintenance;
@@ -23,6 +24,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use self::clients::{format_amount, is_near_limit};
 pub use self::faults::{DISK_STALL_MS, STALL_MS};
 pub use self::finding::{Cause, Finding, Severity};
 pub use self::maintenance::CLOCK_SKEW_MS;

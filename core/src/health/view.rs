@@ -28,6 +28,8 @@ pub struct ClusterView {
     pub sources: Vec<Source>,
     /// The path and the remaining sequence numbers of the nodes that are closest to running out of them.
     pub low_sequences: Vec<(String, u32)>,
+    /// Some nodes whose ACL names a subject that does not tell clients apart.
+    pub shared_identity_paths: Vec<String>,
     /// Each member's state digest at one common log index, by member id; `None` for a member that sent no
     /// digest. The map is empty if digests were not compared.
     pub digests: BTreeMap<u64, Option<Vec<u8>>>,
@@ -115,6 +117,8 @@ pub struct Diagnostics {
     pub peers: BTreeMap<u64, Peer>,
     /// The ids of removed members that still contact this member.
     pub removed_running: Vec<u64>,
+    /// The limits that clients have nearly used up on this member.
+    pub near_limits: Vec<NearLimit>,
     /// The member's repairs of damaged files.
     pub repairs: Repairs,
     /// Whether the member still runs from a ZooKeeper server's configuration and directory.
@@ -123,6 +127,21 @@ pub struct Diagnostics {
     pub issuer_problems: Vec<String>,
     /// How much of a snapshot has arrived from the leader; `None` unless the member is receiving one.
     pub snapshot_received_bytes: Option<u64>,
+}
+
+/// A limit that is nearly used up.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NearLimit {
+    /// The team whose limit it is. Empty for a limit on all clients together.
+    pub team: String,
+    /// The resource, such as `sessions`.
+    pub kind: String,
+    /// The usage.
+    pub used: u64,
+    /// The limit.
+    pub limit: u64,
+    /// For a limit on all clients, the team or address that uses the most.
+    pub largest: String,
 }
 
 /// A member's repairs within the last week.

@@ -90,7 +90,7 @@ pub struct KvSession {
     /// The transaction that opened the session.
     pub created: Zxid,
     /// The identities that a caller needs to use the session.
-    pub(crate) creator: Vec<Identity>,
+    pub creator: Vec<Identity>,
     /// The client's choices.
     pub options: KvSessionOptions,
 }

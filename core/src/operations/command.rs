@@ -208,6 +208,18 @@ pub enum Operation {
     /// Record how long sessions have been silent, so that the next leader continues their timers. Since cluster
     /// version 6.
     RecordSilence(Vec<Silence>),
+    /// Charge a session to the caller's team, after a login within the session. Since cluster version 6.
+    ChargeSession {
+        /// The session.
+        session: SessionId,
+    },
+    /// Fail a write that its member has found to be denied. Since cluster version 6.
+    Denied {
+        /// The write's operations, without their values.
+        operations: Vec<MultiOperation>,
+        /// The denial. It names an operation if the write was a transaction.
+        error: Error,
+    },
 }
 
 /// The time for which working leaders have received no heartbeat of a session.
@@ -236,6 +248,8 @@ pub enum CloseReason {
     },
     /// An operator closed the session.
     ByOperator,
+    /// The client logged in as a member of a team that may have no more sessions. Since cluster version 6.
+    OverBudget,
 }
 
 /// A node to create.

@@ -69,6 +69,10 @@ impl Operation {
                 (Feature::Base, true, single(Step { acl, ..step }))
             }
             Operation::Multi(parts) => (Feature::Base, true, (Some("transaction"), Steps::Multi(parts))),
+            Operation::Denied { operations, error } => match (&operations[..], error.operation) {
+                ([only], None) => (Feature::Base, true, single(Step::of_multi(only))),
+                (parts, _) => (Feature::Base, true, (Some("transaction"), Steps::Multi(parts))),
+            },
             Operation::Rejected(_) => (Feature::Base, true, pathless("refused")),
             Operation::OpenSession { .. } => (Feature::Base, false, pathless("open_session")),
             Operation::Attach { .. } => (Feature::Base, false, pathless("resume_session")),
@@ -86,6 +90,7 @@ impl Operation {
             Operation::PublishConfig { .. }
             | Operation::DigestMark
             | Operation::Started { .. }
+            | Operation::ChargeSession { .. }
             | Operation::RecordSilence(_) => (Feature::Base, false, (None, Steps::Single(None))),
             Operation::Bulk(write) => {
                 (Feature::Bulk, false, (Some("bulk_write"), Steps::Bulk(&write.operations)))

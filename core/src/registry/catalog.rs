@@ -88,6 +88,24 @@ struct Pending {
 }
 
 impl Catalog {
+    /// Frees the rings of the earlier versions of the services in the namespace of `building`, except the one from
+    /// which that service's next ring is built. They are built again when needed.
+    #[doc(hidden)]
+    pub fn free_earlier_rings(&mut self, building: &ServiceName) {
+        for (_, tracked) in
+            self.services.iter_mut().filter(|(name, _)| name.namespace() == building.namespace())
+        {
+            if tracked.current.name() != building && tracked.current.has_earlier_ring() {
+                tracked.current = Arc::new(tracked.current.without_base());
+            }
+            for (earlier, _) in
+                tracked.history.iter_mut().filter(|(earlier, _)| earlier.known_ring().is_some())
+            {
+                *earlier = Arc::new(earlier.without_rings());
+            }
+        }
+    }
+
     /// Creates an empty catalog that is current as of `zxid`.
     pub fn new(zxid: Zxid) -> Catalog {
         Catalog { zxid, ..Catalog::default() }

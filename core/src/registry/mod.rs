@@ -37,6 +37,7 @@ mod address;
 pub mod catalog;
 pub mod configuration;
 mod entries;
+pub mod exclusion;
 pub mod extensions;
 pub mod filter;
 pub mod health_check;

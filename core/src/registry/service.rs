@@ -342,6 +342,49 @@ impl Service {
         self.ring.get().is_some() && self.owning.get().is_some()
     }
 
+    /// Returns the number of points that this version's rings have together, without building them.
+    #[doc(hidden)]
+    pub fn ring_points(&self) -> usize {
+        let points = |weights: &[u32]| -> usize {
+            let (_, counts) = self.policy().sizing().allocate(weights, self.points_per_weight());
+            counts.iter().map(|count| *count as usize).sum()
+        };
+        let serving = self.ring_weights();
+        let draining = self.entries.iter().filter(|entry| entry.instance.status() == Status::Draining);
+        let owning: Vec<u32> =
+            serving.iter().copied().chain(draining.map(|entry| entry.instance.weight)).collect();
+        points(&serving) + if owning.len() > serving.len() { points(&owning) } else { 0 }
+    }
+
+    /// Returns this version's rings that have been built, or else the earlier ring that they will replace.
+    #[doc(hidden)]
+    pub fn cached_rings(&self) -> Vec<Arc<Ring>> {
+        let serving = self.known_ring().map(|known| known.ring.clone());
+        serving.into_iter().chain(self.owning.get().cloned().flatten()).collect()
+    }
+
+    /// Returns a copy that holds no ring.
+    pub(super) fn without_rings(&self) -> Service {
+        let bare = Service::new(
+            self.name.clone(),
+            self.version,
+            self.entries.clone(),
+            self.policy.clone(),
+            self.unreadable,
+            None,
+        );
+        Service { routes: self.routes.clone(), keys: self.keys, identity: self.identity.clone(), ..bare }
+    }
+
+    pub(super) fn has_earlier_ring(&self) -> bool {
+        self.base.is_some()
+    }
+
+    /// Returns a copy that holds no ring of an earlier version.
+    pub(super) fn without_base(&self) -> Service {
+        Service { ring: self.ring.clone(), owning: self.owning.clone(), ..self.without_rings() }
+    }
+
     fn build_ring(&self) -> ServiceRing {
         let (entries, is_panicking) = self.serving();
         let policy = self.policy();

@@ -38,6 +38,10 @@ pub struct Ring {
 type Point = (u64, u32);
 
 impl Ring {
+    /// The approximate memory of one point: its hash, its owner and its share of the buckets.
+    #[doc(hidden)]
+    pub const POINT_BYTES: usize = 16;
+
     /// Builds a ring; the order of the members does not matter.
     pub fn new(members: impl IntoIterator<Item = Member>, sizing: Sizing) -> Ring {
         Ring::with_points_per_weight(members, sizing, None)

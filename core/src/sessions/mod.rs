@@ -8,6 +8,7 @@
 pub(crate) mod request_table;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use crate::id::{AttachEpoch, MemberId, SessionId, WriteNumber};
 use crate::kv::session::KvSession;
@@ -38,6 +39,8 @@ pub(crate) struct Session {
     pub timeout_ms: u32,
     /// The recorded [silence](crate::operations::command::Silence).
     pub silent_ms: u32,
+    /// The team whose budget the session is charged to.
+    pub team: Option<Arc<str>>,
     pub last_applied: WriteNumber,
     /// Encoded replies of the writes up to `last_applied` that the client has not acknowledged.
     replies: VecDeque<CachedReply>,
@@ -80,6 +83,7 @@ impl Session {
             epoch: AttachEpoch(1),
             timeout_ms,
             silent_ms: 0,
+            team: None,
             last_applied: WriteNumber(0),
             replies: VecDeque::new(),
             reply_bytes: 0,

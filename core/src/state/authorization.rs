@@ -270,8 +270,10 @@ impl State {
                 access.add(self.tree.node(role).name(), self.tree.data_ref(role).unwrap_or_default());
             }
         }
+        access.teams = self.read_teams();
         if !access.is_same(&self.access) {
-            self.access = Arc::new(access);
+            let before = std::mem::replace(&mut self.access, Arc::new(access));
+            self.recount_places(&before.teams);
         }
     }
 }

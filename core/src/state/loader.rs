@@ -163,6 +163,7 @@ impl StateLoader {
             ))?;
             session.ephemerals.insert(slot);
         }
+        state.recount_budgets();
         state.reload_roles();
         state.reload_tenants();
         state.start_clean();

@@ -4,13 +4,93 @@
 use std::collections::BTreeSet;
 
 use super::State;
-use crate::id::SessionId;
+use crate::id::{SessionId, Zxid};
 use crate::kv::layout;
 use crate::operations::command::queue_number;
-use crate::operations::contenders::{curator_lease, is_kazoo_lease};
+use crate::operations::contenders::{self, LockKind, curator_lease, is_kazoo_lease};
 use crate::tree::node::{Node, Slot};
+use crate::tree::znode::Stat;
+
+/// The contenders of one lock.
+#[derive(Clone, Debug)]
+pub struct LockQueue<'a> {
+    /// How the lock is held.
+    pub kind: LockKind,
+    /// The number of contenders that hold the lock.
+    pub holders: usize,
+    /// The holders, and then the waiters in their order.
+    pub contenders: Vec<QueuedNode<'a>>,
+    /// The last transaction that added or removed a contender.
+    pub changed: Zxid,
+}
+
+/// The node of a lock's holder or waiter.
+#[derive(Clone, Debug)]
+pub struct QueuedNode<'a> {
+    /// The node's name.
+    pub name: &'a str,
+    /// The node's metadata. Its czxid is the fencing token.
+    pub stat: Stat,
+    /// What the contender says about itself.
+    pub data: Option<&'a [u8]>,
+}
 
 impl State {
+    /// Returns the queue of the lock at `path`, if that node exists. Ignores ACLs and roles, and reads all children.
+    pub fn lock_queue(&self, path: &str) -> Option<LockQueue<'_>> {
+        let lock = self.tree.lookup(path)?;
+        let changed = self.tree.node(lock).pzxid;
+        if layout::key_of(path).is_some() {
+            let contenders = self.in_order(lock, |name| (name == layout::LOCK).then_some(0));
+            return Some(LockQueue {
+                kind: LockKind::Consul,
+                holders: contenders.len(),
+                contenders,
+                changed,
+            });
+        }
+        let queued = self.in_order(lock, queue_number);
+        let data = self.tree.data_ref(lock).unwrap_or_default();
+        let leases =
+            self.in_order(lock, |name| curator_lease(name).or(is_kazoo_lease(name, data).then_some(0)));
+        if let Some(newest) = leases.last().filter(|_| queued.is_empty()) {
+            let holders = leases.len() - usize::from(self.lease_waits(path, newest));
+            return Some(LockQueue { kind: LockKind::Semaphore, holders, contenders: leases, changed });
+        }
+        let (kind, holders) =
+            contenders::holders(queued.iter().map(|node| (node.name, node.data.unwrap_or_default())));
+        Some(LockQueue { kind, holders, contenders: queued, changed })
+    }
+
+    /// Returns the number of children of the node at `path`, or 0 if it does not exist.
+    pub fn child_count(&self, path: &str) -> usize {
+        self.tree.lookup(path).map_or(0, |slot| self.tree.children_count(slot) as usize)
+    }
+
+    /// Returns the children whose names have a `position`, in its order.
+    fn in_order(&self, lock: Slot, position: impl Fn(&str) -> Option<u32>) -> Vec<QueuedNode<'_>> {
+        let numbered = |slot: Slot| Some((position(self.tree.node(slot).name())?, slot));
+        let mut children: Vec<(u32, Slot)> = self.tree.children(lock, None).filter_map(numbered).collect();
+        children.sort_by_key(|(position, _)| *position);
+        let queued = |(_, slot): (u32, Slot)| QueuedNode {
+            name: self.tree.node(slot).name(),
+            stat: self.tree.stat(slot),
+            data: self.tree.data_ref(slot),
+        };
+        children.into_iter().map(queued).collect()
+    }
+
+    /// Returns whether the newest lease of Curator's semaphore is a waiter's. Curator creates a lease while it holds the
+    /// lock beside `leases`, and keeps that lock until a permit is free.
+    fn lease_waits(&self, leases: &str, newest: &QueuedNode<'_>) -> bool {
+        let Some(semaphore) = leases.strip_suffix("/leases") else { return false };
+        let Some(lock) = self.tree.lookup(&format!("{semaphore}/locks")) else { return false };
+        self.in_order(lock, queue_number).first().is_some_and(|holder| {
+            holder.stat.ephemeral_owner == newest.stat.ephemeral_owner
+                && holder.stat.czxid < newest.stat.czxid
+        })
+    }
+
     /// Returns the sorted paths of all nodes that have an ephemeral child named like a lock contender, and of
     /// all keys that a Consul session holds. Runs in time linear in the total number of ephemeral nodes.
     pub fn lock_paths(&self) -> Vec<String> {

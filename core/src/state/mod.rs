@@ -15,8 +15,10 @@
 
 mod accounts;
 mod authorization;
+mod budgets;
 mod bulk_read;
 mod bulk_write;
+mod denied;
 mod digest_scan;
 mod expirable;
 mod frozen;
@@ -43,6 +45,7 @@ mod session_import;
 mod session_ops;
 #[cfg(test)]
 mod session_tests;
+mod shared_subjects;
 #[cfg(test)]
 mod storage_tests;
 mod tenant_quota;
@@ -68,11 +71,13 @@ use crate::tree::node::{Kind, Slot};
 use crate::tree::{NewNode, ROOT, Tree};
 use crate::watches::change::Change;
 use crate::watches::change_log::ChangeLog;
+pub use budgets::TeamUsage;
 pub use expirable::ExpirableId;
 pub use internal_ops::published_version;
 use journal::Journal;
 pub use kv::KvListing;
 pub use loader::{LoadError, StateLoader};
+pub use locks::{LockQueue, QueuedNode};
 pub use node_ops::EPHEMERALS_MAX;
 pub use tenant_quota::QuotaUse;
 use transaction::Transaction;
@@ -108,6 +113,7 @@ pub struct State {
     /// The per-subtree quota limits, parsed from the nodes below `/zookeeper/quota`, and the sessions that
     /// count towards those limits.
     tenants: TenantTable,
+    ledger: budgets::Ledger,
     sessions: Sessions,
     /// The total number of ephemeral nodes.
     ephemerals: u64,
@@ -190,6 +196,7 @@ impl State {
             acl_changes: 0,
             access: Default::default(),
             tenants: TenantTable::default(),
+            ledger: budgets::Ledger::new(),
             sessions: Sessions::new(),
             ephemerals: 0,
             requests: RequestTable::default(),
@@ -344,7 +351,14 @@ impl State {
             if let Operation::Attach { session, password, member, timeout_ms } = operation {
                 let admitted = self.check_imports(operation, &command.identities);
                 let result = admitted.and_then(|()| self.attach(*session, password, *member, *timeout_ms));
+                if result.is_ok() {
+                    self.charge_session(*session, &command.identities);
+                }
                 return self.without_transaction(result);
+            }
+            if let Operation::ChargeSession { session } = operation {
+                let charged = self.charge_after_login(*session, &command.identities);
+                return self.without_transaction(charged.map(|()| WriteResult::Done));
             }
             if let Operation::RecordSilence(silences) = operation {
                 self.record_silence(silences);
@@ -413,9 +427,10 @@ impl State {
                 self.open_kv_session(transaction, &header.entropy, *member, options)
             }
             Operation::Rejected(error) => Err(error.clone()),
-            Operation::OpenSession { timeout_ms, member } => {
-                Ok(WriteResult::SessionOpened(self.open_session(&header.entropy, *timeout_ms, *member)))
-            }
+            Operation::Denied { operations, error } => Err(self.deny(transaction, operations, error)),
+            Operation::OpenSession { timeout_ms, member } => self
+                .open_session(&header.entropy, *timeout_ms, *member, &command.identities)
+                .map(WriteResult::SessionOpened),
             Operation::CloseSession { session, reason } => {
                 self.close_session(transaction, &command.origin, *session, *reason)
             }
@@ -425,6 +440,7 @@ impl State {
             Operation::Attach { .. }
             | Operation::DigestMark
             | Operation::RecordSilence(_)
+            | Operation::ChargeSession { .. }
             | Operation::Upgrade { .. }
             | Operation::Started { .. } => Err(Error::new(
                 ErrorKind::Internal,

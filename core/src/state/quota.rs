@@ -63,6 +63,7 @@ impl State {
         count: i64,
         bytes: i64,
     ) -> Result<(), Error> {
+        self.check_budget(path, count, bytes)?;
         if !self.settings.enforce_quota || (count <= 0 && bytes <= 0) {
             return Ok(());
         }
@@ -127,6 +128,7 @@ impl State {
         if (count, bytes) == (0, 0) {
             return;
         }
+        self.count_budget(transaction, path, count, bytes);
         for stats in self.quotas_of(path).into_iter().filter_map(|quota| quota.stats) {
             let used = self.amounts(stats);
             let (count, bytes) = (used.count.saturating_add(count), used.bytes.saturating_add(bytes));

@@ -9,7 +9,7 @@ use crate::access::roles::{self, Role};
 use crate::access::tenants::deepest;
 use crate::error::{Error, ErrorKind};
 use crate::operations::command::Operation;
-use crate::operations::step::Rights;
+use crate::operations::step::{Extent, Rights, Step};
 use crate::tree::path::{self, ancestors};
 
 impl State {
@@ -22,12 +22,20 @@ impl State {
     /// # Errors
     /// Returns the error that the write would get if it were applied now, which is usually `NoAuth`.
     pub fn authorize_write(&self, operation: &Operation, identities: &[Identity]) -> Result<(), Error> {
-        operation.steps().check(|step| match step.rights {
+        operation.steps().check(|step| self.authorize_step(step, identities))
+    }
+
+    pub(super) fn authorize_step(&self, step: Step<'_>, identities: &[Identity]) -> Result<(), Error> {
+        match step.rights {
+            // Rules apply to the name with its number.
+            Rights::Node(permission) if step.extent == Extent::Sequential => {
+                self.authorize_path(&format!("{}{:010}", step.path, i32::MAX), permission, identities)
+            }
             Rights::Node(permission) => self.authorize_path(step.path, permission, identities),
             Rights::Key(action) => self.authorize_kv(step.path, action, identities),
             Rights::Bulk => self.authorize_bulk_write(identities),
             Rights::Precondition | Rights::Cluster => Ok(()),
-        })
+        }
     }
 
     /// Checks that the caller may add a watch on `path` if a watch quota covers that path, so that

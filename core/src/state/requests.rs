@@ -54,6 +54,10 @@ impl State {
         // Do not cache a retryable error, or the client's retry would get the same error back.
         match &command.operation {
             Operation::Rejected(error) if error.kind.is_retryable() => Err(error.clone()),
+            operation @ Operation::OpenSession { .. } => {
+                self.check_imports(operation, &command.identities)?;
+                self.check_session_budget(&command.identities)
+            }
             operation => self.check_imports(operation, &command.identities),
         }
     }

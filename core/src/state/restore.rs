@@ -95,6 +95,7 @@ impl State {
             backdated: Default::default(),
         };
         self.recount_quotas();
+        self.recount_budgets();
         self.reload_roles();
         self.reload_tenants();
         // The changes above bypass the journal, so recompute the digest.

@@ -4,6 +4,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::transaction::Transaction;
 use super::{CommandOutcome, Executed, SessionView, State};
+use crate::access::acl::Identity;
 use crate::codec;
 use crate::error::{Error, ErrorKind};
 use crate::id::{AttachEpoch, MemberId, SessionId, WriteNumber};
@@ -99,7 +100,9 @@ impl State {
         entropy: &[u8; 16],
         timeout_ms: u32,
         member: MemberId,
-    ) -> Attachment {
+        identities: &[Identity],
+    ) -> Result<Attachment, Error> {
+        self.check_session_budget(identities)?;
         self.session_last += 1;
         // Skip the ids of imported sessions.
         while self.sessions.contains_key(&SessionId(self.session_last))
@@ -114,7 +117,8 @@ impl State {
         let session = Session::new(password(entropy, id), member, timeout_ms);
         let attachment = attachment(id, &session);
         self.add_session(id, session);
-        attachment
+        self.charge_session(id, identities);
+        Ok(attachment)
     }
 
     pub(super) fn attach(
@@ -157,7 +161,10 @@ impl State {
             CloseReason::Expired { epoch } => {
                 self.sessions.get(&id).is_none_or(|session| session.epoch != epoch)
             }
-            CloseReason::ByOwner | CloseReason::ByPassword(_) | CloseReason::ByOperator => false,
+            CloseReason::ByOwner
+            | CloseReason::ByPassword(_)
+            | CloseReason::ByOperator
+            | CloseReason::OverBudget => false,
         }
     }
 
@@ -178,7 +185,7 @@ impl State {
                 }
                 true
             }
-            (CloseReason::ByOperator, _) => true,
+            (CloseReason::ByOperator | CloseReason::OverBudget, _) => true,
         };
         if !is_allowed {
             return Err(Error::bad_arguments("the caller may not close this session"));

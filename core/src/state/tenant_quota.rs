@@ -24,9 +24,9 @@ pub(super) struct TenantTable {
 /// The usage and limit of one resource in one subtree.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QuotaUse {
-    /// The root of the subtree.
+    /// The root of the subtree, or a [team](crate::access::teams::QUOTA_PREFIX).
     pub path: String,
-    /// The resource: `nodes`, `bytes`, `sessions`, `watches` or `writes`.
+    /// The resource, such as `nodes` or `sessions`.
     pub kind: &'static str,
     /// The current usage, if the state tracks it.
     pub used: Option<u64>,

@@ -52,10 +52,11 @@ pub(super) enum Undo {
     Created { slot: Slot, parent_pzxid: Zxid, parent_creates: i32 },
     Removed { removed: Removed, parent: Slot, parent_pzxid: Zxid },
     Data { slot: Slot, data: Option<Bytes>, mzxid: Zxid, mtime: Timestamp, version: i32 },
+    Usage { team: Arc<str>, usage: super::TeamUsage },
 }
 
 impl Transaction<'_> {
-    fn push_undo(&mut self, undo: impl FnOnce() -> Undo) {
+    pub(super) fn push_undo(&mut self, undo: impl FnOnce() -> Undo) {
         if let Some(list) = &mut self.undo {
             list.push(undo());
         }
@@ -191,6 +192,9 @@ impl State {
                     self.own(kind, slot);
                     self.recount_session(slot, true);
                     self.tree.node_mut(parent).pzxid = parent_pzxid;
+                }
+                Undo::Usage { team, usage } => {
+                    self.ledger.insert(team, usage);
                 }
                 Undo::Data { slot, data, mzxid, mtime, version } => {
                     self.tree.set_data(slot, data.as_deref());

@@ -83,3 +83,10 @@ pub struct Stat {
     /// The current number of children.
     pub num_children: i32,
 }
+
+/// Returns the approximate memory that a member uses for the node at `path`, with `data_bytes` of data.
+pub fn memory_of(path: &str, data_bytes: u64) -> u64 {
+    /// The node's 96 bytes of metadata, and its entries in the name index and among its parent's children.
+    const OVERHEAD_BYTES: u64 = 128;
+    OVERHEAD_BYTES + super::path::last_name(path).len() as u64 + data_bytes
+}

@@ -28,6 +28,7 @@ mod trigger;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
+pub use self::memory::WatchUsage;
 use crate::error::{Error, ErrorKind};
 use crate::operations::request::{WatchId, WatchKind};
 

@@ -348,7 +348,7 @@ fn watch_memory_is_limited_per_client_and_in_total() {
     let mut watches = Watches::new();
     watches.limit_memory(3_000, 2_000);
     for (watcher, host) in [(ONE, 1), (TWO, 1), (three, 2)] {
-        watches.set_client(watcher, [10, 0, 0, host].into());
+        watches.set_payer(watcher, std::net::IpAddr::from([10, 0, 0, host]).into());
     }
     let path = format!("/{}", "x".repeat(1_000));
     let rejection = |watches: &Watches, watcher| {

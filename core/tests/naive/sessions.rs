@@ -167,6 +167,9 @@ impl Model {
                 self.put_data(transaction, "/zookeeper/config", Some(text.clone()));
                 Ok(WriteResult::DataSet(self.stat("/zookeeper/config")))
             }
+            Operation::ChargeSession { .. } | Operation::Denied { .. } => {
+                unreachable!("only a member issues these")
+            }
             Operation::RecordSilence(_) => unreachable!("the generated steps record no silence"),
             Operation::Bulk(_) => unreachable!("the generated steps contain no bulk writes"),
             Operation::Kv(_) | Operation::OpenKvSession { .. } => {

@@ -34,7 +34,7 @@ fn row<'a>(rows: &'a Value, name: &str) -> &'a Value {
 }
 
 #[test]
-fn top_names_the_busy_clients_of_all_members_and_hides_private_paths() -> Result<(), Failure> {
+fn top_names_the_busy_clients_and_paths_of_all_members() -> Result<(), Failure> {
     run_local(async {
         let cluster = Cluster::start(Options::members(3)).await?;
         let (reader, writer) = (connect_as(&cluster, 2, "ann").await?, connect_as(&cluster, 3, "bob").await?);
@@ -65,11 +65,8 @@ fn top_names_the_busy_clients_of_all_members_and_hides_private_paths() -> Result
         );
         assert!(ann["events"].as_u64() > Some(0) && ann["writes"] == 0, "{top}");
         assert_eq!(bob["bytes"].as_u64(), bob["writes"].as_u64().map(|writes| 1000 * writes), "{top}");
-        assert!(row(&top["paths"], "(hidden)")["reads"].as_u64() > Some(0));
-        assert!(
-            table.contains("digest:ann") && table.contains("/app/hot") && !table.contains("payroll"),
-            "{table}"
-        );
+        assert!(row(&top["paths"], "/payroll/ann")["reads"].as_u64() > Some(0));
+        assert!(table.contains("digest:ann") && table.contains("/app/hot"), "{table}");
         Ok(())
     })
 }
@@ -149,7 +146,7 @@ fn locks_of_every_kind_show_their_holders_and_can_be_broken() -> Result<(), Fail
         let private = AclEntry { permissions: Permissions::ALL, scheme: "auth".into(), id: String::new() };
         ann.create("/payroll", "").acl(vec![private]).await?;
         let _private = Lock::new(&ann, "/payroll").acquire().await?;
-        assert_eq!(run_json(&cluster, &["locks", "/payroll"]).await, json!({"locks": [], "hidden": 1}));
+        assert_eq!(run_json(&cluster, &["locks", "/payroll"]).await["locks"][0]["holders"], 1);
 
         let waiter = Lock::new(&bob, "/l/exclusive");
         let inspect = async {

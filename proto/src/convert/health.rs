@@ -2,7 +2,7 @@
 //! input of `quorate_core::health`, and converts the result back into protobuf messages.
 
 use quorate_core::health::view::{
-    Backup, Diagnostics, Link, MemberView, Path, Peer, Repairs, Report, Source,
+    Backup, Diagnostics, Link, MemberView, NearLimit, Path, Peer, Repairs, Report, Source,
 };
 use quorate_core::health::{self, ClusterView, Evaluation, Finding, MemberState, Severity};
 use quorate_core::id::Timestamp;
@@ -126,6 +126,7 @@ fn view(response: &v1::HealthResponse) -> ClusterView {
         links: response.links.iter().map(link).collect(),
         sources: response.sources.iter().map(source).collect(),
         low_sequences: low_sequences.map(|low| (low.path.clone(), low.remaining)).collect(),
+        shared_identity_paths: response.shared_identity_paths.clone(),
         digests: response.digests.iter().map(digest).collect(),
     }
 }
@@ -167,6 +168,7 @@ fn diagnostics(wire: &v1::Diagnostics) -> Diagnostics {
         has_unfinished_move: wire.has_unfinished_move,
         issuer_problems: wire.issuer_problems.clone(),
         snapshot_received_bytes: wire.snapshot_received_bytes,
+        near_limits: wire.near_limits.iter().cloned().map(near_limit).collect(),
         stale_reason: wire.stale_reason.clone(),
         disk_stalled_ms: wire.disk_stalled_ms,
         sync_ms: wire.sync_us.unwrap_or(0) / 1000,
@@ -175,6 +177,16 @@ fn diagnostics(wire: &v1::Diagnostics) -> Diagnostics {
         has_backlog: wire.has_backlog,
         peers: wire.peers.iter().map(|wire| (wire.id, peer(wire))).collect(),
         removed_running: wire.removed_running.clone(),
+    }
+}
+
+fn near_limit(v1::NearLimit { team, kind, used, limit, largest }: v1::NearLimit) -> NearLimit {
+    NearLimit { team, kind, used, limit, largest }
+}
+
+impl From<NearLimit> for v1::NearLimit {
+    fn from(NearLimit { team, kind, used, limit, largest }: NearLimit) -> v1::NearLimit {
+        v1::NearLimit { team, kind, used, limit, largest }
     }
 }
 

@@ -140,6 +140,8 @@ pub fn write_request(number: WriteNumber, operation: Operation) -> Result<v1::Re
         | Operation::PublishConfig { .. }
         | Operation::DigestMark
         | Operation::RecordSilence(_)
+        | Operation::ChargeSession { .. }
+        | Operation::Denied { .. }
         | Operation::Upgrade { .. }
         | Operation::Started { .. }
         | Operation::Kv(_)

@@ -3,16 +3,27 @@
 
 use std::collections::BTreeMap;
 
-pub use quorate_consensus::peers::messages::SessionDetails;
-use quorate_consensus::peers::messages::{PeerRequest, PeerResponse};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use quorate_consensus::peers::messages::{PeerRequest, PeerResponse, SessionDetails};
 use quorate_coordination::Coordinator;
 use quorate_core::access::acl::Identity;
-use quorate_core::error::Error;
+use quorate_core::access::roles;
+use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, Zxid};
 use quorate_core::operations::command::{CloseReason, Operation};
+use quorate_core::operations::reply::SessionInfo;
+use quorate_core::operations::request::Consistency;
+use quorate_core::state::SessionView;
 use quorate_proto::v1;
 use quorate_state::client_memory::client_of;
 use quorate_state::load::client_name;
+
+use crate::diagnostics::Scope;
+
+/// The number of sessions whose details one request to a member asks for.
+const DETAILS_PAGE_SIZE: usize = 2_000;
+/// The number of sessions that are closed at the same time.
+const CLOSES_IN_FLIGHT: usize = 256;
 
 /// Inspects and closes any client's session.
 #[derive(Clone, Debug)]
@@ -38,6 +49,78 @@ impl SessionAdmin {
         Ok(reply.zxid)
     }
 
+    /// Returns the sessions within `scope`, in the order of their ids.
+    pub fn list(&self, scope: &Scope) -> Vec<SessionInfo> {
+        let info = |SessionView { session, member, epoch, timeout_ms, ephemerals, .. }| SessionInfo {
+            session,
+            member,
+            epoch,
+            timeout_ms,
+            ephemerals,
+        };
+        self.coordinator.view().with_state(|state| {
+            let team = |view: &SessionView| self.coordinator.local().team_of(state, view.session);
+            state.sessions().filter(|view| scope.includes(team(view).as_ref())).map(info).collect()
+        })
+    }
+
+    /// Closes the sessions of a team or of an identity, and returns them.
+    ///
+    /// # Errors
+    /// `BadArguments` if the request names neither, or an unknown team; otherwise as for a write.
+    pub async fn close_all(&self, request: &v1::CloseSessionsRequest) -> Result<Vec<SessionId>, Error> {
+        self.coordinator.reads().wait_fresh(Consistency::Linearizable).await?;
+        let scope = match request.team.as_str() {
+            "" if request.identity.is_empty() => {
+                return Err(Error::bad_arguments("team or identity is required"));
+            }
+            "" => Scope::All,
+            team if self.coordinator.authorizer().access().teams().budgets().contains_key(team) => {
+                Scope::Team(team.into())
+            }
+            team => {
+                return Err(Error::bad_arguments(format!(
+                    "team: {team:.64} has no budget; see `quorate team list`"
+                )));
+            }
+        };
+        let mut sessions: Vec<SessionId> = self.list(&scope).into_iter().map(|info| info.session).collect();
+        if !request.identity.is_empty() {
+            sessions = self.with_identity(&sessions, &request.identity).await?;
+        }
+        if !request.dry_run {
+            let close = |session: SessionId| async move {
+                match self.force_close(session).await {
+                    Err(error) if error.kind != ErrorKind::SessionExpired => Err(error),
+                    _ => Ok(()),
+                }
+            };
+            stream::iter(sessions.clone()).map(Ok).try_for_each_concurrent(CLOSES_IN_FLIGHT, close).await?;
+        }
+        Ok(sessions)
+    }
+
+    /// Returns those of the sessions whose client has an identity, given as in a role or as operators see it.
+    async fn with_identity(&self, sessions: &[SessionId], name: &str) -> Result<Vec<SessionId>, Error> {
+        // Operators see a digest without its hash.
+        let named =
+            if name.starts_with("digest:") { roles::parse(name).ok() } else { Some(roles::parse(name)?) };
+        let mut matching = Vec::new();
+        for page in sessions.chunks(DETAILS_PAGE_SIZE) {
+            for (session, SessionDetails { mut identities, .. }) in self.details(page.to_vec()).await {
+                identities.extend(self.coordinator.local().last_identities(session));
+                // The superuser passes every check, but is not every identity.
+                identities.retain(|identity| identity.scheme != Identity::SUPER);
+                if named.as_ref().is_some_and(|named| roles::is(named, &identities))
+                    || identities.iter().any(|identity| identity.public_name() == name)
+                {
+                    matching.push(session);
+                }
+            }
+        }
+        Ok(matching)
+    }
+
     /// Returns this member's local details of the sessions.
     pub(super) fn own_details(&self, sessions: &[SessionId]) -> BTreeMap<SessionId, SessionDetails> {
         let identities = self.coordinator.local().identities_of(sessions);
@@ -49,26 +132,33 @@ impl SessionAdmin {
         sessions.iter().zip(identities).map(facts).collect()
     }
 
-    /// Describes the client of each session. For one that is not connected, this is its latest connection.
-    pub async fn clients(&self, sessions: Vec<SessionId>) -> Vec<v1::SessionClient> {
+    /// Describes the client of each session. For one that is not connected, this is its latest connection. The
+    /// description of a session outside `scope` is empty.
+    pub async fn clients(&self, scope: &Scope, sessions: Vec<SessionId>) -> Vec<v1::SessionClient> {
         let details = self.details(sessions.clone()).await;
         let describe = |session: SessionId| {
+            let team =
+                self.coordinator.view().with_state(|state| self.coordinator.local().team_of(state, session));
+            if !scope.includes(team.as_ref()) {
+                return v1::SessionClient::default();
+            }
             let SessionDetails { mut identities, silent_ms } =
                 details.get(&session).cloned().unwrap_or_default();
             let is_connected = !identities.is_empty();
             if !is_connected {
                 identities = self.coordinator.local().last_identities(session);
             }
-            let address = client_of(&identities).map(|address| address.to_string()).unwrap_or_default();
-            let others = identities.iter().filter(|identity| identity.scheme != "ip");
-            let identities = others.map(Identity::public_name).collect();
-            v1::SessionClient { address, identities, is_connected, idle_ms: silent_ms }
+            v1::SessionClient {
+                is_connected,
+                idle_ms: silent_ms,
+                ..describe_client(&identities, team.as_deref())
+            }
         };
         sessions.into_iter().map(describe).collect()
     }
 
     /// Collects and merges the details of the sessions from all members. Members that time out are skipped.
-    pub async fn details(&self, sessions: Vec<SessionId>) -> BTreeMap<SessionId, SessionDetails> {
+    async fn details(&self, sessions: Vec<SessionId>) -> BTreeMap<SessionId, SessionDetails> {
         let mut known = self.own_details(&sessions);
         let request = PeerRequest::Sessions(sessions);
         let others = self
@@ -89,5 +179,16 @@ impl SessionAdmin {
             }
         }
         known
+    }
+}
+
+/// Names a session's client by its address, its other identities and its team.
+pub(crate) fn describe_client(identities: &[Identity], team: Option<&str>) -> v1::SessionClient {
+    let others = identities.iter().filter(|identity| identity.scheme != "ip");
+    v1::SessionClient {
+        address: client_of(identities).map(|address| address.to_string()).unwrap_or_default(),
+        identities: others.map(Identity::public_name).collect(),
+        team: team.unwrap_or_default().into(),
+        ..Default::default()
     }
 }

@@ -15,8 +15,6 @@ pub async fn events(principal: Principal, _: NoQuery) -> JsonResult<EventsJson> 
 
 /// Measures the load for the default duration.
 pub async fn top(principal: Principal, _: NoQuery) -> JsonResult<TopJson> {
-    let components = principal.require_role("top", Role::Operator).await?;
-    Ok(Json(
-        components.backend.diagnostics.top(&principal.identities, v1::TopRequest::default()).await?.into(),
-    ))
+    let (scope, backend) = principal.scope("top").await?;
+    Ok(Json(backend.diagnostics.top(&scope, v1::TopRequest::default()).await?.into()))
 }

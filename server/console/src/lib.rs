@@ -124,7 +124,7 @@ async fn route(State(frontend): State<ConsoleFrontend>, request: Request) -> Res
     // Charge the body to its client before receiving it. A body of unknown length may have the maximum.
     let length = axum::body::HttpBody::size_hint(&body).upper().and_then(|bytes| usize::try_from(bytes).ok());
     let connection = head.extensions.get::<axum::extract::ConnectInfo<ConnectionInfo>>();
-    let client = connection.and_then(|connection| connection.caller.address).map(|address| address.ip());
+    let client = connection.and_then(|connection| connection.caller.payer());
     let budget = frontend.components.get().map(|components| components.backend.coordinator.request_budget());
     let mut charge = budget.map(|budget| budget.charge(client));
     if let Some(charge) = &mut charge

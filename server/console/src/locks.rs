@@ -40,8 +40,8 @@ pub struct LockJson {
     holders: usize,
     /// The first contenders in queue order, starting with the holders. The list may be truncated.
     queue: Vec<ContenderJson>,
-    /// The total number of waiters, or `None` if the lock's node has too many children to scan.
-    waiting: Option<usize>,
+    /// The total number of waiters.
+    waiting: usize,
 }
 
 #[derive(Debug, Serialize)]
@@ -50,15 +50,18 @@ struct ContenderJson {
     /// The contender's fencing token, or `None` if the caller may not read the contender's znode.
     token: Option<u64>,
     since_ms: Option<i64>,
+    /// How long it has held the lock, or has waited.
+    duration_ms: Option<u64>,
+    is_lower_bound: bool,
     session: Option<String>,
     #[serde(rename = "told")]
     data: Option<String>,
 }
 
-/// Returns one page of the locks that the caller may read.
+/// Returns one page of the locks that the caller may see.
 pub async fn locks(principal: Principal, query: LocksQuery) -> JsonResult<LocksJson> {
-    let LockPage { locks, more, .. } =
-        principal.coordinator().reads().locks(&principal.identities, "/", &query.after, PAGE_SIZE).await?;
+    let LockPage { locks, more } =
+        principal.coordinator().reads().locks(&principal.identities, "/", &query.after, PAGE_SIZE).await;
     Ok(Json(LocksJson { locks: locks.into_iter().map(Into::into).collect(), more }))
 }
 
@@ -88,6 +91,8 @@ impl From<Contender> for ContenderJson {
             data: data.map(|data| String::from_utf8_lossy(data).into_owned()),
             token: details.as_ref().map(|details| details.token.0),
             since_ms: details.as_ref().map(|details| details.since.0),
+            duration_ms: details.as_ref().map(|details| details.duration_ms),
+            is_lower_bound: details.as_ref().is_some_and(|details| details.is_lower_bound),
             session: details.and_then(|details| owner(details.session)),
         }
     }

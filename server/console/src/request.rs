@@ -9,6 +9,7 @@ use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use futures_util::future::BoxFuture;
+use quorate_admin::diagnostics::Scope;
 use quorate_coordination::Coordinator;
 use quorate_coordination::auth::{BASIC, merge_identities, split_password};
 use quorate_core::access::accounts::{CREDENTIAL, TOKEN, Token};
@@ -22,6 +23,7 @@ use quorate_core::operations::reply::{Child, ReadResult};
 use quorate_core::operations::request::ReadRequest;
 use quorate_core::tree::znode::Stat;
 use quorate_discovery::{Directory, Discovery};
+use quorate_frontends::Backend;
 use quorate_frontends::credentials::authenticate;
 use quorate_proto::convert::errors::{code, name_of};
 use serde::de::DeserializeOwned;
@@ -68,14 +70,29 @@ impl Principal {
         let ConsoleComponents { backend, administration, .. } = &self.components;
         let admitted =
             administration.authorise(&backend.coordinator, operation, &self.identities, role).await;
-        admitted.map_err(|error| match error.kind {
-            ErrorKind::NoAuth => {
-                let caller_identities = self.names().join(", ");
-                Error::new(ErrorKind::NoAuth, format!("{}. You are {caller_identities}", error.detail))
-            }
-            _ => error,
-        })?;
+        admitted.map_err(|error| self.name_in_denial(error))?;
         Ok(&self.components)
+    }
+
+    /// Returns whose sessions and load the caller may see: everyone's as an operator, or else its team's.
+    ///
+    /// # Errors
+    /// The same as [`Principal::require_role`].
+    pub async fn scope(&self, operation: &'static str) -> Result<(Scope, &Backend), Error> {
+        let ConsoleComponents { backend, administration, .. } = &self.components;
+        let scope =
+            administration.scope(&backend.coordinator, operation, &self.identities, Role::Operator).await;
+        Ok((scope.map_err(|error| self.name_in_denial(error))?, backend))
+    }
+
+    fn name_in_denial(&self, error: Error) -> Error {
+        match error.kind {
+            ErrorKind::NoAuth => Error::new(
+                ErrorKind::NoAuth,
+                format!("{}. You are {}", error.detail, self.names().join(", ")),
+            ),
+            _ => error,
+        }
     }
 
     /// Reads this member's local state, so that pages also load without a quorum.
@@ -253,6 +270,7 @@ impl Principal {
                 ));
             }
         }
+        coordinator.authorizer().admit_connection(&caller, &identities)?;
         Ok(Principal { components, identities, is_secure })
     }
 }

@@ -15,7 +15,6 @@ use quorate_core::registry::{Service, ServiceName};
 use quorate_core::ring::movement::movement;
 use quorate_core::ring::picture::svg;
 use quorate_core::ring::{Member, Placement, hash_key};
-use quorate_discovery::directory::build_rings;
 use quorate_runtime::threads::long_work;
 use serde::{Deserialize, Serialize};
 
@@ -123,6 +122,7 @@ pub async fn picture(
     query: RingQuery,
 ) -> Result<([(HeaderName, &'static str); 1], String), ApiError> {
     let service = readable_service(&principal, &query.namespace, &query.service).await?;
+    principal.directory().build_rings(&service).await?;
     let picture = long_work(|| svg(&service.ring().ring, &service.name().to_string())).await;
     Ok(([(header::CONTENT_TYPE, "image/svg+xml")], picture))
 }
@@ -130,7 +130,7 @@ pub async fn picture(
 /// Returns a key's owner and fallbacks. For a sharded service, adds the key's shard and a summary of all shards.
 pub async fn owner(principal: Principal, query: OwnerQuery) -> JsonResult<OwnerJson> {
     let service = readable_service(&principal, &query.namespace, &query.service).await?;
-    build_rings(&service).await;
+    principal.directory().build_rings(&service).await?;
     let (ring, handing_over) = (service.ring(), service.handing_over(hash_key(&query.key)));
     let owners = ring.locate(query.key.as_bytes(), 1 + FALLBACKS);
     let (directory, identities) = (principal.directory(), &principal.identities);
@@ -146,6 +146,7 @@ pub async fn owner(principal: Principal, query: OwnerQuery) -> JsonResult<OwnerJ
 /// Estimates which keys move if an instance's weight changes or the instance is removed.
 pub async fn moves(principal: Principal, query: MovesQuery) -> JsonResult<MovesJson> {
     let service = readable_service(&principal, &query.namespace, &query.service).await?;
+    principal.directory().build_rings(&service).await?;
     Ok(Json(long_work(|| estimate_moves(&service, &query)).await))
 }
 

@@ -7,6 +7,7 @@ use axum::Json;
 use axum::body::Bytes;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::operations::request::Consistency;
+use quorate_core::registry::exclusion::{Candidate, Exclusion};
 use quorate_core::registry::instance::{Health, Mode};
 use quorate_core::registry::names::to_label;
 use quorate_core::registry::policy::{Balancing, Policy, Split};
@@ -32,6 +33,27 @@ pub struct ServicesQuery {
     /// Lists only the services with this text in their name or in an instance's id, ignoring case.
     #[serde(default)]
     search: String,
+    #[serde(flatten)]
+    filter: InstanceFilter,
+}
+
+/// Selects instances, or the services that have such an instance. An empty field matches all.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct InstanceFilter {
+    status: String,
+    tag: String,
+}
+
+impl InstanceFilter {
+    fn is_empty(&self) -> bool {
+        self.status.is_empty() && self.tag.is_empty()
+    }
+
+    fn matches(&self, entry: &ParsedEntry) -> bool {
+        (self.status.is_empty() || entry.instance.status().name() == self.status)
+            && (self.tag.is_empty() || entry.tags().contains(&self.tag))
+    }
 }
 
 /// One page of services, ordered by name.
@@ -60,6 +82,8 @@ pub struct ServiceQuery {
     service: String,
     /// Lists the instances after this instance id.
     after: Option<String>,
+    #[serde(flatten)]
+    filter: InstanceFilter,
 }
 
 /// One page of a service's instances, ordered by id.
@@ -93,6 +117,8 @@ struct InstanceJson {
     /// The share of requests, from 0 to 1, that this instance is expected to receive from a client whose zone
     /// is unknown.
     traffic: f64,
+    /// Why that share is 0.
+    no_traffic: Option<String>,
     checks: Vec<CheckJson>,
     owner: Option<String>,
 }
@@ -225,7 +251,8 @@ pub async fn services(principal: Principal, query: ServicesQuery) -> JsonResult<
     let directory = principal.directory();
     directory.wait_fresh(Consistency::Session).await?;
     let mut found = Vec::new();
-    let services = directory.readable_services(&principal.identities);
+    let lister = directory.lister(principal.identities.clone());
+    let services = directory.readable_services(&lister);
     let search = query.search.to_lowercase();
     let matches = |text: &str| text.to_lowercase().contains(&search);
     let is_match = |entry: &&ParsedEntry| {
@@ -235,8 +262,11 @@ pub async fn services(principal: Principal, query: ServicesQuery) -> JsonResult<
     let after = query.after.split_once('/').unwrap_or_default();
     let is_after = |name: &ServiceName| (name.namespace(), name.service()) > after;
     for service in services.iter().filter(|service| is_after(service.name())) {
-        let Some(visible) = directory.listed(service, &principal.identities) else { continue };
+        let Some(visible) = directory.listed(service, &lister) else { continue };
         if !matches(&service.name().to_string()) && !visible.iter().any(is_match) {
+            continue;
+        }
+        if !query.filter.is_empty() && !visible.iter().any(|entry| query.filter.matches(entry)) {
             continue;
         }
         if found.len() == SERVICES_PAGE {
@@ -267,14 +297,21 @@ pub async fn service(principal: Principal, query: ServiceQuery) -> JsonResult<In
     discovery.directory().check_access(&service, &principal.identities)?;
     let visible = discovery.directory().visible(&name, service.parsed_entries(), &principal.identities);
     let shares = discovery.directory().traffic(&service, &visible, String::new(), &principal.identities);
+    let share = |entry: &ParsedEntry| shares.get(&entry.instance.id).copied().unwrap_or(0.0);
+    let policy = discovery.directory().effective_policy(&service, &principal.identities);
+    let receivers = visible.iter().filter(|entry| share(entry) > 0.0).map(|entry| candidate(entry, &policy));
+    let exclusion = Exclusion::beside(&receivers.collect::<Vec<_>>());
     let mut visible: Vec<&ParsedEntry> =
         visible.into_iter().filter(|entry| Some(&entry.instance.id) > query.after.as_ref()).collect();
+    visible.retain(|entry| query.filter.matches(entry));
     visible.sort_by(|one, other| one.instance.id.cmp(&other.instance.id));
     let more = visible.len() > INSTANCES_PAGE;
     visible.truncate(INSTANCES_PAGE);
     let checks = discovery.checks().results.of(&name, &visible).await;
     let instances = visible.into_iter().zip(checks).map(|(entry, checks)| {
-        instance(entry, shares.get(&entry.instance.id).copied().unwrap_or(0.0), checks)
+        let no_traffic =
+            (share(entry) == 0.0).then(|| exclusion(candidate(entry, &policy)).explain(entry.state()));
+        instance(entry, share(entry), no_traffic, checks)
     });
     Ok(Json(InstancesJson {
         policy: discovery.directory().visible_policy(&service, &principal.identities).map(Into::into),
@@ -285,7 +322,23 @@ pub async fn service(principal: Principal, query: ServiceQuery) -> JsonResult<In
     }))
 }
 
-fn instance(entry: &ParsedEntry, traffic: f64, checks: Vec<CheckResult>) -> InstanceJson {
+fn candidate(entry: &ParsedEntry, Policy { port, split, .. }: &Policy) -> Candidate {
+    let instance = &entry.instance;
+    Candidate {
+        is_usable: instance.status().is_usable(),
+        has_port: port.is_empty() || instance.ports.contains_key(port),
+        is_stale: entry.is_stale,
+        is_in_split: split.is_empty()
+            || split.iter().any(|part| part.weight > 0 && part.version == instance.version),
+    }
+}
+
+fn instance(
+    entry: &ParsedEntry,
+    traffic: f64,
+    no_traffic: Option<String>,
+    checks: Vec<CheckResult>,
+) -> InstanceJson {
     let instance = &entry.instance;
     let check = |CheckResult { check, last }| CheckJson {
         id: check.id,
@@ -311,6 +364,7 @@ fn instance(entry: &ParsedEntry, traffic: f64, checks: Vec<CheckResult>) -> Inst
         metadata: instance.user_metadata().map(|(key, value)| (key.clone(), value.clone())).collect(),
         tags: entry.tags().to_vec(),
         traffic,
+        no_traffic,
         checks: checks.into_iter().map(check).collect(),
         owner: owner(entry.owner),
     }

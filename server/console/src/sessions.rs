@@ -1,18 +1,17 @@
-//! The API of the Sessions page. Listing sessions requires the operator role. Closing a session requires the
+//! The API of the Sessions page. An operator sees all sessions, and a team its own. Closing a session requires the
 //! admin role.
 
 use axum::Json;
-use quorate_admin::sessions::SessionDetails;
 use quorate_core::access::acl::Identity;
 use quorate_core::access::roles::Role;
-use quorate_core::error::Error;
+use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::SessionId;
-use quorate_core::operations::reply::{ReadResult, SessionInfo};
-use quorate_core::operations::request::ReadRequest;
-use quorate_core::state::{Caller, State};
+use quorate_core::operations::reply::SessionInfo;
+use quorate_core::state::State;
+use quorate_proto::convert::diagnostics;
 use serde::{Deserialize, Serialize};
 
-use crate::request::{JsonResult, Principal, WriteJson, unexpected};
+use crate::request::{JsonResult, Principal, WriteJson};
 
 /// The maximum number of sessions in one response.
 const PAGE_SIZE: usize = 500;
@@ -40,8 +39,10 @@ struct SessionJson {
     timeout_ms: u32,
     ephemerals: u32,
     attached: u64,
-    /// The client's addresses, user names and certificate subjects. Empty while the client is disconnected.
+    /// The client's addresses, user names and certificate subjects.
     client: Vec<String>,
+    connected: bool,
+    team: String,
     /// The number of locks that the session holds or waits for; `None` if it has too many nodes to scan.
     locks: Option<usize>,
     /// The time since the session's last heartbeat, in milliseconds; `None` while there is no leader.
@@ -56,35 +57,15 @@ pub struct SessionQuery {
     id: String,
 }
 
-/// The nodes that are deleted when a session ends.
-#[derive(Debug, Serialize)]
-pub struct NodesJson {
-    /// The paths of the session's ephemeral nodes, including locks and service instances.
-    nodes: Vec<String>,
-    more: bool,
-}
-
-/// The maximum number of a session's nodes in one response.
-const NODES_MAX: usize = 500;
 /// The maximum number of ephemeral nodes that one request scans to count locks. All sessions on the page
 /// share this budget.
 const SCANNED_NODES_MAX: u32 = 10_000;
 
-/// Lists a session's ephemeral nodes.
-pub async fn session(principal: Principal, query: SessionQuery) -> JsonResult<NodesJson> {
-    let components = principal.require_role("list_sessions", Role::Operator).await?;
-    let session = parse("id", &query.id)?;
-    let superuser = [Identity::superuser()];
-    let caller = Caller { identities: &superuser, session: Some(session) };
-    let request = ReadRequest::Ephemerals { prefix: "/".into() };
-    match components.backend.coordinator.view().with_state(|state| state.read(&request, &caller))? {
-        ReadResult::Ephemerals(mut nodes) => {
-            let more = nodes.len() > NODES_MAX;
-            nodes.truncate(NODES_MAX);
-            Ok(Json(NodesJson { nodes, more }))
-        }
-        other => Err(unexpected(&other).into()),
-    }
+/// Describes one session, or says why it has ended.
+pub async fn session(principal: Principal, query: SessionQuery) -> JsonResult<diagnostics::SessionJson> {
+    let (scope, backend) = principal.scope("get_session").await?;
+    let session = backend.diagnostics.session(&scope, parse("id", &query.id)?).await;
+    Ok(Json(session.map_err(|unknown| Error::new(ErrorKind::NoNode, unknown.detail))?.into()))
 }
 
 /// Closes a session, which deletes its ephemeral nodes.
@@ -96,32 +77,31 @@ pub async fn close(principal: Principal, query: SessionQuery) -> JsonResult<Writ
 
 /// Returns one page of sessions.
 pub async fn sessions(principal: Principal, query: SessionsQuery) -> JsonResult<SessionsJson> {
-    let components = principal.require_role("list_sessions", Role::Operator).await?;
+    let (scope, backend) = principal.scope("list_sessions").await?;
     let after = query.after.as_deref().map(|after| parse("after", after)).transpose()?;
-    // The caller has the operator role and may see every session, so read as the superuser.
-    let superuser = [Identity::superuser()];
-    let sessions =
-        match components.backend.coordinator.reads().read_local(&superuser, &ReadRequest::Sessions).await? {
-            ReadResult::Sessions(sessions) => sessions,
-            other => return Err(unexpected(&other).into()),
-        };
+    let sessions = backend.admin.sessions.list(&scope);
     let count = sessions.len();
     let mut rest = sessions.into_iter().filter(|session| Some(session.session) > after);
     let page: Vec<SessionInfo> = rest.by_ref().take(PAGE_SIZE).collect();
-    let locks = components.backend.coordinator.view().with_state(|state| locks_of(state, &page));
-    let mut facts =
-        components.backend.admin.sessions.details(page.iter().map(|info| info.session).collect()).await;
-    let sessions = page.into_iter().zip(locks).map(|(session, locks)| {
-        let SessionDetails { identities, silent_ms } = facts.remove(&session.session).unwrap_or_default();
+    let locks = backend.coordinator.view().with_state(|state| locks_of(state, &page));
+    let clients =
+        backend.admin.sessions.clients(&scope, page.iter().map(|info| info.session).collect()).await;
+    let sessions = page.into_iter().zip(locks).zip(clients).map(|((session, locks), client)| {
+        let address = Some(client.address).filter(|address| !address.is_empty());
         SessionJson {
             id: session.session.to_string(),
             member: session.member.0,
             timeout_ms: session.timeout_ms,
             ephemerals: session.ephemerals,
             attached: session.epoch.0,
-            client: identities.iter().map(display_name).collect(),
+            client: address
+                .into_iter()
+                .chain(client.identities.iter().map(|name| display_name(name)))
+                .collect(),
+            connected: client.is_connected,
+            team: client.team,
             locks,
-            idle_ms: silent_ms,
+            idle_ms: client.idle_ms,
         }
     });
     Ok(Json(SessionsJson { sessions: sessions.collect(), count, more: rest.next().is_some() }))
@@ -137,12 +117,11 @@ fn locks_of(state: &State, sessions: &[SessionInfo]) -> Vec<Option<usize>> {
     sessions.iter().map(locks).collect()
 }
 
-/// Returns an identity's display name.
-fn display_name(identity: &Identity) -> String {
-    match identity.scheme.as_str() {
+/// Returns an identity's name without its scheme.
+fn display_name(name: &str) -> String {
+    match name {
         Identity::SUPER => "superuser".into(),
-        "digest" => quorate_core::access::acl::digest_user(&identity.id).unwrap_or("(malformed)").into(),
-        _ => identity.id.clone(),
+        name => name.split_once(':').map_or(name, |(_, id)| id).into(),
     }
 }
 

@@ -1,7 +1,10 @@
 //! Adds up the nodes and bytes of each child's subtree. Each request scans a part, and returns a cursor for the next.
 
 use axum::Json;
+use quorate_core::access::acl::Identity;
+use quorate_core::access::roles::Role;
 use quorate_core::operations::request::ReadRequest;
+use quorate_core::tree::znode::memory_of;
 use serde::{Deserialize, Serialize};
 use tokio::task::yield_now;
 
@@ -35,12 +38,21 @@ struct SizeJson {
     name: String,
     nodes: u64,
     bytes: u64,
+    /// The estimated memory that the nodes take in a member.
+    memory: u64,
     /// The number of nodes that the caller may not read. Their descendants are not counted.
     denied: u64,
 }
 
 /// Scans the next part of the subtree.
-pub async fn sizes(principal: Principal, query: SizesQuery) -> JsonResult<SizesJson> {
+pub async fn sizes(mut principal: Principal, query: SizesQuery) -> JsonResult<SizesJson> {
+    // `quorate du` counts all nodes for a caller that may use bulk requests.
+    let coordinator = principal.coordinator();
+    if coordinator.authorizer().acts_as(Role::Admin, &principal.identities)
+        && coordinator.view().with_state(|state| state.authorize_bulk_write(&principal.identities)).is_ok()
+    {
+        principal.identities.push(Identity::superuser());
+    }
     // The traversal would skip a missing or unreadable root silently.
     principal.read(&ReadRequest::Exists { path: query.path.clone(), watch: None }).await?;
     let (mut walk, mut response) = (Walk::new(&query.path, query.after.as_deref()), SizesJson::default());
@@ -50,10 +62,10 @@ pub async fn sizes(principal: Principal, query: SizesQuery) -> JsonResult<SizesJ
         let same = response.children.pop_if(|last| last.name == name);
         let mut size = same.unwrap_or_else(|| SizeJson { name: name.into(), ..SizeJson::default() });
         size.nodes += 1;
-        match node.stat {
-            Some(stat) => size.bytes += u64::from(stat.data_length.unsigned_abs()),
-            None => size.denied += 1,
-        }
+        let bytes = node.stat.map_or(0, |stat| stat.data_length.unsigned_abs().into());
+        size.bytes += bytes;
+        size.memory += memory_of(&path, bytes);
+        size.denied += u64::from(node.stat.is_none());
         response.children.push(size);
         response.after = (scanned == SCANNED_MAX).then_some(path);
         if scanned.is_multiple_of(YIELD_INTERVAL) {

@@ -189,7 +189,7 @@ fn reserve_slot(call: &Call<'_>) -> Result<Charge, Failure> {
 
 fn too_many(limit: usize) -> Failure {
     let message = format!(
-        "too many blocking queries: consul_blocking_queries allows {limit} on this member, and {} from one address",
+        "too many blocking queries: consul_blocking_queries allows {limit} on this member, and {} from one address or team",
         client_share(limit)
     );
     Failure::new(StatusCode::TOO_MANY_REQUESTS, message)

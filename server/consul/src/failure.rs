@@ -65,6 +65,11 @@ impl Failure {
         if self.status == StatusCode::SERVICE_UNAVAILABLE { Failure::internal(self.message) } else { self }
     }
 
+    /// Keeps [`retry_transient`] from repeating the request.
+    pub fn without_retries(self) -> Failure {
+        Failure { is_transient: false, ..self }
+    }
+
     /// Returns a failure with status 403, in Consul's wording.
     pub fn denied() -> Failure {
         Failure::new(StatusCode::FORBIDDEN, "Permission denied")

@@ -1,7 +1,6 @@
 //! An authenticated request, and the parameters that all endpoints share.
 
 use std::future::ready;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +14,7 @@ use quorate_coordination::Coordinator;
 use quorate_coordination::client_memory::{Backlog, with_charge};
 use quorate_core::access::Access;
 use quorate_core::access::acl::Identity;
+use quorate_core::access::teams::Payer;
 use quorate_core::operations::request::Consistency;
 use quorate_core::registry::layout::NAMESPACE;
 use quorate_core::registry::names::{check_label, to_label};
@@ -76,6 +76,7 @@ impl<'a> Call<'a> {
         }
         call.identities =
             authenticate(&components.authenticator, coordinator, &call.caller, &call.headers).await?;
+        coordinator.authorizer().admit_connection(&call.caller, &call.identities)?;
         let in_header = call.headers.get("x-consul-namespace").and_then(|value| value.to_str().ok());
         let namespace =
             call.nonempty("ns").or(in_header).filter(|name| !name.is_empty()).unwrap_or(NAMESPACE);
@@ -121,9 +122,9 @@ impl<'a> Call<'a> {
         &self.shared.settings.datacenter
     }
 
-    /// Returns the address that the caller's use of memory is counted against.
-    pub fn client(&self) -> Option<IpAddr> {
-        self.caller.address.map(|address| address.ip())
+    /// Returns the team or address that the caller's use of memory is counted against.
+    pub fn client(&self) -> Option<Payer> {
+        self.coordinator().authorizer().payer_of(&self.identities)
     }
 
     pub fn backlog(&self) -> Backlog {

@@ -62,7 +62,9 @@ impl Authenticator {
     /// client certificate.
     pub fn connection_identities(&self, caller: &Caller) -> Vec<Identity> {
         let mut identities = ip_identity(caller.address.map(|address| address.ip()));
-        identities.extend_from_slice(&caller.authenticated);
+        // Any number of certificates can have an empty subject, so it must match nothing.
+        let names = caller.authenticated.iter().filter(|name| name.scheme != "x509" || !name.id.is_empty());
+        identities.extend(names.cloned());
         if self.supers.iter().any(|named| roles::is(named, &identities)) {
             identities.push(Identity::superuser());
         }
@@ -205,6 +207,10 @@ impl Authenticator {
                 "the authenticated identity has {} bytes, but at most {ID_BYTES_MAX} are allowed",
                 id.len()
             ));
+        }
+        // Identities are stored in the log with each write, and shown to operators.
+        if text::without_tokens(&id) != id {
+            return failed("credential: the user name is a token; send it with the scheme \"token\"".into());
         }
         if id.contains(text::is_control) {
             return failed("credential: the user name contains a control character".into());

@@ -25,7 +25,7 @@ use quorate_core::operations::reply::{Attachment, ReadReply, ReadResult, WriteRe
 use quorate_core::operations::request::{Consistency, ReadRequest};
 use quorate_core::state::Caller;
 use quorate_runtime::tasks::TaskGuard;
-use quorate_state::client_memory::{IDLE_QUEUE_CAPACITY, SHORT_QUEUE_BYTES, client_of};
+use quorate_state::client_memory::{IDLE_QUEUE_CAPACITY, SHORT_QUEUE_BYTES};
 use quorate_state::load::path_of;
 use quorate_state::local_state::AttachParams;
 use quorate_state::sessions::inbox::{
@@ -126,7 +126,7 @@ impl Sessions {
                 Operation::Attach { session, password, member, timeout_ms }
             }
         };
-        let backlog = self.local.backlog().for_client(client_of(&connect.identities));
+        let backlog = self.local.backlog().for_client(self.writes.authorizer.payer_of(&connect.identities));
         let (outbox, outbox_reader) =
             client_outbox(Some(&self.metrics.slow_clients_disconnected), backlog.clone());
         let progress = Arc::new(Notify::new());
@@ -211,6 +211,11 @@ impl Sessions {
         let admitted = self.local.admit_session(identities);
         admitted.inspect_err(|_| self.metrics.sessions_rejected.inc())?;
         Ok(Operation::OpenSession { timeout_ms, member: self.member })
+    }
+
+    /// Records the source port of a session's connection, for operators.
+    pub fn set_client_port(&self, session: SessionId, port: u16) {
+        self.local.set_client_port(session, port);
     }
 
     /// Closes a session, authorized by its password, and returns the zxid of the close.
@@ -344,6 +349,8 @@ impl SessionLoop {
                     self.wait_in_flight(0, 0).await?;
                     let merged = merge_identities(&mut self.identities, &identities);
                     self.sessions.local.identify(session, epoch, &self.identities);
+                    let charged = Box::pin(self.sessions.charge_to_team(session, &self.identities)).await;
+                    charged.map_err(|error| self.end(error))?;
                     self.respond_to_read(xid, merged.map(|()| ReadResult::Identities(identities)));
                 }
                 Incoming::Rejected { xid, error } => {
@@ -378,12 +385,18 @@ impl SessionLoop {
         let bytes =
             if self.outbox.backlog().is_full() { SHORT_QUEUE_BYTES } else { limits.session_write_bytes };
         self.wait_in_flight(limits.session_writes - 1, bytes).await?;
+        let is_denial_foreseen = self.sessions.writes.foresees_denial(&operation, &self.identities);
+        if is_denial_foreseen {
+            // An earlier write of the session may grant the right.
+            self.wait_in_flight(0, 0).await?;
+        }
         (self.submitted, self.has_written) = (number, true);
         let accepted = self
             .sessions
             .writes
-            .write_for_session(self.id, &self.identities, number, acknowledged, operation)
-            .await;
+            .write_for_session(self.id, &self.identities, number, acknowledged, operation, is_denial_foreseen)
+            .await
+            .map_err(|error| self.end(error))?;
         if accepted { Ok(()) } else { Err(Detached) }
     }
 

@@ -2,6 +2,7 @@
 //! fixed points. In a newly created cluster, these writes wait until the version has been set.
 
 use quorate_core::access::acl::Identity;
+use quorate_core::access::roles::Role;
 use quorate_core::access::validation;
 use quorate_core::cluster::version::ClusterVersion;
 use quorate_core::error::{Error, ErrorKind};
@@ -32,7 +33,13 @@ impl Writes {
         if !self.view.cluster_version().supports_roles() {
             self.check_admin(identities, "role assignments and links to other clusters")?;
         }
-        self.local.with_state(|state| validation::check_write(state, operation, identity::check_exact))
+        self.local.with_state(|state| {
+            // Apply denies every other caller.
+            if state.has_role(identities, Role::Admin) {
+                validation::check_deletions(state, operation)?;
+            }
+            validation::check_write(state, operation, identity::check_exact)
+        })
     }
 }
 

@@ -39,6 +39,7 @@ pub mod serving;
 mod silences;
 mod slow_requests;
 mod system_nodes;
+mod team_sessions;
 pub mod view;
 pub mod watcher;
 pub mod write;

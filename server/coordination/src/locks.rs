@@ -1,27 +1,25 @@
-//! Describes locks and elections for operators: the holder, the waiters, and when each joined the queue.
+//! Describes locks and elections for operators: the holder, the waiters, and how long each has held or waited.
 //!
 //! Reads this member's local state, so it also works without a quorum.
 
 use bytes::Bytes;
-use quorate_core::access::acl::Identity;
+use quorate_core::access::acl::{Identity, Permissions};
+use quorate_core::access::roles::Role;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, Timestamp, Zxid};
-use quorate_core::kv::layout;
-use quorate_core::operations::command::queue_number;
-use quorate_core::operations::contenders::{self, LockKind, curator_lease, is_kazoo_lease};
-use quorate_core::operations::reply::ReadResult;
-use quorate_core::operations::request::ReadRequest;
+use quorate_core::operations::contenders::LockKind;
+use quorate_core::state::{QueuedNode, State};
 use quorate_core::tree::path::{is_within, join};
+use quorate_state::local_state::Acquired;
 
 use crate::Reads;
 
-/// Maximum number of contenders described per lock. Further contenders are only counted.
-const SHOWN_MAX: usize = 20;
+/// Maximum number of contenders described per lock in a list. Further contenders are only counted.
+const LISTED_MAX: usize = 20;
+/// The same for a lock that the caller has named.
+const SHOWN_MAX: usize = 5_000;
 /// A contender's data is truncated to this many bytes.
 const DATA_BYTES_MAX: usize = 200;
-/// The maximum number of children of a lock node that are scanned. A larger lock is listed without its queue.
-/// The limit is needed because clients can create any number of children.
-const CHILDREN_MAX: i32 = 10_000;
 
 /// One lock, or one election.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,10 +30,10 @@ pub struct Lock {
     pub kind: LockKind,
     /// The number of contenders that hold the lock.
     pub holders: usize,
-    /// The holders followed by the waiters in queue order, truncated to the first 20.
+    /// The holders followed by the waiters in queue order. It may be truncated.
     pub queue: Vec<Contender>,
-    /// The number of waiters, or `None` if the node has too many children to scan.
-    pub waiting: Option<usize>,
+    /// The number of waiters.
+    pub waiting: usize,
 }
 
 /// The holder of a lock, or a waiter.
@@ -43,7 +41,7 @@ pub struct Lock {
 pub struct Contender {
     /// The name of the contender's node.
     pub name: String,
-    /// The contender's details, or `None` if the caller lacks READ permission on its node.
+    /// The contender's details, or `None` if the caller is no operator and may not read its node.
     pub details: Option<ContenderDetails>,
 }
 
@@ -54,159 +52,96 @@ pub struct ContenderDetails {
     pub token: Zxid,
     /// When the contender joined the queue.
     pub since: Timestamp,
+    /// How long a holder has held the lock, or a waiter has waited.
+    pub duration_ms: u64,
+    /// Whether the holder may have held the lock for longer.
+    pub is_lower_bound: bool,
     /// The session that owns the contender's node.
     pub session: SessionId,
-    /// The start of the data that the contender stored to describe itself.
+    /// The start of the data that the contender stored to describe itself, if the caller may read it.
     pub data: Option<Bytes>,
 }
 
 /// Consecutive locks, in path order.
 #[derive(Clone, Debug, Default)]
 pub struct LockPage {
-    /// The locks that the caller may READ.
+    /// The locks: all for an operator, and otherwise those that the caller may read.
     pub locks: Vec<Lock>,
-    /// The number of the others.
-    pub hidden: usize,
     /// Whether another page follows.
     pub more: bool,
 }
 
 impl Reads {
     /// Returns the page of the locks within `root` that starts after `after`.
-    ///
-    /// # Errors
-    /// The same as [`Reads::read`].
     pub async fn locks(
         &self,
         identities: &[Identity],
         root: &str,
         after: &str,
         page_size: usize,
-    ) -> Result<LockPage, Error> {
-        let paths = self.run_long_read(|| self.local.with_state(|state| state.lock_paths())).await;
+    ) -> LockPage {
+        let paths = self.run_long_read(|| self.local.with_state(State::lock_paths)).await;
         let mut page = LockPage::default();
-        for path in
-            paths.into_iter().filter(|path| path.as_str() > after && (root == "/" || is_within(path, root)))
-        {
+        for path in paths.into_iter().filter(|path| path.as_str() > after && is_within(path, root)) {
+            let shown_max = if path == root { SHOWN_MAX } else { LISTED_MAX };
+            // A lock may have been released in the meantime.
+            let Some(lock) = self.describe(identities, &path, shown_max).ok().filter(|lock| lock.holders > 0)
+            else {
+                continue;
+            };
             if page.locks.len() == page_size {
-                return Ok(LockPage { more: true, ..page });
+                return LockPage { more: true, ..page };
             }
-            match self.lock(identities, &path).await {
-                Ok(lock) if !lock.queue.is_empty() || lock.waiting.is_none() => page.locks.push(lock),
-                // Skip a lock that was released in the meantime.
-                Ok(_) => {}
-                Err(error) if error.kind == ErrorKind::NoNode => {}
-                Err(error) if error.kind == ErrorKind::NoAuth => page.hidden += 1,
-                Err(error) => return Err(error),
-            }
+            page.locks.push(lock);
+            tokio::task::yield_now().await;
         }
-        Ok(page)
+        page
     }
 
-    /// Returns the holder and the waiters of the lock at `path`.
+    /// Returns the holders and the waiters of the lock at `path`.
     ///
     /// # Errors
-    /// The same as [`Reads::read`].
+    /// `NoNode`, or `NoAuth` if the caller is no operator and may not read the lock's node.
     pub async fn lock(&self, identities: &[Identity], path: &str) -> Result<Lock, Error> {
-        let get = ReadRequest::Get { path: path.into(), watch: None };
-        let ReadResult::Data { data, stat } = self.read_local(identities, &get).await? else {
-            return Err(Error::new(ErrorKind::Internal, "unexpected result of a get request"));
-        };
-        if stat.num_children > CHILDREN_MAX {
-            let kind = LockKind::Exclusive;
-            return Ok(Lock { path: path.into(), kind, holders: 0, queue: Vec::new(), waiting: None });
-        }
-        let children = self.child_names(identities, path).await?;
-        let is_key = layout::key_of(path).is_some();
-        let mut names = in_order(&children, |name| {
-            if is_key { (name == layout::LOCK).then_some(0) } else { queue_number(name) }
-        });
-        let has_leases = names.is_empty() && !is_key;
-        if has_leases {
-            let data = data.unwrap_or_default();
-            names =
-                in_order(&children, |name| curator_lease(name).or(is_kazoo_lease(name, &data).then_some(0)));
-        }
-        let (mut queue, mut length) = (Vec::new(), names.len());
-        for name in &names {
-            match self.contender(identities, path, name).await {
-                Some(contender) => queue.push(contender),
-                None => length -= 1,
-            }
-            // Read on only while every contender so far is a holder.
-            if queue.len() >= SHOWN_MAX && queue.len().is_power_of_two() && holders(&queue).1 < queue.len() {
-                break;
-            }
-        }
-        let (kind, holders) = match names.last() {
-            _ if is_key => (LockKind::Consul, length),
-            Some(last) if has_leases => {
-                let waits = self.lease_waits(identities, path, last).await;
-                (LockKind::Semaphore, length.saturating_sub(waits.into()))
-            }
-            _ => holders(&queue),
-        };
-        queue.truncate(SHOWN_MAX);
-        Ok(Lock { path: path.into(), kind, holders, queue, waiting: Some(length - holders) })
+        self.run_long_read(|| self.describe(identities, path, SHOWN_MAX)).await
     }
 
-    /// Returns whether the newest lease of Curator's semaphore is a waiter's. Curator creates a lease while it holds the
-    /// lock beside `leases`, and keeps that lock until a permit is free.
-    async fn lease_waits(&self, identities: &[Identity], leases: &str, newest: &str) -> bool {
-        let Some(semaphore) = leases.strip_suffix("/leases") else { return false };
-        let lock = format!("{semaphore}/locks");
-        let children = self.child_names(identities, &lock).await.unwrap_or_default();
-        let Some(first) = in_order(&children, queue_number).first().copied() else { return false };
-        let holder = self.contender(identities, &lock, first).await.and_then(|holder| holder.details);
-        let lease = self.contender(identities, leases, newest).await.and_then(|lease| lease.details);
-        holder
-            .zip(lease)
-            .is_some_and(|(holder, lease)| holder.session == lease.session && holder.token < lease.token)
-    }
-
-    /// Returns `None` if the contender has left.
-    async fn contender(&self, identities: &[Identity], lock: &str, name: &str) -> Option<Contender> {
-        let get = ReadRequest::Get { path: join(lock, name), watch: None };
-        let details = match self.read_local(identities, &get).await {
-            Ok(ReadResult::Data { data, stat }) => Some(ContenderDetails {
-                token: stat.czxid,
-                since: stat.ctime,
-                session: stat.ephemeral_owner,
-                data: data.map(|data| data.slice(..data.len().min(DATA_BYTES_MAX))),
-            }),
-            Err(error) if error.kind == ErrorKind::NoNode => return None,
-            _ => None,
-        };
-        Some(Contender { name: name.into(), details })
-    }
-
-    async fn child_names(&self, identities: &[Identity], path: &str) -> Result<Vec<String>, Error> {
-        let list = ReadRequest::List {
-            path: path.into(),
-            after: None,
-            limit: 0,
-            with_stat: false,
-            with_data: false,
-            watch: None,
-        };
-        match self.read_local(identities, &list).await? {
-            ReadResult::Children { children, .. } => {
-                Ok(children.into_iter().map(|child| child.name).collect())
+    fn describe(&self, identities: &[Identity], path: &str, shown_max: usize) -> Result<Lock, Error> {
+        let is_operator = self.authorizer.acts_as(Role::Operator, identities);
+        let now = self.replica.time();
+        self.local.with_state(|state| {
+            let is_denied =
+                |path: &str| state.permits_path(path, Permissions::READ, identities) == Some(false);
+            let is_lock_denied = is_denied(path);
+            if is_lock_denied && !is_operator {
+                return Err(Error::new(ErrorKind::NoAuth, path));
             }
-            _ => Err(Error::new(ErrorKind::Internal, "unexpected result of a list request")),
-        }
+            let queue = state.lock_queue(path).ok_or_else(|| Error::new(ErrorKind::NoNode, path))?;
+            let contender = |(position, QueuedNode { name, stat, data }): (usize, &QueuedNode<'_>)| {
+                let is_readable = !is_lock_denied && !is_denied(&join(path, name));
+                let began = match position < queue.holders {
+                    true => self.local.acquired(path, &queue, stat),
+                    false => Acquired { time: stat.ctime, is_exact: true },
+                };
+                let details = ContenderDetails {
+                    token: stat.czxid,
+                    since: stat.ctime,
+                    duration_ms: now.0.saturating_sub(began.time.0).try_into().unwrap_or(0),
+                    is_lower_bound: !began.is_exact,
+                    session: stat.ephemeral_owner,
+                    data: data
+                        .filter(|_| is_readable)
+                        .map(|data| Bytes::copy_from_slice(&data[..data.len().min(DATA_BYTES_MAX)])),
+                };
+                Contender { name: (*name).into(), details: (is_readable || is_operator).then_some(details) }
+            };
+            Ok(Lock {
+                path: path.into(),
+                kind: queue.kind,
+                holders: queue.holders,
+                queue: queue.contenders.iter().enumerate().take(shown_max).map(contender).collect(),
+                waiting: queue.contenders.len() - queue.holders,
+            })
+        })
     }
-}
-
-/// Returns the names that have a `position`, in its order.
-fn in_order(names: &[String], position: impl Fn(&str) -> Option<u32>) -> Vec<&str> {
-    let mut names: Vec<_> = names.iter().filter_map(|name| Some((position(name)?, name.as_str()))).collect();
-    names.sort_unstable();
-    names.into_iter().map(|(_, name)| name).collect()
-}
-
-fn holders(queue: &[Contender]) -> (LockKind, usize) {
-    contenders::holders(queue.iter().map(|Contender { name, details }| {
-        (name.as_str(), details.as_ref().and_then(|details| details.data.as_deref()).unwrap_or_default())
-    }))
 }

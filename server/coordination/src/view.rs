@@ -8,7 +8,7 @@ use quorate_core::error::Error;
 use quorate_core::id::{SessionId, Timestamp, Zxid};
 use quorate_core::operations::reply::ReadResult;
 use quorate_core::operations::request::ReadRequest;
-use quorate_core::state::{Caller, QuotaUse, State};
+use quorate_core::state::{Caller, State};
 use quorate_state::load::Usage;
 use quorate_state::local_state::Sizes;
 
@@ -17,7 +17,11 @@ use crate::View;
 impl View {
     /// Adds to a client's load the size of a response that a frontend has read from the state itself.
     pub fn count_response(&self, client: &[Identity], path: &str, bytes: usize) {
-        self.local.load().count(client, path, Usage { bytes: bytes as u64, ..Usage::default() });
+        self.local.load().count(
+            Caller { identities: client, session: None },
+            path,
+            Usage { bytes: bytes as u64, ..Usage::default() },
+        );
     }
 
     /// Runs `read` on the state. No entry can be applied meanwhile, so `read` must be short.
@@ -84,11 +88,6 @@ impl View {
     /// Returns counts of nodes, sessions, watches and queued messages.
     pub fn sizes(&self) -> Sizes {
         self.local.sizes()
-    }
-
-    /// Returns the usage and limit of every quota.
-    pub fn quotas(&self) -> Vec<QuotaUse> {
-        self.local.quotas()
     }
 
     /// Returns the session of each watch on `path` at this member; `None` for a watch without a session.

@@ -5,7 +5,6 @@ use quorate_core::error::Error;
 use quorate_core::id::{Position, Zxid};
 use quorate_core::operations::request::ReadRequest;
 use quorate_core::watches::WatcherId;
-use quorate_state::client_memory::client_of;
 use quorate_state::sessions::outbox::{OutboxReader, Outgoing, client_outbox};
 
 use crate::Coordinator;
@@ -21,7 +20,7 @@ impl Watcher {
     /// Creates a watcher for `identities`. It fails with `NoAuth` if they may not read a watched node.
     pub fn new(coordinator: &Coordinator, identities: Vec<Identity>) -> Watcher {
         let overflows = &coordinator.metrics().slow_clients_disconnected;
-        let backlog = coordinator.backlog().for_client(client_of(&identities));
+        let backlog = coordinator.backlog().for_client(coordinator.authorizer().payer_of(&identities));
         let (sender, reader) = client_outbox(Some(overflows), backlog);
         let id = coordinator.local().add_watcher(sender, identities);
         coordinator.local().report_denials(id);

@@ -18,13 +18,16 @@ use std::time::Duration;
 use quorate_consensus::Leadership;
 use quorate_core::access::acl::Identity;
 use quorate_core::access::roles::{self, Role};
+use quorate_core::access::validation;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, SessionId, WriteNumber};
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_core::operations::command::{Command, Operation, Origin, RequestId};
 use quorate_core::operations::description::Feature;
+use quorate_core::operations::request::Consistency;
 use quorate_core::operations::step::{Rights, Step};
 use quorate_core::registry::{identity, sets_fixed_points, shards};
+use quorate_core::state::Caller;
 use quorate_runtime::traces::TARGET;
 use quorate_state::load::Usage;
 use quorate_state::local_state::{AttachParams, CallResult};
@@ -58,15 +61,48 @@ impl Writes {
         operation: Operation,
         request: Option<RequestId>,
     ) -> CallResult {
-        let admitted = self.admit(&operation, &identities).await;
+        let admitted = self.admit(&operation, &identities, None).await;
         admitted.inspect_err(|rejection| {
             self.authorizer.audit_rejected_write(&operation, &identities, rejection)
         })?;
+        let operation = match self.foresees_denial(&operation, &identities) {
+            true => Box::pin(self.confirm_denial(operation, &identities)).await?,
+            false => operation,
+        };
         self.call(self.next_ticket(), identities, operation, request, None).await
     }
 
+    /// Returns whether this member's state denies a write that has a value.
+    pub(super) fn foresees_denial(&self, operation: &Operation, identities: &[Identity]) -> bool {
+        self.local.with_state(|state| state.without_denied_values(operation, identities)).is_some()
+    }
+
+    /// Catches up with the leader, which may just have granted the right. If the write is still denied, returns it
+    /// without its values. A session's earlier writes must have been applied.
+    async fn confirm_denial(
+        &self,
+        operation: Operation,
+        identities: &[Identity],
+    ) -> Result<Operation, Error> {
+        self.reads.wait_fresh(Consistency::Linearizable).await?;
+        let Some(denied) = self.local.with_state(|state| state.without_denied_values(&operation, identities))
+        else {
+            return Ok(operation);
+        };
+        // The log does not have the paths of a rejected operation.
+        if let Operation::Rejected(error) = &denied {
+            self.authorizer.audit_rejected_write(&operation, identities, error);
+        }
+        Ok(denied)
+    }
+
     /// Rejects a write that exceeds a limit, or lacks a required role or cluster version, before it reaches the log.
-    async fn admit(&self, operation: &Operation, identities: &[Identity]) -> Result<(), Error> {
+    async fn admit(
+        &self,
+        operation: &Operation,
+        identities: &[Identity],
+        session: Option<SessionId>,
+    ) -> Result<(), Error> {
         if self.local.load().is_counting() {
             let usage = |step: &Step<'_>| Usage {
                 writes: 1,
@@ -77,7 +113,7 @@ impl Writes {
                 .steps()
                 .filter(|step| step.rights != Rights::Precondition)
                 .map(|step| (step.path, usage(&step)));
-            self.local.load().count_parts(identities, &mut parts);
+            self.local.load().count_parts(Caller { identities, session }, &mut parts);
         }
         // An operation that older members cannot decode must not reach the log before the upgrade.
         match operation.describe().feature {
@@ -102,6 +138,7 @@ impl Writes {
         }
         if roles::touches_quotas(operation) {
             self.check_admin(identities, "quotas")?;
+            self.local.with_state(|state| validation::check_quota_paths(state, operation))?;
         }
         Ok(())
     }
@@ -213,6 +250,9 @@ impl Writes {
     /// Proposes a session's next write. If this member rejects the write, it proposes a command that carries
     /// the error instead, so that the sequence numbers of the session's writes have no gap. Returns `false`
     /// if nothing was proposed, for example because the session has moved to another connection.
+    ///
+    /// # Errors
+    /// Fails if there is no quorum to confirm a foreseen denial. The client must then reconnect.
     pub(super) async fn write_for_session(
         &self,
         (session, epoch): (SessionId, AttachEpoch),
@@ -220,8 +260,10 @@ impl Writes {
         number: WriteNumber,
         acknowledged: WriteNumber,
         operation: Operation,
-    ) -> bool {
-        let operation = match self.admit(&operation, identities).await {
+        is_denial_foreseen: bool,
+    ) -> Result<bool, Error> {
+        let operation = match self.admit(&operation, identities, Some(session)).await {
+            Ok(()) if is_denial_foreseen => Box::pin(self.confirm_denial(operation, identities)).await?,
             Ok(()) => operation,
             Err(rejection) => {
                 self.authorizer.audit_rejected_write(&operation, identities, &rejection);
@@ -236,8 +278,8 @@ impl Writes {
             (command.identities, command.operation) = (Vec::new(), Operation::Rejected(rejection));
             encoded = command.encoded();
         }
-        self.local.expect_write(&command, encoded.clone())
-            && self.replica.propose(vec![encoded.into()]).await.is_ok()
+        Ok(self.local.expect_write(&command, encoded.clone())
+            && self.replica.propose(vec![encoded.into()]).await.is_ok())
     }
 
     /// Runs the background task that resends pending writes when they may have been lost, for example after a

@@ -3,6 +3,7 @@
 
 use quorate_admin::access::AccessAdmin;
 use quorate_admin::audit::Audit;
+use quorate_admin::diagnostics::Scope;
 use quorate_coordination::Coordinator;
 use quorate_core::access::acl::Identity;
 use quorate_core::access::roles::Role;
@@ -42,6 +43,26 @@ impl Administration {
             audit.record_admin_call(operation, identities, checked.as_ref().err().map(|error| error.kind));
         }
         checked
+    }
+
+    /// Like [`Administration::authorise`], but lets a team's member without `role` see what is the team's.
+    ///
+    /// # Errors
+    /// `NoAuth` if the caller has neither `role` nor a team.
+    pub async fn scope(
+        &self,
+        coordinator: &Coordinator,
+        operation: &'static str,
+        identities: &[Identity],
+        role: Role,
+    ) -> Result<Scope, Error> {
+        let authorizer = coordinator.authorizer();
+        if !authorizer.acts_as(role, identities)
+            && let Some(team) = authorizer.access().team_of(identities)
+        {
+            return Ok(Scope::Team(team.clone()));
+        }
+        self.authorise(coordinator, operation, identities, role).await.map(|()| Scope::All)
     }
 
     /// Runs a membership change if the caller is an admin, and writes the outcome and the affected `members`

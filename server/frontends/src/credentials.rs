@@ -67,16 +67,7 @@ pub async fn authenticate(
 /// Returns a future that resolves to an error once the cluster's access policy no longer allows an open
 /// connection. For example, the policy may start to require TLS. This function serves protocols without HTTP
 /// headers, such as ZooKeeper's.
-///
-/// `identities` holds the connection's own identities, such as the names in its client certificate.
-pub fn until_forbidden(
-    coordinator: &Coordinator,
-    is_encrypted: bool,
-    identities: &[Identity],
-) -> impl Future<Output = Error> + use<> {
-    let certified =
-        identities.iter().filter(|identity| matches!(identity.scheme.as_str(), "x509" | "spiffe"));
-    let caller = Caller { authenticated: certified.cloned().collect(), is_encrypted, ..Caller::default() };
+pub fn until_forbidden(coordinator: &Coordinator, caller: Caller) -> impl Future<Output = Error> + use<> {
     let grant = Grant {
         caller,
         identities: Vec::new(),

@@ -9,18 +9,20 @@ use std::task::{Context, Poll};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Either};
 use http::header::AUTHORIZATION;
-use http::{Request, Response};
+use http::{HeaderMap, Request, Response};
 use quorate_coordination::Coordinator;
 use quorate_coordination::access::revocation::{Dependency, Grant};
 use quorate_coordination::auth::Authenticator;
 use quorate_core::access::acl::Identity;
+use quorate_core::error::Error;
 use quorate_frontends::credentials::{authenticate, has_credentials};
 use quorate_transport::security::socket::Caller;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tonic::body::Body;
 use tower::{Layer, Service};
 
 use super::caller::to_status;
+use super::decoding::CALL_BYTES;
 use super::request_metrics::methods;
 use super::stale_streams::end_when;
 
@@ -31,6 +33,8 @@ const BLOCKING: [&str; 2] = ["/quorate.v1.Locks/Acquire", "/quorate.v1.Elections
 /// The method that needs no identity. The CLI calls it before each write and sends its `digest` credentials as
 /// `Basic`, where they would fail as the password of a user with the same name.
 const TIME: &str = "/quorate.v1.Cluster/Time";
+/// The number of calls that may be authenticated while the memory for calls is used up. One may be an admin's.
+const UNCHARGED_CALLS_MAX: usize = 64;
 
 /// A request extension that holds the caller's identities, so that the authorization layer can end the call
 /// when their access is revoked. The layer sets the identities from the connection and the headers. The
@@ -59,13 +63,36 @@ struct Shared {
     /// The paths of the unary methods that respond promptly. Their calls are not monitored for revoked
     /// access.
     unary: BTreeSet<String>,
+    uncharged_calls: Semaphore,
+}
+
+impl Shared {
+    /// Authenticates a call. Until its payer is known, it is charged to its connection's.
+    async fn authenticate(&self, caller: &Caller, headers: &HeaderMap) -> Result<Vec<Identity>, Error> {
+        let mut charge = self.coordinator.request_budget().charge(caller.payer());
+        let _uncharged = match charge.add(CALL_BYTES) {
+            Ok(()) => None,
+            Err(full) => Some(self.uncharged_calls.try_acquire().map_err(|_| full)?),
+        };
+        authenticate(&self.authenticator, &self.coordinator, caller, headers).await
+    }
+
+    fn admit(&self, path: &str, caller: &Caller, identities: &[Identity]) -> Result<(), Error> {
+        // This call may lack the identities with which an admin would be admitted.
+        if path == TIME { Ok(()) } else { self.coordinator.authorizer().admit_connection(caller, identities) }
+    }
 }
 
 impl Authorize {
     pub(super) fn new(coordinator: Coordinator, authenticator: Authenticator) -> Authorize {
         let unary = methods().into_iter().filter(|method| !method.is_streaming).map(|method| method.path);
         let unary = unary.filter(|path| !BLOCKING.contains(&path.as_str())).collect();
-        Authorize(Arc::new(Shared { coordinator, authenticator, unary }))
+        Authorize(Arc::new(Shared {
+            coordinator,
+            authenticator,
+            unary,
+            uncharged_calls: Semaphore::new(UNCHARGED_CALLS_MAX),
+        }))
     }
 }
 
@@ -104,6 +131,7 @@ where
         let caller = request.extensions().get::<Caller>().cloned().unwrap_or_default();
         let dependency = (!self.shared.unary.contains(path)).then(|| dependency_of(path));
         let is_plain = dependency.is_none()
+            && caller.admission.as_ref().is_none_or(|admission| admission.payer().is_some())
             && !has_credentials(request.headers())
             && self.shared.coordinator.authorizer().is_policy_known()
             && self.shared.coordinator.authorizer().check_connection(&caller).is_ok();
@@ -125,8 +153,9 @@ where
             {
                 head.headers.remove(AUTHORIZATION);
             }
-            let authenticated =
-                authenticate(&shared.authenticator, &shared.coordinator, &caller, &head.headers).await;
+            let authenticated = shared.authenticate(&caller, &head.headers).await.and_then(|identities| {
+                shared.admit(head.uri.path(), &caller, &identities).map(|()| identities)
+            });
             let (sender, mut identities) = match authenticated {
                 Ok(identities) => watch::channel(identities),
                 Err(error) => return Ok(to_status(error).into_http()),

@@ -82,7 +82,14 @@ impl ServiceContext {
         credentials: impl FnOnce(&M) -> &[v1::Credential],
     ) -> Result<(M, Vec<Identity>), Status> {
         let mut identities = self.identities_of(&request);
-        self.add_credentials(&mut identities, credentials(request.get_ref())).map_err(to_status)?;
+        let credentials = credentials(request.get_ref());
+        self.add_credentials(&mut identities, credentials).map_err(to_status)?;
+        if !credentials.is_empty() {
+            self.coordinator
+                .authorizer()
+                .admit_connection(&caller_of(&request), &identities)
+                .map_err(to_status)?;
+        }
         if let Some(call) = request.extensions().get::<CallIdentities>() {
             call.complete(&identities);
         }

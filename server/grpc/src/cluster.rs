@@ -5,6 +5,7 @@ use std::pin::Pin;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use quorate_admin::backup::{BackupProgress, ClusterIds, ExportError, LogPart};
+use quorate_admin::diagnostics::Scope;
 use quorate_admin::digests::{self, MemberDigest};
 use quorate_admin::membership::MemberAddress;
 use quorate_admin::membership::MembershipChange;
@@ -14,8 +15,7 @@ use quorate_core::access::acl::Identity;
 use quorate_core::access::roles::Role;
 use quorate_core::error::Error;
 use quorate_core::id::SessionId;
-use quorate_core::operations::reply::ReadResult;
-use quorate_core::operations::request::{Consistency, ReadRequest};
+use quorate_core::operations::request::Consistency;
 use quorate_core::text::HostPort;
 use quorate_frontends::Backend;
 use quorate_frontends::administration::Administration;
@@ -66,6 +66,18 @@ impl ClusterService {
         Ok((request, identities))
     }
 
+    /// Returns the request's message, and whose data the caller may see: everyone's with `role`, or else its team's.
+    async fn scope<M>(
+        &self,
+        operation: &'static str,
+        request: Request<M>,
+        role: Role,
+    ) -> Result<(M, Scope), Status> {
+        let (message, identities) = self.context.open(request, |_| &[])?;
+        let scope = self.administration.scope(&self.context.coordinator, operation, &identities, role).await;
+        Ok((message, scope.map_err(to_status)?))
+    }
+
     /// Runs a membership change if the caller is an admin, and responds with the resulting member list.
     async fn change(
         &self,
@@ -98,8 +110,12 @@ impl v1::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<v1::HealthRequest>,
     ) -> Result<Response<v1::HealthResponse>, Status> {
-        let probe = self.authorise("health", request, Role::Reader).await?.probe;
-        Ok(Response::new(self.backend.monitor.check_health(probe).await))
+        let (message, identities) = self.authorise_caller("health", request, Role::Reader).await?;
+        let mut response = self.backend.monitor.check_health(message.probe).await;
+        if message.probe && self.context.coordinator.authorizer().acts_as(Role::Operator, &identities) {
+            self.backend.monitor.check_acls(&mut response).await;
+        }
+        Ok(Response::new(response))
     }
 
     async fn time(&self, _request: Request<v1::TimeRequest>) -> Result<Response<v1::TimeResponse>, Status> {
@@ -310,32 +326,43 @@ impl v1::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<v1::ListSessionsRequest>,
     ) -> Result<Response<v1::ListSessionsResponse>, Status> {
-        self.authorise("list_sessions", request, Role::Operator).await?;
-        let coordinator = &self.context.coordinator;
-        let reply = coordinator
-            .reads()
-            .read(&superuser_identities(), &ReadRequest::Sessions, Consistency::Linearizable)
-            .await
-            .map_err(to_status)?;
-        match reply.result.map_err(to_status)? {
-            ReadResult::Sessions(sessions) => Ok(Response::new(v1::ListSessionsResponse {
-                sessions: sessions.into_iter().map(Into::into).collect(),
-            })),
-            other => Err(Status::internal(format!(
-                "listing sessions returned a result of the wrong type: {other:?}"
-            ))),
-        }
+        let (_, scope) = self.scope("list_sessions", request, Role::Operator).await?;
+        self.context.coordinator.reads().wait_fresh(Consistency::Linearizable).await.map_err(to_status)?;
+        let sessions = self.backend.admin.sessions.list(&scope).into_iter().map(Into::into).collect();
+        Ok(Response::new(v1::ListSessionsResponse { sessions }))
+    }
+
+    async fn get_session(
+        &self,
+        request: Request<v1::GetSessionRequest>,
+    ) -> Result<Response<v1::GetSessionResponse>, Status> {
+        let (message, scope) = self.scope("get_session", request, Role::Operator).await?;
+        let session = self.backend.diagnostics.session(&scope, SessionId(message.session_id)).await;
+        session.map(Response::new).map_err(to_status)
+    }
+
+    async fn close_sessions(
+        &self,
+        request: Request<v1::CloseSessionsRequest>,
+    ) -> Result<Response<v1::CloseSessionsResponse>, Status> {
+        let message = self.authorise("close_sessions", request, Role::Admin).await?;
+        let closed = self.backend.admin.sessions.close_all(&message).await.map_err(to_status)?;
+        Ok(Response::new(v1::CloseSessionsResponse {
+            session_ids: closed.into_iter().map(|id| id.0).collect(),
+        }))
     }
 
     async fn describe_sessions(
         &self,
         request: Request<v1::DescribeSessionsRequest>,
     ) -> Result<Response<v1::DescribeSessionsResponse>, Status> {
-        let ids = self.authorise("describe_sessions", request, Role::Operator).await?.session_ids;
+        let (message, scope) = self.scope("describe_sessions", request, Role::Operator).await?;
+        let ids = message.session_ids;
         if ids.len() > DESCRIBED_SESSIONS_MAX {
             return Err(to_status(too_large("session_ids", ids.len(), DESCRIBED_SESSIONS_MAX)));
         }
-        let clients = self.backend.admin.sessions.clients(ids.into_iter().map(SessionId).collect()).await;
+        let clients =
+            self.backend.admin.sessions.clients(&scope, ids.into_iter().map(SessionId).collect()).await;
         Ok(Response::new(v1::DescribeSessionsResponse { clients }))
     }
 
@@ -343,17 +370,16 @@ impl v1::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<v1::ListLocksRequest>,
     ) -> Result<Response<v1::ListLocksResponse>, Status> {
-        let (message, identities) = self.authorise_caller("list_locks", request, Role::Operator).await?;
+        let identities = self.context.identities_of(&request);
+        let (message, _) = self.scope("list_locks", request, Role::Operator).await?;
         let root = if message.path.is_empty() { "/" } else { &message.path };
         quorate_core::tree::path::validate(root).map_err(to_status)?;
-        let (reads, barrier) =
-            (self.context.coordinator.reads(), ReadRequest::Exists { path: "/".into(), watch: None });
+        let reads = self.context.coordinator.reads();
         let consistency = consistency_or_default(message.consistency).map_err(to_status)?;
-        reads.read(&identities, &barrier, consistency).await.map_err(to_status)?;
-        let LockPage { locks, hidden, more } =
-            reads.locks(&identities, root, &message.after, LOCKS_PAGE_SIZE).await.map_err(to_status)?;
+        reads.wait_fresh(consistency).await.map_err(to_status)?;
+        let LockPage { locks, more } = reads.locks(&identities, root, &message.after, LOCKS_PAGE_SIZE).await;
         let locks = locks.into_iter().map(lock_info).collect();
-        Ok(Response::new(v1::ListLocksResponse { locks, more, hidden: hidden as u32 }))
+        Ok(Response::new(v1::ListLocksResponse { locks, more, hidden: 0 }))
     }
 
     async fn list_events(
@@ -365,8 +391,8 @@ impl v1::cluster_server::Cluster for ClusterService {
     }
 
     async fn top(&self, request: Request<v1::TopRequest>) -> Result<Response<v1::TopResponse>, Status> {
-        let (message, identities) = self.authorise_caller("top", request, Role::Operator).await?;
-        Ok(Response::new(self.backend.diagnostics.top(&identities, message).await.map_err(to_status)?))
+        let (message, scope) = self.scope("top", request, Role::Operator).await?;
+        Ok(Response::new(self.backend.diagnostics.top(&scope, message).await.map_err(to_status)?))
     }
 
     async fn close_session(
@@ -390,21 +416,21 @@ impl v1::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<v1::ListQuotasRequest>,
     ) -> Result<Response<v1::ListQuotasResponse>, Status> {
-        self.authorise("list_quotas", request, Role::Reader).await?;
-        let quotas = self.context.coordinator.view().quotas().into_iter().map(|quota| v1::QuotaUse {
-            path: quota.path,
-            kind: quota.kind.into(),
-            used: quota.used,
-            most: quota.limit,
-        });
-        Ok(Response::new(v1::ListQuotasResponse { quotas: quotas.collect() }))
+        let (_, scope) = self.scope("list_quotas", request, Role::Reader).await?;
+        Ok(Response::new(v1::ListQuotasResponse { quotas: self.backend.diagnostics.quotas(&scope).await }))
     }
-}
 
-/// Returns the superuser identity, which bypasses ACLs. It is used only for callers that have passed a role
-/// check.
-fn superuser_identities() -> Vec<Identity> {
-    vec![Identity::superuser()]
+    async fn list_subtree_quotas(
+        &self,
+        request: Request<v1::ListSubtreeQuotasRequest>,
+    ) -> Result<Response<v1::ListQuotasResponse>, Status> {
+        let (message, identities) = self.context.open(request, |_| &[])?;
+        quorate_core::tree::path::validate(&message.path).map_err(to_status)?;
+        self.context.coordinator.reads().wait_fresh(Consistency::Linearizable).await.map_err(to_status)?;
+        Ok(Response::new(v1::ListQuotasResponse {
+            quotas: self.backend.diagnostics.subtree_quotas(&message.path, &identities),
+        }))
+    }
 }
 
 fn address(member: u64, peer: String, client: String) -> Result<MemberAddress, Error> {
@@ -422,9 +448,17 @@ fn check_address(field: &str, value: &str) -> Result<(), Error> {
 
 fn lock_info(lock: Lock) -> v1::LockInfo {
     let contender = |Contender { name, details }| match details {
-        Some(ContenderDetails { token, since, session, data }) => {
+        Some(ContenderDetails { token, since, duration_ms, is_lower_bound, session, data }) => {
             let data = data.unwrap_or_default();
-            v1::LockContender { name, session_id: session.0, token: token.0, since_ms: since.0, data }
+            v1::LockContender {
+                name,
+                session_id: session.0,
+                token: token.0,
+                since_ms: since.0,
+                data,
+                duration_ms: Some(duration_ms),
+                is_lower_bound,
+            }
         }
         None => v1::LockContender { name, ..Default::default() },
     };
@@ -433,7 +467,7 @@ fn lock_info(lock: Lock) -> v1::LockInfo {
         kind: lock.kind.name().into(),
         queue: lock.queue.into_iter().map(contender).collect(),
         holders: lock.holders as u32,
-        waiters: lock.waiting.unwrap_or(0) as u32,
+        waiters: lock.waiting as u32,
     }
 }
 

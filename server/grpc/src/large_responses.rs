@@ -4,7 +4,6 @@
 //! lists many nodes once and then waits for events would pin that memory for days. So each large message is
 //! encoded here, into a buffer that is freed once it is sent, and is compressed outside the worker threads.
 
-use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -16,6 +15,7 @@ use http_body::Frame;
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use quorate_coordination::client_memory::{Backlog, LARGE_MESSAGE_BYTES};
+use quorate_core::access::teams::Payer;
 use quorate_runtime::threads::long_work;
 use tonic::body::Body;
 use tonic::{Response, Status};
@@ -116,11 +116,11 @@ fn framed_if_large(message: &impl Message) -> Option<Bytes> {
 /// function.
 ///
 /// `backlog` tracks each client's unsent bytes. While a message is being compressed, its size is added to the
-/// count for the address `client`.
+/// count for `client`.
 pub(super) fn enable_bypass(
     response: http::Response<Body>,
     backlog: &Backlog,
-    client: Option<IpAddr>,
+    client: Option<Payer>,
 ) -> http::Response<Body> {
     let Some(slot) = response.extensions().get::<BypassSlot>().cloned() else { return response };
     let (compression, client) = (Compression::of(response.headers()), backlog.for_client(client));

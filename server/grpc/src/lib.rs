@@ -184,8 +184,8 @@ pub async fn serve(
         .layer(counting)
         .layer(link_guard::ConfineLinks)
         .layer(EndStaleStreams::new(coordinator.clone()))
-        .layer(decoding::LimitRequests::new(&coordinator))
-        .layer(authorize);
+        .layer(authorize)
+        .layer(decoding::LimitRequests::new(&coordinator));
     // A client may keep retrying on the same connection forever, for example behind a load balancer. To make
     // it reconnect, a stale member sends GOAWAY. tonic sends GOAWAY only when a server shuts down, so this
     // loop shuts the server down and starts a new one on the same listener. Calls in flight on the old server

@@ -203,6 +203,7 @@ impl v1::registry_server::Registry for RegistryService {
         let directory = self.context.discovery.directory();
         let consistency = consistency_or_default(message.consistency).map_err(to_status)?;
         let zxid = directory.wait_fresh(consistency).await.map_err(to_status)?;
+        let identities = directory.lister(identities);
         if !message.namespace.is_empty() {
             directory.check_namespace(&message.namespace, &identities).map_err(to_status)?;
         }

@@ -9,7 +9,6 @@ use quorate_core::operations::request::Consistency;
 use quorate_core::registry::Status::Draining;
 use quorate_core::registry::{Entry, Service, ServiceName};
 use quorate_core::ring::{Ring as ConsistentRing, hash_key};
-use quorate_discovery::directory::build_rings;
 use quorate_proto::convert::consistency_or_default;
 use quorate_proto::convert::ring::ring;
 use quorate_proto::v1;
@@ -53,7 +52,7 @@ impl RingService {
             0 => directory.service(name),
             version => directory.service_at(name, Zxid(version))?,
         };
-        build_rings(&service).await;
+        directory.build_rings(&service).await?;
         Ok(service)
     }
 
@@ -138,7 +137,9 @@ impl v1::ring_server::Ring for RingService {
                         following.changed().await.ok()?;
                     }
                     let service = following.borrow_and_update().clone();
-                    build_rings(&service).await;
+                    if let Err(error) = directory.build_rings(&service).await {
+                        return Some((Err(to_status(error)), None));
+                    }
                     // Health and load reports often change the service's version without changing its ring.
                     // Skip such updates.
                     if last.as_ref().is_some_and(|last| last.is_ring_of(&service)) {

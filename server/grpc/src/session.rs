@@ -31,7 +31,7 @@ use quorate_runtime::tasks::TaskGuard;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::authorization::CallIdentities;
-use super::caller::{ServiceContext, to_status};
+use super::caller::{ServiceContext, caller_of, to_status};
 use super::decoding::{SessionFrame, SessionFrames, Undecoded};
 use super::large_responses::{Reply, streaming_replies};
 
@@ -72,6 +72,7 @@ impl v1::session_server::Session for SessionService {
         if let Some(call) = request.extensions().get::<CallIdentities>() {
             call.complete(&[]);
         }
+        let caller = caller_of(&request);
         let mut incoming = SessionFrames::of(&request)?;
         let Some(mut first) = incoming.next().await? else {
             return Err(Status::invalid_argument(
@@ -85,6 +86,7 @@ impl v1::session_server::Session for SessionService {
         };
         let attached = async {
             let identities = self.context.log_in(known, &connect_request.credentials).await?;
+            self.context.coordinator.authorizer().admit_connection(&caller, &identities)?;
             let resume = match connect_request.resume {
                 None => None,
                 Some(resume) => Some((
@@ -115,6 +117,12 @@ impl v1::session_server::Session for SessionService {
             }
         };
         self.context.coordinator.authorizer().report_denied_watches(&connection.attachment);
+        if let Some(address) = caller.address {
+            self.context
+                .coordinator
+                .sessions()
+                .set_client_port(connection.attachment.session, address.port());
+        }
         let accepted = connected(connection.attachment, self.context.coordinator.member(), connection.zxid);
         let reader = Reader {
             context: self.context.clone(),

@@ -1,13 +1,13 @@
 //! The server's bounded pool: a limit on connections, bytes or queue slots, in total and for each owner.
 //!
-//! An owner is a client's IP address. A reservation without an owner counts only towards the total.
+//! An owner is a team or a client's address. A reservation without an owner counts only towards the total.
 
 use std::collections::HashMap;
 use std::fmt;
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
+use quorate_core::access::teams::Payer;
 
 /// A limited number of units that clients reserve. The default pool has no limits. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -18,14 +18,14 @@ struct Usage {
     total_max: usize,
     per_owner_max: usize,
     total: usize,
-    by_owner: HashMap<IpAddr, usize>,
+    by_owner: HashMap<Payer, usize>,
 }
 
-/// The limit that a reservation would exceed. Displays as the owner's address, or as "all clients".
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The limit that a reservation would exceed. Displays as the owner, or as "all clients".
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Exhausted {
     /// The owner whose share is used up, or `None` if the whole pool is.
-    pub owner: Option<IpAddr>,
+    pub owner: Option<Payer>,
     /// The size of that share, or of the pool.
     pub limit: usize,
 }
@@ -34,7 +34,7 @@ pub struct Exhausted {
 #[derive(Debug)]
 pub struct Reservation {
     pool: Pool,
-    owner: Option<IpAddr>,
+    owner: Option<Payer>,
     units: usize,
 }
 
@@ -55,20 +55,35 @@ impl Pool {
         self.lock().total_max
     }
 
+    /// Changes the size of the pool. Reservations beyond it stay.
+    pub fn resize(&self, total_max: usize) {
+        self.lock().total_max = total_max;
+    }
+
+    /// Returns the number of units that `owner` holds.
+    pub fn held_by(&self, owner: &Payer) -> usize {
+        self.lock().by_owner.get(owner).copied().unwrap_or(0)
+    }
+
+    /// Returns the number of units of each owner that holds any.
+    pub fn holdings(&self) -> Vec<(Payer, usize)> {
+        self.lock().by_owner.iter().map(|(owner, units)| (owner.clone(), *units)).collect()
+    }
+
     /// Returns an empty reservation for `owner`.
-    pub fn reservation(&self, owner: Option<IpAddr>) -> Reservation {
-        Reservation { pool: self.clone(), owner: owner.map(|owner| owner.to_canonical()), units: 0 }
+    pub fn reservation(&self, owner: Option<Payer>) -> Reservation {
+        Reservation { pool: self.clone(), owner, units: 0 }
     }
 
     /// Reserves one unit for `owner`.
-    pub fn acquire(&self, owner: Option<IpAddr>) -> Result<Reservation, Exhausted> {
+    pub fn acquire(&self, owner: Option<Payer>) -> Result<Reservation, Exhausted> {
         let mut reservation = self.reservation(owner);
         reservation.add(1).map(|()| reservation)
     }
 
     /// Checks that `owner` could reserve `units` more.
-    pub fn check(&self, owner: Option<IpAddr>, units: usize) -> Result<(), Exhausted> {
-        self.lock().check(owner.map(|owner| owner.to_canonical()), units)
+    pub fn check(&self, owner: Option<&Payer>, units: usize) -> Result<(), Exhausted> {
+        self.lock().check(owner, units)
     }
 
     fn lock(&self) -> MutexGuard<'_, Usage> {
@@ -83,15 +98,23 @@ impl Reservation {
     }
 
     /// Returns the owner.
-    pub fn owner(&self) -> Option<IpAddr> {
-        self.owner
+    pub fn owner(&self) -> Option<&Payer> {
+        self.owner.as_ref()
+    }
+
+    /// Passes the reservation to another owner, regardless of the limits.
+    pub fn transfer(&mut self, owner: Option<Payer>) {
+        let units = self.units;
+        self.set(0);
+        self.owner = owner;
+        self.set(units);
     }
 
     /// Reserves `units` more, or nothing if that would exceed a limit.
     pub fn add(&mut self, units: usize) -> Result<(), Exhausted> {
         let mut usage = self.pool.lock();
-        usage.check(self.owner, units)?;
-        usage.replace(self.owner, 0, units);
+        usage.check(self.owner.as_ref(), units)?;
+        usage.replace(self.owner.as_ref(), 0, units);
         self.units += units;
         Ok(())
     }
@@ -99,7 +122,7 @@ impl Reservation {
     /// Sets the size of the reservation, regardless of the limits.
     pub fn set(&mut self, units: usize) {
         if units != self.units {
-            self.pool.lock().replace(self.owner, self.units, units);
+            self.pool.lock().replace(self.owner.as_ref(), self.units, units);
             self.units = units;
         }
     }
@@ -112,24 +135,26 @@ impl Drop for Reservation {
 }
 
 impl Usage {
-    fn check(&self, owner: Option<IpAddr>, units: usize) -> Result<(), Exhausted> {
-        let held = owner.map(|owner| self.by_owner.get(&owner).copied().unwrap_or(0));
+    fn check(&self, owner: Option<&Payer>, units: usize) -> Result<(), Exhausted> {
+        let held = owner.map(|owner| self.by_owner.get(owner).copied().unwrap_or(0));
         if held.is_some_and(|held| held.saturating_add(units) > self.per_owner_max) {
-            Err(Exhausted { owner, limit: self.per_owner_max })
-        } else if self.total.saturating_add(units) > self.total_max {
+            Err(Exhausted { owner: owner.cloned(), limit: self.per_owner_max })
+        } else if self.total.saturating_add(units)
+            > owner.map_or(self.total_max, |owner| owner.total_limit(self.total_max))
+        {
             Err(Exhausted { owner: None, limit: self.total_max })
         } else {
             Ok(())
         }
     }
 
-    fn replace(&mut self, owner: Option<IpAddr>, before: usize, after: usize) {
+    fn replace(&mut self, owner: Option<&Payer>, before: usize, after: usize) {
         self.total = self.total - before + after;
         if let Some(owner) = owner {
-            let held = self.by_owner.entry(owner).or_default();
+            let held = self.by_owner.entry(owner.clone()).or_default();
             *held = *held - before + after;
             if *held == 0 {
-                self.by_owner.remove(&owner);
+                self.by_owner.remove(owner);
             }
         }
     }
@@ -137,7 +162,7 @@ impl Usage {
 
 impl fmt::Display for Exhausted {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.owner {
+        match &self.owner {
             Some(owner) => owner.fmt(f),
             None => f.write_str("all clients"),
         }

@@ -34,6 +34,11 @@ impl<K: Eq + Hash, V> WeakTable<K, V> {
             value
         })
     }
+
+    /// Returns the values that are in use.
+    pub fn values(&self) -> Vec<Arc<V>> {
+        self.0.lock().values().filter_map(Weak::upgrade).collect()
+    }
 }
 
 #[cfg(test)]

@@ -10,18 +10,19 @@
 //!
 //! The setting also determines the limits on sessions, which are part of the replicated state.
 //!
-//! Clients are identified by IP address, and one client may use three quarters of each part. Callers on the
-//! local admin socket have no IP address. They are exempt from the per-client limits and from the request
+//! A client is a [`Payer`]: a whole team, or else an IP address. One client may use three quarters of each part.
+//! Callers on the local admin socket are exempt from the per-client limits and from the request
 //! budget, so that an operator can always send commands.
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_core::access::acl::Identity;
+use quorate_core::access::teams::Payer;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_runtime::pool::{Pool, Reservation};
 use quorate_runtime::weak_table::WeakTable;
@@ -52,15 +53,14 @@ pub fn client_share(limit: usize) -> usize {
     limit / 4 * 3
 }
 
-/// Returns the IP address among the caller's identities, if any. The caller's memory use is charged to that
-/// address.
+/// Returns the IP address among the caller's identities, if any.
 pub fn client_of(identities: &[Identity]) -> Option<IpAddr> {
     identities.iter().find(|identity| identity.scheme == "ip")?.id.parse().ok()
 }
 
 /// Limits the memory of requests, for each client and in total. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct RequestBudget(Pool);
+pub struct RequestBudget(pub(crate) Pool);
 
 /// A reservation of bytes from the `RequestBudget` for one client. Dropping it releases the bytes.
 #[derive(Debug)]
@@ -73,7 +73,7 @@ impl RequestBudget {
     }
 
     /// Returns a reservation of zero bytes for `client`, which `Charge::add` can then increase.
-    pub fn charge(&self, client: Option<IpAddr>) -> Charge {
+    pub fn charge(&self, client: Option<Payer>) -> Charge {
         Charge(self.0.reservation(client))
     }
 }
@@ -82,7 +82,12 @@ impl Charge {
     /// Returns another, empty charge for the same client.
     #[must_use]
     pub fn another(&self) -> Charge {
-        Charge(self.0.pool().reservation(self.0.owner()))
+        Charge(self.0.pool().reservation(self.0.owner().cloned()))
+    }
+
+    /// Passes the charge to the payer that a client has after a login.
+    pub fn transfer(&mut self, payer: Option<Payer>) {
+        self.0.transfer(payer);
     }
 
     /// Charges `bytes` more.
@@ -117,20 +122,27 @@ impl Charge {
 #[derive(Clone, Debug, Default)]
 pub struct Backlog {
     total: Arc<Total>,
-    client: Option<Arc<Account>>,
+    client: Option<Arc<Client>>,
+}
+
+/// The account of one connection, which can change once: when its client logs in.
+#[derive(Debug)]
+struct Client {
+    initial: Arc<Account>,
+    after_login: OnceLock<Arc<Account>>,
 }
 
 #[derive(Debug, Default)]
 struct Total {
     bytes_max: Option<usize>,
     bytes: AtomicUsize,
-    accounts: WeakTable<IpAddr, Account>,
+    accounts: WeakTable<Payer, Account>,
 }
 
 /// The number of bytes queued for one client, and that client's limit in the [`Backlog`].
 #[derive(Debug)]
 struct Account {
-    address: IpAddr,
+    payer: Payer,
     bytes_max: usize,
     bytes: AtomicUsize,
 }
@@ -140,6 +152,8 @@ struct Account {
 pub struct BacklogShare {
     backlog: Backlog,
     bytes: usize,
+    /// The account that has these bytes.
+    account: Option<Arc<Account>>,
 }
 
 /// A memory charge for a buffer that several connections send. The buffer is added only once to the `Backlog`
@@ -174,23 +188,46 @@ impl Backlog {
     /// Returns a handle to this backlog for `client`. Bytes added through the handle count towards both the
     /// total limit and the per-client limit.
     #[must_use]
-    pub fn for_client(&self, client: Option<IpAddr>) -> Backlog {
-        let client = client.zip(self.total.bytes_max).map(|(address, bytes_max)| {
-            let (address, bytes_max) = (address.to_canonical(), client_share(bytes_max));
-            self.total.accounts.get_or_create(address, || Account {
-                address,
-                bytes_max,
-                bytes: AtomicUsize::new(0),
-            })
-        });
+    pub fn for_client(&self, payer: Option<Payer>) -> Backlog {
+        let account = payer.and_then(|payer| self.account_of(payer));
+        let client = account.map(|initial| Arc::new(Client { initial, after_login: OnceLock::new() }));
         Backlog { total: self.total.clone(), client }
+    }
+
+    /// Charges what this handle and its clones queue from now on to the payer that their client has after a login.
+    pub(crate) fn transfer(&self, payer: Payer) {
+        if let Some(client) = self.client.as_ref().filter(|client| client.initial.payer != payer)
+            && let Some(account) = self.account_of(payer)
+        {
+            client.after_login.get_or_init(|| account);
+        }
+    }
+
+    /// Returns the bytes that are queued for each client.
+    pub(crate) fn holdings(&self) -> Vec<(Payer, usize)> {
+        let accounts = self.total.accounts.values().into_iter();
+        accounts.map(|account| (account.payer.clone(), account.bytes.load(Ordering::Relaxed))).collect()
+    }
+
+    fn account_of(&self, payer: Payer) -> Option<Arc<Account>> {
+        let bytes_max = client_share(self.total.bytes_max?);
+        Some(self.total.accounts.get_or_create(payer.clone(), || Account {
+            payer,
+            bytes_max,
+            bytes: AtomicUsize::new(0),
+        }))
+    }
+
+    fn account(&self) -> Option<&Arc<Account>> {
+        let client = self.client.as_ref()?;
+        Some(client.after_login.get().unwrap_or(&client.initial))
     }
 
     /// Returns whether the queued bytes exceed the total limit or, for a client's handle, the per-client
     /// limit. While they do, each session's queue is limited to `SHORT_QUEUE_BYTES`.
     pub fn is_full(&self) -> bool {
         self.total.bytes_max.is_some_and(|max| self.total.bytes.load(Ordering::Relaxed) > max)
-            || self.client.as_ref().is_some_and(|own| own.bytes.load(Ordering::Relaxed) > own.bytes_max)
+            || self.account().is_some_and(|own| own.bytes.load(Ordering::Relaxed) > own.bytes_max)
     }
 
     /// Waits until the backlog is no longer full, but for at most [`PAUSE_MAX`]. Call this before building a
@@ -220,8 +257,14 @@ impl Backlog {
     pub fn admit_large(&self) -> Result<(), Error> {
         let exceeds =
             |bytes: &AtomicUsize, max: usize| bytes.load(Ordering::Relaxed) > max.saturating_add(max / 4);
-        let owner = match (&self.client, self.total.bytes_max) {
-            (Some(own), _) if exceeds(&own.bytes, own.bytes_max) => own.address.to_string(),
+        let owner = match (self.account(), self.total.bytes_max) {
+            (Some(own), _) if exceeds(&own.bytes, own.bytes_max) => own.payer.to_string(),
+            // The others can overshoot the total by any amount, so an admin's reserve counts only its own bytes.
+            (Some(own), Some(max))
+                if own.bytes.load(Ordering::Relaxed) < own.payer.total_limit(max) - max =>
+            {
+                return Ok(());
+            }
             (_, Some(max)) if exceeds(&self.total.bytes, max) => "all clients".to_owned(),
             _ => return Ok(()),
         };
@@ -262,18 +305,21 @@ impl Backlog {
 
     /// Adds `bytes` to the backlog until the result is dropped.
     pub fn share(&self, bytes: usize) -> BacklogShare {
-        self.add(bytes);
-        BacklogShare { backlog: self.clone(), bytes }
+        let mut share = BacklogShare { backlog: self.clone(), bytes: 0, account: None };
+        share.replace(bytes);
+        share
     }
+}
 
-    /// Adds `bytes` to the client's counter and to the total. The addition wraps, so a caller subtracts by
+impl Total {
+    /// Adds `bytes` to a client's counter and to the total. The addition wraps, so a caller subtracts by
     /// passing a two's complement negative value.
-    fn add(&self, mut bytes: usize) {
-        if let Some(own) = &self.client {
+    fn add(&self, account: Option<&Account>, mut bytes: usize) {
+        if let Some(own) = account {
             let before = own.bytes.fetch_add(bytes, Ordering::Relaxed);
             bytes = before.wrapping_add(bytes).min(own.bytes_max).wrapping_sub(before.min(own.bytes_max));
         }
-        self.total.bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 }
 
@@ -288,9 +334,15 @@ impl BacklogShare {
     pub fn set(&mut self, bytes: usize) {
         let bytes = bytes - bytes % SHORT_QUEUE_BYTES;
         if bytes != self.bytes {
-            self.backlog.add(bytes.wrapping_sub(self.bytes));
-            self.bytes = bytes;
+            self.replace(bytes);
         }
+    }
+
+    fn replace(&mut self, bytes: usize) {
+        self.backlog.total.add(self.account.as_deref(), self.bytes.wrapping_neg());
+        self.account = self.backlog.account().cloned();
+        self.backlog.total.add(self.account.as_deref(), bytes);
+        self.bytes = bytes;
     }
 }
 
@@ -322,7 +374,7 @@ mod tests {
     #[test]
     fn one_client_cannot_fill_the_backlog_of_others() {
         let backlog = Backlog::new(400);
-        let client = |host| backlog.for_client(Some(IpAddr::from([10, 0, 0, host])));
+        let client = |host| backlog.for_client(Some(IpAddr::from([10, 0, 0, host]).into()));
         let rejection = |host| client(host).admit_large().err().map_or(String::new(), |error| error.detail);
         let slow = client(1).share(350);
         assert!(
@@ -355,7 +407,7 @@ mod tests {
     #[test]
     fn one_client_cannot_use_up_the_request_budget() {
         let budget = RequestBudget::new(400);
-        let charge = |host| budget.charge(Some(IpAddr::from([10, 0, 0, host])));
+        let charge = |host| budget.charge(Some(IpAddr::from([10, 0, 0, host]).into()));
         let (mut greedy, mut other) = (charge(1), charge(2));
         greedy.add(300).expect("the client's share is three quarters");
         assert!(greedy.another().add(1).expect_err("beyond the share").detail.contains("10.0.0.1"));

@@ -7,4 +7,5 @@ pub mod client_memory;
 pub mod load;
 pub mod local_state;
 pub mod proposal;
+pub mod ring_memory;
 pub mod sessions;

@@ -7,17 +7,21 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
 use std::ops::AddAssign;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
+use quorate_core::access::Access;
 use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
+use quorate_core::id::SessionId;
 use quorate_core::operations::request::ReadRequest;
+use quorate_core::state::Caller;
 use quorate_core::tree::path;
 
 /// The maximum number of clients, and of prefixes, in one sample.
 const ROWS_MAX: usize = 1024;
-/// The maximum number of samples at the same time. A further one is rejected.
+/// The maximum number of samples at the same time: for operators, and for each team. A further one is rejected.
 const SAMPLES_MAX: usize = 4;
 /// A longer prefix or client name is truncated.
 const NAME_BYTES_MAX: usize = 256;
@@ -73,10 +77,32 @@ pub struct Table<K> {
 #[derive(Debug)]
 pub struct Counts {
     depth: usize,
+    team: Option<TeamFilter>,
     /// The usage by the caller's identities.
     pub clients: Table<Vec<Identity>>,
+    /// The usage by session. `None` stands for the requests without one.
+    pub sessions: Table<Option<SessionId>>,
     /// The usage by path prefix.
     pub paths: Table<String>,
+}
+
+/// Restricts a sample to the clients of one team.
+#[derive(Debug)]
+pub struct TeamFilter {
+    /// The team's name.
+    pub team: Arc<str>,
+    /// The roles, which say who belongs to it.
+    pub access: Arc<Access>,
+}
+
+impl Counts {
+    fn new(depth: usize, team: Option<TeamFilter>) -> Counts {
+        Counts { depth, team, clients: Table::new(), sessions: Table::new(), paths: Table::new() }
+    }
+
+    fn includes(&self, client: &[Identity]) -> bool {
+        self.team.as_ref().is_none_or(|filter| filter.access.team_of(client) == Some(&filter.team))
+    }
 }
 
 /// This member's samples in progress.
@@ -98,14 +124,15 @@ impl Load {
     ///
     /// # Errors
     /// `Overloaded` if too many samples are in progress.
-    pub fn sample(&self, depth: usize) -> Result<Sample<'_>, Error> {
+    pub fn sample(&self, depth: usize, team: Option<TeamFilter>) -> Result<Sample<'_>, Error> {
         let mut samples = self.samples.lock();
-        if samples.len() == SAMPLES_MAX {
+        let name = |filter: &Option<TeamFilter>| filter.as_ref().map(|filter| filter.team.clone());
+        if samples.values().filter(|counts| name(&counts.team) == name(&team)).count() == SAMPLES_MAX {
             let detail = format!("{SAMPLES_MAX} measurements of the load are in progress; try again");
             return Err(Error::new(ErrorKind::Overloaded, detail));
         }
         let id = samples.last_key_value().map_or(0, |(id, _)| id + 1);
-        samples.insert(id, Counts { depth, clients: Table::new(), paths: Table::new() });
+        samples.insert(id, Counts::new(depth, team));
         self.is_counting.store(true, Ordering::Relaxed);
         Ok(Sample { load: self, id })
     }
@@ -118,14 +145,15 @@ impl Load {
 
     /// Counts one request or batch of events on one path.
     #[inline]
-    pub fn count(&self, client: &[Identity], path: &str, usage: Usage) {
+    pub fn count(&self, caller: Caller<'_>, path: &str, usage: Usage) {
         if self.is_counting() {
-            self.count_parts(client, &mut [(path, usage)].into_iter());
+            self.count_parts(caller, &mut [(path, usage)].into_iter());
         }
     }
 
     /// Counts a request with several parts. Each counts for its path, and the whole as one request for the client.
-    pub fn count_parts(&self, client: &[Identity], parts: &mut dyn Iterator<Item = (&str, Usage)>) {
+    pub fn count_parts(&self, caller: Caller<'_>, parts: &mut dyn Iterator<Item = (&str, Usage)>) {
+        let client = caller.identities;
         // The member's own reads and watches have no address or account.
         if client.is_empty() || matches!(client, [only] if only.scheme == Identity::SUPER) {
             return;
@@ -133,21 +161,27 @@ impl Load {
         let (mut samples, mut total) = (self.samples.lock(), Usage::default());
         for (path, usage) in parts {
             total += usage;
-            samples.values_mut().for_each(|counts| counts.paths.add(prefix(path, counts.depth), usage));
+            for counts in samples.values_mut().filter(|counts| counts.includes(client)) {
+                counts.paths.add(prefix(path, counts.depth), usage);
+            }
         }
         let total = Usage { reads: total.reads.min(1), writes: total.writes.min(1), ..total };
-        samples.values_mut().for_each(|counts| counts.clients.add(client, total));
+        for counts in samples.values_mut().filter(|counts| counts.includes(client)) {
+            counts.clients.add(client, total);
+            counts.sessions.add(&caller.session, total);
+        }
     }
 }
 
 impl Sample<'_> {
     /// Ends the counting, and returns its result.
     pub fn finish(self) -> Counts {
-        let empty = Counts { depth: 0, clients: Table::new(), paths: Table::new() };
+        let empty = Counts::new(0, None);
         let mut samples = self.load.samples.lock();
         let mut counts =
             std::mem::replace(samples.get_mut(&self.id).expect("only its drop removes a sample"), empty);
         counts.clients.flush();
+        counts.sessions.flush();
         counts.paths.flush();
         counts
     }
@@ -254,11 +288,19 @@ mod tests {
     #[test]
     fn a_busy_path_survives_any_number_of_rare_ones() {
         let (load, client) = (Load::default(), [Identity { scheme: "ip".into(), id: "10.0.0.1".into() }]);
-        let sample = load.sample(2).expect("the first sample");
+        let sample = load.sample(2, None).expect("the first sample");
         for rare in 0..20_000 {
-            load.count(&client, &format!("/orders/{rare}/lock"), Usage::read(0));
+            load.count(
+                Caller { identities: &client, session: None },
+                &format!("/orders/{rare}/lock"),
+                Usage::read(0),
+            );
             if rare % 100 == 0 {
-                load.count(&client, &format!("/app/hot/{rare}"), Usage::read(0));
+                load.count(
+                    Caller { identities: &client, session: None },
+                    &format!("/app/hot/{rare}"),
+                    Usage::read(0),
+                );
             }
         }
         let Counts { paths, clients, .. } = sample.finish();

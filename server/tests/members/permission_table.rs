@@ -100,6 +100,7 @@ fn row(call: &str, needs: Needs, request: impl Message) -> Row {
 fn administration() -> Vec<Row> {
     vec![
         row("Cluster/Time", Nothing, ()),
+        row("Cluster/ListSubtreeQuotas", Nothing, message!(ListSubtreeQuotasRequest, path: "/closed")),
         row("Cluster/Status", Role("reader"), ()),
         row("Cluster/Health", Role("reader"), ()),
         row("Cluster/Digest", Role("reader"), ()),
@@ -107,7 +108,12 @@ fn administration() -> Vec<Row> {
         row("Cluster/ListXdsClients", Role("reader"), ()),
         row("Cluster/Snapshot", Role("operator"), ()),
         row("Cluster/ListSessions", Role("operator"), ()),
-        row("Cluster/DescribeSessions", Role("operator"), ()),
+        row(
+            "Cluster/DescribeSessions",
+            Role("operator"),
+            message!(DescribeSessionsRequest, session_ids: [1]),
+        ),
+        row("Cluster/GetSession", Role("operator"), message!(GetSessionRequest, session_id: 1_u64)),
         row("Cluster/ListLocks", Role("operator"), ()),
         row("Cluster/ListEvents", Role("operator"), ()),
         row("Cluster/Top", Role("operator"), message!(TopRequest, duration_ms: 100_u32)),
@@ -122,6 +128,7 @@ fn administration() -> Vec<Row> {
         row("Cluster/Upgrade", Role("admin"), ()),
         row("Cluster/TransferLeader", Role("admin"), ()),
         row("Cluster/CloseSession", Role("admin"), ()),
+        row("Cluster/CloseSessions", Role("admin"), ()),
         row("Bulk/Describe", Role("admin"), ()),
         row("Bulk/Write", Role("admin"), ()),
         row("Bulk/Read", Role("admin"), ()),

@@ -81,8 +81,8 @@ async fn every_admin_call_requires_its_role() {
 }
 
 /// Checks that no call lets a client use a restricted path or another client's lease. This applies even to
-/// the `admin` role, except that an admin may read and change the path's ACL. Guards against authorization
-/// flaws like CVE-2021-28235 and CVE-2026-33413.
+/// the `admin` role, except that an admin may list services, and read and change the path's ACL. Guards against
+/// authorization flaws like CVE-2021-28235 and CVE-2026-33413.
 #[tokio::test]
 async fn every_call_checks_permissions() {
     let (member, holder) = start_shop().await;
@@ -93,8 +93,9 @@ async fn every_call_checks_permissions() {
         let channel = member.channel_of(who).await;
         for row in rows(&guessed).iter().filter(|row| !matches!(row.needs, Needs::Role(_))) {
             let response = call(&channel, row).await;
-            let is_repair = who == "admin" && row.call.ends_with("Acl");
-            let is_right = if is_repair { response.is_ok() } else { is_denied(row.needs, &response) };
+            let is_permitted =
+                who == "admin" && (row.call.ends_with("Acl") || row.call.ends_with("/ListServices"));
+            let is_right = if is_permitted { response.is_ok() } else { is_denied(row.needs, &response) };
             if !is_right {
                 passed.push(format!("{who}: {}: {response:?}", row.call));
             }

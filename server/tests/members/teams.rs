@@ -6,7 +6,7 @@ use quorate_proto::v1;
 use quorate_proto::v1::registry_client::RegistryClient;
 use tonic::Code;
 
-use self::Outcome::{Denied, Filtered};
+use self::Outcome::{Denied, Filtered, NotFound};
 use crate::permission_table::{Needs, Row, SECRET, instance, message, of_web, rows};
 use crate::permissions::{call, is_denied};
 use crate::shared_cluster::{SharedCluster, in_subtree, read_all, setup_script};
@@ -52,6 +52,8 @@ enum Outcome {
     Denied,
     /// The route succeeds, but its response contains none of the other team's data.
     Filtered,
+    /// The route responds as if the data did not exist.
+    NotFound,
 }
 
 /// The query string that the test appends to requests to the web console. It refers to the data of the team
@@ -92,11 +94,11 @@ const CONSOLE_ROUTES: [(&str, &str, Outcome); 39] = [
     ("GET /api/moves", "", Denied),
     ("GET /api/locks", "", Filtered),
     ("GET /api/lock", "", Denied),
-    ("GET /api/sessions", "", Denied),
-    ("GET /api/session", "", Denied),
+    ("GET /api/sessions", "", Filtered),
+    ("GET /api/session", "", NotFound),
     ("DELETE /api/session", "", Denied),
     ("GET /api/events", "", Denied),
-    ("GET /api/top", "", Denied),
+    ("GET /api/top", "", Filtered),
     ("GET /api/settings", "", Filtered),
     ("GET /api/setting", "", Denied),
     ("PUT /api/setting", "x", Denied),
@@ -213,8 +215,19 @@ async fn a_team_can_neither_change_nor_see_what_another_team_stores() {
     for row in rows(&guessed) {
         let row = Row { request: in_subtree(&row.request).into(), ..row };
         let response = call(&channel, &row).await;
-        // Under a watch quota, a watch on an unreadable path is rejected instead of staying silent.
-        if !is_denied(row.needs, &response) && !is_denied(Needs::PathRole, &response) {
+        let is_right = match row.call.strip_prefix("quorate.v1.Cluster/") {
+            // These show a team its own share.
+            Some(
+                "ListQuotas" | "ListSubtreeQuotas" | "ListSessions" | "DescribeSessions" | "ListLocks"
+                | "Top",
+            ) => response.as_ref().is_ok_and(|shown| !has(shown, b"shop") && !has(shown, b"retail")),
+            Some("GetSession") => {
+                response.as_ref().is_err_and(|status| status.message().contains("no such session"))
+            }
+            // Under a watch quota, a watch on an unreadable path is rejected instead of staying silent.
+            _ => is_denied(row.needs, &response) || is_denied(Needs::PathRole, &response),
+        };
+        if !is_right {
             leaks.push(format!("{}: {response:?}", row.call));
         }
     }
@@ -238,7 +251,11 @@ async fn a_team_can_neither_change_nor_see_what_another_team_stores() {
         // Creating a node needs a path that does not exist.
         let query = if route == "POST /api/node" { "path=/retail/new" } else { QUERY };
         let response = read_all(cluster.console("pay", &format!("{route}?{query}"), "", body));
-        let status = if expected == Denied { "HTTP/1.1 403" } else { "HTTP/1.1 20" };
+        let status = match expected {
+            Denied => "HTTP/1.1 403",
+            Filtered => "HTTP/1.1 20",
+            NotFound => "HTTP/1.1 404",
+        };
         if !response.starts_with(status) || response.contains(SECRET) {
             leaks.push(format!("{route}: {response}"));
         }

@@ -10,6 +10,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use quorate_core::access::teams::Payer;
 use quorate_runtime::backoff::Backoff;
 use quorate_runtime::log_throttle::LogThrottle;
 use quorate_runtime::pool::{Exhausted, Pool, Reservation};
@@ -26,9 +27,12 @@ pub const PER_ADDRESS_DEFAULT: usize = 10_000;
 /// The connection limits of all of a member's listeners. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct ConnectionLimits {
-    /// The limit shared by all client protocols and the console. When it is reached, a new connection is
-    /// closed at once, and the client tries another member.
+    /// The limit shared by all client protocols and the console. When it is reached, a new connection replaces the
+    /// oldest one that has not been [admitted](crate::permit::Admission).
     pub clients: ConnectionLimit,
+    /// The number of client connections that may be admitted. `clients` has room for more, so that a new connection
+    /// can always show that it is an admin's.
+    pub admitted_clients: usize,
     /// The limit for the HTTP port (metrics and probes). When it is reached, a new connection replaces the
     /// oldest one.
     pub http: ConnectionLimit,
@@ -61,7 +65,10 @@ impl ConnectionLimits {
         let [admin, dns, closing] = [(files / 64).clamp(4, 256); 3];
         let health_checks = (files / 8).clamp(16, 1024);
         let available = files.saturating_sub(reserve + http + admin + dns + health_checks + closing).max(1);
-        let clients = configured.map_or(available, |configured| configured.min(available));
+        // An eighth more may be open: half of that for admins, and half for connections that are not admitted yet.
+        let admitted_clients = configured.unwrap_or(usize::MAX).min(available - available.div_ceil(9)).max(1);
+        let clients = admitted_clients + (admitted_clients / 8).max(2);
+        let per_address = per_address.min(admitted_clients - admitted_clients / 10);
         let closing = Arc::new(Semaphore::new(closing));
         let limit = |name, max: usize, per_address: usize, replaces| {
             // One address may never take the last tenth.
@@ -73,7 +80,8 @@ impl ConnectionLimits {
             }
         };
         ConnectionLimits {
-            clients: limit("client", clients, per_address, Replaces::None),
+            clients: limit("client", clients, per_address, Replaces::Unadmitted),
+            admitted_clients,
             http: limit("HTTP", http, http / 2, Replaces::Any),
             peers: limit("peer", peers, peers, Replaces::InHandshake),
             admin: limit("admin socket", admin, admin, Replaces::None),
@@ -107,8 +115,9 @@ struct Shared {
 
 /// Which open connections a new one may replace when the limit is reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Replaces {
+pub(crate) enum Replaces {
     None,
+    Unadmitted,
     InHandshake,
     Any,
 }
@@ -174,11 +183,12 @@ impl ConnectionLimit {
     /// Counts a new connection from `address`. Returns `None` if the connection must be closed.
     pub(crate) fn admit(&self, address: Option<IpAddr>) -> Option<Permit> {
         let (shared, mut table) = (&self.shared, self.shared.table.lock());
-        let slot = shared.slots.acquire(address).or_else(|full| {
-            self.replace_oldest(&mut table, full.owner).ok_or(full)?;
+        let address = address.map(Payer::from);
+        let slot = shared.slots.acquire(address.clone()).or_else(|full| {
+            self.replace_oldest(&mut table, full.owner.as_ref()).ok_or(full)?;
             shared.slots.acquire(address)
         });
-        let slot = slot.inspect_err(|full| self.record_rejection(*full)).ok()?;
+        let slot = slot.inspect_err(|full| self.record_rejection(full.clone())).ok()?;
         let (close, replaced) = (shared.replaces != Replaces::None).then(oneshot::channel).unzip();
         table.last_id += 1;
         let id = table.last_id;
@@ -186,9 +196,9 @@ impl ConnectionLimit {
         Some(Permit::new(self.clone(), id, replaced))
     }
 
-    /// Records that a connection has completed its handshake.
-    pub(crate) fn establish(&self, id: u64) {
-        if self.shared.replaces == Replaces::InHandshake
+    /// Records that a connection has left a `stage`, in which it could be replaced.
+    pub(crate) fn establish(&self, id: u64, stage: Replaces) {
+        if self.shared.replaces == stage
             && let Some(entry) = self.shared.table.lock().open.get_mut(&id)
         {
             entry.close = None;
@@ -208,7 +218,7 @@ impl ConnectionLimit {
 
     /// Frees a slot for a new connection by closing the oldest one that may be replaced. If `address` is
     /// given, only connections from that address are considered. Returns `None` if no connection was closed.
-    fn replace_oldest(&self, table: &mut Table, address: Option<IpAddr>) -> Option<()> {
+    fn replace_oldest(&self, table: &mut Table, address: Option<&Payer>) -> Option<()> {
         if self.shared.replaces == Replaces::None {
             return None;
         }
@@ -224,14 +234,14 @@ impl ConnectionLimit {
 
     /// Counts and logs a connection that was rejected because a limit is reached.
     pub fn record_rejection(&self, Exhausted { owner, limit }: Exhausted) {
-        self.count(owner.map_or(RejectionReason::Limit, |_| RejectionReason::AddressLimit));
+        self.count(owner.as_ref().map_or(RejectionReason::Limit, |_| RejectionReason::AddressLimit));
         let name = self.shared.name;
         match owner {
             _ if !self.shared.log.admit() => {}
             Some(address) => tracing::warn!(
                 %address,
                 limit,
-                "too many {name} connections from one address, so new ones are rejected"
+                "too many {name} connections from one address or team, so new ones are rejected"
             ),
             None => {
                 tracing::warn!(limit, "{name} connections have reached their limit, so new ones are rejected")
@@ -267,12 +277,19 @@ mod tests {
         let clients = ConnectionLimits::for_file_limit(1024, Some(10), PER_ADDRESS_DEFAULT).clients;
         let metrics = Metrics::new();
         let clients = clients.counted_as("client", RejectedConnections::new(&metrics));
-        let mut greedy: Vec<Permit> = std::iter::from_fn(|| clients.admit(host(1))).collect();
+        let pool = Pool::default();
+        let admitted = |number| {
+            let permit = clients.admit(host(number))?;
+            permit.admission().accept(pool.reservation(None));
+            Some(permit)
+        };
+        let mut greedy: Vec<Permit> = std::iter::from_fn(|| admitted(1)).collect();
         assert_eq!(greedy.len(), 9);
-        let _other = clients.admit(host(2)).expect("the last tenth is for other addresses");
-        assert!(clients.admit(host(3)).is_none(), "the total is reached");
+        let others: Vec<Permit> = std::iter::from_fn(|| admitted(2)).collect();
+        assert_eq!(others.len(), 3, "the last tenth and the reserve are for other addresses");
         greedy.pop();
-        assert!(clients.admit(host(3)).is_some());
+        let _silent = clients.admit(host(3)).expect("a slot is free");
+        assert!(clients.admit(host(4)).is_some(), "a connection that was not admitted is replaced");
         for reason in ["address_limit", "limit"] {
             let line =
                 format!("quorate_connections_refused_total{{port=\"client\",reason=\"{reason}\"}} 1\n");

@@ -126,6 +126,7 @@ async fn handshake(
         () = poll_fn(|context| permit.poll_replaced(context)) => return None,
     };
     permit.establish();
+    socket.caller.admission = Some(permit.admission().clone());
     socket.permit = Some(if socket.lacks_tls { permit.reject()? } else { permit });
     Some(socket)
 }

@@ -6,19 +6,26 @@
 
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use parking_lot::Mutex;
+use quorate_core::access::teams::Payer;
+use quorate_runtime::pool::{Exhausted, Reservation};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Instant, Sleep, sleep};
 
-use crate::connection_limit::ConnectionLimit;
+use crate::connection_limit::{ConnectionLimit, Replaces};
 
 /// How long a client may take to send the first bytes of its protocol.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a rejected client has to read the reason.
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a connection stays open after the response that denies its admission.
+const ERROR_FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// A protocol's timeouts.
 #[derive(Clone, Copy, Debug)]
@@ -32,8 +39,7 @@ pub struct Timeouts {
 /// Counts a connection towards its limit until dropped.
 #[derive(Debug)]
 pub struct Permit {
-    limit: ConnectionLimit,
-    id: u64,
+    admission: Arc<Admission>,
     /// Signals that a newer connection has replaced this one.
     replaced: Option<oneshot::Receiver<OwnedSemaphorePermit>>,
     /// Set once the connection has been rejected, or evicted by a newer one. The connection then closes when
@@ -46,6 +52,41 @@ pub struct Permit {
     last_active: Instant,
 }
 
+/// Whether a connection may stay, which is decided once a request shows who its client is. All requests of the
+/// connection share this.
+#[derive(Debug)]
+pub struct Admission {
+    limit: ConnectionLimit,
+    id: u64,
+    /// Counts the connection for its payer.
+    slot: Mutex<Option<Reservation>>,
+    is_rejected: AtomicBool,
+}
+
+impl Admission {
+    /// Returns who is charged for the connection, or `None` if it has not been admitted.
+    pub fn payer(&self) -> Option<Payer> {
+        self.slot.lock().as_ref()?.owner().cloned()
+    }
+
+    /// Admits the connection, which holds `slot` from now on.
+    pub fn accept(&self, slot: Reservation) {
+        *self.slot.lock() = Some(slot);
+        self.limit.establish(self.id, Replaces::Unadmitted);
+    }
+
+    /// Stops counting the connection for its payer.
+    pub fn release(&self) {
+        *self.slot.lock() = None;
+    }
+
+    /// Closes the connection once its client has had time to read the error.
+    pub fn reject(&self, full: Exhausted) {
+        self.is_rejected.store(true, Ordering::Relaxed);
+        self.limit.record_rejection(full);
+    }
+}
+
 impl Permit {
     pub(crate) fn new(
         limit: ConnectionLimit,
@@ -53,14 +94,23 @@ impl Permit {
         replaced: Option<oneshot::Receiver<OwnedSemaphorePermit>>,
     ) -> Permit {
         Permit {
-            limit,
-            id,
+            admission: Arc::new(Admission {
+                limit,
+                id,
+                slot: Mutex::default(),
+                is_rejected: AtomicBool::new(false),
+            }),
             replaced,
             closing: None,
             timeouts: None,
             timer: None,
             last_active: Instant::now(),
         }
+    }
+
+    /// Returns the connection's admission.
+    pub fn admission(&self) -> &Arc<Admission> {
+        &self.admission
     }
 
     /// Starts the timeouts of the protocol that the connection is served with.
@@ -73,19 +123,19 @@ impl Permit {
 
     /// Records that the connection has completed its TLS handshake, or needs none.
     pub(crate) fn establish(&self) {
-        self.limit.establish(self.id);
+        self.admission.limit.establish(self.admission.id, Replaces::InHandshake);
     }
 
     /// Stops counting the connection towards its limit, and keeps it open briefly so that the client can read
     /// an error. Returns `None` if it must be closed at once, because too many connections are already
     /// waiting to close.
     pub(crate) fn reject(mut self) -> Option<Permit> {
-        self.close_after(self.limit.closing()?, REJECTION_TIMEOUT);
+        self.close_after(self.admission.limit.closing()?, REJECTION_TIMEOUT);
         Some(self)
     }
 
     /// Resolves when a newer connection has replaced this one.
-    pub(crate) fn poll_replaced(&mut self, context: &mut Context<'_>) -> Poll<()> {
+    pub fn poll_replaced(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let Some(Poll::Ready(signal)) = self.replaced.as_mut().map(|replaced| replaced.poll_unpin(context))
         else {
             return Poll::Pending;
@@ -105,6 +155,11 @@ impl Permit {
         outcome: Poll<io::Result<T>>,
         bytes_read: usize,
     ) -> Poll<io::Result<T>> {
+        if self.admission.is_rejected.load(Ordering::Relaxed) && self.timeouts.take().is_some() {
+            self.timer = Some(Box::pin(sleep(ERROR_FLUSH_TIMEOUT)));
+            // The timer must wake this task even if nothing else does.
+            context.waker().wake_by_ref();
+        }
         if outcome.is_ready() {
             if let Some(timeouts) = &mut self.timeouts {
                 timeouts.handshake_bytes = timeouts.handshake_bytes.saturating_sub(bytes_read);
@@ -136,14 +191,14 @@ impl Permit {
     }
 
     fn close_after(&mut self, closing: OwnedSemaphorePermit, timeout: Duration) {
-        self.limit.release(self.id);
+        self.admission.limit.release(self.admission.id);
         (self.closing, self.timeouts, self.timer) = (Some(closing), None, Some(Box::pin(sleep(timeout))));
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.limit.release(self.id);
+        self.admission.limit.release(self.admission.id);
     }
 }
 

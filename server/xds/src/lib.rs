@@ -79,7 +79,7 @@ impl XdsService {
         let notifications = directory.subscribe_all();
         let grace = directory.restore_grace().map(|grace| grace.left);
         let cache = ClientCache::new(self.cache.clone(), directory, identities);
-        let backlog = self.context.coordinator.backlog().for_client(caller.address.map(|own| own.ip()));
+        let backlog = self.context.coordinator.backlog().for_client(caller.payer());
         let stream = XdsStream::<V>::new(cache, notifications, client, backlog, grace, request.into_inner());
         let responses = unfold(Some(stream), |stream| async move {
             let mut stream = stream?;

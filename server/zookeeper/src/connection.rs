@@ -18,6 +18,7 @@ use quorate_coordination::inbox::{InboxSender, Incoming};
 use quorate_coordination::outbox::{OutboxReader, Outgoing};
 use quorate_coordination::serving::Serving;
 use quorate_core::access::acl::Identity;
+use quorate_core::access::validation::access_deletions;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{WriteNumber, Zxid};
 use quorate_core::operations::command::Operation;
@@ -69,7 +70,8 @@ pub async fn serve<R, W>(
     W: AsyncWrite + Unpin + Send,
 {
     let frame_bytes_max = frontend.settings.frame_bytes;
-    let charge = frontend.coordinator.request_budget().charge(Some(address.ip()));
+    let charge =
+        frontend.coordinator.request_budget().charge(frontend.coordinator.authorizer().payer_of(&identities));
     let mut frames = Frames {
         reader,
         buffer: BytesMut::with_capacity(4096),
@@ -81,6 +83,9 @@ pub async fn serve<R, W>(
         Ok(Some(FirstInput::Word(word))) => four_letter::respond(&frontend, word, &identities, writer).await,
         Ok(Some(FirstInput::Frame(frame))) => {
             let Ok(connect_request) = ConnectRequest::read(&mut Jute::new(frame)) else { return };
+            if frontend.coordinator.authorizer().admit_connection(&frontend.caller, &identities).is_err() {
+                return;
+            }
             if let Some((session, _)) = connect_request.resume() {
                 frontend.replay.begin(session);
             }
@@ -142,6 +147,7 @@ async fn open<R, W>(
         }
     };
     let attachment = connection.attachment;
+    frontend.coordinator.sessions().set_client_port(attachment.session, address.port());
     let session_timeout = Duration::from_millis(attachment.timeout_ms.into());
     let coordinator = frontend.coordinator.clone();
     let send_heartbeat = move || coordinator.sessions().touch(attachment.session, attachment.epoch);
@@ -156,7 +162,7 @@ async fn open<R, W>(
     if writer.write_all(&out).await.and(writer.flush().await).is_err() {
         return;
     }
-    let traffic = Arc::new(Traffic::of_connection(frontend.is_encrypted));
+    let traffic = Arc::new(Traffic::of_connection(frontend.caller.is_encrypted));
     let _listed =
         frontend.connections.list(address, attachment.session, attachment.timeout_ms, traffic.clone());
     serve_session(frontend, frames, writer, (connection, barrier), (identities, traffic)).await;
@@ -234,7 +240,7 @@ async fn serve_session<R, W>(
     let Connection { attachment, zxid, inbox, outbox, closer, guard, .. } = connection;
     outbox.accept_shared_reads();
     let counters = [frontend.traffic.clone(), traffic];
-    let (is_encrypted, responses) = (frontend.is_encrypted, frontend.responses.clone());
+    let (is_encrypted, responses) = (frontend.caller.is_encrypted, frontend.responses.clone());
     let coordinator = frontend.coordinator.clone();
     let reading = RequestReader {
         frontend,
@@ -408,7 +414,13 @@ impl<R: AsyncRead + Unpin> RequestReader<R> {
         let pending =
             |response_type, is_last, zxid| PendingRequest { xid, response_type, is_last, zxid, since };
         match decoded {
-            DecodedRequest::Write(operation) => {
+            DecodedRequest::Write(mut operation) => {
+                // ZooKeeper's clients delete a subtree node by node, so no request shows that a role is meant.
+                let deleted =
+                    access_deletions(&operation).next().map(|step| Error::new(ErrorKind::NoAuth, step.path));
+                if let Some(error) = deleted {
+                    operation = Operation::Rejected(error);
+                }
                 self.submitted = self.submitted.next();
                 let is_last = matches!(operation, Operation::CloseSession { .. });
                 self.push_pending(pending(response_type, is_last, None));
@@ -440,7 +452,7 @@ impl<R: AsyncRead + Unpin> RequestReader<R> {
                 let (reply, identities) = Box::pin(self.frontend.sasl(&mut self.identities, token)).await;
                 let (is_last, response_type) = (reply.is_failure(), ResponseType::Sasl(reply));
                 self.push_pending(pending(response_type, is_last, Some(0)));
-                self.send(Incoming::Identified { xid: 0, identities }).await
+                self.identify(identities).await
             }
             DecodedRequest::Rejected(error, is_last) => {
                 self.push_pending(pending(response_type, is_last, is_last.then_some(-1)));
@@ -474,9 +486,20 @@ impl<R: AsyncRead + Unpin> RequestReader<R> {
             since,
         });
         match authenticated {
-            Ok(identities) => self.send(Incoming::Identified { xid: 0, identities }).await,
+            Ok(identities) => self.identify(identities).await,
             Err(error) => self.send(Incoming::Rejected { xid: 0, error }).await,
         }
+    }
+
+    /// Charges the connection to the payer that it has after a login, and passes on the identities that were `added`.
+    async fn identify(&mut self, added: Vec<Identity>) -> bool {
+        let ZooKeeperFrontend { coordinator, caller, .. } = &self.frontend;
+        if coordinator.authorizer().admit_connection(caller, &self.identities).is_err() {
+            coordinator.sessions().reject_uncharged(self.attachment.session);
+            return false;
+        }
+        self.frames.charge.transfer(caller.payer());
+        self.send(Incoming::Identified { xid: 0, identities: added }).await
     }
 
     fn push_pending(&mut self, request: PendingRequest) {

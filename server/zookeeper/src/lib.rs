@@ -31,6 +31,7 @@ mod statistics;
 pub mod traffic;
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -81,9 +82,9 @@ pub struct ZooKeeperFrontend {
     exchange: Exchange,
     /// The state of one connection's replay of credentials.
     replay: Replay,
-    /// Whether the connection uses TLS. Each connection has its own clone of the frontend, so this field is
+    /// The remote end of the connection. Each connection has its own clone of the frontend, so this field is
     /// not shared.
-    is_encrypted: bool,
+    caller: Caller,
 }
 
 impl ZooKeeperFrontend {
@@ -118,7 +119,7 @@ impl ZooKeeperFrontend {
             failed_authentications: Arc::default(),
             exchange: Exchange::New,
             replay: Replay::default(),
-            is_encrypted: false,
+            caller: Caller::default(),
         }
     }
 
@@ -160,13 +161,19 @@ pub async fn serve(
     let mut serving = JoinSet::new();
     loop {
         tokio::select! {
-            (stream, address, permit) = admission.accept(&listener) => {
-                match frontend.connections.slots.acquire(Some(address.ip())) {
+            (stream, address, mut permit) = admission.accept(&listener) => {
+                match frontend.connections.slots.acquire(Some(address.ip().into())) {
                     Ok(slot) => {
-                        let served = accept(frontend.clone(), stream, address, acceptor.clone());
+                        let mut frontend = frontend.clone();
+                        frontend.caller.admission = Some(permit.admission().clone());
+                        let served = accept(frontend, stream, address, acceptor.clone());
                         serving.spawn(async move {
-                            let _counted = (slot, permit);
-                            served.await;
+                            let _counted = slot;
+                            tokio::select! {
+                                biased;
+                                () = served => {}
+                                () = poll_fn(|context| permit.poll_replaced(context)) => {}
+                            }
                         });
                     }
                     Err(full) => admission.record_rejection(full),
@@ -179,7 +186,7 @@ pub async fn serve(
 
 /// Serves one connection, after its TLS handshake if it has one.
 async fn accept(
-    frontend: ZooKeeperFrontend,
+    mut frontend: ZooKeeperFrontend,
     stream: TcpStream,
     address: SocketAddr,
     acceptor: Option<Acceptor>,
@@ -188,17 +195,15 @@ async fn accept(
         tracing::debug!(%error, %address, "failed to set TCP_NODELAY");
         return;
     }
-    let plain = Caller { address: Some(address), ..Caller::default() };
+    frontend.caller.address = Some(address);
     let Some(acceptor) = acceptor else {
-        let identities = frontend.authenticator.connection_identities(&plain);
         let (reader, writer) = stream.into_split();
-        return serve_connection(frontend, Box::new(reader), Box::new(writer), address, identities).await;
+        return serve_connection(frontend, Box::new(reader), Box::new(writer), address).await;
     };
     if let Some(socket) = acceptor.admit(stream, address).await.filter(|socket| !socket.lacks_tls) {
-        let identities = frontend.authenticator.connection_identities(socket.caller());
-        let frontend = ZooKeeperFrontend { is_encrypted: socket.is_encrypted(), ..frontend };
+        frontend.caller = Caller { admission: frontend.caller.admission.take(), ..socket.caller().clone() };
         let (reader, writer) = tokio::io::split(socket);
-        serve_connection(frontend, Box::new(reader), Box::new(writer), address, identities).await;
+        serve_connection(frontend, Box::new(reader), Box::new(writer), address).await;
     }
 }
 
@@ -209,11 +214,11 @@ async fn serve_connection(
     reader: Box<dyn AsyncRead + Unpin + Send + Sync>,
     writer: Box<dyn AsyncWrite + Unpin + Send>,
     address: SocketAddr,
-    identities: Vec<Identity>,
 ) {
+    let identities = frontend.authenticator.connection_identities(&frontend.caller);
     tokio::select! {
         biased;
-        _ = quorate_frontends::credentials::until_forbidden(&frontend.coordinator, frontend.is_encrypted, &identities) => {}
+        _ = quorate_frontends::credentials::until_forbidden(&frontend.coordinator, frontend.caller.clone()) => {}
         () = connection::serve(frontend, reader, writer, address, identities) => {}
     }
 }

@@ -8,8 +8,8 @@ use quorate_core::id::{Timestamp, Zxid};
 use quorate_core::operations::bulk::{BulkOperation, BulkWrite, next_version};
 use quorate_core::operations::command::Operation;
 
-use crate::Failure;
 use crate::write::{Edit, Write};
+use crate::{Failure, Quota};
 
 /// How a target is written.
 #[derive(Clone, Debug)]
@@ -59,6 +59,11 @@ pub trait Writer<E: Failure>: Send + Sync {
     /// Checks that the target would accept a bulk operation. The error must name the node.
     fn validate(&self, _operation: &BulkOperation) -> Result<(), Error> {
         Ok(())
+    }
+
+    /// Returns the limits that apply within `top`, if a copy can take more than one transaction.
+    fn quotas<'a>(&'a self, _top: &'a str) -> BoxFuture<'a, Result<Vec<Quota>, E>> {
+        Box::pin(async { Ok(Vec::new()) })
     }
 
     /// Applies an operation at most once: `Bulk` in [that mode](Mode::Bulk), and otherwise `Multi` or `SetAcl`.

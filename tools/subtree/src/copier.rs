@@ -7,6 +7,7 @@ use quorate_core::tree::path::{is_reserved, parent};
 
 use crate::batch::Batch;
 use crate::consul::held_keys;
+use crate::headroom::Headroom;
 use crate::pairs::Pairs;
 use crate::planner::Planner;
 use crate::probe::Probe;
@@ -69,7 +70,7 @@ pub struct Copier<'a, E> {
 /// What a pass does with the writes that it plans.
 enum Pass<'p, 'a, E> {
     Compare,
-    Probe(&'p mut Probe<'a, E>),
+    Check { quotas: &'p mut [Headroom], probe: Option<&'p mut Probe<'a, E>> },
     Write { batch: &'p mut Batch<'a, E>, deletes: bool },
 }
 
@@ -83,11 +84,16 @@ impl<'a, E: Failure> Copier<'a, E> {
     /// Compares the trees, and finds out whether the target would accept the writes. Changes nothing.
     pub async fn check(&self) -> Result<Plan, E> {
         self.progress.begin("checking");
-        if !matches!(self.writer.mode(), Mode::Client { .. }) {
-            return self.pass(Pass::Compare).await;
-        }
+        let is_client = matches!(self.writer.mode(), Mode::Client { .. });
+        let quotas = self.writer.quotas(&self.options.scope.top).await?;
+        let mut quotas: Vec<Headroom> = quotas.into_iter().map(Headroom::new).collect();
         let mut probe = Probe::new(self.writer, self.options.delete);
-        let mut plan = self.pass(Pass::Probe(&mut probe)).await?;
+        let mut plan =
+            self.pass(Pass::Check { quotas: &mut quotas, probe: is_client.then_some(&mut probe) }).await?;
+        for excess in quotas.iter().filter_map(Headroom::excess) {
+            // A bulk write bypasses quotas, so that an admin can always restore what was there.
+            if is_client { plan.problems.push(excess) } else { plan.over_quota.push(excess.detail) }
+        }
         if plan.problems.is_empty() {
             probe.flush().await?;
             plan.problems = probe.problems;
@@ -173,11 +179,14 @@ impl<E: Failure> Pass<'_, '_, E> {
     async fn take(&mut self, planner: &mut Planner<'_, E>) -> Result<(), E> {
         let writes: Vec<Write> = std::mem::take(&mut planner.writes);
         match (self, planner.plan.problems.items.first()) {
-            (Pass::Compare, _) | (Pass::Probe(_), Some(_)) => {}
+            (Pass::Compare, _) | (Pass::Check { .. }, Some(_)) => {}
             (Pass::Write { .. }, Some(problem)) => return Err(problem.clone().into()),
-            (Pass::Probe(probe), None) => {
+            (Pass::Check { quotas, probe }, None) => {
                 for write in writes {
-                    probe.push(write).await?;
+                    quotas.iter_mut().for_each(|quota| quota.count(&write));
+                    if let Some(probe) = probe {
+                        probe.push(write).await?;
+                    }
                 }
             }
             (Pass::Write { batch, deletes }, None) => {

@@ -29,6 +29,7 @@ mod pairs;
 
 mod copier;
 mod diff;
+mod headroom;
 mod plan;
 mod planner;
 mod rights;
@@ -41,6 +42,7 @@ pub use batch::{BatchLimits, Mode, Outcome, Writer};
 pub use consul::WithoutSessionKeys;
 pub use copier::{Copier, Options, Origin, Progress};
 pub use diff::{Difference, differences};
+pub use headroom::Quota;
 pub use node::{Node, is_masked, order};
 pub use plan::{Action, Change, List, Plan, Warning};
 pub use scope::{SYSTEM_ROOT, Scope, ancestors, is_user_path};

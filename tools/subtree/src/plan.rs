@@ -115,6 +115,7 @@ pub struct Plan {
     pub(crate) queues: List,
     pub(crate) opened: List,
     pub(crate) checked: List,
+    pub(crate) over_quota: List,
 }
 
 impl Plan {
@@ -126,6 +127,7 @@ impl Plan {
                 &self.omitted,
                 "these subtrees are reserved, or were unreadable in the export, and are left as they are",
             ),
+            (&self.over_quota, "the copy exceeds these quotas, so clients cannot add anything afterwards"),
             (&self.held, "these keys are locked in the target, and are left as they are"),
             (
                 &self.blocked,

@@ -1,7 +1,8 @@
 //! Selects the nodes of a copy: one subtree and, optionally, its quota nodes.
 //! The rest of `/zookeeper` is never copied.
 
-use quorate_core::access::roles::admin_only_below;
+use quorate_core::access::policy;
+use quorate_core::access::roles::{admin_only_below, is_admin_only};
 use quorate_core::access::tenants::QUOTA_ROOT;
 use quorate_core::tree::path::{self, is_within};
 
@@ -29,9 +30,13 @@ impl Scope {
 
     /// Like [`Scope::subtree`], but excludes the subtrees that store roles and links to other clusters. They hold
     /// secrets that no ACL protects, and writing them could bring back revoked access. Such a
-    /// subtree is copied only if `top` is its root or lies inside it.
+    /// subtree is copied only if `top` is its root or lies inside it, and the access policy only if `top` is its node.
     pub fn without_access(top: &str) -> Scope {
-        Scope { excluded: admin_only_below(top).collect(), ..Scope::subtree(top) }
+        let mut excluded: Vec<&str> = admin_only_below(top).collect();
+        if is_admin_only(top) && top != policy::PATH && is_within(policy::PATH, top) {
+            excluded.push(policy::PATH);
+        }
+        Scope { excluded, ..Scope::subtree(top) }
     }
 
     /// Covers the subtree at `top`, and the quotas of all nodes in it.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
+use quorate_core::registry::exclusion::{Candidate, Exclusion};
 use quorate_core::registry::source::SOURCE_KEY;
 use quorate_core::registry::{Alias, Instance, InstanceState, ServiceName};
 use quorate_proto::v1;
@@ -53,53 +54,13 @@ struct ServiceJson {
     warnings: Vec<WarningJson>,
 }
 
-/// A step of the selection rule.
-#[derive(Clone, Copy, Debug, Serialize)]
-#[serde(rename_all = "lowercase")]
-enum Exclusion {
-    Health,
-    Port,
-    Nearness,
-    Staleness,
-    Split,
-}
-
-impl Exclusion {
-    /// Returns a function that names a step which excludes an instance of `all` that has no share of the traffic.
-    fn among<'a>(
-        all: &[InstanceJson],
-        policy: &'a v1::Policy,
-    ) -> impl Fn(&InstanceJson) -> Exclusion + use<'a> {
-        let receivers = || all.iter().filter(|other| other.traffic.is_some_and(|share| share > 0.0));
-        let is_in_split = move |instance: &InstanceJson| {
-            policy.split.iter().any(|part| part.weight > 0 && part.version == instance.version)
-        };
-        let (uses_stale, is_split) = (receivers().any(|other| other.stale), receivers().all(is_in_split));
-        move |instance| {
-            if !instance.is_usable() {
-                Exclusion::Health
-            } else if !policy.port.is_empty() && !instance.ports.contains_key(&policy.port) {
-                Exclusion::Port
-            } else if instance.stale && !uses_stale {
-                Exclusion::Staleness
-            } else if !policy.split.is_empty() && !is_in_split(instance) && is_split {
-                Exclusion::Split
-            } else {
-                Exclusion::Nearness
-            }
-        }
-    }
-
-    fn explain(self, state: InstanceState) -> String {
-        match self {
-            Exclusion::Health => format!("no traffic (health): {state}"),
-            Exclusion::Port => "no traffic (port): it lacks the port that the policy names".into(),
-            Exclusion::Nearness => {
-                "no traffic (nearness): another cluster, priority or zone comes first".into()
-            }
-            Exclusion::Staleness => "no traffic (staleness): it is only the last resort".into(),
-            Exclusion::Split => "no traffic (split): its release has no weight".into(),
-        }
+fn candidate(instance: &InstanceJson, v1::Policy { port, split, .. }: &v1::Policy) -> Candidate {
+    Candidate {
+        is_usable: instance.is_usable(),
+        has_port: port.is_empty() || instance.ports.contains_key(port),
+        is_stale: instance.stale,
+        is_in_split: split.is_empty()
+            || split.iter().any(|part| part.weight > 0 && part.version == instance.version),
     }
 }
 
@@ -242,9 +203,11 @@ pub async fn run(arguments: ShowArguments, context: &mut Context) -> Outcome {
         }
     }
     let policy = response.policy.unwrap_or_default();
-    let exclusion = Exclusion::among(&instances, &policy);
+    let receivers = instances.iter().filter(|instance| instance.traffic > Some(0.0));
+    let exclusion =
+        Exclusion::beside(&receivers.map(|instance| candidate(instance, &policy)).collect::<Vec<_>>());
     for instance in instances.iter_mut().filter(|instance| shows_traffic && instance.traffic == Some(0.0)) {
-        instance.excluded_by = Some(exclusion(instance));
+        instance.excluded_by = Some(exclusion(candidate(instance, &policy)));
     }
     if instances.is_empty() {
         suggest_namespaces(context, &service).await;

@@ -58,6 +58,9 @@ impl Session {
             if kv.is_empty() || !reader.is_empty() {
                 session.silent_ms = reader.u32()?;
             }
+            if !reader.is_empty() {
+                session.team = Some(str::from_utf8(reader.bytes()?).map_err(|_| reader.error())?.into());
+            }
         }
         session.rehash(id, &mut scratch);
         reader.finish()?;
@@ -85,13 +88,17 @@ impl Session {
 
     /// Appends the fields that later cluster versions added, up to the last one that is set.
     fn encode_optional(&self, out: &mut Vec<u8>) {
+        let has_later_fields = self.silent_ms > 0 || self.team.is_some();
         if let Some(kv) = &self.kv {
             put_bytes(out, &postcard::to_stdvec(kv).expect("a session is always serializable"));
-        } else if self.silent_ms > 0 {
+        } else if has_later_fields {
             put_bytes(out, &[]);
         }
-        if self.silent_ms > 0 {
+        if has_later_fields {
             put_u64(out, self.silent_ms.into());
+        }
+        if let Some(team) = &self.team {
+            put_bytes(out, team.as_bytes());
         }
     }
 }

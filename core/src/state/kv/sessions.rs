@@ -87,7 +87,7 @@ impl State {
         {
             return Err(Error::new(ErrorKind::NoAuth, "creating a session needs a role with a rule"));
         }
-        let opened = self.open_session(entropy, options.timeout_ms(), member);
+        let opened = self.open_session(entropy, options.timeout_ms(), member, identities)?;
         let id = KvSessionId::new(opened.session, &opened.password);
         let creator = creator_of(identities, self.cluster_version());
         let kv = KvSession { id, created, creator, options: options.clone() };

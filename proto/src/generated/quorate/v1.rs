@@ -1382,12 +1382,14 @@ pub struct TopResponse {
     /// The members whose load is missing, because they did not respond or run an older release.
     #[prost(uint64, repeated, tag = "4")]
     pub missing_members: ::prost::alloc::vec::Vec<u64>,
+    /// The load of each session, which is named by its id and its client. "(no session)" sums up the other requests.
+    #[prost(message, repeated, tag = "5")]
+    pub sessions: ::prost::alloc::vec::Vec<LoadEntry>,
 }
 /// The load of one client or path prefix.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LoadEntry {
-    /// The client or the prefix. "(other)" sums up what did not fit into the table, and "(hidden)" the paths that the
-    /// caller may not read.
+    /// The client or the prefix. "(other)" sums up what did not fit into the table.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     /// The number of reads.
@@ -1471,6 +1473,89 @@ pub struct SessionClient {
     /// The time since the session's last heartbeat. Absent without a leader.
     #[prost(uint64, optional, tag = "4")]
     pub idle_ms: ::core::option::Option<u64>,
+    /// The team that the session is charged to, if any.
+    #[prost(string, tag = "5")]
+    pub team: ::prost::alloc::string::String,
+}
+/// The request for Cluster.GetSession.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetSessionRequest {
+    /// The session.
+    #[prost(uint64, tag = "1")]
+    pub session_id: u64,
+}
+/// The response of Cluster.GetSession.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetSessionResponse {
+    /// The session's client.
+    #[prost(message, optional, tag = "1")]
+    pub client: ::core::option::Option<SessionClient>,
+    /// The source port of the client's latest connection. 0 if no member knows it, as for a lease.
+    #[prost(uint32, tag = "2")]
+    pub port: u32,
+    /// The member that the client last connected to.
+    #[prost(uint64, tag = "3")]
+    pub member_id: u64,
+    /// The session's timeout.
+    #[prost(uint32, tag = "4")]
+    pub timeout_ms: u32,
+    /// The session's load in one second. Absent if it is not connected.
+    #[prost(message, optional, tag = "5")]
+    pub load: ::core::option::Option<LoadEntry>,
+    /// The number of its watches.
+    #[prost(uint64, tag = "6")]
+    pub watches: u64,
+    /// The number of its ephemeral nodes, which include its locks and instances.
+    #[prost(uint32, tag = "7")]
+    pub ephemerals: u32,
+    /// The paths of up to 500 of those nodes, the locks first.
+    #[prost(string, repeated, tag = "8")]
+    pub paths: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Why the session has ended, such as "expired" or "closed by an operator". Empty while it lives.
+    #[prost(string, tag = "9")]
+    pub end_reason: ::prost::alloc::string::String,
+    /// When it ended, in milliseconds since the Unix epoch.
+    #[prost(int64, optional, tag = "10")]
+    pub ended_ms: ::core::option::Option<i64>,
+}
+/// The request for Cluster.CloseSessions. It must have a team or an identity. With both, a session must match both.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CloseSessionsRequest {
+    /// The team that the sessions are charged to.
+    #[prost(string, tag = "1")]
+    pub team: ::prost::alloc::string::String,
+    /// An identity of their clients, such as "token:ci" or "ip:10.0.1.0/24".
+    #[prost(string, tag = "2")]
+    pub identity: ::prost::alloc::string::String,
+    /// Only lists the sessions.
+    #[prost(bool, tag = "3")]
+    pub dry_run: bool,
+}
+/// The response of Cluster.CloseSessions.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CloseSessionsResponse {
+    /// The sessions that matched.
+    #[prost(uint64, repeated, tag = "1")]
+    pub session_ids: ::prost::alloc::vec::Vec<u64>,
+}
+/// A limit that is nearly used up.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NearLimit {
+    /// The team whose limit it is. Empty for a limit on all clients together.
+    #[prost(string, tag = "1")]
+    pub team: ::prost::alloc::string::String,
+    /// The resource, as in QuotaUse.
+    #[prost(string, tag = "2")]
+    pub kind: ::prost::alloc::string::String,
+    /// The usage.
+    #[prost(uint64, tag = "3")]
+    pub used: u64,
+    /// The limit.
+    #[prost(uint64, tag = "4")]
+    pub limit: u64,
+    /// For a limit on all clients, the team or address that uses the most.
+    #[prost(string, tag = "5")]
+    pub largest: ::prost::alloc::string::String,
 }
 /// The request for Cluster.ListLocks.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1494,7 +1579,7 @@ pub struct ListLocksResponse {
     /// Whether another page follows.
     #[prost(bool, tag = "2")]
     pub more: bool,
-    /// The number of locks that this page omits because the caller may not read them.
+    /// Always 0. Release 0.5.0 counted here the locks that it hid from operators.
     #[prost(uint32, tag = "3")]
     pub hidden: u32,
 }
@@ -1507,17 +1592,18 @@ pub struct LockInfo {
     /// "exclusive", "shared", "semaphore" or "consul".
     #[prost(string, tag = "2")]
     pub kind: ::prost::alloc::string::String,
-    /// The holders, and then the waiters in their order. A long queue is truncated.
+    /// The holders, and then the waiters in their order. A long queue is truncated, unless the request names this lock.
     #[prost(message, repeated, tag = "3")]
     pub queue: ::prost::alloc::vec::Vec<LockContender>,
-    /// The number of holders. It is 0 if the node has too many children to scan.
+    /// The number of holders.
     #[prost(uint32, tag = "4")]
     pub holders: u32,
     /// The number of waiters. Those of a Consul lock are unknown.
     #[prost(uint32, tag = "5")]
     pub waiters: u32,
 }
-/// A holder of a lock, or a waiter. Only its name is set if the caller may not read its node.
+/// A holder of a lock, or a waiter. If the caller may not read its node, an operator gets all but its data, and
+/// others only its name.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LockContender {
     /// The name of its node.
@@ -1535,6 +1621,12 @@ pub struct LockContender {
     /// The start of the data with which it describes itself.
     #[prost(bytes = "bytes", tag = "5")]
     pub data: ::prost::bytes::Bytes,
+    /// How long a holder has held the lock, or a waiter has waited.
+    #[prost(uint64, optional, tag = "6")]
+    pub duration_ms: ::core::option::Option<u64>,
+    /// Whether the holder may have held the lock for longer, because the member has not seen it acquire the lock.
+    #[prost(bool, tag = "7")]
+    pub is_lower_bound: bool,
 }
 /// Creates a node.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2214,6 +2306,9 @@ pub struct Diagnostics {
     /// The member's repairs of damaged files. Absent if there were none in the last week.
     #[prost(message, optional, tag = "13")]
     pub repairs: ::core::option::Option<Repairs>,
+    /// The few limits that clients have most nearly used up on this member.
+    #[prost(message, repeated, tag = "17")]
+    pub near_limits: ::prost::alloc::vec::Vec<NearLimit>,
     /// Whether the member still runs from a ZooKeeper server's configuration and directory.
     #[prost(bool, tag = "14")]
     pub has_unfinished_move: bool,
@@ -2305,6 +2400,9 @@ pub struct HealthResponse {
     /// The members' digests, if `probe` was set and its write committed.
     #[prost(message, repeated, tag = "9")]
     pub digests: ::prost::alloc::vec::Vec<MemberDigest>,
+    /// Some nodes whose ACL names a subject that does not tell clients apart. Set only after a probe, for an operator.
+    #[prost(string, repeated, tag = "12")]
+    pub shared_identity_paths: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The cluster's time, in milliseconds since the Unix epoch.
     #[prost(int64, tag = "10")]
     pub time_ms: i64,
@@ -2799,6 +2897,13 @@ pub struct CloseSessionResponse {
 /// The request for Cluster.ListQuotas.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListQuotasRequest {}
+/// The request for Cluster.ListSubtreeQuotas.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListSubtreeQuotasRequest {
+    /// The root of the subtree.
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+}
 /// The response of Cluster.ListQuotas.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListQuotasResponse {
@@ -2809,11 +2914,11 @@ pub struct ListQuotasResponse {
 /// The usage and limit of one quota.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QuotaUse {
-    /// The root of the subtree that the quota applies to.
+    /// The root of the subtree that the quota applies to, or "team:NAME" for a team's budget.
     #[prost(string, tag = "1")]
     pub path: ::prost::alloc::string::String,
     /// The limited resource: "nodes", "bytes", "sessions" (that own ephemeral nodes in the subtree), "watches"
-    /// (on this member) or "writes" (per second).
+    /// (on the member with the most) or "writes" (per second). A budget has further kinds.
     #[prost(string, tag = "2")]
     pub kind: ::prost::alloc::string::String,
     /// The current usage. Absent if usage is not tracked, as for "writes".
@@ -2822,6 +2927,9 @@ pub struct QuotaUse {
     /// The limit. Absent if usage is tracked but not limited.
     #[prost(uint64, optional, tag = "4")]
     pub most: ::core::option::Option<u64>,
+    /// For the nodes and bytes of a budget: the team's subtrees. A final "\*" stands for the rest of a name.
+    #[prost(string, repeated, tag = "5")]
+    pub places: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The request for Cluster.ListXdsClients.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3250,7 +3358,31 @@ pub mod cluster_client {
             };
             self.unary(AT, request).await
         }
-        ///Lists the quotas and their current usage.
+        ///Closes all sessions of a team or of an identity.
+        pub async fn close_sessions(
+            &mut self,
+            request: impl IntoRequest<super::CloseSessionsRequest>,
+        ) -> Result<Response<super::CloseSessionsResponse>, Status> {
+            const AT: Path = Path {
+                service: "quorate.v1.Cluster",
+                method: "CloseSessions",
+                path: "/quorate.v1.Cluster/CloseSessions",
+            };
+            self.unary(AT, request).await
+        }
+        ///Describes one session, or says why it has ended. Takes a second, to measure the session's load.
+        pub async fn get_session(
+            &mut self,
+            request: impl IntoRequest<super::GetSessionRequest>,
+        ) -> Result<Response<super::GetSessionResponse>, Status> {
+            const AT: Path = Path {
+                service: "quorate.v1.Cluster",
+                method: "GetSession",
+                path: "/quorate.v1.Cluster/GetSession",
+            };
+            self.unary(AT, request).await
+        }
+        ///Lists the quotas and the teams' budgets, with their current usage.
         pub async fn list_quotas(
             &mut self,
             request: impl IntoRequest<super::ListQuotasRequest>,
@@ -3259,6 +3391,18 @@ pub mod cluster_client {
                 service: "quorate.v1.Cluster",
                 method: "ListQuotas",
                 path: "/quorate.v1.Cluster/ListQuotas",
+            };
+            self.unary(AT, request).await
+        }
+        ///Lists the limits on the nodes and bytes that the caller can write in a subtree. Needs no role.
+        pub async fn list_subtree_quotas(
+            &mut self,
+            request: impl IntoRequest<super::ListSubtreeQuotasRequest>,
+        ) -> Result<Response<super::ListQuotasResponse>, Status> {
+            const AT: Path = Path {
+                service: "quorate.v1.Cluster",
+                method: "ListSubtreeQuotas",
+                path: "/quorate.v1.Cluster/ListSubtreeQuotas",
             };
             self.unary(AT, request).await
         }
@@ -3286,7 +3430,7 @@ pub mod cluster_client {
             };
             self.unary(AT, request).await
         }
-        ///Lists the locks that the caller may read, with their holders and waiters. Works without a quorum.
+        ///Lists the locks, with their holders and waiters. A team gets those that it may read. Works without a quorum.
         pub async fn list_locks(
             &mut self,
             request: impl IntoRequest<super::ListLocksRequest>,
@@ -3430,10 +3574,25 @@ pub mod cluster_server {
             &self,
             request: Request<super::CloseSessionRequest>,
         ) -> Result<Response<super::CloseSessionResponse>, Status>;
-        ///Lists the quotas and their current usage.
+        ///Closes all sessions of a team or of an identity.
+        async fn close_sessions(
+            &self,
+            request: Request<super::CloseSessionsRequest>,
+        ) -> Result<Response<super::CloseSessionsResponse>, Status>;
+        ///Describes one session, or says why it has ended. Takes a second, to measure the session's load.
+        async fn get_session(
+            &self,
+            request: Request<super::GetSessionRequest>,
+        ) -> Result<Response<super::GetSessionResponse>, Status>;
+        ///Lists the quotas and the teams' budgets, with their current usage.
         async fn list_quotas(
             &self,
             request: Request<super::ListQuotasRequest>,
+        ) -> Result<Response<super::ListQuotasResponse>, Status>;
+        ///Lists the limits on the nodes and bytes that the caller can write in a subtree. Needs no role.
+        async fn list_subtree_quotas(
+            &self,
+            request: Request<super::ListSubtreeQuotasRequest>,
         ) -> Result<Response<super::ListQuotasResponse>, Status>;
         ///Lists the xDS clients (proxyless gRPC and Envoy) that are connected to this member.
         async fn list_xds_clients(
@@ -3445,7 +3604,7 @@ pub mod cluster_server {
             &self,
             request: Request<super::DescribeSessionsRequest>,
         ) -> Result<Response<super::DescribeSessionsResponse>, Status>;
-        ///Lists the locks that the caller may read, with their holders and waiters. Works without a quorum.
+        ///Lists the locks, with their holders and waiters. A team gets those that it may read. Works without a quorum.
         async fn list_locks(
             &self,
             request: Request<super::ListLocksRequest>,
@@ -3621,11 +3780,41 @@ pub mod cluster_server {
                             )
                         }))
                     }
+                    "/quorate.v1.Cluster/CloseSessions" => {
+                        Method::Unary(|service, request| Box::pin(async move {
+                            Ok(
+                                service
+                                    .close_sessions(decode(request)?)
+                                    .await?
+                                    .map(Outgoing::new),
+                            )
+                        }))
+                    }
+                    "/quorate.v1.Cluster/GetSession" => {
+                        Method::Unary(|service, request| Box::pin(async move {
+                            Ok(
+                                service
+                                    .get_session(decode(request)?)
+                                    .await?
+                                    .map(Outgoing::new),
+                            )
+                        }))
+                    }
                     "/quorate.v1.Cluster/ListQuotas" => {
                         Method::Unary(|service, request| Box::pin(async move {
                             Ok(
                                 service
                                     .list_quotas(decode(request)?)
+                                    .await?
+                                    .map(Outgoing::new),
+                            )
+                        }))
+                    }
+                    "/quorate.v1.Cluster/ListSubtreeQuotas" => {
+                        Method::Unary(|service, request| Box::pin(async move {
+                            Ok(
+                                service
+                                    .list_subtree_quotas(decode(request)?)
                                     .await?
                                     .map(Outgoing::new),
                             )

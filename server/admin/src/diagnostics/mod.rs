@@ -2,11 +2,14 @@
 //!
 //! - `recorder` turns changes of the leader, the membership and the health findings into events;
 //! - `event_file` keeps them on each member, outside the Raft log, so that they can be read without a quorum;
-//! - `top` sums up the members' samples of their load.
+//! - `top` sums up the members' samples of their load;
+//! - `session` and `quotas` merge what each member knows of one session, and of the usage of quotas.
 
 mod event_file;
 mod incidents;
+mod quotas;
 mod recorder;
+mod session;
 mod top;
 
 use std::path::PathBuf;
@@ -28,6 +31,25 @@ use crate::Monitor;
 
 /// Members that notice the same thing within this many milliseconds have seen one event.
 const SAME_EVENT_MS: i64 = 10_000;
+
+/// Whose sessions, load and usage a caller may see.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// Those of all clients.
+    All,
+    /// Those of one team.
+    Team(Arc<str>),
+}
+
+impl Scope {
+    /// Returns whether the scope has something that belongs to `team`, or to none.
+    pub fn includes(&self, team: Option<&Arc<str>>) -> bool {
+        match self {
+            Scope::All => true,
+            Scope::Team(own) => team == Some(own),
+        }
+    }
+}
 
 /// Collects events and load from all members. Cheap to clone. Frontends authorize the caller first.
 #[derive(Clone, Debug)]
@@ -75,13 +97,20 @@ impl Diagnostics {
     async fn handle_peer(self, request: PeerRequest) -> Result<PeerResponse, PeerError> {
         let report = match request {
             PeerRequest::Events => self.own_events().encode_to_vec(),
-            PeerRequest::Top(request) => {
-                let request = v1::TopRequest::decode(request).map_err(rejected)?;
-                self.own_load(request).await.map_err(rejected)?.encode_to_vec()
+            PeerRequest::Top(request) => self.report_load(request, Scope::All).await?,
+            PeerRequest::TeamTop(request, team) => {
+                self.report_load(request, Scope::Team(team.into())).await?
             }
+            PeerRequest::Session(session) => self.own_session(session).await.encode_to_vec(),
+            PeerRequest::Quotas => v1::ListQuotasResponse { quotas: self.own_quotas() }.encode_to_vec(),
             _ => return Err(rejected("not a diagnostic request")),
         };
         Ok(PeerResponse::Report(Bytes::from(report)))
+    }
+
+    async fn report_load(&self, request: Bytes, scope: Scope) -> Result<Vec<u8>, PeerError> {
+        let request = v1::TopRequest::decode(request).map_err(rejected)?;
+        Ok(self.own_load(request, &scope).await.map_err(rejected)?.encode_to_vec())
     }
 
     /// Sends a request that takes `duration` to the other members. Returns their reports, and those without one.

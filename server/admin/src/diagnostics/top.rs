@@ -6,62 +6,84 @@ use std::time::Duration;
 
 use prost::Message;
 use quorate_consensus::peers::messages::PeerRequest;
-use quorate_core::access::acl::Identity;
-use quorate_core::error::{Error, ErrorKind};
-use quorate_core::operations::request::ReadRequest;
+use quorate_core::error::Error;
+use quorate_core::id::SessionId;
 use quorate_core::registry::names::check_range;
-use quorate_core::state::{Caller, State};
 use quorate_proto::v1;
-use quorate_state::load::{Table, Usage, client_name};
+use quorate_state::load::{Counts, Table, TeamFilter, Usage, client_name};
 
-use super::Diagnostics;
+use super::{Diagnostics, Scope};
 
 const OTHER: &str = "(other)";
-const HIDDEN: &str = "(hidden)";
+const NO_SESSION: &str = "(no session)";
 
 impl Diagnostics {
-    /// Counts the load on all members, and returns it without the paths that `caller` may not read.
+    /// Counts the load of the clients within `scope` on all members.
     ///
     /// # Errors
     /// `BadArguments` for a duration or depth out of range; `Overloaded` if too many samples are in progress.
-    pub async fn top(&self, caller: &[Identity], request: v1::TopRequest) -> Result<v1::TopResponse, Error> {
+    pub async fn top(&self, scope: &Scope, request: v1::TopRequest) -> Result<v1::TopResponse, Error> {
         let or = |value: u32, default: u32| if value == 0 { default } else { value };
         let request =
             v1::TopRequest { duration_ms: or(request.duration_ms, 2_000), depth: or(request.depth, 2) };
         let duration = checked_duration(request)?;
-        let forwarded = PeerRequest::Top(request.encode_to_vec().into());
-        let (own, (mut reports, missing_members)) =
-            tokio::join!(self.own_load(request), self.ask_others::<v1::TopResponse>(&forwarded, duration));
-        reports.push(own?);
-        let (clients, paths): (Vec<_>, Vec<_>) =
-            reports.into_iter().map(|load| (load.clients, load.paths)).unzip();
-        let hide = |mut entry: v1::LoadEntry| {
-            if entry.name != OTHER
-                && !self.coordinator.view().with_state(|state| may_read(state, caller, &entry.name))
-            {
-                entry.name = HIDDEN.into();
-            }
-            entry
+        let encoded = request.encode_to_vec().into();
+        let forwarded = match scope {
+            Scope::All => PeerRequest::Top(encoded),
+            Scope::Team(team) => PeerRequest::TeamTop(encoded, team.to_string()),
         };
+        let (own, (mut reports, missing_members)) = tokio::join!(
+            self.own_load(request, scope),
+            self.ask_others::<v1::TopResponse>(&forwarded, duration)
+        );
+        reports.push(own?);
         Ok(v1::TopResponse {
             duration_ms: request.duration_ms,
-            clients: sum(clients.into_iter().flatten()),
-            paths: sum(paths.into_iter().flatten().map(hide)),
+            clients: sum(reports.iter_mut().flat_map(|load| load.clients.drain(..))),
+            sessions: sum(reports.iter_mut().flat_map(|load| load.sessions.drain(..))),
+            paths: sum(reports.iter_mut().flat_map(|load| load.paths.drain(..))),
             missing_members,
         })
     }
 
-    pub(super) async fn own_load(&self, request: v1::TopRequest) -> Result<v1::TopResponse, Error> {
-        let duration = checked_duration(request)?;
-        let sample = self.coordinator.local().load().sample(request.depth as usize)?;
-        tokio::time::sleep(duration).await;
-        let counts = sample.finish();
+    pub(super) async fn own_load(
+        &self,
+        request: v1::TopRequest,
+        scope: &Scope,
+    ) -> Result<v1::TopResponse, Error> {
+        let counts = self.count(checked_duration(request)?, request.depth as usize, scope).await?;
         Ok(v1::TopResponse {
             duration_ms: request.duration_ms,
             clients: entries(counts.clients, |identities| client_name(&identities)),
+            sessions: entries(counts.sessions, |session| {
+                session.map_or(NO_SESSION.into(), |id| self.session_name(id))
+            }),
             paths: entries(counts.paths, |path| path),
             missing_members: Vec::new(),
         })
+    }
+
+    /// Counts the load of the clients within `scope` on this member.
+    pub(super) async fn count(
+        &self,
+        duration: Duration,
+        depth: usize,
+        scope: &Scope,
+    ) -> Result<Counts, Error> {
+        let filter = match scope {
+            Scope::All => None,
+            Scope::Team(team) => {
+                Some(TeamFilter { team: team.clone(), access: self.coordinator.authorizer().access() })
+            }
+        };
+        let sample = self.coordinator.local().load().sample(depth, filter)?;
+        tokio::time::sleep(duration).await;
+        Ok(sample.finish())
+    }
+
+    fn session_name(&self, session: SessionId) -> String {
+        let record = self.record_of(session).unwrap_or_default();
+        format!("{session} {}", client_name(&record.identities))
     }
 }
 
@@ -90,17 +112,4 @@ fn sum(entries: impl Iterator<Item = v1::LoadEntry>) -> Vec<v1::LoadEntry> {
     let mut entries: Vec<v1::LoadEntry> = sums.into_iter().map(entry).collect();
     entries.sort_by_key(|entry| Reverse(entry.reads + entry.writes + entry.events));
     entries
-}
-
-/// Returns whether the caller may read the node at `path`, or else its nearest ancestor that exists.
-fn may_read(state: &State, identities: &[Identity], path: &str) -> bool {
-    let ancestors = path.rmatch_indices('/').map(|(end, _)| &path[..end.max(1)]);
-    for path in [path].into_iter().chain(ancestors) {
-        let get = ReadRequest::Get { path: path.into(), watch: None };
-        match state.read(&get, &Caller { identities, session: None }) {
-            Err(error) if error.kind == ErrorKind::NoNode => {}
-            read => return read.is_ok(),
-        }
-    }
-    false
 }

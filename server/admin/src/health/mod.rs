@@ -169,6 +169,15 @@ impl Monitor {
         self.evaluate_with(digests).0
     }
 
+    /// Adds the ACLs that name a shared subject to a health check. This may scan the tree, and names teams' paths.
+    pub async fn check_acls(&self, response: &mut v1::HealthResponse) {
+        const NAMED_MAX: usize = 5;
+        let coordinator = self.coordinator();
+        let scan = || coordinator.view().with_state(|state| state.paths_with_shared_subjects(NAMED_MAX));
+        response.shared_identity_paths = coordinator.reads().run_long_read(scan).await;
+        evaluate(response);
+    }
+
     /// Returns the replication lag, in milliseconds, of the services that this cluster imports from each
     /// remote cluster. The values come from the monitor's last poll of the members.
     pub fn last_link_lags(&self) -> BTreeMap<String, u64> {

@@ -19,6 +19,8 @@ use super::Peer;
 const REMOVED_RUNNING_MAX: usize = 16;
 /// Maximum number of nodes that a status lists as running out of sequence numbers.
 const LOW_SEQUENCES_MAX: usize = 10;
+/// Maximum number of nearly exhausted limits in a report to a peer, which should fit in one packet.
+const NEAR_LIMITS_MAX: usize = 8;
 
 impl Monitor {
     /// Returns this member's status.
@@ -130,6 +132,7 @@ impl Monitor {
                 .collect()
         });
         let is_retired = self.coordinator().local().cluster().is_retired();
+        let near_limits = self.coordinator().local().near_limits();
         let observed = self.observed();
         let peers = others.into_iter().map(|MemberId(id)| {
             let replication = stalls.replication.get(&id).copied().unwrap_or_default();
@@ -158,6 +161,7 @@ impl Monitor {
             removed_running: observed.removed_running.keys().copied().collect(),
             low_sequences,
             issuer_problems: self.coordinator().authorizer().issuers().problems(),
+            near_limits: near_limits.into_iter().map(Into::into).collect(),
             snapshot_received_bytes: self.coordinator().replica().snapshot_received_bytes(),
             has_unfinished_move: observed.has_unfinished_move && !is_retired,
             repairs: Some(self.repairs()).filter(|repairs| *repairs != v1::Repairs::default()),
@@ -195,7 +199,13 @@ impl Monitor {
             self.refresh_file_gauges();
             self.probe().await;
         }
-        into_report(self.status_without_backups())
+        let mut report = into_report(self.status_without_backups());
+        if let Some(v1::Diagnostics { near_limits, .. }) = &mut report.diagnostics {
+            // The peer counts what is replicated itself.
+            near_limits.retain(|near| !matches!(&*near.kind, "nodes" | "bytes" | "sessions"));
+            near_limits.truncate(NEAR_LIMITS_MAX);
+        }
+        report
     }
 }
 

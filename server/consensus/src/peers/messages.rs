@@ -125,6 +125,12 @@ pub enum PeerRequest {
     Events,
     /// A protobuf `TopRequest`, for the recipient's own load. Returns `Report` with a protobuf `TopResponse`.
     Top(Bytes),
+    /// Like `Top`, for the clients of the named team.
+    TeamTop(Bytes, String),
+    /// Requests what the recipient knows of a session. Returns `Report` with a protobuf `GetSessionResponse`.
+    Session(SessionId),
+    /// Requests the usage of quotas on the recipient. Returns `Report` with a protobuf `ListQuotasResponse`.
+    Quotas,
 }
 
 /// The response to a [`PeerRequest`].

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_core::access::acl::Identity;
+use quorate_core::access::teams::Resource;
 use quorate_core::access::tenants::{Tenants, covering, is_exempt_at_root};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::operations::command::{Command, Guard, MultiOperation, Operation, Origin};
@@ -31,7 +32,7 @@ use tokio::sync::watch;
 pub(crate) struct Throttle {
     local: Arc<LocalState>,
     tenants: watch::Receiver<Arc<Tenants>>,
-    /// The buckets, by path and by whether the writes are authorized.
+    /// The buckets, by path or team and by whether the writes are authorized.
     buckets: RateLimiter<(String, bool)>,
 }
 
@@ -57,7 +58,13 @@ impl Throttle {
             return Ok(());
         }
         let Command { operation, identities, .. } = command;
-        if !operation.paths().any(|path| covering(tenants, path, |limits| limits.writes).next().is_some()) {
+        let access = self.local.with_state(|state| state.access().clone());
+        let budget_of = |path: &str| {
+            let team = access.teams().owner_of(path)?;
+            Some((&**team, access.teams().limit(team, Resource::Writes)?))
+        };
+        let has_quota = |path: &str| covering(tenants, path, |limits| limits.writes).next().is_some();
+        if !operation.paths().any(|path| has_quota(path) || budget_of(path).is_some()) {
             return Ok(());
         }
         // The cluster writes check results and imports as the superuser. A client that uses up a namespace's
@@ -77,18 +84,26 @@ impl Throttle {
         // those buckets is empty, it is rejected and takes no tokens.
         let mut limited = BTreeMap::new();
         for path in operation.paths() {
+            limited.extend(budget_of(path));
             let quotas = covering(tenants, path, |limits| limits.writes).take(levels);
             limited
                 .extend(quotas.filter(|(tenant, _)| *tenant != "/" || !is_exempt_at_root(path, identities)));
         }
-        let Some((path, limit)) =
-            limited.iter().find(|(path, limit)| !self.buckets.allows(&key(path), Rate::per_second(**limit)))
-        else {
+        let exhausted = limited
+            .iter()
+            .filter(|(path, limit)| !self.buckets.allows(&key(path), Rate::per_second(**limit)));
+        // A team's budget comes before the equal quota of its subtree.
+        let Some((path, limit)) = exhausted.min_by_key(|(path, _)| path.starts_with('/')) else {
             for (path, limit) in limited {
                 self.buckets.take(key(path), Rate::per_second(limit));
             }
             return Ok(());
         };
+        if !path.starts_with('/') {
+            authorized?;
+            self.local.record_throttled(path);
+            return Err(Resource::Writes.exceeded(path, *limit));
+        }
         let detail = format!("the quota of {path} allows {limit} writes a second; retry with backoff");
         Err(authorized.err().unwrap_or(Error::new(ErrorKind::Overloaded, detail)))
     }

@@ -155,9 +155,11 @@ impl PeerService {
             PeerRequest::Digest { .. } | PeerRequest::StopIfDiverged { .. } | PeerRequest::Sessions(_) => {
                 self.route(Topic::Admin, from, request).await?
             }
-            PeerRequest::Events | PeerRequest::Top(_) => {
-                self.route(Topic::Diagnostics, from, request).await?
-            }
+            PeerRequest::Events
+            | PeerRequest::Top(_)
+            | PeerRequest::TeamTop(..)
+            | PeerRequest::Session(_)
+            | PeerRequest::Quotas => self.route(Topic::Diagnostics, from, request).await?,
             PeerRequest::Discovery(_) => self.route(Topic::Checks, from, request).await?,
             PeerRequest::LinkLags => self.route(Topic::Links, from, request).await?,
         };

@@ -99,6 +99,9 @@ pub async fn create(call: &Call<'_>, body: &[u8]) -> Result<Response, Failure> {
              depends only on its node's health would never release its locks",
         ));
     }
+    // A leak does not pass in a moment, and the client would time out before it learns the reason.
+    let budget = call.coordinator().view().with_state(|state| state.check_session_budget(&call.identities));
+    budget.map_err(|full| Failure::from(full).without_retries())?;
     let id = call.coordinator().sessions().open_kv_session(options, call.identities.clone()).await?;
     Ok(Json(json!({ "ID": id.to_string() })).into_response())
 }

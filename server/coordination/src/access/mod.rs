@@ -1,11 +1,13 @@
 //! Enforces the access policy on this member, and ends streams and sessions whose access has been revoked.
 //!
+//! - [`admission`]: charges connections to teams;
 //! - [`passwords`]: verifies passwords off the serving threads, with a rate limit;
 //! - [`revocation`]: rechecks open streams and sessions;
 //! - [`Auditor`]: audits requests that never enter the Raft log, such as reads and failed logins.
 //!
 //! [`crate::auth`] turns credentials into identities, and the state machine decides what they may do.
 
+mod admission;
 pub mod passwords;
 pub mod revocation;
 
@@ -16,8 +18,10 @@ use std::sync::{Arc, OnceLock};
 use quorate_core::access::Access;
 use quorate_core::access::acl::{Identity, Permissions};
 use quorate_core::access::policy::Connections;
+use quorate_core::access::roles::Role;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::operations::command::Operation;
+use quorate_core::state;
 use quorate_jwt::Issuers;
 use quorate_transport::security::socket::Caller;
 use tokio::sync::watch;
@@ -108,6 +112,11 @@ impl Authorizer {
         self.limits.requires_roles || self.access().policy().requires_roles()
     }
 
+    /// Returns whether a caller may do what `role` permits, which every caller may unless roles are required.
+    pub fn acts_as(&self, role: Role, identities: &[Identity]) -> bool {
+        !self.requires_roles() || self.access().built_in_role(identities) >= Some(role)
+    }
+
     /// Returns the password hasher, which all frontends share.
     pub fn passwords(&self) -> &Passwords {
         &self.access.passwords
@@ -136,7 +145,7 @@ impl Authorizer {
         caller: &[Identity],
         rejection: Option<ErrorKind>,
     ) {
-        self.local.load().count(caller, path, Usage::read(0));
+        self.local.load().count(state::Caller { identities: caller, session: None }, path, Usage::read(0));
         if let Some(auditor) = self.auditor().filter(|auditor| auditor.has_reads()) {
             auditor.request(what, Some(path), caller, rejection);
         }
@@ -151,7 +160,7 @@ impl Authorizer {
             return;
         }
         let path = path();
-        self.local.load().count(caller, &path, Usage::read(0));
+        self.local.load().count(state::Caller { identities: caller, session: None }, &path, Usage::read(0));
         if let Some(auditor) = auditor {
             let checked =
                 self.view.with_state(|state| state.check_role_permissions(&path, Permissions::READ, caller));

@@ -128,7 +128,7 @@ impl Passwords {
         address: Option<IpAddr>,
         hash: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let _queued = self.queued.acquire(address).map_err(|full| {
+        let _queued = self.queued.acquire(address.map(Into::into)).map_err(|full| {
             let detail = format!("{} passwords of {full} are waiting to be verified; try again", full.limit);
             Error::new(ErrorKind::Overloaded, detail)
         })?;

@@ -13,6 +13,7 @@
 //! - The catalog's lock is always taken before the state machine's lock.
 
 mod aliases;
+mod rings;
 mod shards;
 #[cfg(test)]
 mod tests;
@@ -42,7 +43,6 @@ use quorate_state::sessions::outbox::{OutboxReader, OutboxSignal, Outgoing, outb
 use tokio::sync::{Notify, broadcast, watch};
 
 pub use self::aliases::{AliasLookup, Found};
-pub use self::views::build_rings;
 
 use self::aliases::Aliases;
 use crate::restore_grace::{Grace, RestorePoint};

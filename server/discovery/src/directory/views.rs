@@ -6,13 +6,13 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use quorate_core::access::acl::{Identity, Permissions};
+use quorate_core::access::roles::Role;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::operations::request::ReadRequest;
 use quorate_core::registry::locality::Locale;
 use quorate_core::registry::ownership::Warning;
 use quorate_core::registry::{Entry, ParsedEntry, Policy, PolicyEntry, Service, ServiceName, layout};
 use quorate_core::state::Caller;
-use quorate_runtime::threads::long_work;
 
 use crate::Directory;
 
@@ -23,6 +23,15 @@ impl Directory {
         self.coordinator.authorizer().audit_read("list_services", layout::ROOT, identities, None);
         services.retain(|service| self.check_roles(service.name(), identities).is_ok());
         services
+    }
+
+    /// Returns the identities with which to list the names and the health of services for a caller. Operators see
+    /// those of every team.
+    pub fn lister(&self, mut identities: Vec<Identity>) -> Vec<Identity> {
+        if self.coordinator.authorizer().access().built_in_role(&identities) >= Some(Role::Operator) {
+            identities.push(Identity::superuser());
+        }
+        identities
     }
 
     /// Checks that roles allow the caller to read a service. This check protects data that has no ACL of its
@@ -248,17 +257,5 @@ impl Directory {
             return Err(Error::new(ErrorKind::NoAuth, name.path()));
         }
         Ok(is_complete)
-    }
-}
-
-/// Builds a service's consistent hash rings, unless they are already cached. A large ring takes seconds to
-/// build, so the work is run without blocking other async tasks.
-pub async fn build_rings(service: &Service) {
-    if !service.has_built_rings() && service.has_instances() {
-        long_work(|| {
-            service.ring();
-            service.handing_over(0);
-        })
-        .await;
     }
 }

@@ -16,7 +16,6 @@ use quorate_runtime::threads::long_work;
 use tokio::time::Instant;
 
 use crate::Directory;
-use crate::directory::build_rings;
 
 /// A copy that no call has used for this long is dropped when another one is loaded.
 const IDLE_MAX: Duration = Duration::from_secs(60);
@@ -69,7 +68,7 @@ impl ShardMaps {
             }
         };
         let service = directory.service(name);
-        build_rings(&service).await;
+        directory.build_rings(&service).await?;
         let map = match cached.map(|cached| cached.map) {
             Some(map) if map.table().zxid() == table.zxid() && Arc::ptr_eq(map.service(), &service) => map,
             earlier => {

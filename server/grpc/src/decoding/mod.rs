@@ -17,7 +17,6 @@ mod responses;
 mod session_frames;
 mod wire;
 
-use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -31,6 +30,7 @@ use parking_lot::Mutex;
 use quorate_coordination::Coordinator;
 use quorate_coordination::client_memory::{Backlog, Charge, RequestBudget};
 use quorate_coordination::limits::request_too_large;
+use quorate_core::access::teams::Payer;
 use quorate_core::error::Error;
 use quorate_transport::security::socket::Caller;
 use tonic::Status;
@@ -52,7 +52,7 @@ const SESSION: &str = "/quorate.v1.Session/Open";
 /// at once, so nothing waits in their receive windows.
 const REQUEST_STREAMS: [&str; 3] = [SESSION, "/envoy.service.discovery.", "/grpc.reflection."];
 /// The approximate memory of an open call: its buffers, its task and its HTTP/2 stream.
-const CALL_BYTES: usize = 16 << 10;
+pub(super) const CALL_BYTES: usize = 16 << 10;
 
 /// The limits on one request, which are derived from the member's settings.
 #[derive(Debug)]
@@ -121,7 +121,7 @@ impl ResponseCharge {
         if bytes <= CALL_BYTES {
             return Ok(None);
         }
-        let mut charge = budget.charge(caller.address.map(|address| address.ip()));
+        let mut charge = budget.charge(caller.payer());
         charge.add(bytes)?;
         Ok(Some(ResponseCharge { _charge: Arc::new(charge) }))
     }
@@ -130,7 +130,7 @@ impl ResponseCharge {
 /// What the request body and the response body of one call share.
 struct Call {
     shared: Arc<Shared>,
-    client: Option<IpAddr>,
+    client: Option<Payer>,
     charge: Charge,
     /// Counts the most recent request message against the client's memory budget, until the next one replaces
     /// it.
@@ -159,8 +159,8 @@ where
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let (mut head, body) = request.into_parts();
-        let client = head.extensions.get::<Caller>().and_then(|caller| Some(caller.address?.ip()));
-        let mut charge = self.layer.0.budget.charge(client);
+        let client = head.extensions.get::<Caller>().and_then(Caller::payer);
+        let mut charge = self.layer.0.budget.charge(client.clone());
         if let Err(error) = charge.add(CALL_BYTES) {
             return Box::pin(async move { Ok(to_status(error).into_http()) });
         }
@@ -179,7 +179,7 @@ where
         };
         let response = self.inner.call(Request::from_parts(head, body));
         Box::pin(async move {
-            let mut response = enable_bypass(response.await?, &call.shared.backlog, client);
+            let mut response = enable_bypass(response.await?, &call.shared.backlog, call.client.clone());
             let accounting = response.extensions_mut().remove().map_or(accounting, Accounting::Whole);
             Ok(response.map(|body| Body::new(ChargedBody { body, call, accounting })))
         })

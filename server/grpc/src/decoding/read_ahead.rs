@@ -120,7 +120,7 @@ mod tests {
     async fn a_stream_that_is_not_read_is_charged_its_window() {
         // The client's share of 1.5 MiB is enough for one window.
         let budget = RequestBudget::new(2 << 20);
-        let client = || budget.charge(Some([10, 0, 0, 1].into()));
+        let client = || budget.charge(Some(std::net::IpAddr::from([10, 0, 0, 1]).into()));
         let frames = |count: u8| (0..count).map(|number| vec![number; 16 << 10]);
         let mut unread = Vec::new();
         for count in [100, 100, 3] {

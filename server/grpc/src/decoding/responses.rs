@@ -73,7 +73,7 @@ impl ChargedBody {
         if data.len() <= CALL_BYTES || self.call.client.is_none() {
             return Ok(data);
         }
-        let backlog = self.call.shared.backlog.for_client(self.call.client);
+        let backlog = self.call.shared.backlog.for_client(self.call.client.clone());
         match backlog.admit_large() {
             Ok(()) => {
                 let share = backlog.share(data.len());

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use quorate_core::access::acl::{self, AclEntry, Identity, Permissions};
-use quorate_core::state::State;
+use quorate_core::state::{Caller, State};
 use quorate_core::tree::znode::Stat;
 use quorate_core::watches::change::{Change, EventBody, Value, WatchEvent};
 use quorate_core::watches::{MatchedWatch, WatcherId, events_by_watcher};
@@ -110,7 +110,7 @@ impl Batch<'_> {
         wake: &mut dyn FnMut(&Outbox),
     ) {
         let permitted = |(watcher, first): (WatcherId, WatchEvent)| {
-            let Watcher { outbox, identities, denial } = watchers.get(&watcher)?;
+            let Watcher { outbox, identities, session, denial } = watchers.get(&watcher)?;
             if acl::permits(&self.acl, Permissions::READ, identities)
                 && state.roles_permit_read(&first.body.path, identities)
             {
@@ -118,7 +118,7 @@ impl Batch<'_> {
                     let events = self.bodies.len() as u64;
                     let usage =
                         Usage { events, bytes: events * weight_of_event(&first) as u64, ..Usage::default() };
-                    load.count(identities, &first.body.path, usage);
+                    load.count(Caller { identities, session: *session }, &first.body.path, usage);
                 }
                 let first = WatchEvent { is_last_change: self.is_last_change, ..first };
                 return Some((outbox, hide_child(state, self.change, first, identities)));

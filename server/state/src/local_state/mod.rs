@@ -22,12 +22,14 @@
 //! them.
 
 mod fan_out;
+mod hand_overs;
 mod large_reads;
 mod revocation;
 mod session_owners;
 mod small_entries;
 mod subscribers;
 mod summary;
+mod usage;
 mod wakes;
 mod watches;
 
@@ -47,15 +49,19 @@ use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_core::operations::command::{Command, EntryHeader, Operation, Origin};
 use quorate_core::operations::reply::ReadReply;
 use quorate_core::operations::request::ReadRequest;
-use quorate_core::state::{Applied, QuotaUse, State};
+use quorate_core::state::{Applied, State};
 use quorate_core::watches::{WatcherId, Watches};
 use quorate_runtime::opaque::Opaque;
+use quorate_runtime::pool::Pool;
 use quorate_runtime::threads::Executor;
 use rustc_hash::FxHashMap;
 use tokio::sync::{Notify, Semaphore, watch};
 
+pub use self::hand_overs::Acquired;
+use self::hand_overs::HandOvers;
 pub use self::large_reads::{Encoding, SharedRead};
 use self::session_owners::SessionOwners;
+pub use self::session_owners::{Ending, SessionRecord};
 pub use self::subscribers::{AttachParams, CallResult, SLOW_REQUEST};
 use self::subscribers::{Attached, PendingCall};
 use self::summary::Published;
@@ -64,6 +70,7 @@ use self::wakes::{Wake, WakeQueue};
 use self::watches::Watcher;
 use crate::client_memory::{Backlog, RequestBudget, client_share};
 use crate::load::Load;
+use crate::ring_memory::RingMemory;
 use crate::sessions::outbox::Outbox;
 
 /// The number of znodes that are hashed in one step when the digest (the hash of the whole state) is
@@ -108,6 +115,8 @@ pub struct LocalState {
     digest_scan: Semaphore,
     request_budget: RequestBudget,
     backlog: Backlog,
+    connections: Pool,
+    rings: RingMemory,
     load: Arc<Load>,
 }
 
@@ -121,6 +130,9 @@ struct Inner {
     watchers: FxHashMap<WatcherId, Watcher>,
     watcher_last: u64,
     owners: SessionOwners,
+    hand_overs: HandOvers,
+    /// When this member, as the leader, last rejected a write of each team for its rate.
+    throttled: std::collections::BTreeMap<String, tokio::time::Instant>,
     calls: FxHashMap<u64, PendingCall>,
     gap_seen: bool,
     load: Arc<Load>,
@@ -162,7 +174,7 @@ impl LocalState {
     pub fn new(member: MemberId, state: State, applied_index: u64) -> LocalState {
         let progress = Progress { index: applied_index, zxid: state.zxid() };
         let tenants = state.tenants().clone();
-        let mut inner = Inner::default();
+        let mut inner = Inner { hand_overs: HandOvers::since(&state), ..Inner::default() };
         inner.watches.limit(&tenants);
         LocalState {
             member,
@@ -181,6 +193,8 @@ impl LocalState {
             digest_scan: Semaphore::new(1),
             request_budget: RequestBudget::new(usize::MAX),
             backlog: Backlog::default(),
+            connections: Pool::default(),
+            rings: RingMemory::default(),
         }
     }
 
@@ -196,7 +210,7 @@ impl LocalState {
         let part = bytes / 3;
         (self.request_budget, self.backlog) = (RequestBudget::new(part), Backlog::new(part));
         self.lock().watches.limit_memory(part, client_share(part));
-        self.lock().owners.limit(bytes);
+        self.with_state(|state| self.lock().owners.limit(state, bytes));
         self
     }
 
@@ -209,6 +223,16 @@ impl LocalState {
     /// Returns the shared counter of the bytes that are queued for all connections.
     pub fn backlog(&self) -> &Backlog {
         &self.backlog
+    }
+
+    /// Returns the pool of the client connections that have sent a request.
+    pub fn connections(&self) -> &Pool {
+        &self.connections
+    }
+
+    /// Returns the hash rings that this member caches for teams.
+    pub fn rings(&self) -> &RingMemory {
+        &self.rings
     }
 
     /// Returns the counters of the load by client and path.
@@ -239,17 +263,6 @@ impl LocalState {
     /// Subscribes to changes of the tenants, which are the paths that have quotas.
     pub fn tenants(&self) -> watch::Receiver<Arc<Tenants>> {
         self.tenants.subscribe()
-    }
-
-    /// Returns the usage of each quota. Watch quotas apply to each member separately, so their usage counts
-    /// only the watches on this member.
-    pub fn quotas(&self) -> Vec<QuotaUse> {
-        let mut quotas = self.state().quotas();
-        let inner = self.lock();
-        for quota in quotas.iter_mut().filter(|quota| quota.kind == "watches") {
-            quota.used = inner.watches.used(&quota.path);
-        }
-        quotas
     }
 
     /// Propagates any change to the quotas in `state`: updates the watch limits, and notifies the subscribers
@@ -343,6 +356,7 @@ impl LocalState {
                 self.published().add_mark(*ticket, state.digest().0);
             }
             inner.owners.record(&state, command, &applied);
+            inner.hand_overs.record(&state, &applied.changes);
             if let Some(session) = inner.publish(&state, self.member, command, applied) {
                 self.run_deferred_reads(&state, &mut inner, session);
             }
@@ -373,7 +387,8 @@ impl LocalState {
             "this member installed a snapshot and closed its client connections; reconnect and resume",
         ));
         let replaced = std::mem::replace(&mut *state, installed);
-        inner.owners.release_ended(&state);
+        inner.owners.reload(&state);
+        inner.hand_overs = HandOvers::since(&state);
         self.sync_tenants(&state, &mut inner);
         let progress = self.finish_entry(&state, applied_index);
         drop((inner, state));

@@ -1,26 +1,27 @@
 //! Limits the number of sessions and the bytes of their cached replies, for each client and in total.
 //! Connection limits are not enough, because sessions and cached replies outlive their connections.
 //!
-//! A session's owner is the client IP address that opened it. That address is recorded in the Raft log, so
-//! every member counts the client's sessions across the whole cluster. A session that was loaded from a
-//! checkpoint or a snapshot has no owner until its next write, and counts only towards the total number.
+//! A session's owner is its team, or else the address that opened it. Both are in the Raft log, so every member
+//! counts them across the whole cluster. A checkpoint has only the team: another session that was loaded has no owner
+//! until its next write, and counts only towards the total number.
 //!
 //! The limits are checked before a command is proposed, so the commands in flight can exceed them.
 
-use std::net::IpAddr;
+use std::collections::VecDeque;
+use std::sync::Arc;
 
 use quorate_core::access::acl::Identity;
-use quorate_core::access::roles::Role;
+use quorate_core::access::teams::Payer;
 use quorate_core::error::{Error, ErrorKind};
-use quorate_core::id::{SessionId, WriteNumber};
-use quorate_core::operations::command::{Command, Origin};
+use quorate_core::id::{SessionId, Timestamp, WriteNumber};
+use quorate_core::operations::command::{CloseReason, Command, Operation, Origin};
 use quorate_core::operations::reply::{WriteReply, WriteResult};
 use quorate_core::state::{Applied, CommandOutcome, State};
 use quorate_runtime::pool::{Exhausted, Pool, Reservation};
 use rustc_hash::FxHashMap;
 
 use super::LocalState;
-use crate::client_memory::{client_of, client_share};
+use crate::client_memory::client_share;
 
 /// The bytes budgeted for one session. The cluster's session limit is the `client_memory_mb` setting, in
 /// bytes, divided by this value.
@@ -34,80 +35,156 @@ const REPLY_STEP_BYTES: usize = 1 << 10;
 /// applies only while the cached replies exceed their memory limit. Further writes are then rejected.
 const UNACKNOWLEDGED_MAX: u64 = 8;
 
-/// Tracks the number of sessions and the bytes of cached replies for each client IP address. The default
-/// value enforces no limits.
+/// The number of ended sessions that are remembered, of those that their clients closed and of the others. Apart,
+/// because a busy cluster's ordinary closes would displace an expiry within seconds.
+const ENDED_MAX: usize = 2_048;
+
+/// Tracks the number of sessions and the bytes of cached replies for each owner. The default value enforces no limits.
 #[derive(Debug, Default)]
 pub(super) struct SessionOwners {
     sessions: FxHashMap<SessionId, Owned>,
-    slots: Pool,
-    reply_bytes: Pool,
+    pub(super) slots: Pool,
+    pub(super) reply_bytes: Pool,
+    closed: VecDeque<(SessionId, SessionRecord)>,
+    lost: VecDeque<(SessionId, SessionRecord)>,
 }
 
 #[derive(Debug)]
 struct Owned {
     slot: Reservation,
     reply_bytes: Reservation,
-    /// The identities of the latest connection, for operators. A connection only ever gains identities.
-    identities: Vec<Identity>,
+    record: SessionRecord,
+}
+
+/// What this member can tell operators about a session.
+#[derive(Clone, Debug, Default)]
+pub struct SessionRecord {
+    /// The identities of the latest connection.
+    pub identities: Vec<Identity>,
+    /// The source port of that connection, if it was to this member.
+    pub port: Option<u16>,
+    /// The team that the session is charged to.
+    pub team: Option<Arc<str>>,
+    /// How the session has ended.
+    pub ending: Option<Ending>,
+}
+
+/// The end of a session.
+#[derive(Clone, Copy, Debug)]
+pub struct Ending {
+    /// When it ended.
+    pub time: Timestamp,
+    /// Why, in words.
+    pub reason: &'static str,
 }
 
 impl LocalState {
     /// Checks that a caller may open another session. Admins always may.
     ///
     /// # Errors
-    /// `Overloaded` if the caller's address or the cluster has reached a limit.
+    /// `Overloaded` if the caller's team, its address or the cluster has reached a limit.
     pub fn admit_session(&self, identities: &[Identity]) -> Result<(), Error> {
-        let Some(client) = client_of(identities) else { return Ok(()) };
         let state = self.state();
+        state.check_session_budget(identities)?;
         let sessions = usize::try_from(state.counts().sessions).unwrap_or(usize::MAX);
-        match self.lock().owners.check_open(client, sessions) {
-            Err(_) if state.has_role(identities, Role::Admin) => Ok(()),
-            admitted => admitted,
+        match state.access().payer_of(identities) {
+            None | Some(Payer::Admin(_)) => Ok(()),
+            Some(payer) => self.lock().owners.check_open(&payer, sessions),
         }
     }
 
     /// Returns the identities with which a session last connected or wrote, on any member. Empty if that was before
     /// this member's checkpoint.
     pub fn last_identities(&self, session: SessionId) -> Vec<Identity> {
-        self.lock().owners.sessions.get(&session).map(|owned| owned.identities.clone()).unwrap_or_default()
+        self.lock()
+            .owners
+            .sessions
+            .get(&session)
+            .map(|owned| owned.record.identities.clone())
+            .unwrap_or_default()
+    }
+
+    /// Returns a session's team. One from before its team's budget is not charged, but its client's identities may
+    /// show where it belongs.
+    pub fn team_of(&self, state: &State, session: SessionId) -> Option<Arc<str>> {
+        state
+            .team_of_session(session)
+            .or_else(|| state.access().team_of(&self.last_identities(session)))
+            .cloned()
+    }
+
+    /// Returns what this member knows of a session that lives, or has ended recently.
+    pub fn session_record(&self, session: SessionId) -> Option<SessionRecord> {
+        let owners = &self.lock().owners;
+        let ended = || {
+            owners.lost.iter().chain(&owners.closed).find(|(id, _)| *id == session).map(|(_, record)| record)
+        };
+        owners.sessions.get(&session).map(|owned| &owned.record).or_else(ended).cloned()
+    }
+
+    /// Records the source port of a session's connection to this member.
+    pub fn set_client_port(&self, session: SessionId, port: u16) {
+        if let Some(owned) = self.lock().owners.sessions.get_mut(&session) {
+            owned.record.port = Some(port);
+        }
     }
 }
 
 impl SessionOwners {
     /// Sets the limits on sessions and cached replies. `bytes` is the `client_memory_mb` setting, in bytes.
-    pub(super) fn limit(&mut self, bytes: usize) {
+    pub(super) fn limit(&mut self, state: &State, bytes: usize) {
         [self.slots, self.reply_bytes] = [bytes / MEMORY_PER_SESSION, bytes / REPLY_MEMORY_DIVISOR]
             .map(|limit| Pool::new(limit, client_share(limit)));
+        self.reload(state);
     }
 
     /// Updates the usage totals after a command has opened a session, cached a reply or ended a session.
     pub(super) fn record(&mut self, state: &State, command: &Command, applied: &Applied) {
-        match (applied.ended_session, &command.origin, &applied.outcome) {
-            (Some(session), ..) => drop(self.sessions.remove(&session)),
-            (None, Origin::Session { session, .. }, CommandOutcome::Reply(_)) => {
-                self.charge(*session, &command.identities, state.cached_reply_bytes(*session));
-            }
-            (
-                None,
-                _,
-                CommandOutcome::Reply(WriteReply { result: Ok(WriteResult::SessionOpened(opened)), .. }),
-            ) => self.charge(opened.session, &command.identities, 0),
-            (
-                None,
-                _,
-                CommandOutcome::Reply(WriteReply { result: Ok(WriteResult::Attached(resumed)), .. }),
-            ) => {
-                if let Some(owned) = self.sessions.get_mut(&resumed.session) {
-                    owned.identities.clone_from(&command.identities);
-                }
+        let Command { origin, identities, operation } = command;
+        let CommandOutcome::Reply(WriteReply { result, .. }) = &applied.outcome else { return };
+        if let Some(session) = applied.ended_session {
+            return self.end(session, operation, state.time());
+        }
+        match (origin, operation, result) {
+            (Origin::Session { session, .. }, ..) => self.charge_replies(state, *session, identities),
+            (_, Operation::ChargeSession { session }, _) => self.identify(state, *session, identities),
+            (.., Ok(WriteResult::SessionOpened(attached) | WriteResult::Attached(attached))) => {
+                self.identify(state, attached.session, identities);
+                self.sessions.entry(attached.session).and_modify(|owned| owned.record.port = None);
             }
             _ => {}
         }
     }
 
-    /// Forgets the sessions that an installed snapshot does not have.
-    pub(super) fn release_ended(&mut self, state: &State) {
+    /// Adopts the sessions of a state that was loaded, and forgets those that it lacks.
+    pub(super) fn reload(&mut self, state: &State) {
         self.sessions.retain(|session, _| state.session(*session).is_some());
+        for kv in state.kv_sessions() {
+            self.identify(state, kv.id.session, &kv.creator);
+        }
+        for view in state.sessions() {
+            self.identify(state, view.session, &[]);
+        }
+    }
+
+    fn end(&mut self, session: SessionId, operation: &Operation, time: Timestamp) {
+        let (reason, list) = match operation {
+            Operation::CloseSession { reason: CloseReason::Expired { .. }, .. } => {
+                ("expired", &mut self.lost)
+            }
+            Operation::CloseSession { reason: CloseReason::ByOperator, .. } => {
+                ("closed by an operator", &mut self.lost)
+            }
+            Operation::CloseSession { reason: CloseReason::OverBudget, .. } => {
+                ("exceeded its team's limit on sessions or connections", &mut self.closed)
+            }
+            _ => ("closed by its client", &mut self.closed),
+        };
+        let Some(owned) = self.sessions.remove(&session) else { return };
+        if list.len() == ENDED_MAX {
+            list.pop_front();
+        }
+        list.push_back((session, SessionRecord { ending: Some(Ending { time, reason }), ..owned.record }));
     }
 
     /// Checks that a session may submit write `number`, which adds a reply to its cache.
@@ -123,8 +200,8 @@ impl SessionOwners {
         self.sessions.get(&session).map_or(Ok(()), |owned| self.check_replies(owned.slot.owner()))
     }
 
-    fn check_open(&self, client: IpAddr, sessions: usize) -> Result<(), Error> {
-        // Sessions without an owner hold no slot, but count towards the total.
+    fn check_open(&self, client: &Payer, sessions: usize) -> Result<(), Error> {
+        // Sessions that were imported hold no slot, but count towards the total.
         let limit = self.slots.capacity();
         let total = if sessions < limit { Ok(()) } else { Err(Exhausted { owner: None, limit }) };
         let Err(full) = self.slots.check(Some(client), 1).and(total) else {
@@ -138,7 +215,7 @@ impl SessionOwners {
         Err(Error::new(ErrorKind::Overloaded, detail))
     }
 
-    fn check_replies(&self, client: Option<IpAddr>) -> Result<(), Error> {
+    fn check_replies(&self, client: Option<&Payer>) -> Result<(), Error> {
         let Err(full) = self.reply_bytes.check(client, 0) else { return Ok(()) };
         let detail = format!(
             "the unacknowledged responses of {full} exceed {} bytes; \
@@ -148,32 +225,45 @@ impl SessionOwners {
         Err(Error::new(ErrorKind::Overloaded, detail))
     }
 
-    /// Records that a session has `reply_bytes` of cached replies. If the session has no owner yet, the IP
-    /// address in `caller` becomes its owner.
-    fn charge(&mut self, session: SessionId, caller: &[Identity], reply_bytes: usize) {
-        let reply_bytes = reply_bytes - reply_bytes % REPLY_STEP_BYTES;
+    /// Counts the cached replies of a session that has just written.
+    fn charge_replies(&mut self, state: &State, session: SessionId, caller: &[Identity]) {
+        let bytes = state.cached_reply_bytes(session);
         if let Some(owned) = self.sessions.get_mut(&session) {
-            owned.reply_bytes.set(reply_bytes);
-            if caller.len() > owned.identities.len() {
-                owned.identities = caller.to_vec();
+            owned.reply_bytes.set(bytes - bytes % REPLY_STEP_BYTES);
+            // A connection only ever gains identities.
+            if caller.len() <= owned.record.identities.len() {
+                return;
             }
-        } else if let client @ Some(_) = client_of(caller) {
-            let mut owned = Owned {
-                slot: self.slots.reservation(client),
-                reply_bytes: self.reply_bytes.reservation(client),
-                identities: caller.to_vec(),
-            };
-            owned.slot.set(1);
-            owned.reply_bytes.set(reply_bytes);
-            self.sessions.insert(session, owned);
         }
+        self.identify(state, session, caller);
+    }
+
+    /// Records a session's client, unless `caller` is empty, and its owner.
+    fn identify(&mut self, state: &State, session: SessionId, caller: &[Identity]) {
+        if state.session(session).is_none() {
+            return;
+        }
+        let owned = self.sessions.entry(session).or_insert_with(|| Owned {
+            slot: self.slots.reservation(None),
+            reply_bytes: self.reply_bytes.reservation(None),
+            record: SessionRecord::default(),
+        });
+        if !caller.is_empty() {
+            owned.record.identities = caller.to_vec();
+        }
+        owned.record.team = state.team_of_session(session).cloned();
+        let team = owned.record.team.clone().map(Payer::Team);
+        let owner = team.or_else(|| owned.slot.owner().cloned()).or_else(|| state.access().payer_of(caller));
+        owned.slot.transfer(owner.clone());
+        owned.slot.set(1);
+        owned.reply_bytes.transfer(owner);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use quorate_core::id::{AttachEpoch, MemberId};
-    use quorate_core::operations::command::{CloseReason, EntryHeader, Operation};
+    use quorate_core::operations::command::EntryHeader;
 
     use super::*;
 

@@ -361,7 +361,7 @@ impl Inner {
     fn attach(&mut self, state: &State, attachment: &Attachment, attaching: AttachParams) {
         let AttachParams { outbox, identities, acknowledged, progress, confirmed_at } = attaching;
         self.detach(attachment.session, Some(moved()));
-        let watcher = self.add_watcher(outbox.clone(), identities);
+        let watcher = self.add_watcher(state, outbox.clone(), identities, Some(attachment.session));
         let mut replies = state.replies_after(attachment.session, acknowledged);
         // Notify the client of unacknowledged writes whose replies were evicted from the cache.
         let kept_from = replies.first().map_or(attachment.last_applied.0 + 1, |(number, _)| number.0);

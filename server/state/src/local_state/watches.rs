@@ -33,6 +33,7 @@ const NO_TRANSACTION: Zxid = Zxid(u64::MAX);
 pub(super) struct Watcher {
     pub(super) outbox: Outbox,
     pub(super) identities: Arc<[Identity]>,
+    pub(super) session: Option<SessionId>,
     /// The error that ends the connection when one of its watches loses access. With `None`, the watch stays.
     pub(super) denial: Option<ErrorKind>,
 }
@@ -71,7 +72,7 @@ impl LocalState {
     ) {
         if self.load.is_counting() {
             let bytes = reply.result.as_ref().map_or(0, weight_of_read);
-            self.load.count(identities, load::path_of(request), Usage::read(bytes));
+            self.load.count(Caller { identities, session }, load::path_of(request), Usage::read(bytes));
         }
         if let Some(observer) = &self.observer {
             observer.read(session, identities, request, reply);
@@ -179,6 +180,7 @@ impl LocalState {
         };
         let (watcher, outbox) = (attached.watcher, attached.outbox.clone());
         let memory = inner.watches.check_memory(watcher, watches.iter().map(|(_, path)| path.as_str()));
+        // The budget is not checked: a client that has moved here must keep the watches that it was granted.
         if let Err(error) = inner.watches.check_watch_limit(watcher, watches.len()).and(memory) {
             return outbox.close(error);
         }
@@ -209,13 +211,22 @@ impl LocalState {
     /// Sets the identities of a session's connection, which determine the events that its watches may
     /// receive.
     pub fn identify(&self, session: SessionId, epoch: AttachEpoch, identities: &[Identity]) {
-        let mut inner = self.lock();
+        let payer = self.state().access().payer_of(identities);
+        let inner = &mut *self.lock();
         let attached = inner.attached.get(&session).filter(|attached| attached.epoch == epoch);
-        if let Some(watcher) = attached.map(|attached| attached.watcher)
-            && let Some(watcher) = inner.watchers.get_mut(&watcher)
-        {
-            watcher.identities = identities.into();
+        let Some(id) = attached.map(|attached| attached.watcher) else { return };
+        let Some(watcher) = inner.watchers.get_mut(&id) else { return };
+        watcher.identities = identities.into();
+        if let Some(payer) = payer {
+            watcher.outbox.backlog().transfer(payer.clone());
+            inner.watches.set_payer(id, payer);
         }
+    }
+
+    /// Returns the number of a session's watches, or `None` if it is not attached to this member.
+    pub fn watch_count_of(&self, session: SessionId) -> Option<usize> {
+        let inner = self.lock();
+        Some(inner.watches.count_of(inner.attached.get(&session)?.watcher))
     }
 
     /// Returns the authenticated identities of each session, in the order of `sessions`. The list is empty
@@ -230,7 +241,7 @@ impl LocalState {
     /// Registers a watcher, which is a receiver of watch events, that belongs to no session. Its events are
     /// queued in `outbox`. Remove it with [`LocalState::remove_watcher`].
     pub fn add_watcher(&self, outbox: Outbox, identities: Vec<Identity>) -> WatcherId {
-        self.lock().add_watcher(outbox, identities)
+        self.with_state(|state| self.lock().add_watcher(state, outbox, identities, None))
     }
 
     /// Registers a watch for a watcher that has no session, and returns the current zxid. If the request sets
@@ -304,18 +315,25 @@ impl LocalState {
 }
 
 impl Inner {
-    pub(super) fn add_watcher(&mut self, outbox: Outbox, identities: Vec<Identity>) -> WatcherId {
+    pub(super) fn add_watcher(
+        &mut self,
+        state: &State,
+        outbox: Outbox,
+        identities: Vec<Identity>,
+        session: Option<SessionId>,
+    ) -> WatcherId {
         self.watcher_last += 1;
         let watcher = WatcherId(self.watcher_last);
-        if let Some(client) = crate::client_memory::client_of(&identities) {
-            self.watches.set_client(watcher, client);
+        if let Some(payer) = state.access().payer_of(&identities) {
+            self.watches.set_payer(watcher, payer);
         }
-        self.watchers.insert(watcher, Watcher { outbox, identities: identities.into(), denial: None });
+        self.watchers
+            .insert(watcher, Watcher { outbox, identities: identities.into(), session, denial: None });
         watcher
     }
 
     fn reader(&self, watcher: WatcherId, session: Option<SessionId>) -> Option<Reader> {
-        let Watcher { outbox, identities, denial } = self.watchers.get(&watcher)?;
+        let Watcher { outbox, identities, denial, .. } = self.watchers.get(&watcher)?;
         Some(Reader {
             watcher,
             session,
@@ -389,6 +407,7 @@ impl Inner {
             return Ok(());
         }
         self.watches.check_watch_limit(watcher, 1)?;
+        self.watches.check_budget(watcher, 1, state.access().teams())?;
         self.watches.check_memory(watcher, [path])?;
         self.watches.check_quota(path)
     }

@@ -8,6 +8,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use quorate_core::access::acl::Identity;
+use quorate_core::access::teams::Payer;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::watch;
@@ -16,7 +17,7 @@ use tokio_rustls::TlsStream;
 use super::names::Names;
 use super::trust::{Remote, Trust};
 use super::validity::Validity;
-use crate::permit::Permit;
+use crate::permit::{Admission, Permit};
 
 /// The remote end of a connection. It is attached to every request on that connection.
 #[derive(Clone, Debug, Default)]
@@ -27,9 +28,17 @@ pub struct Caller {
     pub address: Option<SocketAddr>,
     /// The identities that the connection has authenticated, normally by its certificate.
     pub authenticated: Arc<[Identity]>,
+    /// The admission of a connection that counts towards a limit.
+    pub admission: Option<Arc<Admission>>,
 }
 
 impl Caller {
+    /// Returns who is charged for the connection and its requests: its address, until a login shows more.
+    pub fn payer(&self) -> Option<Payer> {
+        let admitted = self.admission.as_ref().and_then(|admission| admission.payer());
+        admitted.or_else(|| Some(self.address?.ip().into()))
+    }
+
     /// Returns the name of the cluster link if the caller is another cluster that imports data from this one.
     /// Such a caller is recognized by a certificate from a CA that is configured for that link.
     pub fn link(&self) -> Option<&str> {
@@ -41,7 +50,7 @@ impl Caller {
 #[derive(Debug)]
 pub struct Socket {
     stream: Stream,
-    caller: Caller,
+    pub(crate) caller: Caller,
     /// Whether the client uses plaintext on a port that requires TLS. The frontend must then respond with an
     /// error.
     pub lacks_tls: bool,
@@ -92,7 +101,7 @@ impl Socket {
         let validity = (!chain.is_empty()).then(|| Box::new(Validity::new(remote, chain, trust)));
         Socket {
             stream: Stream::Tls(Box::new(stream)),
-            caller: Caller { address, authenticated, is_encrypted: true },
+            caller: Caller { address, authenticated, is_encrypted: true, admission: None },
             lacks_tls: false,
             permit: None,
             validity,

@@ -9,9 +9,10 @@ use quorate_core::id::{Timestamp, Zxid};
 use quorate_core::operations::bulk::{BulkOperation, NodeImage};
 use quorate_core::operations::command::Operation;
 use quorate_proto::v1;
-use quorate_subtree::{BatchLimits, Mode, Node, Nodes, Outcome, Tree, Writer};
+use quorate_subtree::{BatchLimits, Mode, Node, Nodes, Outcome, Quota, Tree, Writer};
 use tokio::sync::Mutex;
 
+use super::quotas::Quotas;
 use crate::loader::{Loader, Scan, batch_limits, check_access, check_node};
 use crate::{Cause, Error, Result};
 
@@ -20,13 +21,14 @@ pub struct Bulk {
     pub(super) loader: Mutex<Loader<Admin>>,
     cluster: v1::DescribeBulkResponse,
     mode: Mode,
+    quotas: Quotas,
 }
 
 impl Bulk {
-    pub(super) fn new(loader: Loader<Admin>) -> Bulk {
+    pub(super) fn new(loader: Loader<Admin>, quotas: Quotas) -> Bulk {
         let cluster = loader.description().clone();
         let mode = Mode::Bulk { zxid: Zxid(cluster.zxid + 1), time: Timestamp(now_ms()) };
-        Bulk { loader: Mutex::new(loader), cluster, mode }
+        Bulk { loader: Mutex::new(loader), cluster, mode, quotas }
     }
 
     /// Returns the roots of the subtrees that were being imported when the connection was opened.
@@ -69,6 +71,10 @@ impl Writer<Error> for Bulk {
             BulkOperation::Put { node, .. } => self.check(node),
             other => check_access(&self.cluster, other.path()),
         }
+    }
+
+    fn quotas<'a>(&'a self, top: &'a str) -> BoxFuture<'a, Result<Vec<Quota>>> {
+        self.quotas.within(top)
     }
 
     fn submit(&self, operation: Operation) -> BoxFuture<'_, Result<Outcome>> {

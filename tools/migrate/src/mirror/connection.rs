@@ -6,6 +6,7 @@ use quorate_core::error::ErrorKind;
 use quorate_subtree::{Tree, Walk, Writer};
 
 use super::bulk::Bulk;
+use super::quotas::Quotas;
 use super::session::Session;
 use crate::loader::Loader;
 use crate::{Error, Result};
@@ -33,18 +34,21 @@ impl Connection {
         admin: Admin,
         session: impl Future<Output = Result<quorate::Client, E>>,
     ) -> Result<Connection, E> {
-        let reason = match Connection::exact(admin).await? {
+        let reason = match Connection::exact(admin.duplicate()).await? {
             Ok(connection) => return Ok(connection),
             Err(reason) => reason,
         };
         let version = if reason == Unsupported::ClusterVersion { ClusterVersion(2) } else { NEWEST_VERSION };
-        Ok(Connection::Plain(Walk(Session::new(session.await?, version).await?), reason))
+        Ok(Connection::Plain(
+            Walk(Session::new(session.await?, version, Some(Quotas::new(admin))).await?),
+            reason,
+        ))
     }
 
     /// Connects for bulk requests, or returns why the cluster does not allow them.
     pub async fn exact(admin: Admin) -> Result<Result<Connection, Unsupported>> {
-        match Loader::connect(admin).await {
-            Ok(loader) => Ok(Ok(Connection::Exact(Box::new(Bulk::new(loader))))),
+        match Loader::connect(admin.duplicate()).await {
+            Ok(loader) => Ok(Ok(Connection::Exact(Box::new(Bulk::new(loader, Quotas::new(admin)))))),
             Err(error) if error.is(ErrorKind::Unimplemented) => Ok(Err(Unsupported::ClusterVersion)),
             Err(error) if error.is(ErrorKind::NoAuth) => Ok(Err(Unsupported::Role)),
             Err(error) => Err(error),

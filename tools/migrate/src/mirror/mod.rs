@@ -16,6 +16,7 @@ mod job;
 mod location;
 mod outcome;
 mod progress;
+mod quotas;
 mod session;
 mod system_nodes;
 mod zookeeper_source;
@@ -61,6 +62,7 @@ pub async fn import(
     check_top(&Walk(Ensemble(source, top)), top, is_exact).await?;
     let is_keeper = source.is_keeper().await.map_err(|error| failure(&error, "/"))?;
     let mut scope = if is_exact { Scope::with_quotas(top) } else { Scope::subtree(top) };
+    scope.excluded = Scope::without_access(top).excluded;
     if (top == "/" || is_within(top, KEEPER_ROOT))
         && source.children(KEEPER_ROOT).await.is_ok_and(|names| has_keeper_nodes(&names))
     {
@@ -94,7 +96,7 @@ pub async fn export(
     progress: &mut Progress<'_>,
 ) -> Result<Copied> {
     let (source, top) =
-        (WithoutSessionKeys(Walk(Session::new(source, NEWEST_VERSION).await?)), &options.path);
+        (WithoutSessionKeys(Walk(Session::new(source, NEWEST_VERSION, None).await?)), &options.path);
     check_top(&source, top, false).await?;
     progress.report.warn(&format!(
         "ZooKeeper's protocol cannot set metadata, so containers and TTL nodes become persistent, {COUNTERS_LOST}"

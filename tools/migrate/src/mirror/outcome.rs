@@ -99,6 +99,8 @@ pub(super) fn reject(report: &dyn Report, problems: &List<Rejection>, hint: &str
     let Some(first) = problems.items.first() else { return Ok(()) };
     let details = problems.items.iter().map(|problem| problem.detail.as_str());
     report_items(report, "these nodes cannot be copied", details, problems.count);
+    let is_full = first.kind == quorate_core::error::ErrorKind::QuotaExceeded;
+    let hint = if is_full { "see `quorate quota list`; an admin can raise the limit" } else { hint };
     Err(Error::rejected(first.kind, format!("cannot copy {}", first.detail)).with_hint(hint))
 }
 

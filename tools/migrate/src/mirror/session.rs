@@ -9,8 +9,9 @@ use quorate::{Client, ErrorKind, Transaction};
 use quorate_core::cluster::version::ClusterVersion;
 use quorate_core::operations::bulk::NodeImage;
 use quorate_core::operations::command::{Create, Guard, MultiOperation, Operation};
-use quorate_subtree::{BatchLimits, Mode, Node, Outcome, Reader, Writer};
+use quorate_subtree::{BatchLimits, Mode, Node, Outcome, Quota, Reader, Writer};
 
+use super::quotas::Quotas;
 use crate::{Error, Result};
 
 /// The number of children that one request lists.
@@ -22,12 +23,18 @@ pub struct Session {
     /// The mutex lets [`Session::reconnect`] replace an expired session.
     client: Mutex<Client>,
     mode: Mode,
+    /// Absent for a session that only reads.
+    quotas: Option<Quotas>,
 }
 
 impl Session {
-    pub(super) async fn new(client: Client, cluster_version: ClusterVersion) -> Result<Session> {
+    pub(super) async fn new(
+        client: Client,
+        cluster_version: ClusterVersion,
+        quotas: Option<Quotas>,
+    ) -> Result<Session> {
         let identities = client.identities().await.map_err(|error| Error::from_client(&error, ""))?;
-        Ok(Session { client: Mutex::new(client), mode: Mode::Client { identities, cluster_version } })
+        Ok(Session { client: Mutex::new(client), mode: Mode::Client { identities, cluster_version }, quotas })
     }
 
     /// Opens a new session if the old one has expired.
@@ -87,6 +94,13 @@ impl Writer<Error> for Session {
 
     fn limits(&self) -> BatchLimits {
         LIMITS
+    }
+
+    fn quotas<'a>(&'a self, top: &'a str) -> BoxFuture<'a, Result<Vec<Quota>>> {
+        match &self.quotas {
+            Some(quotas) => quotas.within(top),
+            None => async { Ok(Vec::new()) }.boxed(),
+        }
     }
 
     fn submit(&self, operation: Operation) -> BoxFuture<'_, Result<Outcome>> {

@@ -1,4 +1,6 @@
-//! `quorate session`: lists or closes client sessions.
+//! `quorate session`: lists, shows or closes client sessions.
+
+mod show;
 
 use clap::{Args, Subcommand};
 use quorate_core::error::ErrorKind;
@@ -12,7 +14,7 @@ use crate::output::human::duration;
 use crate::output::table::{Cell, Table};
 use crate::values::parse_session_id;
 
-/// List or close client sessions.
+/// List, show or close client sessions.
 #[derive(Args, Debug)]
 pub struct SessionArguments {
     #[command(subcommand)]
@@ -21,13 +23,32 @@ pub struct SessionArguments {
 
 #[derive(Debug, Subcommand)]
 enum SessionCommand {
-    /// List the sessions.
-    List,
-    /// Close a session, which deletes its ephemeral nodes and releases its locks.
+    /// List the sessions. A team's member sees the team's own.
+    List {
+        /// List only the sessions of this team.
+        #[arg(long, value_name = "NAME")]
+        team: Option<String>,
+    },
+    /// Show a session's client, its load and what it holds, or why it has ended.
+    Show {
+        /// Session id as shown by `session list` (0x…).
+        #[arg(value_parser = parse_session_id)]
+        id: SessionId,
+    },
+    /// Close sessions, which deletes their ephemeral nodes and releases their locks.
     Close {
         /// Session id as shown by `session list` (0x…).
-        #[arg(value_parser = parse_readings)]
-        id: Readings,
+        #[arg(value_parser = parse_readings, required_unless_present_any = ["team", "identity"])]
+        id: Option<Readings>,
+        /// Close all sessions of this team.
+        #[arg(long, value_name = "NAME", conflicts_with = "id")]
+        team: Option<String>,
+        /// Close all sessions whose client has this identity, such as token:ci or ip:10.0.1.7.
+        #[arg(long, value_name = "SCHEME:ID", conflicts_with = "id")]
+        identity: Option<String>,
+        /// Count the sessions of the team or identity, and close none.
+        #[arg(long, conflicts_with = "id")]
+        dry_run: bool,
     },
 }
 
@@ -52,6 +73,7 @@ fn parse_readings(text: &str) -> Result<Readings, String> {
 pub(super) struct ClientJson {
     address: Option<String>,
     identities: Vec<String>,
+    team: Option<String>,
     connected: Option<bool>,
     /// The time since the last heartbeat.
     idle_ms: Option<u64>,
@@ -76,6 +98,7 @@ pub(super) async fn clients_of(context: &mut Context, sessions: Vec<u64>) -> Out
         clients.extend(described.clients.into_iter().map(|client| ClientJson {
             address: Some(client.address).filter(|address| !address.is_empty()),
             identities: client.identities,
+            team: Some(client.team).filter(|team| !team.is_empty()),
             connected: Some(client.is_connected),
             idle_ms: client.idle_ms,
         }));
@@ -107,12 +130,21 @@ struct ClosedJson {
 
 pub async fn run(arguments: SessionArguments, context: &mut Context) -> Outcome {
     match arguments.command {
-        SessionCommand::List => list(context).await,
-        SessionCommand::Close { id } => close(context, id).await,
+        SessionCommand::List { team } => list(context, team).await,
+        SessionCommand::Show { id } => show::run(context, id).await,
+        SessionCommand::Close { id: Some(id), .. } => close(context, id).await,
+        SessionCommand::Close { id: None, team, identity, dry_run } => {
+            let request = v1::CloseSessionsRequest {
+                team: team.unwrap_or_default(),
+                identity: identity.unwrap_or_default(),
+                dry_run,
+            };
+            close_all(context, request).await
+        }
     }
 }
 
-async fn list(context: &mut Context) -> Outcome {
+async fn list(context: &mut Context, team: Option<String>) -> Outcome {
     let response = context.api.admin.list_sessions().await?;
     let ids = response.sessions.iter().map(|session| session.session_id).collect();
     let mut clients = clients_of(context, ids).await?.into_iter();
@@ -124,10 +156,15 @@ async fn list(context: &mut Context) -> Outcome {
         timeout_ms: session.timeout_ms,
         ephemerals: session.ephemerals,
     };
-    let document = SessionsJson { sessions: response.sessions.into_iter().map(session).collect() };
+    let mut document = SessionsJson { sessions: response.sessions.into_iter().map(session).collect() };
+    document.sessions.retain(|session| team.is_none() || session.client.team == team);
     context.output.show(&document, |style| {
         if document.sessions.is_empty() {
-            return style.dim("no sessions");
+            return style.dim(if team.is_some() {
+                "no sessions; `quorate team list` has the teams"
+            } else {
+                "no sessions"
+            });
         }
         let mut table =
             Table::new(&["ID", "MEMBER", "TIMEOUT", "EPHEMERALS", "CONNECTS", "HEARTBEAT", "CLIENT"]);
@@ -145,6 +182,20 @@ async fn list(context: &mut Context) -> Outcome {
             ]);
         }
         table.render(style)
+    })
+}
+
+async fn close_all(context: &mut Context, request: v1::CloseSessionsRequest) -> Outcome {
+    let dry_run = request.dry_run;
+    let spinner = context.output.progress("{spinner} closing sessions  {elapsed}");
+    // A leak can have a hundred thousand sessions.
+    context.api.admin.extend_timeout(context.timeout().saturating_mul(10));
+    let closed = context.api.admin.close_sessions(request).await;
+    spinner.finish_and_clear();
+    let ids: Vec<String> = closed?.session_ids.into_iter().map(|id| SessionId(id).to_string()).collect();
+    context.output.show(&serde_json::json!({ "sessions": ids, "dry_run": dry_run }), |_| {
+        let verb = if dry_run { "would close" } else { "closed" };
+        format!("{verb} {} {}", ids.len(), if ids.len() == 1 { "session" } else { "sessions" })
     })
 }
 

@@ -1,17 +1,21 @@
 //! `quorate team`: sets up everything that one team of a shared cluster needs.
 
+pub(super) mod budget;
+
 use clap::{Args, Subcommand};
 use quorate_core::access::acl::{AclEntry, Identity, Permissions};
 use quorate_core::access::roles::{Line, Role};
+use quorate_core::access::teams::{Resource, overlap};
 use quorate_core::kv;
 use quorate_core::registry::names::check_label;
 use quorate_core::registry::{configuration, layout};
 use quorate_core::tree::znode::CreateMode;
 use serde::Serialize;
 
+use self::budget::{places_by_team, set_limits};
 use super::create::{create, create_parents};
 use super::policy::denies_by_default;
-use super::quota::{Amount, SetArguments, amount, limit};
+use super::quota::{Amount, amount};
 use super::role::{add_lines, identity};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
@@ -31,12 +35,44 @@ pub struct TeamArguments {
 
 #[derive(Debug, Subcommand)]
 enum TeamCommand {
-    /// Give a team its own role, subtree, service namespace, prefix for Consul's keys, and quotas.
+    /// Give a team its own role, subtree, service namespace, prefix for Consul's keys, and budget.
     ///
     /// The team also gets a name prefix for its `quorate config` values. If the team already exists, the
-    /// command adds the given identities to the team's role and overwrites all of the team's quotas. Use
-    /// `quorate role` and `quorate quota` for other changes.
+    /// command adds the given identities to the team's role and overwrites all of the team's limits. Use
+    /// `quorate role` and `quorate team set` for other changes.
     Create(CreateArguments),
+    /// Change a team's budget. Omitted limits are unchanged; `none` removes a limit.
+    Set(SetArguments),
+    /// List the teams' budgets and their usage. A team's member sees its own.
+    List,
+}
+
+#[derive(Args, Debug)]
+struct SetArguments {
+    /// Name of the team.
+    #[arg(value_parser = team_name)]
+    name: String,
+    /// Maximum number of nodes in all of the team's places.
+    #[arg(long, value_name = "NUMBER", value_parser = amount)]
+    nodes: Option<Amount>,
+    /// Maximum total size of their names, data and ACLs.
+    #[arg(long, value_name = "SIZE", value_parser = amount)]
+    bytes: Option<Amount>,
+    /// Maximum number of sessions and leases.
+    #[arg(long, value_name = "NUMBER", value_parser = amount)]
+    sessions: Option<Amount>,
+    /// Maximum number of watches on each cluster member.
+    #[arg(long, value_name = "NUMBER", value_parser = amount)]
+    watches: Option<Amount>,
+    /// Maximum number of connections to each cluster member.
+    #[arg(long, value_name = "NUMBER", value_parser = amount)]
+    connections: Option<Amount>,
+    /// Maximum size of the hash rings that each cluster member keeps for the team's services.
+    #[arg(long, value_name = "SIZE", value_parser = amount)]
+    ring_bytes: Option<Amount>,
+    /// Maximum number of writes per second.
+    #[arg(long, value_name = "NUMBER", value_parser = amount)]
+    writes: Option<Amount>,
 }
 
 #[derive(Args, Debug)]
@@ -54,19 +90,24 @@ struct CreateArguments {
     /// Prefix of the team's keys in Consul's KV store, such as service/db for Patroni. Default: NAME.
     #[arg(long, value_name = "PREFIX", value_parser = kv_prefix)]
     kv_prefix: Option<String>,
-    /// Maximum number of nodes. Like the other quotas, it applies separately to the team's subtree, its service
-    /// namespace and its keys.
+    /// Maximum number of nodes in all of the team's places.
     #[arg(long, value_name = "NUMBER", default_value = "100000", value_parser = amount)]
     nodes: Amount,
-    /// Maximum total size of node data.
+    /// Maximum total size of their names, data and ACLs.
     #[arg(long, value_name = "SIZE", default_value = "64MiB", value_parser = amount)]
     bytes: Amount,
-    /// Maximum number of sessions with ephemeral nodes.
+    /// Maximum number of sessions and leases.
     #[arg(long, value_name = "NUMBER", default_value = "10000", value_parser = amount)]
     sessions: Amount,
     /// Maximum number of watches on each cluster member.
     #[arg(long, value_name = "NUMBER", default_value = "100000", value_parser = amount)]
     watches: Amount,
+    /// Maximum number of connections to each cluster member.
+    #[arg(long, value_name = "NUMBER", default_value = "10000", value_parser = amount)]
+    connections: Amount,
+    /// Maximum size of the hash rings that each cluster member keeps for the team's services.
+    #[arg(long, value_name = "SIZE", default_value = "128MiB", value_parser = amount)]
+    ring_bytes: Amount,
     /// Maximum number of writes per second.
     #[arg(long, value_name = "NUMBER", default_value = "1000", value_parser = amount)]
     writes: Amount,
@@ -108,7 +149,51 @@ struct TeamJson {
 }
 
 pub async fn run(arguments: TeamArguments, context: &mut Context) -> Outcome {
-    let TeamCommand::Create(CreateArguments {
+    match arguments.command {
+        TeamCommand::Create(arguments) => return create_team(arguments, context).await,
+        TeamCommand::Set(arguments) => set(arguments, context).await?,
+        TeamCommand::List => {}
+    }
+    budget::list(context).await
+}
+
+async fn set(arguments: SetArguments, context: &mut Context) -> Outcome {
+    let SetArguments { name, nodes, bytes, sessions, watches, connections, ring_bytes, writes } = arguments;
+    let Some(places) = places_by_team(context).await?.remove(&name) else {
+        return Err(Failure::not_found(format!("no such team: {name}")));
+    };
+    let given =
+        Resource::ALL.into_iter().zip([nodes, bytes, sessions, watches, connections, ring_bytes, writes]);
+    set_limits(
+        context,
+        &name,
+        places,
+        given.filter_map(|(resource, limit)| Some((resource, limit?))).collect(),
+    )
+    .await
+}
+
+/// Fails if a new place of the team `name` overlaps another team's, whose data one of the two could then change.
+/// Returns the places that the team has already.
+async fn check_places(context: &mut Context, name: &str, places: &[String]) -> Outcome<Vec<String>> {
+    let mut others = places_by_team(context).await?;
+    let owned = others.remove(name).unwrap_or_default();
+    for place in places.iter().filter(|place| !owned.contains(place)) {
+        for (team, theirs) in &others {
+            if let Some(taken) = theirs.iter().find(|taken| overlap(place, taken)) {
+                let hint = "choose another --path or --kv-prefix; to share data, use `quorate role allow`";
+                return Err(Failure::conflict(format!(
+                    "{place} overlaps {taken}, which belongs to team {team}"
+                ))
+                .with_hint(hint));
+            }
+        }
+    }
+    Ok(owned)
+}
+
+async fn create_team(arguments: CreateArguments, context: &mut Context) -> Outcome {
+    let CreateArguments {
         name,
         members,
         path,
@@ -117,14 +202,18 @@ pub async fn run(arguments: TeamArguments, context: &mut Context) -> Outcome {
         bytes,
         sessions,
         watches,
+        connections,
+        ring_bytes,
         writes,
-    }) = arguments.command;
+    } = arguments;
     let path = path.unwrap_or_else(|| format!("/apps/{name}"));
     let subtrees = [path.clone(), format!("{}/{name}", layout::ROOT), format!("{DEMAND}/{name}")];
     let kv_prefix = kv_prefix.unwrap_or_else(|| name.clone());
     // The KV store creates and removes this node together with the keys.
     let keys = kv::layout::path_of(kv_prefix.as_bytes());
     let values = format!("{}/{name}.*", configuration::ROOT);
+    let places = [&subtrees[..], &[values, keys]].concat();
+    let owned = check_places(context, &name, &places).await?;
     // The team cannot create the parents that it shares with other teams. Create the nodes before the rules,
     // which exclude the admin too.
     for node in subtrees.iter().map(String::as_str).chain([configuration::ROOT]) {
@@ -138,16 +227,12 @@ pub async fn run(arguments: TeamArguments, context: &mut Context) -> Outcome {
             Err(failure) => return Err(failure),
         }
     }
-    let rules = subtrees
-        .iter()
-        .chain([&values, &keys])
-        .map(|path| Line::Allows { permissions: Permissions::ALL, path: path.clone() });
+    let rules = places.iter().map(|path| Line::Allows { permissions: Permissions::ALL, path: path.clone() });
     let lines: Vec<Line> = members.into_iter().map(Line::Holder).chain(rules).collect();
     add_lines(context, &name, &lines).await?;
-    for path in subtrees.into_iter().chain([keys]) {
-        let [nodes, bytes, sessions, watches, writes] = [nodes, bytes, sessions, watches, writes].map(Some);
-        limit(context, &SetArguments { path, nodes, bytes, sessions, watches, writes }).await?;
-    }
+    let limits =
+        Resource::ALL.into_iter().zip([nodes, bytes, sessions, watches, connections, ring_bytes, writes]);
+    set_limits(context, &name, [owned, places].concat(), limits.collect()).await?;
     if !denies_by_default(context).await {
         context.output.warn(
             "teams can still interfere with each other, because paths without a role rule are open by \

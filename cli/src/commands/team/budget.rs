@@ -1,0 +1,136 @@
+//! Reads, changes and lists the teams' budgets.
+//!
+//! Each of a team's subtrees also has a quota with the same limits. It gives the subtree a fair share of the writes,
+//! and is all that a cluster before version 6 enforces.
+
+use std::collections::BTreeMap;
+
+use quorate_core::access::acl::Permissions;
+use quorate_core::access::roles::{self, Line};
+use quorate_core::access::teams::{self, Budget, QUOTA_PREFIX, Resource, is_place};
+use quorate_core::cluster::version::ClusterVersion;
+use quorate_core::error::ErrorKind;
+use quorate_core::registry::layout;
+use serde::Serialize;
+
+use crate::commands::ls::below;
+use crate::commands::quota::{Amount, SetArguments, limit, put, usage_row};
+use crate::context::Context;
+use crate::failure::Outcome;
+use crate::output::table::Table;
+
+#[derive(Debug, Serialize)]
+struct UsageJson {
+    team: String,
+    kind: String,
+    used: Option<u64>,
+    limit: Option<u64>,
+}
+
+async fn budgets(context: &mut Context) -> Outcome<BTreeMap<String, Budget>> {
+    let nodes = below(context, teams::ROOT, true).await?.into_iter();
+    Ok(nodes.filter_map(|node| Some((node.name, Budget::decode(&node.data?).ok()?))).collect())
+}
+
+/// Returns the places of each team. Those of a team without a budget are where its role has all permissions.
+pub(super) async fn places_by_team(context: &mut Context) -> Outcome<BTreeMap<String, Vec<String>>> {
+    let mut teams = BTreeMap::new();
+    for role in below(context, roles::ROOT, true).await? {
+        let place = |line: Line| match line {
+            Line::Allows { permissions: Permissions::ALL, path } if is_place(&path) => Some(path),
+            _ => None,
+        };
+        let places: Vec<String> =
+            roles::lines(&role.data.unwrap_or_default()).flatten().filter_map(place).collect();
+        if places.contains(&format!("{}/{}", layout::ROOT, role.name)) {
+            teams.insert(role.name, places);
+        }
+    }
+    teams.extend(
+        budgets(context).await?.into_iter().map(|(team, budget)| (team, Vec::from_iter(budget.places))),
+    );
+    Ok(teams)
+}
+
+/// Adds `places` to a team, and changes the given limits of its budget and of its subtrees' quotas.
+pub(super) async fn set_limits(
+    context: &mut Context,
+    team: &str,
+    places: Vec<String>,
+    limits: BTreeMap<Resource, Amount>,
+) -> Outcome {
+    let mut budget = budgets(context).await?.remove(team).unwrap_or_default();
+    budget.places.extend(places);
+    for (resource, Amount(limit)) in &limits {
+        match limit {
+            Some(limit) => budget.limits.insert(*resource, *limit),
+            None => budget.limits.remove(resource),
+        };
+    }
+    for path in budget.places.iter().filter(|place| !place.ends_with('*')).cloned() {
+        let [nodes, bytes, sessions, watches, writes] =
+            OF_QUOTAS.map(|resource| limits.get(&resource).copied());
+        limit(context, &SetArguments { path, nodes, bytes, sessions, watches, writes }).await?;
+    }
+    if !ClusterVersion(context.api.admin.status().await?.rules_version).supports_budgets() {
+        context.output.warn(
+            "the team has a quota on each of its subtrees, but one budget for all needs cluster version 6: run \
+             `quorate cluster upgrade`, and then this command again",
+        );
+        return Ok(());
+    }
+    store(context, team, &budget).await
+}
+
+/// The resources that a subtree's quota can limit too.
+const OF_QUOTAS: [Resource; 5] =
+    [Resource::Nodes, Resource::Bytes, Resource::Sessions, Resource::Watches, Resource::Writes];
+
+/// Raises a team's budget to the new quota of one of its subtrees, which would otherwise have no effect. Removing
+/// a quota leaves the budget, because that also protects against the team's other leaks.
+pub(in crate::commands) async fn make_room(context: &mut Context, quota: &SetArguments) -> Outcome {
+    let budgets = match budgets(context).await {
+        // Where every client may change quotas, budgets are still the admins' alone.
+        Err(failure) if failure.is(ErrorKind::NoAuth) => return Ok(()),
+        budgets => budgets?,
+    };
+    for (team, old) in budgets.iter().filter(|(_, budget)| budget.places.contains(&quota.path)) {
+        let mut new = old.clone();
+        let given = [quota.nodes, quota.bytes, quota.sessions, quota.watches, quota.writes];
+        for (resource, given) in OF_QUOTAS.into_iter().zip(given) {
+            if let Some((limit, Amount(Some(given)))) = new.limits.get_mut(&resource).zip(given) {
+                *limit = given.max(*limit);
+            }
+        }
+        if given.iter().flatten().any(|given| given.0.is_none()) {
+            context.output.note(&format!("the budget of team {team} still applies; see `quorate team set`"));
+        }
+        if new != *old {
+            store(context, team, &new).await?;
+            context.output.note(&format!("the budget of team {team} was raised too"));
+        }
+    }
+    Ok(())
+}
+
+async fn store(context: &mut Context, team: &str, budget: &Budget) -> Outcome {
+    put(context, &format!("{}/{team}", teams::ROOT), budget.to_string()).await
+}
+
+pub(super) async fn list(context: &mut Context) -> Outcome {
+    let quotas = context.api.admin.list_quotas().await?.quotas.into_iter();
+    let rows: Vec<UsageJson> = quotas
+        .filter_map(|quota| {
+            let team = quota.path.strip_prefix(QUOTA_PREFIX)?.into();
+            Some(UsageJson { team, kind: quota.kind, used: quota.used, limit: quota.most })
+        })
+        .collect();
+    context.output.show(&serde_json::json!({ "budgets": rows }), |style| {
+        if rows.is_empty() {
+            return style.dim("no team has a budget");
+        }
+        let mut table = Table::new(&["TEAM", "RESOURCE", "USED", "LIMIT"]);
+        rows.iter().for_each(|row| table.row(usage_row(&row.team, &row.kind, row.used, row.limit)));
+        table.render(style)
+    })
+}

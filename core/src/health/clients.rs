@@ -1,0 +1,66 @@
+//! Health checks for what clients use and store: budgets, limits and ACLs.
+
+use std::collections::BTreeMap;
+
+use super::finding::{Cause, Finding, Severity};
+use super::view::{ClusterView, MemberView, NearLimit};
+use crate::access::teams::Resource;
+use crate::text::human::size;
+
+/// Returns whether so much of a limit is used that operators should know.
+pub fn is_near_limit(used: u64, limit: u64) -> bool {
+    used > 0 && used >= limit - limit / 5
+}
+
+/// Formats an amount of the resource `kind`.
+pub fn format_amount(kind: &str, amount: u64) -> String {
+    if kind.ends_with("bytes") { size(amount) } else { amount.to_string() }
+}
+
+pub(super) fn check(view: &ClusterView, findings: &mut Vec<Finding>) {
+    // Several members may report the same limit.
+    let mut highest: BTreeMap<(&str, &str), &NearLimit> = BTreeMap::new();
+    for near in view.members.iter().filter_map(MemberView::diagnostics).flat_map(|own| &own.near_limits) {
+        let known = highest.entry((&near.team, &near.kind)).or_insert(near);
+        if near.used > known.used {
+            *known = near;
+        }
+    }
+    findings.extend(highest.into_values().map(near_limit));
+    if !view.shared_identity_paths.is_empty() {
+        let what = format!(
+            "some ACLs name an x509 subject that does not tell clients apart, such as those of {}",
+            view.shared_identity_paths.join(", ")
+        );
+        let remedy = "keep only the spiffe entry: see `quorate acl get PATH`, and run `quorate acl set`";
+        findings.push(Finding::new(Severity::Warning, Cause::SharedIdentity, what, remedy));
+    }
+}
+
+fn near_limit(NearLimit { team, kind, used, limit, largest }: &NearLimit) -> Finding {
+    let unit = if kind.ends_with("bytes") { format!("for {kind}") } else { kind.clone() };
+    let amounts = format!("{} of {} {unit}", format_amount(kind, *used), format_amount(kind, *limit));
+    let setting = if kind == "connections" { "client_connections" } else { "client_memory_mb" };
+    if team.is_empty() {
+        let what = format!("all clients together use {amounts}, and {largest} uses the most");
+        return Finding::new(
+            Severity::Warning,
+            Cause::ClientLimit,
+            what,
+            format!("stop the leak, or raise {setting}"),
+        );
+    }
+    let raise = format!("raise the limit: quorate team set {team} --{} NUMBER", kind.replace('_', "-"));
+    let remedy = match Resource::ALL.into_iter().find(|resource| resource.name() == kind) {
+        Some(Resource::Nodes | Resource::Bytes) => {
+            format!("find the nodes with `quorate du --depth 4`, or {raise}")
+        }
+        Some(Resource::Sessions) => {
+            format!("find the clients with `quorate session list --team {team}`, or {raise}")
+        }
+        Some(Resource::Writes) => format!("find the clients with `quorate top --sort writes`, or {raise}"),
+        Some(_) => format!("have the team use fewer, or {raise} (at most its share of {setting})"),
+        None => format!("stop the team's clients that hold calls open or read slowly, or raise {setting}"),
+    };
+    Finding::new(Severity::Warning, Cause::Budget, format!("team {team} uses {amounts}"), remedy)
+}
