@@ -9,6 +9,7 @@ import { chromium } from "playwright-core";
 
 const { QUORATE, CHROMIUM, WORK, PICTURES, MEMBER_PIDS, CONSOLE, OLD_CONSOLE, OLD_ADMIN } = process.env;
 const XSS_PAYLOAD = "<img src=x onerror=document.title=666>";
+const POD = "checkout-7d9f8b6c5d-x2k9p";
 const CHILDREN = Number(process.env.CHILDREN ?? 30_000);
 const members = JSON.parse(MEMBER_PIDS);
 const processes = [];
@@ -53,6 +54,10 @@ function populate() {
   service("billing", "billing-1", "--port", "8081", "--zone", "eu-1a", "--weight", "2", "--meta", `owner=${XSS_PAYLOAD}`);
   service("billing", "billing-2", "--port", "8082", "--zone", "eu-1b");
   service("search", "search-1", "--port", "8083", "--zone", "eu-1a");
+  for (const [id, zone, tag] of [[POD, "eu-central-1a", "canary"], ["checkout-5c8b7d6f94-q7m2z", "eu-central-1b", "stable"], ["c-3", "eu-central-1b", "stable"]]) {
+    service("shop/checkout", id, "--address", "10.244.118.203", "--port", "8080", "--zone", zone, "--tag", tag);
+  }
+  quorate(["service", "maintenance", "shop/checkout", "c-3"]);
   quorate(["create", "/locks"]);
   quorate(["create", "/locks/nightly-report"]);
   // Start the contenders one at a time, so that they queue in this order.
@@ -132,10 +137,22 @@ async function checkPages(browser) {
   await open("services", "billing", "search");
   await screenshot("services");
   await page.getByRole("link", { name: "billing" }).click();
-  await page.getByRole("heading", { name: "eu-1b" }).waitFor();
+  await page.getByText("eu-1b").first().waitFor();
   await page.locator("summary").first().click();
   await page.getByText(XSS_PAYLOAD).waitFor();
   await screenshot("service");
+
+  await open("services/shop/checkout", POD);
+  assert.equal(await page.locator("table", { hasText: "10.244.118.203" }).count(), 1, "all zones share their columns");
+  assert.match(await page.getByRole("row", { name: "c-3" }).first().textContent(), /no traffic \(health\)/);
+  await screenshot("instances");
+  const instances = page.locator("tbody tr", { hasText: "10.244.118.203" });
+  await page.getByLabel("Tag").fill("stable");
+  await page.keyboard.press("Enter");
+  await instances.filter({ hasText: POD }).waitFor({ state: "detached" });
+  await page.getByLabel("Status").selectOption("maintenance");
+  await instances.filter({ hasText: "q7m2z" }).waitFor({ state: "detached" });
+  await instances.filter({ hasText: "c-3" }).waitFor();
 
   await open("locks", "ann at worker-7", XSS_PAYLOAD, "scheduler-2");
   await screenshot("locks");
@@ -293,7 +310,7 @@ async function change(page, open, screenshot) {
   await screenshot("drain");
   await dialog.getByRole("button", { name: "Drain" }).click();
   await done();
-  await page.getByText("draining").first().waitFor();
+  await page.getByRole("table").getByText("draining").first().waitFor();
   await press("Weight billing-1");
   await dialog.getByLabel("Weight").fill("5");
   await dialog.getByText("No keys move").waitFor();
@@ -304,7 +321,7 @@ async function change(page, open, screenshot) {
   await dialog.getByRole("button", { name: "Start maintenance" }).click();
   await done();
   await press("Resume billing-1");
-  await page.getByText("maintenance", { exact: true }).waitFor({ state: "detached" });
+  await page.getByRole("table").getByText("maintenance", { exact: true }).waitFor({ state: "detached" });
   await press("Edit policy");
   await dialog.locator("select").selectOption("ring-hash");
   await press("Save");
@@ -313,6 +330,8 @@ async function change(page, open, screenshot) {
 
   await open("sessions", "total");
   await page.locator("tbody a").first().click();
+  await page.getByRole("button", { name: "Close session" }).waitFor();
+  await screenshot("session");
   await press("Close session");
   await dialog.getByRole("button", { name: "Close session" }).click();
   await done();

@@ -266,16 +266,12 @@ export function duration(milliseconds) {
   return `${Math.floor(seconds / 86_400)} days`;
 }
 
-/** Formats a timestamp in the browser's time zone: `2026-02-28 14:05:09`. */
+/** Formats a timestamp in the browser's time zone: `2026-02-28 14:05:09 GMT+1`. */
 export function formatTime(milliseconds) {
   const date = new Date(milliseconds);
   if (Number.isNaN(date.getTime())) return String(milliseconds);
-  return `${date.toLocaleDateString("sv")} ${date.toLocaleTimeString("sv")}`;
-}
-
-/** Renders the time since a timestamp as "for 5 min". */
-export function since(milliseconds) {
-  return make("time", { title: formatTime(milliseconds) }, `for ${duration(Date.now() - milliseconds)}`);
+  const zone = new Intl.DateTimeFormat("en", { timeZoneName: "short" }).formatToParts(date).find(({ type }) => type === "timeZoneName");
+  return `${date.toLocaleDateString("sv")} ${date.toLocaleTimeString("sv")} ${zone?.value}`;
 }
 
 /** Renders a timestamp as "5 min ago". */

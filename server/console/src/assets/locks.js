@@ -1,6 +1,6 @@
 // The Locks page: the holder and waiters of each lock and election. `#/locks/a/b` shows the lock at the node /a/b.
 
-import { button, chip, count, definitionList, follow, make, nodeLink, redraw, section, since, userText } from "./common.js";
+import { button, chip, count, definitionList, duration, follow, make, nodeLink, redraw, section, userText } from "./common.js";
 
 export async function locks({ part, title, segments, signal }) {
   if (segments.length > 0 && segments.join("") !== "") {
@@ -34,17 +34,17 @@ function draw(now, after, go) {
 function lock(held, name) {
   const [holder, ...others] = held.queue.slice(0, held.holders);
   const waiting = held.queue.slice(held.holders);
-  if (holder === undefined) return section(name, make("p", null, held.waiting === null ? "The lock's node has too many children to scan." : "The lock is not held."));
+  if (holder === undefined) return section(name, make("p", null, "The lock is not held."));
   const hidden = held.waiting - waiting.length;
   return make(
     "section",
     null,
     name && make("h2", null, name),
     definitionList([
-      ["Held by", make("span", null, who(holder), " ", holder.since_ms !== null && since(holder.since_ms))],
-      ["Also held by", others.length > 0 && make("ol", { class: "queue" }, others.map(waits))],
+      ["Held by", make("span", null, who(holder), " ", age(holder))],
+      ["Also held by", others.length > 0 && make("div", null, make("ol", { class: "queue" }, others.map(waits)), held.holders > held.queue.length && `and ${count(held.holders - held.queue.length)} more`)],
       ["Fencing token", holder.token !== null && make("span", { class: "mono" }, String(holder.token))],
-      ["Session", holder.session && make("span", { class: "mono" }, holder.session)],
+      ["Session", holder.session && make("a", { href: `#/sessions/${holder.session}`, class: "mono" }, holder.session)],
       ["Waiters", held.waiting === 0 ? "none" : make("div", null, make("ol", { class: "queue" }, waiting.map(waits)), hidden > 0 && `and ${count(hidden)} more`)],
     ].filter(([, value]) => value !== false)),
   );
@@ -52,6 +52,14 @@ function lock(held, name) {
 
 const who = (contender) => (contender.told ? make("strong", null, userText(contender.told)) : make("span", { class: "user-text mono" }, contender.name));
 
+/**
+ * Renders how long a contender has held the lock, or has waited.
+ * @param {{duration_ms: number | null, is_lower_bound: boolean}} contender
+ */
+function age({ duration_ms: milliseconds, is_lower_bound: isLowerBound }) {
+  return milliseconds === null ? chip("no permission") : `for ${isLowerBound ? "at least " : ""}${duration(milliseconds)}`;
+}
+
 function waits(contender) {
-  return make("li", null, who(contender), " ", contender.since_ms === null ? chip("no permission") : since(contender.since_ms));
+  return make("li", null, who(contender), " ", age(contender));
 }

@@ -2,7 +2,7 @@
 
 import { button, childPath, count, get, make, nodeLink, section, size, table } from "./common.js";
 
-/** @typedef {{name: string, nodes: number, bytes: number, denied: number}} Size */
+/** @typedef {{name: string, nodes: number, bytes: number, memory: number, denied: number}} Size */
 
 const ROWS_MAX = 20;
 
@@ -15,7 +15,8 @@ export function sizes(path, signal) {
   const result = make("div", { "aria-live": "polite" });
   const columns = [
     ["Subtree", (/** @type {Size} */ child) => nodeLink(childPath(path, child.name), child.name)],
-    ["Size", (/** @type {Size} */ child) => size(child.bytes), "number"],
+    ["Memory", (/** @type {Size} */ child) => size(child.memory), "number"],
+    ["Data", (/** @type {Size} */ child) => size(child.bytes), "number"],
     ["Nodes", (/** @type {Size} */ child) => count(child.nodes) + (child.denied > 0 ? ` (${count(child.denied)} not readable)` : ""), "number"],
   ];
   const measure = async () => {
@@ -26,23 +27,26 @@ export function sizes(path, signal) {
     /** @type {string | null} */
     let after = null;
     let [nodes, bytes] = [0, 0];
+    let subtrees = 0;
     do {
       /** @type {{children: Size[], after: string | null}} */
       const part = await get("sizes", { path, after }, signal);
       for (const child of part.children) {
         [nodes, bytes] = [nodes + child.nodes, bytes + child.bytes];
         if (current?.name === child.name) {
-          current = { name: child.name, nodes: current.nodes + child.nodes, bytes: current.bytes + child.bytes, denied: current.denied + child.denied };
+          current = { name: child.name, nodes: current.nodes + child.nodes, bytes: current.bytes + child.bytes, memory: current.memory + child.memory, denied: current.denied + child.denied };
           largest = largest.filter(({ name }) => name !== child.name);
         } else {
           current = child;
+          subtrees += 1;
         }
         largest.push(current);
       }
-      largest = largest.sort((one, other) => other.bytes - one.bytes || other.nodes - one.nodes).slice(0, ROWS_MAX);
+      largest = largest.sort((one, other) => other.memory - one.memory || other.nodes - one.nodes).slice(0, ROWS_MAX);
       after = part.after;
       const total = `${size(bytes)} in ${count(nodes)} nodes below this one${after === null ? "." : " so far …"}`;
-      result.replaceChildren(make("p", null, total), table(columns, largest, "short"));
+      const omitted = subtrees > ROWS_MAX && ` The largest ${ROWS_MAX} of ${count(subtrees)} subtrees are shown.`;
+      result.replaceChildren(make("p", null, total, omitted), table(columns, largest));
     } while (after !== null);
   };
   const fail = (/** @type {Error} */ error) => result.replaceChildren(make("p", { class: "user-text", role: "alert" }, error.message));
