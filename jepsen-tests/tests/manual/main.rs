@@ -15,7 +15,7 @@ mod session;
 use jepsen_tests::cluster::Binaries;
 use parking_lot::Mutex;
 
-use page::{Page, Use};
+use page::{Block, Page, Use};
 use session::Setting;
 
 /// The pages that need more than Quorate's programs. Each has its own test.
@@ -45,24 +45,35 @@ fn commands_in_the_manual_run() {
 #[test]
 #[ignore = "needs network namespaces"]
 fn the_production_guide_runs_in_namespaces() {
-    check(PRODUCTION, Setting::Machines);
+    check(&page_named(PRODUCTION), Setting::Machines);
+}
+
+#[test]
+#[ignore = "needs network namespaces"]
+fn the_on_call_commands_report_what_happens_in_namespaces() {
+    let mut page = page_named(PRODUCTION);
+    let set_up = page.blocks.iter().position(|block| block.text.contains("quorate team create"));
+    page.blocks.truncate(set_up.expect("the guide creates a team") + 1);
+    let text = concat!("python3 '", env!("CARGO_MANIFEST_DIR"), "/tests/manual/on_call.py'\n").into();
+    page.blocks.push(Block { language: "sh".into(), line: 0, text, is_adjacent: false });
+    check(&page, Setting::Machines);
 }
 
 #[test]
 #[ignore = "needs the Python package, which client/python/test.sh installs"]
 fn the_tutorial_with_python_runs() {
-    check(SHARDS, Setting::DevCluster);
+    check(&page_named(SHARDS), Setting::DevCluster);
 }
 
 #[test]
 #[ignore = "needs Envoy, which compat-tests/xds/run.sh installs"]
 fn the_tutorial_with_envoy_runs() {
-    check(ENVOY, Setting::DevCluster);
+    check(&page_named(ENVOY), Setting::DevCluster);
 }
 
-fn check(name: &str, setting: Setting) {
+fn check(page: &Page, setting: Setting) {
     let binaries = Binaries::find().expect("the binaries are built");
-    session::run(&page_named(name), setting, &binaries).unwrap_or_else(|failure| panic!("{failure}"));
+    session::run(page, setting, &binaries).unwrap_or_else(|failure| panic!("{failure}"));
 }
 
 #[test]
