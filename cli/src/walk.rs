@@ -1,46 +1,29 @@
-//! Lists children in pages, and walks a subtree with them, so that memory does not grow with the tree.
+//! Reads children and subtrees in pages, so that memory does not grow with the tree.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
-use futures_util::future::join_all;
 use quorate::admin::Authorized;
 use quorate_core::error::ErrorKind;
-use quorate_core::tree::path::join;
+use quorate_core::operations::reply::Child;
+use quorate_core::tree::path::last_name;
 use quorate_core::tree::znode::Stat;
 use quorate_proto::v1;
+use quorate_subtree::{Children, Cursor, Lister, Visit};
 use tonic::Status;
 
 use crate::api::Call;
 use crate::context::Context;
-use crate::failure::Outcome;
+use crate::failure::{Failure, Outcome};
 
 /// The number of children in one read. A page with data also ends after 1 MiB.
 const PAGE_SIZE: u32 = 10_000;
-/// The number of siblings whose children are listed in one round trip.
-const READ_AHEAD: usize = 16;
 
 type Client = v1::znodes_client::ZnodesClient<Authorized>;
-
-/// A child node as returned by a list request.
-#[derive(Clone, Debug)]
-pub struct ListedNode {
-    pub name: String,
-    /// The node's metadata, or `None` if the caller may not read the node.
-    pub stat: Option<Stat>,
-    pub data: Option<bytes::Bytes>,
-}
-
-impl ListedNode {
-    /// Returns the number of children, or 0 if the caller may not read the node.
-    pub fn children(&self) -> i32 {
-        self.stat.map_or(0, |stat| stat.num_children)
-    }
-}
 
 /// Some children of a node, from one consistent read.
 #[derive(Debug, Default)]
 pub struct Page {
-    pub children: VecDeque<ListedNode>,
+    pub children: VecDeque<Child>,
     /// The name after which the next page starts, if there is one.
     pub next: Option<String>,
     /// The parent's metadata.
@@ -56,144 +39,142 @@ impl Page {
         after: Option<String>,
         with_data: bool,
     ) -> Outcome<Page> {
-        let request = request(context, path.into(), after, with_data);
+        let (consistency, credentials) = (context.api.consistency(), context.api.credentials());
+        let request = v1::ListRequest {
+            path: path.into(),
+            after,
+            limit: PAGE_SIZE,
+            with_stat: true,
+            with_data,
+            consistency,
+            credentials,
+        };
         let page = context
             .api
-            .znodes(Call::Read, path, async |client| Page::list(client.clone(), request.clone()).await)
+            .znodes(Call::Read, path, async |client| Page::list(client, request.clone()).await)
             .await?;
         context.api.observe_zxid(page.zxid);
         Ok(page)
     }
 
-    /// Reads the first pages of several nodes concurrently. Leaves out those that fail.
-    async fn read_ahead(
-        context: &mut Context,
-        paths: Vec<String>,
-        with_data: bool,
-    ) -> Outcome<BTreeMap<String, Page>> {
-        let requests =
-            Vec::from_iter(paths.iter().map(|path| request(context, path.clone(), None, with_data)));
-        let read = async |client: &mut Client| {
-            let lists = requests.iter().map(|request| Page::list(client.clone(), request.clone()));
-            Ok(join_all(lists).await)
-        };
-        let pages = context.api.znodes(Call::Read, "", read).await?;
-        let pages = BTreeMap::from_iter(
-            paths.into_iter().zip(pages).filter_map(|(path, page)| Some((path, page.ok()?))),
-        );
-        pages.values().for_each(|page| context.api.observe_zxid(page.zxid));
-        Ok(pages)
-    }
-
-    async fn list(mut client: Client, request: v1::ListRequest) -> Result<Page, Status> {
+    async fn list(client: &mut Client, request: v1::ListRequest) -> Result<Page, Status> {
         let (mut parts, mut page) = (client.list(request).await?.into_inner(), Page::default());
         while let Some(part) = parts.message().await? {
-            let listed = |child: v1::Child| ListedNode {
-                name: child.name,
-                stat: child.stat.map(Stat::from),
-                data: child.data,
-            };
-            page.children.extend(part.children.into_iter().map(listed));
+            page.children.extend(part.children.into_iter().map(Child::from));
             page.next = page.children.back().filter(|_| part.more).map(|last| last.name.clone());
             (page.stat, page.zxid) = (part.stat.map(Stat::from).unwrap_or_default(), part.zxid);
         }
         Ok(page)
     }
+}
 
-    /// Like [`Page::read`], but returns an empty page if the node was deleted meanwhile.
-    pub async fn below(
-        context: &mut Context,
-        path: &str,
-        after: Option<String>,
-        with_data: bool,
-    ) -> Outcome<Page> {
-        match Page::read(context, path, after, with_data).await {
-            Err(failure) if failure.is(ErrorKind::NoNode) => Ok(Page::default()),
-            page => page,
+/// Lists each parent with a request of its own.
+struct RemoteLister<'a> {
+    context: &'a mut Context,
+    with_data: bool,
+}
+
+impl Lister for RemoteLister<'_> {
+    type Error = Failure;
+
+    async fn list(&mut self, path: &str, after: Option<String>) -> Outcome<Option<Children>> {
+        // A listing that has begun must not end as if it were complete.
+        let has_begun = after.as_ref().is_some_and(|name| !name.is_empty());
+        match Page::read(self.context, path, after, self.with_data).await {
+            Ok(Page { children, next, .. }) => Ok(Some(Children { children, next })),
+            Err(failure) if failure.is(ErrorKind::NoNode) => Ok(Some(Children::default())),
+            Err(failure) if failure.is(ErrorKind::NoAuth) && !has_begun => Ok(None),
+            Err(failure) => Err(failure),
         }
     }
 }
 
-fn request(context: &Context, path: String, after: Option<String>, with_data: bool) -> v1::ListRequest {
-    let (consistency, credentials) = (context.api.consistency(), context.api.credentials());
-    v1::ListRequest { path, after, limit: PAGE_SIZE, with_stat: true, with_data, consistency, credentials }
-}
-
-/// A node that a [`Walk`] has reached.
-#[derive(Debug)]
-pub struct Visit {
-    pub path: String,
-    pub node: ListedNode,
-    /// 1 for a child of the walk's root.
-    pub depth: usize,
-    /// Whether the node has no later sibling.
-    pub is_last: bool,
-    /// Whether the caller may not read the node, or list its children.
-    pub is_denied: bool,
-}
-
-/// A cursor over the descendants of a node: each before its own, and siblings by name.
+/// Reads the descendants of a node: each before its own, and siblings by name.
 #[derive(Debug)]
 pub struct Walk {
-    /// The unvisited children of the root, and of each node down to the current one.
-    levels: Vec<(String, Page)>,
-    /// The first pages of the next nodes that have children.
-    ahead: BTreeMap<String, Page>,
+    top: String,
     depth_max: usize,
     with_data: bool,
+    scanned: VecDeque<v1::ScannedNode>,
+    rest: Rest,
     /// The root's metadata, and the zxid of the first read.
     pub start: (Stat, u64),
 }
 
+/// Where the nodes after those in memory come from.
+#[derive(Debug)]
+enum Rest {
+    /// A scan that continues after this path.
+    Scan(Option<String>),
+    Lists(Cursor),
+    Nothing,
+}
+
 impl Walk {
     pub async fn start(context: &mut Context, top: &str, depth_max: usize, with_data: bool) -> Outcome<Walk> {
-        let page = Page::read(context, top, None, with_data).await?;
+        let Page { children, next, stat, zxid } = Page::read(context, top, None, with_data).await?;
+        // Unlike a scan, a list is atomic.
+        let rest = match depth_max {
+            0 | 1 => Rest::Lists(Cursor::with_page(top, Children { children, next }, depth_max)),
+            _ => Rest::Scan(None),
+        };
         Ok(Walk {
-            start: (page.stat, page.zxid),
-            levels: vec![(top.into(), page)],
-            ahead: BTreeMap::new(),
+            top: top.into(),
             depth_max,
             with_data,
+            scanned: VecDeque::new(),
+            rest,
+            start: (stat, zxid),
         })
     }
 
     pub async fn next(&mut self, context: &mut Context) -> Outcome<Option<Visit>> {
         loop {
-            let depth = self.levels.len();
-            let Some((parent, page)) = self.levels.last_mut() else { return Ok(None) };
-            let Some(node) = page.children.pop_front() else {
-                match page.next.take() {
-                    Some(after) => *page = Page::below(context, parent, Some(after), self.with_data).await?,
-                    None => drop(self.levels.pop()),
-                }
-                continue;
-            };
-            let (path, is_last) = (join(parent, &node.name), page.children.is_empty() && page.next.is_none());
-            let mut is_denied = node.stat.is_none();
-            if node.children() > 0 && depth < self.depth_max {
-                // A node with many children is worth a round trip, and would take too much memory meanwhile.
-                let is_small = |node: &&ListedNode| {
-                    (1..=(PAGE_SIZE as usize / READ_AHEAD) as i32).contains(&node.children())
-                };
-                if is_small(&&node) && !self.ahead.contains_key(&path) {
-                    let siblings =
-                        std::iter::once(&node).chain(&page.children).filter(is_small).take(READ_AHEAD);
-                    let paths = siblings
-                        .map(|sibling| join(parent, &sibling.name))
-                        .filter(|path| !self.ahead.contains_key(path));
-                    let pages = Page::read_ahead(context, paths.collect(), self.with_data).await?;
-                    self.ahead.extend(pages);
-                }
-                let below = match self.ahead.remove(&path) {
-                    Some(page) => Ok(page),
-                    None => Page::below(context, &path, None, self.with_data).await,
-                };
-                match below {
-                    Err(failure) if failure.is(ErrorKind::NoAuth) => is_denied = true,
-                    page => self.levels.push((path.clone(), page?)),
-                }
+            if let Some(v1::ScannedNode { path, stat, data, is_denied, is_last }) = self.scanned.pop_front() {
+                let below = path.bytes().skip(self.top.trim_end_matches('/').len());
+                let depth = below.filter(|byte| *byte == b'/').count();
+                let node = Child { name: last_name(&path).into(), stat: stat.map(Stat::from), data };
+                return Ok(Some(Visit { path, node, depth, is_last, is_denied }));
             }
-            return Ok(Some(Visit { path, node, depth, is_last, is_denied }));
+            let after = match &mut self.rest {
+                Rest::Scan(after) => after.take(),
+                Rest::Lists(cursor) => {
+                    return cursor.next(&mut RemoteLister { context, with_data: self.with_data }).await;
+                }
+                Rest::Nothing => return Ok(None),
+            };
+            self.rest = Box::pin(self.scan(context, after)).await?;
         }
+    }
+
+    /// Reads the next page of the scan, and returns how to continue.
+    async fn scan(&mut self, context: &mut Context, after: Option<String>) -> Outcome<Rest> {
+        let request = v1::ScanRequest {
+            path: self.top.clone(),
+            after,
+            depth: u32::try_from(self.depth_max).unwrap_or(0),
+            with_data: self.with_data,
+            consistency: context.api.consistency(),
+            credentials: context.api.credentials(),
+        };
+        let page = match context
+            .api
+            .znodes(Call::Read, &self.top, async |client| client.scan(request.clone()).await)
+            .await
+        {
+            Err(failure) if failure.is(ErrorKind::NoNode) => return Ok(Rest::Nothing),
+            // The member runs release 0.5.0 or an older one.
+            Err(failure) if failure.is(ErrorKind::Unimplemented) => {
+                return Ok(Rest::Lists(Cursor::new(&self.top, request.after.as_deref(), self.depth_max)));
+            }
+            page => page?.into_inner(),
+        };
+        context.api.observe_zxid(page.zxid);
+        self.scanned = page.nodes.into();
+        Ok(self
+            .scanned
+            .back()
+            .filter(|_| page.more)
+            .map_or(Rest::Nothing, |last| Rest::Scan(Some(last.path.clone()))))
     }
 }

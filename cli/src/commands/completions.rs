@@ -87,7 +87,13 @@ pub async fn paths(context: &mut Context, word: &str, resolve: impl FnOnce(&str)
     };
     let fitting = page.children.iter().filter(|child| child.name.starts_with(name));
     fitting
-        .map(|child| format!("{parent}{}{}", child.name, if child.children() > 0 { "/" } else { "" }))
+        .map(|child| {
+            format!(
+                "{parent}{}{}",
+                child.name,
+                if child.stat.is_some_and(|stat| stat.num_children > 0) { "/" } else { "" }
+            )
+        })
         .collect()
 }
 

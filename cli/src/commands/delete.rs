@@ -5,7 +5,6 @@ use clap::Args;
 use indicatif::ProgressBar;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::operations::command::MultiOperation;
-use quorate_core::tree::path::join;
 use quorate_proto::v1;
 
 use crate::api::Call;
@@ -15,7 +14,7 @@ use crate::output::human::line;
 use crate::output::json::DoneJson;
 use crate::output::listing::Listing;
 use crate::values::parse_node_path;
-use crate::walk::{Page, Walk};
+use crate::walk::Walk;
 
 /// The maximum number of nodes that one transaction deletes.
 const ATOMIC_NODES_MAX: u32 = 100_000;
@@ -153,28 +152,29 @@ impl BatchDelete {
     }
 
     async fn round(&mut self, context: &mut Context, top: &str) -> Outcome {
-        // Each node comes with what to list before it is deleted: the children after a name, or all of them.
-        let mut waiting: Vec<(String, Option<Option<String>>)> = vec![(top.to_owned(), Some(None))];
-        let mut to_delete = Vec::new();
-        while let Some((path, unlisted)) = waiting.pop() {
-            if let Some(after) = unlisted {
-                let page = Page::below(context, &path, after, false).await?;
-                waiting.push((path.clone(), page.next.map(Some)));
-                waiting.extend(page.children.into_iter().map(|child| {
-                    // The list omits the `Stat` of a node that the caller may not read. Its child count is
-                    // then unknown, so assume that it has children.
-                    let has_children = child.stat.is_none_or(|stat| stat.num_children > 0);
-                    (join(&path, &child.name), has_children.then_some(None))
-                }));
-                continue;
+        let mut walk = match Walk::start(context, top, usize::MAX, false).await {
+            Err(failure) if failure.is(ErrorKind::NoNode) => return Ok(()),
+            walk => walk?,
+        };
+        // The last node and its ancestors. Each can be deleted once the walk has left it.
+        let (mut open, mut to_delete) = (vec![top.to_owned()], Vec::new());
+        while let Some(visit) = walk.next(context).await? {
+            if visit.is_denied {
+                return Err(Failure::from_cluster(&Error::new(ErrorKind::NoAuth, ""), &visit.path));
             }
-            to_delete.push(path);
-            if to_delete.len() == BATCH_NODES {
+            to_delete.extend(open.drain(visit.depth..).rev());
+            open.push(visit.path);
+            if to_delete.len() >= BATCH_NODES {
+                let rest = to_delete.split_off(BATCH_NODES);
                 self.delete(context, &to_delete).await?;
-                to_delete.clear();
+                to_delete = rest;
             }
         }
-        self.delete(context, &to_delete).await
+        to_delete.extend(open.into_iter().rev());
+        for batch in to_delete.chunks(BATCH_NODES) {
+            self.delete(context, batch).await?;
+        }
+        Ok(())
     }
 
     async fn delete(&mut self, context: &mut Context, paths: &[String]) -> Outcome {

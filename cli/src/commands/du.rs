@@ -108,7 +108,7 @@ pub async fn run(arguments: DuArguments, context: &mut Context) -> Outcome {
             if visit.is_denied {
                 listing.warn_denied(&visit.path);
             } else {
-                unlisted += i64::from(visit.node.children());
+                unlisted += i64::from(visit.children());
             }
         }
         if unlisted > 0 {

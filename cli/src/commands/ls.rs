@@ -2,6 +2,7 @@
 
 use clap::Args;
 use quorate_core::error::{Error, ErrorKind};
+use quorate_core::operations::reply::Child;
 use serde::Serialize;
 
 use crate::context::Context;
@@ -12,7 +13,7 @@ use crate::output::listing::Listing;
 use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
 use crate::values::parse_node_path;
-use crate::walk::{ListedNode, Walk};
+use crate::walk::Walk;
 
 /// The number of rows whose columns are aligned with each other.
 const ROWS_MAX: usize = 10_000;
@@ -62,7 +63,7 @@ pub async fn run(arguments: LsArguments, context: &mut Context) -> Outcome {
     while let Some(visit) = walk.next(context).await? {
         listing.advance();
         if recursive && visit.is_denied {
-            if visit.node.children() > 0 {
+            if visit.children() > 0 {
                 let error = Failure::from_cluster(&Error::new(ErrorKind::NoAuth, ""), &visit.path);
                 // A script gets the whole document, or the error.
                 if listing.is_json() {
@@ -73,14 +74,14 @@ pub async fn run(arguments: LsArguments, context: &mut Context) -> Outcome {
             denied.extend((denied.len() < ROWS_MAX).then(|| visit.path.clone()));
         }
         let name = visit.path[path.trim_end_matches('/').len() + 1..].to_owned();
-        let node = ListedNode { name, ..visit.node };
+        let node = Child { name, ..visit.node };
         if listing.is_json() {
             let separator = if std::mem::take(&mut is_first) { "" } else { "," };
             listing.push_open(separator, &child_json(&node, with_stat, with_data), "}")?;
         } else if with_stat || with_data {
             // A table shows only the beginning of the data.
             let data = node.data.as_ref().map(|data| data[..data.len().min(256)].to_vec().into());
-            rows.push(ListedNode { data, ..node });
+            rows.push(Child { data, ..node });
         } else {
             listing.push(&format!("{}\n", painted(&style, &node)))?;
         }
@@ -99,7 +100,7 @@ pub async fn run(arguments: LsArguments, context: &mut Context) -> Outcome {
 }
 
 /// Lists all children of a node with their metadata. Also returns the zxid of the first read.
-pub async fn children(context: &mut Context, path: &str, with_data: bool) -> Outcome<(Vec<ListedNode>, u64)> {
+pub async fn children(context: &mut Context, path: &str, with_data: bool) -> Outcome<(Vec<Child>, u64)> {
     let (mut walk, mut children) = (Walk::start(context, path, 1, with_data).await?, Vec::new());
     while let Some(visit) = walk.next(context).await? {
         children.push(visit.node);
@@ -108,7 +109,7 @@ pub async fn children(context: &mut Context, path: &str, with_data: bool) -> Out
 }
 
 /// Like [`children`], but returns an empty list if the node was deleted concurrently.
-pub async fn below(context: &mut Context, path: &str, with_data: bool) -> Outcome<Vec<ListedNode>> {
+pub async fn below(context: &mut Context, path: &str, with_data: bool) -> Outcome<Vec<Child>> {
     match children(context, path, with_data).await {
         Ok((children, _)) => Ok(children),
         Err(failure) if failure.exit_code() == NOT_FOUND => Ok(Vec::new()),
@@ -117,12 +118,12 @@ pub async fn below(context: &mut Context, path: &str, with_data: bool) -> Outcom
 }
 
 /// Returns the node's name, coloured by its kind.
-pub fn painted(style: &Style, node: &ListedNode) -> String {
+pub fn painted(style: &Style, node: &Child) -> String {
     colour(node)(style, &node.name)
 }
 
 /// Returns the style for an unreadable, ephemeral, parent or leaf node.
-fn colour(node: &ListedNode) -> fn(&Style, &str) -> String {
+fn colour(node: &Child) -> fn(&Style, &str) -> String {
     match node.stat {
         None => Style::dim,
         Some(stat) if stat.ephemeral_owner.0 != 0 => Style::ephemeral,
@@ -131,7 +132,7 @@ fn colour(node: &ListedNode) -> fn(&Style, &str) -> String {
     }
 }
 
-pub(super) fn child_json(node: &ListedNode, with_stat: bool, with_data: bool) -> ChildJson {
+pub(super) fn child_json(node: &Child, with_stat: bool, with_data: bool) -> ChildJson {
     ChildJson {
         name: node.name.clone(),
         data: DataJson::new(node.data.as_deref().filter(|_| with_data)),
@@ -140,13 +141,7 @@ pub(super) fn child_json(node: &ListedNode, with_stat: bool, with_data: bool) ->
 }
 
 /// Renders rows, with a header if they are the first.
-fn table(
-    style: &Style,
-    nodes: &[ListedNode],
-    with_stat: bool,
-    with_data: bool,
-    is_first: &mut bool,
-) -> String {
+fn table(style: &Style, nodes: &[Child], with_stat: bool, with_data: bool, is_first: &mut bool) -> String {
     let mut header = vec!["NAME"];
     if with_stat {
         header.extend(["KIND", "SIZE", "CHILDREN", "VERSION", "MODIFIED (UTC)", "ZXID"]);
@@ -191,7 +186,7 @@ mod tests {
 
     #[test]
     fn list_json_is_stable() {
-        let node = ListedNode {
+        let node = Child {
             name: "b".into(),
             stat: Some(Stat::default()),
             data: Some(bytes::Bytes::from_static(b"x")),

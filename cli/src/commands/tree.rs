@@ -1,6 +1,7 @@
 //! `quorate tree`: prints a subtree as a diagram.
 
 use clap::Args;
+use quorate_subtree::Visit;
 
 use super::ls::{child_json, painted};
 use crate::context::Context;
@@ -9,7 +10,7 @@ use crate::output::human::{excerpt, line};
 use crate::output::listing::Listing;
 use crate::output::style::Style;
 use crate::values::parse_node_path;
-use crate::walk::{Visit, Walk};
+use crate::walk::Walk;
 
 /// Print a subtree as a diagram.
 ///
@@ -68,10 +69,11 @@ pub async fn run(TreeArguments { path, depth, data }: TreeArguments, context: &m
 /// Starts the list of a node's children in JSON.
 const CHILDREN: &str = ",\"children\":[";
 
-fn label(style: &Style, Visit { node, depth, is_denied, .. }: &Visit, depth_max: usize) -> String {
+fn label(style: &Style, visit: &Visit, depth_max: usize) -> String {
+    let Visit { node, depth, is_denied, .. } = visit;
     let mut label = painted(style, node);
-    if node.children() > 0 && *depth == depth_max {
-        label.push_str(&style.dim(&format!(" … {} children", node.children())));
+    if visit.children() > 0 && *depth == depth_max {
+        label.push_str(&style.dim(&format!(" … {} children", visit.children())));
     }
     if *is_denied {
         label.push_str(&style.dim(" (not readable)"));

@@ -57,3 +57,33 @@ fn du_ranks_the_subtrees_by_their_size() -> Result<(), Failure> {
         Ok(())
     })
 }
+
+#[test]
+fn a_walk_of_several_pages_visits_each_node_once_and_in_order() -> Result<(), Failure> {
+    run_local(async {
+        let (cluster, client) = start().await?;
+        // Large values end pages at every depth.
+        let paths = ["a", "a/a", "a/a/a", "a/a/b", "a/b", "a-b", "b", "b/a", "b/a/a", "b/a/a/a", "c"];
+        client.create("/w", "").await?;
+        for path in paths {
+            client.create(&format!("/w/{path}"), vec![b'x'; 600 << 10]).await?;
+        }
+        let found = cluster.quorate(&["find", "/w", "--value", "x"]).await?;
+        assert_eq!(String::from_utf8_lossy(&found.stdout), paths.map(|path| format!("/w/{path}\n")).concat());
+        let tree = cluster.quorate(&["tree", "/w", "--depth", "2", "--data"]).await?;
+        let tree = String::from_utf8_lossy(&tree.stdout);
+        let branches =
+            Vec::from_iter(tree.lines().filter_map(|line| line.split_once("  xx")).map(|(start, _)| start));
+        let expected = [
+            "├── a",
+            "│   ├── a … 2 children",
+            "│   └── b",
+            "├── a-b",
+            "├── b",
+            "│   └── a … 1 children",
+            "└── c",
+        ];
+        assert_eq!(branches, expected);
+        Ok(())
+    })
+}

@@ -31,7 +31,6 @@ pub mod sessions;
 pub mod sizes;
 pub mod subtree;
 pub mod tree;
-pub mod walk;
 pub mod writes;
 
 use std::sync::{Arc, OnceLock};

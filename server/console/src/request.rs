@@ -25,6 +25,7 @@ use quorate_core::tree::znode::Stat;
 use quorate_discovery::{Directory, Discovery};
 use quorate_frontends::Backend;
 use quorate_frontends::credentials::authenticate;
+use quorate_frontends::listing::LocalLister;
 use quorate_proto::convert::errors::{code, name_of};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -132,6 +133,11 @@ impl Principal {
             ReadResult::Children { children, more, .. } => Ok((children, more)),
             other => Err(unexpected(&other)),
         }
+    }
+
+    /// Returns the caller's view of the tree, for a cursor.
+    pub fn lister(&self, with_data: bool) -> LocalLister<'_> {
+        LocalLister { reads: self.coordinator().reads(), identities: &self.identities, with_data }
     }
 
     /// Submits a write with the caller's identities, and returns its zxid.

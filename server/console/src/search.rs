@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use axum::Json;
 use quorate_core::error::Error;
-use quorate_core::operations::reply::Child;
 use quorate_core::operations::request::ReadRequest;
+use quorate_frontends::listing::{Cursor, Visit};
 use serde::{Deserialize, Serialize};
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
-use crate::request::{JsonResult, Principal, skip_inaccessible};
-use crate::walk::Walk;
+use crate::request::{JsonResult, Principal};
 
 /// The maximum time that one request spends scanning. The scan ends earlier if it finds [`FOUND_MAX`]
 /// matches.
@@ -61,12 +60,12 @@ pub async fn search(principal: Principal, query: SearchQuery) -> JsonResult<Foun
     // Report an error if the subtree's root is missing or unreadable; the traversal would skip it silently.
     principal.read(&ReadRequest::Exists { path: query.path.clone(), watch: None }).await?;
     let began = Instant::now();
-    let mut walk = Walk::new(&query.path, query.after.as_deref());
+    let mut cursor = Cursor::new(&query.path, query.after.as_deref(), usize::MAX);
     let mut response = FoundJson { found: Vec::new(), seen: 0, after: None };
-    while let Some((path, child)) = walk.next(&principal).await? {
+    while let Some(Visit { path, node, .. }) = cursor.next(&mut principal.lister(true)).await? {
         response.seen += 1;
-        let value = in_value(&principal, &path, &child, &text).await?;
-        if value.is_some() || child.name.to_lowercase().contains(&text) {
+        let value = node.data.and_then(|data| excerpt(&str::from_utf8(&data).ok()?.to_lowercase(), &text));
+        if value.is_some() || node.name.to_lowercase().contains(&text) {
             response.found.push(HitJson { path: path.clone(), value });
         }
         if response.found.len() == FOUND_MAX || began.elapsed() > SCAN_TIME_MAX {
@@ -78,21 +77,6 @@ pub async fn search(principal: Principal, query: SearchQuery) -> JsonResult<Foun
         }
     }
     Ok(Json(response))
-}
-
-/// Returns an excerpt around the first occurrence of `text` in the node's value.
-async fn in_value(
-    principal: &Principal,
-    path: &str,
-    child: &Child,
-    text: &str,
-) -> Result<Option<String>, Error> {
-    if child.stat.is_none_or(|stat| stat.data_length == 0) {
-        return Ok(None);
-    }
-    let Some((Some(data), _)) = skip_inaccessible(principal.get(path).await)? else { return Ok(None) };
-    let Ok(value) = std::str::from_utf8(&data) else { return Ok(None) };
-    Ok(excerpt(&value.to_lowercase(), text))
 }
 
 /// The number of characters of context on each side of a match.

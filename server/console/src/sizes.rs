@@ -5,11 +5,11 @@ use quorate_core::access::acl::Identity;
 use quorate_core::access::roles::Role;
 use quorate_core::operations::request::ReadRequest;
 use quorate_core::tree::znode::memory_of;
+use quorate_frontends::listing::{Cursor, Visit};
 use serde::{Deserialize, Serialize};
 use tokio::task::yield_now;
 
 use crate::request::{JsonResult, Principal};
-use crate::walk::Walk;
 
 /// The number of nodes that one request scans.
 const SCANNED_MAX: usize = 20_000;
@@ -55,9 +55,10 @@ pub async fn sizes(mut principal: Principal, query: SizesQuery) -> JsonResult<Si
     }
     // The traversal would skip a missing or unreadable root silently.
     principal.read(&ReadRequest::Exists { path: query.path.clone(), watch: None }).await?;
-    let (mut walk, mut response) = (Walk::new(&query.path, query.after.as_deref()), SizesJson::default());
+    let (mut cursor, mut response) =
+        (Cursor::new(&query.path, query.after.as_deref(), usize::MAX), SizesJson::default());
     for scanned in 1..=SCANNED_MAX {
-        let Some((path, node)) = walk.next(&principal).await? else { break };
+        let Some(Visit { path, node, .. }) = cursor.next(&mut principal.lister(false)).await? else { break };
         let name = path[query.path.len()..].split('/').find(|name| !name.is_empty()).unwrap_or_default();
         let same = response.children.pop_if(|last| last.name == name);
         let mut size = same.unwrap_or_else(|| SizeJson { name: name.into(), ..SizeJson::default() });

@@ -10,6 +10,7 @@
 pub mod administration;
 pub mod credentials;
 pub mod hosts;
+pub mod listing;
 pub mod requests;
 pub mod xds_clients;
 

@@ -11,6 +11,8 @@ use quorate_core::id::{Position, Zxid};
 use quorate_core::operations::command::{Create, Operation, RequestId};
 use quorate_core::operations::reply::{ReadResult, WriteResult};
 use quorate_core::operations::request::{Consistency, ReadRequest, WatchId};
+use quorate_core::tree::path::is_within;
+use quorate_frontends::listing::{Cursor, LocalLister, Visit};
 use quorate_proto::convert::consistency_or_default;
 use quorate_proto::convert::values::{acl_or_open, create_mode, expected_version, watch_kind};
 use quorate_proto::convert::writes::{delete_limit, multi_operations};
@@ -27,6 +29,10 @@ use super::large_responses::{Streamed, streaming};
 const LIST_MESSAGE_CHILDREN: usize = 1000;
 /// Maximum total size of the names and data in one `List` message. gRPC clients accept 4 MiB by default.
 const LIST_MESSAGE_BYTES: usize = 3 << 20;
+/// The number of nodes that ends a page of `Scan`.
+const SCAN_NODES: usize = 5_000;
+/// The size of the paths and data that ends a page of `Scan`.
+const SCAN_BYTES: usize = 1 << 20;
 /// The maximum charge in bytes for one response against the client's memory budget. A larger response is
 /// charged only this amount, because it might otherwise never fit in the budget.
 const CHARGED_BYTES_MAX: usize = 32 << 20;
@@ -221,6 +227,47 @@ impl v1::znodes_server::Znodes for ZnodesService {
             Some(Ok(v1::ListResponse { children, stat: Some(stat.into()), zxid: zxid.0, more }))
         });
         Ok(with_charge(streaming(futures_util::stream::iter(parts)), charge))
+    }
+
+    async fn scan(&self, request: Request<v1::ScanRequest>) -> Result<Response<v1::ScanResponse>, Status> {
+        let caller = caller_of(&request);
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
+        let v1::ScanRequest { path, after, depth, with_data, consistency, .. } = message;
+        if let Some(after) = &after {
+            self.context.coordinator.limits().check_path(after).map_err(to_status)?;
+            if !is_within(after, &path) {
+                return Err(to_status(Error::bad_arguments(
+                    "after: must be in the subtree that `path` names",
+                )));
+            }
+        }
+        let root = ReadRequest::Exists { path: path.clone(), watch: None };
+        let (result, zxid) = self.read(&identities, &root, consistency).await?;
+        let ReadResult::Exists(stat) = result else { return Err(unexpected(&result)) };
+        // The page is charged before it is read, because reading it lets other calls run.
+        let budget = self.context.coordinator.request_budget();
+        let charge = ResponseCharge::new(budget, &caller, 2 * SCAN_BYTES).map_err(to_status)?;
+        let mut cursor =
+            Cursor::new(&path, after.as_deref(), if depth == 0 { usize::MAX } else { depth as usize });
+        let mut lister =
+            LocalLister { reads: self.context.coordinator.reads(), identities: &identities, with_data };
+        let (mut nodes, mut bytes, mut more) = (Vec::new(), 0, false);
+        while !more && let Some(visit) = cursor.next(&mut lister).await.map_err(to_status)? {
+            let Visit { path, node, is_denied, is_last, .. } = visit;
+            bytes += path.len() + node.data.as_ref().map_or(0, Bytes::len);
+            nodes.push(v1::ScannedNode {
+                path,
+                stat: node.stat.map(Into::into),
+                data: node.data,
+                is_denied,
+                is_last,
+            });
+            more = nodes.len() == SCAN_NODES || bytes >= SCAN_BYTES;
+        }
+        Ok(with_charge(
+            Response::new(v1::ScanResponse { nodes, stat: Some(stat.into()), zxid: zxid.0, more }),
+            charge,
+        ))
     }
 
     async fn get_acl(

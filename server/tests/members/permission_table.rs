@@ -164,6 +164,7 @@ fn znodes() -> Vec<Row> {
         row("Znodes/Exists", PathRole, message!(ExistsRequest, path: "/closed")),
         row("Znodes/Set", PathRole, message!(SetRequest, path: "/closed")),
         row("Znodes/List", PathRole, message!(ListRequest, path: "/closed")),
+        row("Znodes/Scan", PathRole, message!(ScanRequest, path: "/closed")),
         row("Znodes/GetAcl", PathRole, message!(GetAclRequest, path: "/closed")),
         row("Znodes/SetAcl", PathRole, message!(SetAclRequest, path: "/closed", acl: open)),
         row(

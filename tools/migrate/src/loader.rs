@@ -105,6 +105,12 @@ impl Scan {
         let request = v1::BulkReadRequest { path: top.to_owned(), after: None, limit: 0 };
         Scan { request, page: VecDeque::new(), has_more: true }
     }
+
+    /// Returns the next node, if it needs no request.
+    pub fn next_in_memory(&mut self) -> Result<Option<NodeImage>> {
+        let node = self.page.pop_front().map(NodeImage::try_from).transpose();
+        node.map_err(|error| Error::other(format!("the member sent an invalid node: {error}")))
+    }
 }
 
 impl<A: BulkApi> Loader<A> {
@@ -236,8 +242,7 @@ impl<A: BulkApi> Loader<A> {
             scan.request.after = page.nodes.last().map(|node| node.path.clone());
             (scan.page, scan.has_more) = (page.nodes.into(), page.more);
         }
-        let node = scan.page.pop_front().map(NodeImage::try_from).transpose();
-        node.map_err(|error| Error::other(format!("the member sent an invalid node: {error}")))
+        scan.next_in_memory()
     }
 
     /// Lists the node deletions in the subtree at `top` after the transaction `since`, newest first. The

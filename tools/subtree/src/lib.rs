@@ -11,13 +11,14 @@
 //! - A [`Copier`] first compares both trees, and returns a [`Plan`] with everything that it cannot keep. It then
 //!   reads them again, and writes the differences. So memory does not grow with the tree, and an interrupted copy
 //!   can be repeated.
-//! - [`differences`] only compares.
+//! - [`differences`] only compares, and a [`Cursor`] only lists.
 //!
 //! Invariants of a copy:
 //! - It creates, changes and deletes no ephemeral node, no held Consul key and no lock-delay.
 //! - It lowers no counter of an existing node.
 //! - No value is readable, even briefly, by a client that its own ACL denies.
 
+mod cursor;
 mod node;
 mod scope;
 mod tree;
@@ -41,6 +42,7 @@ mod write;
 pub use batch::{BatchLimits, Mode, Outcome, Writer};
 pub use consul::WithoutSessionKeys;
 pub use copier::{Copier, Options, Origin, Progress};
+pub use cursor::{Children, Cursor, Lister, Visit};
 pub use diff::{Difference, differences};
 pub use headroom::Quota;
 pub use node::{Node, is_masked, order};

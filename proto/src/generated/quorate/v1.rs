@@ -7751,6 +7751,63 @@ pub struct ListResponse {
     #[prost(bool, tag = "4")]
     pub more: bool,
 }
+/// Reads the descendants of a node.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ScanRequest {
+    /// The root of the subtree.
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    /// Continue after the descendant with this path, which is usually the last of the previous page.
+    #[prost(string, optional, tag = "2")]
+    pub after: ::core::option::Option<::prost::alloc::string::String>,
+    /// The number of levels below the root; 0 means all.
+    #[prost(uint32, tag = "3")]
+    pub depth: u32,
+    /// Include the data of the nodes that the caller may read.
+    #[prost(bool, tag = "4")]
+    pub with_data: bool,
+    /// The consistency level. Defaults to linearizable.
+    #[prost(message, optional, tag = "13")]
+    pub consistency: ::core::option::Option<Consistency>,
+    /// Credentials of the caller.
+    #[prost(message, repeated, tag = "15")]
+    pub credentials: ::prost::alloc::vec::Vec<Credential>,
+}
+/// Up to 5,000 nodes, or about 1 MiB.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ScanResponse {
+    /// The nodes: each before its descendants, and siblings in name order.
+    #[prost(message, repeated, tag = "1")]
+    pub nodes: ::prost::alloc::vec::Vec<ScannedNode>,
+    /// The root's Stat.
+    #[prost(message, optional, tag = "2")]
+    pub stat: ::core::option::Option<Stat>,
+    /// The last transaction that the member had applied when the page began.
+    #[prost(uint64, tag = "3")]
+    pub zxid: u64,
+    /// Whether more nodes may follow.
+    #[prost(bool, tag = "4")]
+    pub more: bool,
+}
+/// One descendant.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScannedNode {
+    /// The node's path.
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    /// Absent if the caller may not read the node.
+    #[prost(message, optional, tag = "2")]
+    pub stat: ::core::option::Option<Stat>,
+    /// The data, if it was requested and is not null.
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub data: ::core::option::Option<::prost::bytes::Bytes>,
+    /// Whether the caller may not read the node or list its children. Its descendants are then left out.
+    #[prost(bool, tag = "4")]
+    pub is_denied: bool,
+    /// Whether the node has no later sibling.
+    #[prost(bool, tag = "5")]
+    pub is_last: bool,
+}
 /// Reads the ACL.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GetAclRequest {
@@ -7980,6 +8037,19 @@ pub mod znodes_client {
             };
             self.server_streaming(AT, request).await
         }
+        ///Reads one page of a node's descendants, as `List` of each parent would show them. A page is not atomic. Since
+        ///release 0.6.0.
+        pub async fn scan(
+            &mut self,
+            request: impl IntoRequest<super::ScanRequest>,
+        ) -> Result<Response<super::ScanResponse>, Status> {
+            const AT: Path = Path {
+                service: "quorate.v1.Znodes",
+                method: "Scan",
+                path: "/quorate.v1.Znodes/Scan",
+            };
+            self.unary(AT, request).await
+        }
         ///Reads the ACL.
         pub async fn get_acl(
             &mut self,
@@ -8086,6 +8156,12 @@ pub mod znodes_server {
             &self,
             request: Request<super::ListRequest>,
         ) -> Result<Response<Self::ListStream>, Status>;
+        ///Reads one page of a node's descendants, as `List` of each parent would show them. A page is not atomic. Since
+        ///release 0.6.0.
+        async fn scan(
+            &self,
+            request: Request<super::ScanRequest>,
+        ) -> Result<Response<super::ScanResponse>, Status>;
         ///Reads the ACL.
         async fn get_acl(
             &self,
@@ -8166,6 +8242,11 @@ pub mod znodes_server {
                                     .await?
                                     .map(OutgoingStream::new),
                             )
+                        }))
+                    }
+                    "/quorate.v1.Znodes/Scan" => {
+                        Method::Unary(|service, request| Box::pin(async move {
+                            Ok(service.scan(decode(request)?).await?.map(Outgoing::new))
                         }))
                     }
                     "/quorate.v1.Znodes/GetAcl" => {

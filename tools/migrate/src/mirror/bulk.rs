@@ -45,7 +45,11 @@ impl Bulk {
 impl Tree<Error> for Bulk {
     fn scan(&self, top: &str) -> Nodes<'_, Error> {
         let next = move |mut scan: Scan| async move {
-            let node = self.loader.lock().await.next_node(&mut scan).await?;
+            let node = match scan.next_in_memory()? {
+                // A request's future is large, and would otherwise be moved for each node.
+                None => Box::pin(async { self.loader.lock().await.next_node(&mut scan).await }).await?,
+                node => node,
+            };
             Ok(node.map(|node| (Node::exact(node), scan)))
         };
         stream::try_unfold(Scan::new(top), next).boxed()

@@ -1,0 +1,42 @@
+//! Lists this member's copy of the tree for a [`Cursor`], with a caller's rights.
+
+use quorate_coordination::Reads;
+use quorate_core::access::acl::Identity;
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::operations::reply::ReadResult;
+use quorate_core::operations::request::ReadRequest;
+use quorate_subtree::{Children, Lister};
+pub use quorate_subtree::{Cursor, Visit};
+
+/// The number of children that one read lists while it locks the state.
+const PAGE_SIZE: u32 = 500;
+
+/// A caller's view of this member's tree.
+#[derive(Debug)]
+pub struct LocalLister<'a> {
+    pub reads: &'a Reads,
+    pub identities: &'a [Identity],
+    pub with_data: bool,
+}
+
+impl Lister for LocalLister<'_> {
+    type Error = Error;
+
+    async fn list(&mut self, path: &str, after: Option<String>) -> Result<Option<Children>, Error> {
+        // A local read never waits, so other tasks would not run during a scan.
+        tokio::task::consume_budget().await;
+        let (limit, with_data) = (PAGE_SIZE, self.with_data);
+        let list =
+            ReadRequest::List { path: path.into(), after, limit, with_stat: true, with_data, watch: None };
+        match self.reads.read_local(self.identities, &list).await {
+            Ok(ReadResult::Children { children, more, .. }) => {
+                let next = children.last().filter(|_| more).map(|last| last.name.clone());
+                Ok(Some(Children { children: children.into(), next }))
+            }
+            Ok(_) => Err(Error::new(ErrorKind::Internal, "a list returned no children")),
+            Err(error) if error.kind == ErrorKind::NoNode => Ok(Some(Children::default())),
+            Err(error) if error.kind == ErrorKind::NoAuth => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}
