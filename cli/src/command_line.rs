@@ -28,7 +28,7 @@ pub struct Arguments {
     pub command: Command,
 }
 
-/// The commands, in the order of --help.
+/// The commands. [`crate::help`] groups them.
 #[derive(Debug, Subcommand)]
 pub enum Command {
     Create(commands::create::CreateArguments),

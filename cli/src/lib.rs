@@ -15,6 +15,7 @@ mod command_line;
 mod commands;
 mod context;
 mod denial;
+mod help;
 mod home;
 pub mod parsers;
 mod shell;
@@ -22,6 +23,7 @@ mod walk;
 
 use std::process::ExitCode;
 
+use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches};
 use quorate_terminal::{child, failure, fence, job, outage, output, reporter, supervisor, values, words};
 
@@ -37,7 +39,15 @@ pub fn run() -> ExitCode {
         supervisor::run();
         return ExitCode::SUCCESS;
     }
-    let given = Arguments::command().try_get_matches_from(rewrite_remote_options(std::env::args_os()));
+    let parse =
+        |command: clap::Command| command.try_get_matches_from(rewrite_remote_options(std::env::args_os()));
+    let given = parse(Arguments::command()).or_else(|error| match error.kind() {
+        // Arranging the help takes time, which other commands should not pay.
+        ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+            parse(help::arrange(Arguments::command()))
+        }
+        _ => Err(error),
+    });
     let given = given.unwrap_or_else(|error| exit_with_clap_error(&error));
     let mut arguments =
         Arguments::from_arg_matches(&given).unwrap_or_else(|error| exit_with_clap_error(&error));

@@ -9,7 +9,7 @@ mkdir -p "$output_dir"
 for variable in "${!QUORATE_@}"; do unset "$variable"; done
 
 # Prints the subcommands that a help text lists.
-commands_of() { awk '/^Commands:/ { inside = 1; next } /^[^ ]/ { inside = 0 } inside && /^  [a-z]/ && $1 != "help" { print $1 }' <<<"$1"; }
+commands_of() { awk '/^(.* c|C)ommands:$/ { inside = 1; next } /^[^ ]/ { inside = 0 } inside && /^  [a-z]/ && $1 != "help" { print $1 }' <<<"$1"; }
 
 page() {
   local help name

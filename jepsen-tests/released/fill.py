@@ -420,8 +420,8 @@ def commands(binaries: Path) -> Iterator[tuple[str, str]]:
         shown = subprocess.run([binaries / words[0], *words[1:], "-h"], capture_output=True, text=True, check=True)
         text = shown.stdout if len(words) == 1 else shown.stdout.split("\nGlobal options:")[0]
         yield " ".join(words), text
-        listed = re.search(r"^Commands:\n((?:  .*\n)+)", text, re.MULTILINE)
-        names = re.findall(r"^  ([a-z]\S*)", listed[1], re.MULTILINE) if listed else []
+        listed = re.findall(r"^(?:.* c|C)ommands:\n((?:  .*\n)+)", text, re.MULTILINE)
+        names = re.findall(r"^  ([a-z]\S*)", "".join(listed), re.MULTILINE)
         left += [[*words, name] for name in names if name != "help"]
 
 
