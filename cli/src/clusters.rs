@@ -48,6 +48,8 @@ pub fn apply_config_file(global: &mut GlobalArguments, given: &ArgMatches) -> Ou
     }
     fill(global, cluster, &directory, given)?;
     global.child_environment = child_environment(global, given);
+    // Other endpoints may be another cluster's, so the shell's prompt must not show this name.
+    global.cluster.take_if(|_| overrides(given, "endpoints"));
     Ok(())
 }
 

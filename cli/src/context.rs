@@ -53,6 +53,11 @@ impl Context {
         self.global.gzip || self.global.zstd
     }
 
+    /// Returns the cluster's name in config.toml if `--cluster` has selected it, and otherwise its first endpoint.
+    pub fn cluster_label(&self) -> &str {
+        self.global.cluster.as_ref().or(self.global.endpoints.first()).map_or("", String::as_str)
+    }
+
     /// Returns the TLS options.
     pub fn tls(&self) -> &TlsArguments {
         &self.global.tls

@@ -44,16 +44,17 @@ pub async fn run(context: &mut Context) -> Outcome {
             .output
             .note("Type `help` to list the commands. Use Tab to complete, and exit or Ctrl-D to leave.");
     }
+    let mut current = "/".to_owned();
+    let first_prompt = prompt(context, &current);
     let (request_sender, mut requests) = mpsc::channel(1);
     // The reader thread blocks on standard input, and that read cannot be cancelled. The thread may therefore
     // run until the process exits.
     let reader = std::thread::Builder::new()
         .name("reader".into())
-        .spawn(move || reader::run(is_interactive, &request_sender))
+        .spawn(move || reader::run(is_interactive, first_prompt, &request_sender))
         .map_err(|error| Failure::other(format!("cannot start the input thread: {error}")))?;
     // For scripts, listen for signals throughout, so that one arriving between two lines is not lost.
     let mut signals = if is_interactive { None } else { Some(Signals::new()?) };
-    let mut current = "/".to_owned();
     loop {
         let request = tokio::select! {
             biased;
@@ -79,11 +80,15 @@ pub async fn run(context: &mut Context) -> Outcome {
                     }
                 }
                 // Let the reader thread read the next line.
-                let _ = done.send(());
+                let _ = done.send(prompt(context, &current));
             }
         }
     }
     reader.join().unwrap_or_else(|_| Err(Failure::other("the shell's input thread panicked")))
+}
+
+fn prompt(context: &Context, directory: &str) -> String {
+    quorate_core::text::escape(&format!("{} {directory}> ", context.cluster_label())).to_string()
 }
 
 enum Next {

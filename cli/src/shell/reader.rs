@@ -19,8 +19,8 @@ const COMPLETION_TIMEOUT: Duration = Duration::from_secs(2);
 /// A request from the reader thread to the async task.
 #[derive(Debug)]
 pub enum ShellRequest {
-    /// Runs `line` and signals `done` afterwards.
-    Run { line: String, done: std::sync::mpsc::Sender<()> },
+    /// Runs `line` and then sends the next prompt to `done`.
+    Run { line: String, done: std::sync::mpsc::Sender<String> },
     /// Computes the completions for `line`.
     Complete { line: String, reply: std::sync::mpsc::Sender<Candidates> },
 }
@@ -33,9 +33,9 @@ pub struct Candidates {
 }
 
 /// Reads lines until the input ends or the shell exits.
-pub fn run(is_interactive: bool, requests: &mpsc::Sender<ShellRequest>) -> Outcome {
+pub fn run(is_interactive: bool, mut prompt: String, requests: &mpsc::Sender<ShellRequest>) -> Outcome {
     if !is_interactive {
-        return run_script(std::io::stdin().lock(), |line| submit_line(requests, line));
+        return run_script(std::io::stdin().lock(), |line| submit_line(requests, line).is_some());
     }
     let failed = |error: ReadlineError| Failure::other(format!("cannot read the terminal: {error}"));
     let config = Config::builder().completion_type(CompletionType::List).auto_add_history(false).build();
@@ -47,16 +47,15 @@ pub fn run(is_interactive: bool, requests: &mpsc::Sender<ShellRequest>) -> Outco
         let _ = editor.load_history(file);
     }
     loop {
-        match editor.readline("quorate> ") {
+        match editor.readline(&prompt) {
             Ok(line) => {
                 if should_save_in_history(&line) {
                     // Saving history is best effort.
                     let _ = editor.add_history_entry(&line);
                     let _ = history.as_ref().map(|file| editor.append_history(file));
                 }
-                if !submit_line(requests, line) {
-                    break Ok(());
-                }
+                let Some(next) = submit_line(requests, line) else { break Ok(()) };
+                prompt = next;
             }
             Err(ReadlineError::Interrupted) => {}
             Err(ReadlineError::Eof) => break Ok(()),
@@ -91,10 +90,11 @@ fn run_script(mut script: impl BufRead, mut run: impl FnMut(String) -> bool) -> 
     Ok(())
 }
 
-/// Sends a line to the shell and waits until it has run. Returns false if the shell has exited.
-fn submit_line(requests: &mpsc::Sender<ShellRequest>, line: String) -> bool {
+/// Sends a line to the shell and waits until it has run. Returns the next prompt, unless the shell has exited.
+fn submit_line(requests: &mpsc::Sender<ShellRequest>, line: String) -> Option<String> {
     let (done, is_done) = std::sync::mpsc::channel();
-    requests.blocking_send(ShellRequest::Run { line, done }).is_ok() && is_done.recv().is_ok()
+    requests.blocking_send(ShellRequest::Run { line, done }).ok()?;
+    is_done.recv().ok()
 }
 
 /// Returns whether to save a line in the history. Lines with credentials must not be written to disk.
