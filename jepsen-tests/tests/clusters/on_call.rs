@@ -234,7 +234,7 @@ fn a_change_of_policy_prints_only_its_own_notes_for_connected_clients() -> Resul
         };
         let printed = policy(&["--balancing", "ring-hash"]).await;
         assert!(printed.contains("--key-failover") && !printed.contains("gRPC's xDS clients"), "{printed}");
-        assert_eq!(printed.lines().count(), 3, "{printed}");
+        assert_eq!(printed.lines().count(), 2, "{printed}");
         assert_eq!(policy(&["--panic-threshold", "400"]).await, "the policy of web is set\n");
         assert!(policy(&["--panic-threshold", "300", "--all-notes"]).await.contains("gRPC's xDS clients"));
         assert!(policy(&[]).await.contains("not applied by linkerd clients: --balancing"));

@@ -1,5 +1,6 @@
 //! Prints the reasons why clients may disagree on the owner of a key.
 
+use quorate_core::registry::ownership::Cause;
 use quorate_proto::v1;
 use serde::Serialize;
 
@@ -14,7 +15,9 @@ pub struct WarningJson {
 
 /// Prints `warnings` to standard error, where they do not disturb a table, and returns them for JSON output.
 pub fn report(output: &Output, warnings: Vec<v1::OwnershipWarning>) -> Vec<WarningJson> {
-    warnings.iter().for_each(|warning| output.note(&format!("warning: {}", warning.message)));
+    // Few clusters have such clients, so only the JSON and `service policy` show that warning.
+    let current = warnings.iter().filter(|warning| warning.cause != Cause::OlderReleases.name());
+    current.for_each(|warning| output.note(&format!("warning: {}", warning.message)));
     warnings
         .into_iter()
         .map(|v1::OwnershipWarning { cause, message }| WarningJson { cause, message })

@@ -437,7 +437,7 @@ async fn attempt(arguments: &PolicyArguments, context: &mut Context) -> Outcome 
             let mut earlier = notes::of_policy(&before, &old_routes, old_keys, old_identity.is_some());
             earlier.extend(warnings.iter().map(Note::of_warning));
             notes.retain(|note| !earlier.contains(note));
-            notes::print_relevant(context, &subject, notes).await;
+            notes::print_relevant(context, notes).await;
         }
         let is_explicit = arguments.key_failover.is_some() || arguments.points_per_weight.is_some();
         if is_explicit && keys != KeyOptions::default() && stored.keys == KeyOptions::default() {

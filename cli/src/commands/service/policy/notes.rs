@@ -59,18 +59,17 @@ pub(super) fn of_policy(
     }
     let is_split = policy.split.len() > 1 || routes.iter().any(|route| route.split.len() > 1);
     if policy.balancing.is_keyed() && is_split {
-        notes.push(Note::new(Some(GRPC), format!("{GRPC_SPLIT}; SDKs up to 0.4.0 draw it too")));
+        notes.push(Note::new(Some(GRPC), GRPC_SPLIT));
     }
     if has_identity {
-        let text = "SDKs up to 0.4.0 ignore the identity and connect in plaintext, as does a gRPC channel without xDS \
-                    credentials; instances must require TLS themselves";
+        let text = "a gRPC channel without xDS credentials connects in plaintext; instances must require TLS themselves";
         notes.push(Note::new(None, text));
     }
     notes
 }
 
-/// Prints the notes that concern all clients, or a kind that is connected. One further line names the other kinds.
-pub(super) async fn print_relevant(context: &mut Context, service: &str, notes: Vec<Note>) {
+/// Prints the notes that concern all clients, or a kind that is connected.
+pub(super) async fn print_relevant(context: &mut Context, notes: Vec<Note>) {
     let mut connected = Vec::new();
     if notes.iter().any(|note| matches!(note.client, Some(ENVOY | GRPC))) {
         connected = match clients::list(context).await {
@@ -81,18 +80,6 @@ pub(super) async fn print_relevant(context: &mut Context, service: &str, notes: 
             _ => vec![ENVOY, GRPC],
         };
     }
-    let mut others = Vec::new();
-    for note in notes {
-        match note.client.filter(|client| !connected.contains(client)) {
-            None => note.print(&context.output),
-            Some(client) if !others.contains(&client) => others.push(client),
-            Some(_) => {}
-        }
-    }
-    if !others.is_empty() {
-        let others = others.join(", ");
-        context
-            .output
-            .note(&format!("there are notes for {others} clients; see: quorate service policy {service}"));
-    }
+    let relevant = notes.iter().filter(|note| note.client.is_none_or(|client| connected.contains(&client)));
+    relevant.for_each(|note| note.print(&context.output));
 }
