@@ -38,7 +38,9 @@ impl Settings {
             // The id of a restored member. A start replaces it.
             None if !peers.is_empty() => MemberId(1),
             None => {
-                return Err(invalid("member_id", "is required; give each member a unique id, 1 or greater"));
+                let reason = "is required unless `peers` lists the members' addresses; to try Quorate without any \
+                              settings, run `quorated dev`";
+                return Err(invalid("member_id", reason));
             }
         };
         self.check_paths()?;

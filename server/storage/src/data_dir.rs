@@ -66,6 +66,19 @@ fn holder_of(file: &fs::File) -> Option<u32> {
     })
 }
 
+/// Adds to a denial who owns `path`, or its nearest ancestor that exists. A bind mount often belongs to root.
+fn with_owner(error: io::Error, path: &Path) -> io::Error {
+    let existing = path.ancestors().find_map(|path| Some((path.display(), path.metadata().ok()?)));
+    let Some((path, file)) = existing.filter(|_| error.kind() == io::ErrorKind::PermissionDenied) else {
+        return error;
+    };
+    let (owner, mode, user) = (file.uid(), file.mode() & 0o777, rustix::process::geteuid().as_raw());
+    let text = format!(
+        "{error}; {path} belongs to user {owner} with mode {mode:o}, and the member runs as user {user}"
+    );
+    io::Error::new(error.kind(), text)
+}
+
 /// A file's device and inode number.
 type FileId = (u64, u64);
 
@@ -114,7 +127,7 @@ impl DataDirLock {
 /// Locks the data directory for this process. Creates it with mode 0700 if it does not exist. An existing lock
 /// file is not written to.
 pub fn lock_data_dir(path: &Path) -> Result<DataDirLock, DataDirError> {
-    make(path).map_err(DataDirError::io("create", path))?;
+    make(path).map_err(|error| with_owner(error, path)).map_err(DataDirError::io("create", path))?;
     let lock = path.join(LOCK);
     let file = fs::OpenOptions::new()
         .read(true)
@@ -122,6 +135,7 @@ pub fn lock_data_dir(path: &Path) -> Result<DataDirLock, DataDirError> {
         .create(true)
         .truncate(false)
         .open(&lock)
+        .map_err(|error| with_owner(error, &lock))
         .map_err(DataDirError::io("open", &lock))?;
     match file.try_lock() {
         Ok(()) => {}
