@@ -11,6 +11,7 @@ crates=(quorate-core quorate-proto quorate)
 version=$(cargo pkgid quorate | sed 's/.*[@#]//')
 
 # The build below verifies the packages.
+cargo publish --dry-run --registry crates-io --locked --allow-dirty --no-verify "${crates[@]/#/--package=}"
 cargo package --locked --allow-dirty --no-verify "${crates[@]/#/--package=}"
 
 cp Cargo.lock rust-toolchain.toml "$work"
@@ -33,9 +34,12 @@ for crate in "${crates[@]}"; do
   # Packages have fixed file times, with which cargo would reuse the build of an earlier run.
   tar --extract --touch --file "$CARGO_TARGET_DIR/package/$crate-$version.crate"
   test -s "$crate-$version/LICENSE"
+  test -s "$crate-$version/README.md"
   echo "$crate = { path = \"$crate-$version\" }" >>Cargo.toml
 done
-mkdir src
+mkdir -p src/bin
+# shellcheck disable=SC2016
+sed -n '/^```rust/,/^```$/{/^```/d; p}' "quorate-$version/README.md" >src/bin/readme.rs
 cp "quorate-$version/examples/election.rs" src/main.rs
 cargo build
 echo "passed: a program builds from the SDK's packages"
