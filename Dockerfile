@@ -1,4 +1,5 @@
 # Builds with the pinned toolchain, then copies the two binaries into a slim runtime image.
+# deploy/release.sh puts a copy without the build stage into the archive.
 ARG BUILD_BASE=rust:1.95.0-bookworm
 ARG RUN_BASE=debian:bookworm-slim
 ARG KUBECTL_IMAGE=registry.k8s.io/kubectl:v1.34.1
@@ -9,14 +10,19 @@ FROM ${BUILD_BASE} AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends libkrb5-dev libclang-dev
 # `--build-arg TUNE=0` skips profile-guided optimisation, which compiles the server twice. See deploy/build.sh.
 ARG TUNE=1
-RUN if [ "$TUNE" != 0 ] && command -v rustup >/dev/null; then rustup component add llvm-tools; fi
+RUN if [ "$TUNE" = 1 ] && command -v rustup >/dev/null; then rustup component add llvm-tools; fi
 WORKDIR /source
 COPY . .
 RUN deploy/build.sh \
  && strip --strip-unneeded target/shipped/quorated target/shipped/quorate
 
 FROM ${RUN_BASE}
-RUN apt-get update && apt-get install --yes --no-install-recommends libgssapi-krb5-2 && rm -rf /var/lib/apt/lists/*
+LABEL org.opencontainers.image.title="Quorate" \
+      org.opencontainers.image.description="A coordination service and service registry, replicated with Raft" \
+      org.opencontainers.image.version="0.5.0" \
+      org.opencontainers.image.licenses="Apache-2.0"
+# S3 endpoints and JWT issuers are verified with the CA certificates, which the slim image lacks.
+RUN apt-get update && apt-get install --yes --no-install-recommends ca-certificates libgssapi-krb5-2 && rm -rf /var/lib/apt/lists/*
 # The user is numeric because Kubernetes cannot verify runAsNonRoot for a name, and fixed because volumes store file ownership.
 # Any other user with write access to the volume also works.
 RUN groupadd --system --gid 999 quorate \
@@ -24,8 +30,7 @@ RUN groupadd --system --gid 999 quorate \
  && install -d -o quorate -g quorate /var/lib/quorate
 COPY --from=build /source/target/shipped/quorated /source/target/shipped/quorate /usr/local/bin/
 COPY --from=build /source/target/shipped/build.txt /usr/share/doc/quorate/
-# The CLI verifies S3 endpoints with these certificates, which the slim image lacks.
-COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
+COPY LICENSE /usr/share/doc/quorate/
 # The Helm chart's job restarts pods.
 COPY --from=kubectl /bin/kubectl /usr/local/bin/
 ENV QUORATE_DATA_DIR=/var/lib/quorate
