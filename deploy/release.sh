@@ -1,0 +1,62 @@
+#!/usr/bin/env bash
+# Builds the files of a release into target/release-files; docs/deployment.md lists them. Requires helm, python3 with venv,
+# and what debian/build.sh requires.
+#
+# PROGRAMS=dir      package quorated and quorate from this directory instead of building them with build.sh
+# TUNE=0            see build.sh
+set -euo pipefail
+cd "$(dirname "$0")/.."
+out=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/release-files")
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+# Check first, because the build can take an hour.
+for tool in helm help2man dpkg-deb python3 strip; do
+  command -v "$tool" >/dev/null || { echo "$tool is missing" >&2 && exit 1; }
+done
+# With zig as its linker, the wheel also runs on a glibc that is older than this machine's.
+python3 -m venv "$work/venv"
+"$work/venv/bin/pip" install --quiet --disable-pip-version-check 'maturin[zig]>=1.9.4,<2' twine
+
+PROGRAMS=${PROGRAMS:-$(deploy/build.sh)}
+SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
+export PROGRAMS SOURCE_DATE_EPOCH
+version=$("$PROGRAMS/quorated" --version | cut -d' ' -f2)
+rm -rf "$out"
+mkdir -p "$out"
+
+# Packs a directory of $work, with the same bytes for the same contents.
+pack() {
+  tar --create --directory "$work" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" "$1" |
+    gzip --no-name >"$out/$1.tar.gz"
+}
+
+echo "== the archives" >&2
+name=quorate-$version-linux-$(uname -m)
+install -D --strip --target-directory "$work/$name/bin" "$PROGRAMS/quorated" "$PROGRAMS/quorate"
+if [[ -f $PROGRAMS/build.txt ]]; then cp "$PROGRAMS/build.txt" "$work/$name/bin"; else echo custom >"$work/$name/bin/build.txt"; fi
+# The files keep their paths, because the manual names them.
+git ls-files -z LICENSE README.md CHANGELOG.md SECURITY.md docker-compose.yml docs proto/proto client/examples \
+  client/python/examples deploy/{consul,helm/quorate,monitoring,systemd} |
+  xargs -0 cp --parents --target-directory "$work/$name"
+sed -e '1,/^ARG BUILD_BASE/d' -e '/^FROM .* AS build$/,/^$/d' -e 's/ --from=build//' -e 's#/source/target/shipped/#bin/#g' \
+  Dockerfile >"$work/$name/Dockerfile"
+pack "$name"
+cp --recursive "$work/$name/proto/proto" "$work/quorate-proto-$version"
+cp LICENSE "$work/quorate-proto-$version"
+pack "quorate-proto-$version"
+
+echo "== the Debian package" >&2
+deb=$(deploy/debian/build.sh)
+cp "$deb" "$out"
+
+echo "== the chart" >&2
+helm package deploy/helm/quorate --destination "$work" >/dev/null
+cp "$work/quorate-$version.tgz" "$out/quorate-chart-$version.tgz"
+
+echo "== the wheel" >&2
+PATH=$work/venv/bin:$PATH maturin build --locked --zig --compatibility manylinux_2_28 \
+  --manifest-path client/python/Cargo.toml --out "$out" >&2
+"$work/venv/bin/twine" check --strict "$out"/*.whl >&2
+
+(cd "$out" && sha256sum quorate* >SHA256SUMS)
+echo "$out"
