@@ -6,7 +6,7 @@
 //! - `steady` measures latency at a steady rate of random arrivals.
 //! - `isolation` measures how bursts of client work affect another client.
 //! - `threads` measures how a member's CPU time is spread over its threads.
-//! - `instructions` counts the instructions of a single write.
+//! - `instructions` counts the instructions of a request.
 //! - `scale` measures how costs change when the number of sessions, watches or other resources grows tenfold.
 //! - `followers` measures the cost of pushing a service change to many subscribers.
 //! - `shards` measures hand-overs, balance and idle cost of a sharded service.
@@ -95,7 +95,7 @@ enum Command {
     Isolation(Isolation),
     /// Measure the CPU time of each thread of a member while it serves reads over TLS.
     Threads(Threads),
-    /// Count each member's instructions for a single write. Requires valgrind.
+    /// Count each thread's instructions, allocations and copies for one request. Requires valgrind.
     Instructions(Instructions),
     /// Measure how costs change when the number of sessions, watches or other resources grows from N to 10 ×
     /// N.

@@ -37,8 +37,14 @@ pub(super) fn plan(quorated: &Path, dir: &Path, ports: &PortBlock, setup: Setup)
 /// Runs a member under callgrind, with timeouts that suit its speed there.
 fn under_callgrind(plan: Plan) -> Plan {
     // Without fair scheduling, a spinning thread of sled delays the start by minutes.
-    let valgrind =
-        ["--tool=callgrind", "--fair-sched=yes", &plan.program.to_string_lossy()].map(str::to_owned);
+    let valgrind = [
+        "--tool=callgrind",
+        "--fair-sched=yes",
+        "--separate-threads=yes",
+        "--compress-strings=no",
+        &plan.program.to_string_lossy(),
+    ]
+    .map(str::to_owned);
     let timing =
         ["--heartbeat-ms=1000", "--election-min-ms=10000", "--election-max-ms=15000"].map(str::to_owned);
     Plan { program: "valgrind".into(), arguments: [&valgrind[..], &plan.arguments, &timing].concat(), ..plan }
