@@ -54,7 +54,7 @@ pub struct GlobalArguments {
     pub timeout: Duration,
 
     /// Authenticate with a credential, such as token:TOKEN, user:alice:secret or digest:alice:secret, or with the
-    /// one in @FILE, which is read again when it is rejected. Can be repeated.
+    /// one in @FILE, which may be renewed while the command runs. A token may be a JWT. Can be repeated.
     #[arg(
         long,
         global = true,

@@ -64,8 +64,9 @@ impl Credential {
         self.file.is_some()
     }
 
+    /// Returns whether both credentials come from the same file, or both from none.
     pub(crate) fn has_file_of(&self, other: &Credential) -> bool {
-        self.is_renewable() && self.file == other.file
+        self.file == other.file
     }
 
     /// Returns the credential that the file holds now, or this one if it holds none, as while it is rewritten.

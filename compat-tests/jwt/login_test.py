@@ -133,10 +133,22 @@ def test_unknown_keys_cause_few_fetches_and_known_ones_outlast_an_outage(issuer,
     issuer.keys.append(unpublished)
     assert put_key(cluster, issuer.token())[0] >= 500, "the token may be valid, so its client must retry"
     assert put_key(cluster, known)[0] == 200
+    cluster.kill(0)
+    cluster.start(0)
+    Quorate(cluster.endpoints, known)("--timeout", "30s", "ls", "/apps/shop")
     eventually(lambda: "503" in str(Quorate.superuser(cluster).findings("issuer")))
     issuer.is_down = False
     eventually(lambda: put_key(cluster, issuer.token())[0], 200)
     assert not Quorate.superuser(cluster).findings("issuer")
+
+
+def test_keys_alone_can_identify_an_issuer_and_a_proxys_jwt_is_ignored(issuer, cluster):
+    replace(issuer.file, issuer.file.read_text().replace(issuer.url, "*") + f'jwks_url = "{issuer.url}/keys"')
+    eventually(lambda: {put_key(cluster, issuer.token(iss=name))[0] for name in ("old", "new")}, {200})
+    foreign = jwt.encode(issuer.claims(iss="proxy", aud="proxy"), ec.generate_private_key(ec.SECP256R1()), "ES256")
+    assert "signature" in put_key(cluster, foreign)[1]
+    both = {"X-Consul-Token": issuer.token(), "Authorization": f"Bearer {foreign}"}
+    assert http(cluster, "consul", "PUT /v1/kv/shop/key", both)[0] == 200
 
 
 def test_withdrawing_a_key_or_an_issuer_ends_its_logins(issuer, cluster):

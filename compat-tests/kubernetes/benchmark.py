@@ -9,11 +9,17 @@ from pathlib import Path
 import grpc
 from cluster import Cluster
 from command_line import Quorate, eventually
-from control_plane import CONTROLLERS, Syncers
+from control_plane import Syncers
 
 from quorate.v1 import registry_pb2, registry_pb2_grpc
 
 PODS_PER_SERVICE, CHANGES = 10, 300
+# Kubernetes' controller compares each change with all pods of its namespace, so namespaces have a constant size.
+SERVICES_PER_NAMESPACE = 50
+
+
+def namespace_of(service):
+    return f"n{service // SERVICES_PER_NAMESPACE}"
 
 
 def cpu_ms(processes):
@@ -23,8 +29,9 @@ def cpu_ms(processes):
 
 def latencies_ms(plane, registry, services):
     for number in random.choices(range(services), k=CHANGES // 2):
+        plane.use_namespace(namespace_of(number))
         updates = registry.WatchService(
-            registry_pb2.WatchServiceRequest(namespace="shop", service=f"s{number}"), timeout=120
+            registry_pb2.WatchServiceRequest(namespace=namespace_of(number), service=f"s{number}"), timeout=120
         )
         assert len(next(updates).put) == PODS_PER_SERVICE
         for health in (registry_pb2.HEALTH_CRITICAL, registry_pb2.HEALTH_PASSING):
@@ -41,11 +48,9 @@ def measure(plane, services):
 
         def synced():
             time.sleep(1)
-            return sum(
-                service["instances"] for service in quorate("service", "list", "--namespace", "shop")["services"]
-            )
+            return sum(service["instances"] for service in quorate("service", "list")["services"])
 
-        with Syncers(plane, quorate, "--source=east") as syncers:
+        with Syncers(plane, quorate, "--source=east", "--selector=component!=apiserver") as syncers:
             eventually(synced, services * PODS_PER_SERVICE, seconds=600)
 
             def costs():
@@ -76,12 +81,12 @@ def measure(plane, services):
 def test_a_change_costs_the_same_at_ten_times_the_size(plane):
     costs = []
     for added in (range(100), range(100, 1000)):
-        # The controller would otherwise compare each new pod with every Service.
-        plane.kill(CONTROLLERS)
         for number in added:
-            plane.add_service(f"s{number}")
+            if number % SERVICES_PER_NAMESPACE == 0:
+                plane.add_namespace(namespace_of(number))
+            plane.use_namespace(namespace_of(number))
             for pod in range(PODS_PER_SERVICE):
                 plane.add_pod(f"s{number}", f"s{number}-{pod}")
-        plane.start(CONTROLLERS)
+            plane.add_service(f"s{number}")
         costs.append(measure(plane, added.stop))
     assert costs[1] < 2 * costs[0]

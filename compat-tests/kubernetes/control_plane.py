@@ -5,6 +5,7 @@ import json
 import os
 import ssl
 import subprocess
+import time
 from contextlib import suppress
 from http.client import HTTPException, HTTPSConnection
 
@@ -12,10 +13,8 @@ from cluster import Servers
 from command_line import eventually
 from ports import free_port
 
-API_SERVER, CONTROLLERS = 1, 2
+API_SERVER = 1
 ISSUER = "https://kubernetes.default.svc.cluster.local"
-PODS = "/api/v1/namespaces/shop/pods"
-SERVICES = "/api/v1/namespaces/shop/services"
 SLICES = "/apis/discovery.k8s.io/v1/namespaces/shop/endpointslices"
 # conftest.py routes these to loopback.
 addresses = (f"10.244.{number // 250}.{number % 250 + 1}" for number in itertools.count())
@@ -24,7 +23,8 @@ addresses = (f"10.244.{number // 250}.{number % 250 + 1}" for number in itertool
 class ControlPlane(Servers):
     def __init__(self, address="192.0.2.1"):
         super().__init__()
-        self.address, self.connection = address, None
+        self.address, self.connection, self.used = address, None, 0
+        self.use_namespace("shop")
         self.ca, self.kubeconfig = self.directory / "apiserver.crt", self.directory / "kubeconfig"
         (self.directory / "tokens").write_text("admin,admin,1,system:masters\n")
         self.add_key("RSA")
@@ -67,6 +67,10 @@ class ControlPlane(Servers):
         trusted.write_text(begin + trusted.read_text().split(begin)[-1])
 
     def call(self, method, path, body=None):
+        # The API server closes idle connections.
+        if time.monotonic() - self.used > 30:
+            self.connection = None
+        self.used = time.monotonic()
         connection = self.connection or HTTPSConnection(
             self.address, context=ssl.create_default_context(cafile=self.ca)
         )
@@ -90,10 +94,16 @@ class ControlPlane(Servers):
         labels = {"topology.kubernetes.io/zone": "zone-a"}
         self.call("POST", "/api/v1/nodes", {"metadata": {"name": "node", "labels": labels}})
 
+    def use_namespace(self, name):
+        self.pods, self.services = f"/api/v1/namespaces/{name}/pods", f"/api/v1/namespaces/{name}/services"
+
     def add_shop(self):
         self.add_node()
-        self.call("POST", "/api/v1/namespaces", {"metadata": {"name": "shop"}})
-        eventually(lambda: self.has("/api/v1/namespaces/shop/serviceaccounts/default"), seconds=180)
+        self.add_namespace("shop")
+
+    def add_namespace(self, name):
+        self.call("POST", "/api/v1/namespaces", {"metadata": {"name": name}})
+        eventually(lambda: self.has(f"/api/v1/namespaces/{name}/serviceaccounts/default"), seconds=180)
 
     def add_service(self, name, **metadata):
         ports = [
@@ -101,11 +111,11 @@ class ControlPlane(Servers):
             {"name": "admin", "port": 9000},
         ]
         spec = {"selector": {"app": name}, "ports": ports}
-        self.call("POST", SERVICES, {"metadata": {"name": name, **metadata}, "spec": spec})
+        self.call("POST", self.services, {"metadata": {"name": name, **metadata}, "spec": spec})
 
     def add_pod(self, service, name, is_ready=True):
         spec = {"nodeName": "node", "containers": [{"name": "main", "image": "unused"}]}
-        self.call("POST", PODS, {"metadata": {"name": name, "labels": {"app": service}}, "spec": spec})
+        self.call("POST", self.pods, {"metadata": {"name": name, "labels": {"app": service}}, "spec": spec})
         return self.start_pod(name, is_ready)
 
     def start_pod(self, name, is_ready=True):
@@ -115,11 +125,11 @@ class ControlPlane(Servers):
 
     def set_ready(self, name, is_ready, **status):
         status["conditions"] = [{"type": "Ready", "status": str(is_ready)}]
-        self.call("PATCH", f"{PODS}/{name}/status", {"status": status})
+        self.call("PATCH", f"{self.pods}/{name}/status", {"status": status})
 
     def delete_pod(self, name, grace=0):
         """With a grace period, the pod stays terminating until it is deleted again."""
-        self.call("DELETE", f"{PODS}/{name}?gracePeriodSeconds={grace}")
+        self.call("DELETE", f"{self.pods}/{name}?gracePeriodSeconds={grace}")
 
     def token(self, account, audience=None, seconds=3600):
         namespace, name = account.split("/")

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from cluster import Cluster
 from command_line import Quorate, eventually
-from control_plane import API_SERVER, SERVICES, SLICES, ControlPlane, Syncers
+from control_plane import API_SERVER, SLICES, ControlPlane, Syncers
 from dns_query import dns_response
 from ports import free_port
 from programs import Program
@@ -141,7 +141,7 @@ def test_selection_coredns_a_hung_api_server_and_removal(plane, tmp_path):
             eventually(lambda: "quorate/wieght is unknown" in str(quorate("kubernetes", "list")))
             assert not instances(quorate, "db")
             for label, expected in [("yes", {database: "passing"}), ("no", {})]:
-                plane.call("PATCH", f"{SERVICES}/db", {"metadata": {"labels": {"mesh": label}}})
+                plane.call("PATCH", f"{plane.services}/db", {"metadata": {"labels": {"mesh": label}}})
                 eventually(lambda: statuses(quorate, "db"), expected)
 
             manual = (Path(__file__).parents[2] / "docs/kubernetes-sync.md").read_text()

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from cluster import Servers
 from command_line import eventually
-from control_plane import PODS, ControlPlane
+from control_plane import ControlPlane
 
 ROOT = Path(__file__).parents[2]
 ACCOUNT = "/run/secrets/kubernetes.io/serviceaccount"
@@ -61,12 +61,12 @@ def start_chart(plane, pods):
 
 
 def run_kubelet(plane):
-    for pod in plane.call("GET", PODS)["items"]:
+    for pod in plane.call("GET", plane.pods)["items"]:
         name = pod["metadata"]["name"]
         if "deletionTimestamp" in pod["metadata"]:
             plane.delete_pod(name)
         elif "nodeName" not in pod["spec"]:
-            plane.call("POST", f"{PODS}/{name}/binding", {"metadata": {"name": name}, "target": {"name": "node"}})
+            plane.call("POST", f"{plane.pods}/{name}/binding", {"metadata": {"name": name}, "target": {"name": "node"}})
             plane.start_pod(name)
 
 

@@ -74,7 +74,9 @@ pub async fn start(
         coordinator.authorizer().await_policy();
     }
     if let Some(file) = config.jwt_issuers.clone() {
-        member.tasks.push(workers.enter(|| coordinator.authorizer().issuers().start(file)));
+        member
+            .tasks
+            .push(workers.enter(|| coordinator.authorizer().issuers().start(file, &config.replica.data_dir)));
     }
     let revoker = coordinator.clone();
     member

@@ -21,7 +21,7 @@ pub const GROUP: &str = "jwt-group";
 /// A larger token is rejected before it is parsed.
 const BYTES_MAX: usize = 8 << 10;
 
-/// What a member needs in order to tell later whether a verified token is still valid.
+/// What a member needs in order to check later whether a verified token is still valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Proof<'a> {
     /// The name under which the member trusts the issuer.

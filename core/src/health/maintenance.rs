@@ -47,7 +47,7 @@ pub(super) fn of_member(
         }
         resources(report, view.now, findings);
         for problem in report.diagnostics.iter().flat_map(|own| &own.issuer_problems) {
-            let remedy = "check the issuer and jwt_issuers_file; the member keeps using the keys that it has";
+            let remedy = "check the issuer and jwt_issuers_file; until then, the member accepts only keys that it already knows";
             findings.push(Finding::new(Severity::Warning, Cause::Issuer, problem, remedy));
         }
     }

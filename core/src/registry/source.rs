@@ -29,6 +29,8 @@ pub struct SourceRecord {
     pub stale_after_ms: u64,
     /// Whether the leader has found the source stale. The next syncer clears this.
     pub is_stale: bool,
+    /// The namespaces that are stale although there is a syncer, because it has been unable to read them.
+    pub stale_namespaces: Vec<String>,
     /// Whether an operator has asked the leader to delete the source with its instances.
     pub is_removed: bool,
     /// Why parts of the source are out of date.

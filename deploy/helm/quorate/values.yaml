@@ -54,7 +54,7 @@ backup:
     className: ""
   resources: {}
 
-# Login by JWT; see docs/jwt.md.
+# Login by JWT; see docs/jwt.md. With TLS, clients without a certificate also need settings.tls_client_auth=want.
 jwt:
   kubernetes: false   # trust this cluster's service-account tokens, as the issuer k8s; sync.enabled implies it
   audience: quorate   # the audience that those tokens need; give each release in a Kubernetes cluster its own
@@ -70,7 +70,8 @@ sync:
   staleAfter: 1m
   replicas: 2
   endpoints: ""       # the members' addresses; default: this release's Service
-  tlsSecret: ""       # a Secret from cert-manager, or with ca.pem and optionally sync.pem and sync-key.pem
+  tlsSecret: ""       # a Secret from cert-manager, or with ca.pem, sync.pem and sync-key.pem; ca.pem alone
+                      # is enough with settings.tls_client_auth=want
   resources:
     requests: {cpu: 50m, memory: 64Mi}
 

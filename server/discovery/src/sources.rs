@@ -82,6 +82,8 @@ struct Upkeep {
 #[derive(Clone, Default, PartialEq, Eq)]
 struct Abandoned {
     stale: BTreeSet<String>,
+    /// The sources that are stale only in one namespace, by that namespace.
+    stale_in: BTreeMap<String, BTreeSet<String>>,
     removed: BTreeSet<String>,
 }
 
@@ -101,9 +103,17 @@ impl Upkeep {
 
     async fn poll(&mut self) -> Result<(), Error> {
         let mut sources = list(&self.leader);
+        let mut abandoned = Abandoned::default();
+        for Source { name, record, .. } in &sources {
+            for namespace in &record.stale_namespaces {
+                abandoned.stale_in.entry(namespace.clone()).or_default().insert(name.clone());
+            }
+        }
+        if !self.leader.view().cluster_version().marks_stale_sources() {
+            abandoned.stale_in.clear();
+        }
         sources.retain(|source| !source.has_syncer);
         self.unattended.retain(|name, _| sources.iter().any(|source| source.name == *name));
-        let mut abandoned = Abandoned::default();
         for source in &sources {
             if source.record.is_removed {
                 abandoned.removed.insert(source.name.clone());
@@ -151,7 +161,7 @@ impl Upkeep {
         if self.scanned == input {
             return Ok(());
         }
-        self.has_marks = !abandoned.stale.is_empty();
+        self.has_marks = abandoned != Abandoned::default();
         let mut outcome = Ok(());
         for service in self.directory.services() {
             self.has_marks |= service.parsed_entries().any(|entry| entry.is_stale && !entry.is_imported());
@@ -176,7 +186,12 @@ impl Abandoned {
         let is_in = |sources: &BTreeSet<String>, entry: &Entry| {
             !entry.is_imported() && source::of(&entry.instance).is_some_and(|name| sources.contains(name))
         };
-        let is_stale = |entry: &Entry| entry.is_stale || is_in(&self.stale, entry);
+        let stale_here = self.stale_in.get(service.name().namespace());
+        let is_stale = |entry: &Entry| {
+            entry.is_stale
+                || is_in(&self.stale, entry)
+                || stale_here.is_some_and(|sources| is_in(sources, entry))
+        };
         let is_current = |entry: &Entry| !is_stale(entry) && !is_in(&self.removed, entry);
         let has_others =
             service.parsed_entries().any(|entry| is_current(entry) && entry.state().status().is_usable());
@@ -188,7 +203,7 @@ impl Abandoned {
                 false if stale == entry.instance => continue,
                 false => registration::change(service.name(), entry, &stale),
             };
-            // A record lacks room for the mark only if no syncer has written it.
+            // A record lacks space for the mark only if no syncer has written it.
             if let Ok(Operation::Multi(operations)) = write {
                 writes.push(operations);
             }

@@ -43,7 +43,12 @@ pub async fn authenticate(
         coordinator.authorizer().wait_policy_known().await?;
     }
     coordinator.authorizer().check_connection(caller)?;
-    let credentials = credentials_in(headers, !coordinator.authorizer().issuers().is_empty())?;
+    let issuers = coordinator.authorizer().issuers();
+    let mut credentials = credentials_in(headers, |jwt| issuers.is_addressed_by(jwt))?;
+    // Other JWTs may be meant for a proxy. But a caller that has nothing else must learn why its JWT does not count.
+    if credentials.is_empty() && caller.authenticated.is_empty() {
+        credentials = credentials_in(headers, |_| !issuers.is_empty())?;
+    }
     let is_anonymous = credentials.is_empty() && caller.authenticated.is_empty();
     let has_foreign = || {
         [AUTHORIZATION.as_str(), CONSUL_TOKEN]
@@ -84,11 +89,15 @@ pub fn has_credentials(headers: &HeaderMap) -> bool {
 }
 
 /// Returns the scheme and the content of each credential in `headers`.
-fn credentials_in(headers: &HeaderMap, has_issuers: bool) -> Result<Vec<(&'static str, Vec<u8>)>, Error> {
+fn credentials_in(
+    headers: &HeaderMap,
+    counts_jwt: impl Fn(&[u8]) -> bool,
+) -> Result<Vec<(&'static str, Vec<u8>)>, Error> {
     // A token in quotes, or with the CLI's `token:` before it, is a wrong credential and not a foreign one.
     let token = |text: &[u8]| {
         let mut words = text.split(|byte| b"\"': ".contains(byte));
-        let is_token = |word: &[u8]| word.starts_with(TOKEN_PREFIX.as_bytes()) || has_issuers && is_jwt(word);
+        let is_token =
+            |word: &[u8]| word.starts_with(TOKEN_PREFIX.as_bytes()) || is_jwt(word) && counts_jwt(word);
         words.any(is_token).then(|| (TOKEN, text.to_vec()))
     };
     let mut credentials: Vec<_> =

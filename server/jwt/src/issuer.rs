@@ -7,6 +7,7 @@ use quorate_core::access::jwt::Proof;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use crate::cache::Cache;
 use crate::keys::{self, Key};
 use crate::settings::IssuerSettings;
 use crate::{fetch, set_problem};
@@ -65,13 +66,27 @@ impl Issuer {
             .is_ok_and(|fetched| fetched.problem.is_none())
     }
 
-    pub async fn update_keys(self: Arc<Self>) {
+    async fn fetch(&self, cache: Option<&mut Cache>) -> Result<Vec<Key>, String> {
+        let response = timeout(FETCH_TIMEOUT, fetch::key_set(&self.settings)).await;
+        let document =
+            response.map_err(|_| format!("no response within {} s", FETCH_TIMEOUT.as_secs()))??;
+        let keys = keys::parse(&document, &self.settings)?;
+        if let Some(cache) = cache {
+            cache.store(&document).await;
+        }
+        Ok(keys)
+    }
+
+    pub async fn update_keys(self: Arc<Self>, mut cache: Option<Cache>) {
+        if let Some(cache) = &mut cache
+            && let Some(document) = cache.load().await
+            && let Ok(keys) = keys::parse(document, &self.settings)
+        {
+            self.fetched.send_modify(|fetched| fetched.keys = keys.into());
+        }
         loop {
             let began = Instant::now();
-            let outcome = match timeout(FETCH_TIMEOUT, fetch::key_set(&self.settings)).await {
-                Ok(document) => document.and_then(|document| keys::parse(&document, &self.settings)),
-                Err(_) => Err(format!("no response within {} s", FETCH_TIMEOUT.as_secs())),
-            };
+            let outcome = self.fetch(cache.as_mut()).await;
             let may_rest = outcome.is_ok() && self.settings.keys_file.is_none();
             self.fetched.send_modify(|fetched| {
                 fetched.began = Some(began);

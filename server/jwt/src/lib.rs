@@ -1,12 +1,13 @@
 //! Verifies the JSON Web Tokens of the issuers that a member trusts, as RFC 8725 recommends.
 //!
 //! - `settings` reads the file that names the issuers.
-//! - `issuer` keeps one issuer's keys up to date, which `fetch` gets and `keys` parses.
+//! - `issuer` keeps one issuer's keys up to date, which `fetch` gets, `keys` parses and `cache` stores.
 //! - `token` checks a token, and turns it into [identities](quorate_core::access::jwt).
 //! - `signatures` makes the JWT library use ring, as TLS does.
 //!
 //! No error and no log line contains a token.
 
+mod cache;
 mod fetch;
 mod issuer;
 mod keys;
@@ -14,7 +15,7 @@ mod settings;
 mod signatures;
 mod token;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,9 +28,10 @@ use quorate_runtime::tasks::TaskGuard;
 use quorate_runtime::threads::blocking_io;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use self::cache::Cache;
 use self::issuer::{FETCH_INTERVAL, Issuer};
-use self::settings::IssuerSettings;
 pub use self::settings::IssuersFile;
+use self::settings::{ANY_ISSUER, IssuerSettings};
 use self::token::Token;
 
 /// How long a login waits for an unknown key. It is less than the shortest session timeout by default.
@@ -45,16 +47,21 @@ pub struct Issuers {
 }
 
 impl Issuers {
-    /// Trusts the issuers in `file`, and returns the task that reloads it.
-    pub fn start(self: &Arc<Self>, file: IssuersFile) -> TaskGuard {
+    /// Trusts the issuers in `file`, and returns the task that reloads it. Fetched keys are cached in `data_dir`.
+    pub fn start(self: &Arc<Self>, file: IssuersFile, data_dir: &Path) -> TaskGuard {
         signatures::install();
-        self.trust(file.issuers);
-        TaskGuard::spawn("JWT issuers", self.clone().reload(file.path))
+        self.trust(file.issuers, data_dir);
+        TaskGuard::spawn("JWT issuers", self.clone().reload(file.path, data_dir.into()))
     }
 
     /// Returns whether no issuer is trusted.
     pub fn is_empty(&self) -> bool {
         self.trusted.read().is_empty()
+    }
+
+    /// Returns whether a token names a trusted issuer or audience, and so is not one for a proxy.
+    pub fn is_addressed_by(&self, text: &[u8]) -> bool {
+        self.trusted.read().iter().any(|(issuer, _)| token::is_meant_for(text, &issuer.settings))
     }
 
     /// Returns the identities that a token proves. If its key is unknown, waits for the issuer's current keys.
@@ -74,7 +81,7 @@ impl Issuers {
             are_current &= timeout_at(began + KEY_TIMEOUT, issuer.fetched_since(began)).await == Ok(true);
         }
         token.verify(&candidates)?.ok_or_else(|| match are_current {
-            true => rejected("no key of its issuer verifies its signature"),
+            true => rejected("no trusted key of its issuer verifies its signature"),
             false => key_unavailable(),
         })
     }
@@ -111,10 +118,12 @@ impl Issuers {
     }
 
     /// Returns the issuers that the token claims to be from. Kubernetes clusters often share one `iss`, and then
-    /// only the key tells them apart.
+    /// only the key distinguishes them.
     fn candidates(&self, token: &Token<'_>) -> Result<Vec<Arc<Issuer>>, Error> {
         let trusted = self.trusted.read();
-        let matching = trusted.iter().filter(|(issuer, _)| issuer.settings.issuer == token.issuer);
+        let matching = trusted
+            .iter()
+            .filter(|(issuer, _)| [ANY_ISSUER, &token.issuer].contains(&issuer.settings.issuer.as_str()));
         let candidates = Vec::from_iter(matching.map(|(issuer, _)| issuer.clone()));
         if candidates.is_empty() {
             let claimed = token::quote(&token.issuer);
@@ -125,7 +134,7 @@ impl Issuers {
         Ok(candidates)
     }
 
-    async fn reload(self: Arc<Self>, path: PathBuf) {
+    async fn reload(self: Arc<Self>, path: PathBuf, data_dir: PathBuf) {
         loop {
             sleep(FETCH_INTERVAL).await;
             let path = path.clone();
@@ -135,7 +144,7 @@ impl Issuers {
             };
             // One bad entry must not keep the removal of another from taking effect.
             if let Some(issuers) = issuers {
-                self.trust(issuers);
+                self.trust(issuers, &data_dir);
             }
             let problem = problem.map(|problem| format!("cannot reload jwt_issuers_file: {problem}"));
             set_problem(&mut self.problem.write(), problem);
@@ -143,14 +152,15 @@ impl Issuers {
     }
 
     /// Replaces the issuers. Those whose settings are unchanged keep their keys.
-    fn trust(&self, mut wanted: Vec<IssuerSettings>) {
+    fn trust(&self, mut wanted: Vec<IssuerSettings>, data_dir: &Path) {
         let mut trusted = self.trusted.write();
         trusted.retain(|(issuer, _)| wanted.contains(&issuer.settings));
         wanted.retain(|settings| !trusted.iter().any(|(issuer, _)| issuer.settings == *settings));
         for settings in wanted {
             tracing::info!(name = settings.name, issuer = settings.issuer, "trusting a JWT issuer");
+            let cache = Cache::new(data_dir, &settings);
             let issuer = Arc::new(Issuer::new(settings));
-            trusted.push((issuer.clone(), TaskGuard::spawn("JWT keys", issuer.update_keys())));
+            trusted.push((issuer.clone(), TaskGuard::spawn("JWT keys", issuer.update_keys(cache))));
         }
         // If two entries accept a token, all members must choose the same one.
         trusted.sort_by(|(one, _), (other, _)| one.settings.name.cmp(&other.settings.name));

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use jsonwebtoken::dangerous::insecure_decode_claims;
 use quorate_core::registry::names::check_label;
 use serde::Deserialize;
-use serde_json::Value;
 
 use crate::{fetch, keys};
+
+/// Accepts any `iss`, so that the keys alone identify the issuer. A Kubernetes cluster can change its `iss`.
+pub(crate) const ANY_ISSUER: &str = "*";
 
 /// A validated file of issuers.
 #[derive(Clone, Debug)]
@@ -82,25 +83,21 @@ impl IssuerSettings {
         self.jwks_url.clone().or(self.discovery_url.clone()).unwrap_or_else(standard)
     }
 
-    /// Validates the settings, and applies their defaults.
+    /// Validates the settings, and stores their name.
     fn complete(mut self, name: &str) -> Result<IssuerSettings, String> {
         check_label("the name", name).map_err(|error| error.detail)?;
         self.name = name.into();
         if self.audience.is_empty() {
             return Err("audience is required".into());
         }
-        // A Kubernetes cluster's `iss` depends on its provider, but every pod has a token that shows it.
-        if self.issuer.is_empty()
-            && let Some(path) = &self.token_file
-        {
-            let claims: Value = insecure_decode_claims(read_text(path)?.trim()).unwrap_or_default();
-            self.issuer = claims["iss"].as_str().unwrap_or_default().into();
-        }
         if self.issuer.is_empty() {
-            return Err("issuer is required, unless token_file holds one of its JWTs".into());
+            return Err("issuer is required".into());
         }
         match (&self.keys_file, &self.jwks_url, &self.discovery_url) {
             (Some(_), None, None) => {}
+            (None, None, _) if self.issuer == ANY_ISSUER => {
+                return Err("issuer = \"*\" requires keys_file or jwks_url".into());
+            }
             (None, None, _) | (None, _, None) => _ = fetch::parse_url(&self.url())?,
             _ => return Err("set only one of keys_file, jwks_url and discovery_url".into()),
         }

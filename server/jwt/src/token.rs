@@ -28,7 +28,7 @@ const CLOCK_SKEW_MS: i64 = 60_000;
 pub(crate) struct Token<'a> {
     text: &'a [u8],
     header: Header,
-    /// The claim `iss`, which only selects the keys to try.
+    /// The claim `iss`, which selects the keys to try.
     pub issuer: String,
     expiry: Timestamp,
 }
@@ -73,7 +73,6 @@ impl<'a> Token<'a> {
     fn verify_with(&self, key: &Key, settings: &IssuerSettings) -> Result<Option<Vec<Identity>>, Error> {
         let mut validation = Validation::new(self.header.alg);
         validation.set_required_spec_claims(&["iss", "aud", "sub"]);
-        validation.set_issuer(&[&settings.issuer]);
         validation.set_audience(&[&settings.audience]);
         // `parse` has checked the lifetime by the cluster's clock. The library would use this machine's.
         validation.validate_exp = false;
@@ -107,6 +106,13 @@ impl<'a> Token<'a> {
     }
 }
 
+/// Returns whether a token names this issuer or its audience, whether or not it is valid.
+pub(crate) fn is_meant_for(text: &[u8], settings: &IssuerSettings) -> bool {
+    let claims: Value = insecure_decode_claims(text).unwrap_or_default();
+    claims["iss"] == settings.issuer
+        || list(&claims["aud"]).iter().any(|audience| *audience == settings.audience)
+}
+
 pub(crate) fn check_expiry(expiry: Timestamp, now: Timestamp) -> Result<(), Error> {
     if now < expiry {
         return Ok(());
@@ -125,12 +131,13 @@ fn time(claims: &Value, name: &str) -> Result<Option<Timestamp>, Error> {
     Ok(Some(Timestamp((seconds * 1000.0) as i64)))
 }
 
+/// Returns the values of a claim that may be a list or a single value.
+fn list(claim: &Value) -> &[Value] {
+    claim.as_array().map_or(std::slice::from_ref(claim), Vec::as_slice)
+}
+
 fn groups(settings: &IssuerSettings, claims: &Value) -> Result<BTreeSet<Identity>, Error> {
-    let names = match settings.groups_claim.as_ref().and_then(|claim| claims.get(claim)) {
-        Some(Value::Array(names)) => names.as_slice(),
-        Some(name) => std::slice::from_ref(name),
-        None => &[],
-    };
+    let names = settings.groups_claim.as_ref().map(|claim| list(&claims[claim])).unwrap_or_default();
     // Groups only add rights, so it is safe to leave out one that no role can name.
     let groups = BTreeSet::from_iter(names.iter().filter_map(|name| identity(GROUP, settings, name)));
     if groups.len() > GROUPS_MAX {

@@ -367,3 +367,33 @@ async fn a_source_without_a_syncer_is_the_last_resort_until_it_returns_or_is_rem
     eventually(async || fixture.client.exists(&source::path("east")).await, Ok(None)).await;
     assert!(fixture.entries("web").await.keys().eq(["vm"]));
 }
+
+#[tokio::test]
+async fn a_namespace_that_cannot_be_read_becomes_stale() {
+    let fixture = Fixture::start().await;
+    let objects = [service("web", &[]), slice("web", [pod(1)])];
+    let api = Api::with(objects.clone());
+    let namespaces = ["shop".into(), "pay".into()].into();
+    let _syncer =
+        fixture.sync(&api, Options { namespaces, stale_after: Duration::ZERO, ..options("east") }).await;
+    fixture.expect("web", "p1:passing").await;
+    fixture.add_vm().await;
+    api.send(failures(4));
+    fixture.expect("web", "p1:critical,stale vm:passing").await;
+    api.send(objects.into_iter().chain([Event::Listed]));
+    fixture.expect("web", "p1:passing vm:passing").await;
+}
+
+#[tokio::test]
+async fn an_operators_drain_lasts_as_long_as_the_pod() {
+    let fixture = Fixture::start().await;
+    let api = Api::with([service("web", &[]), slice("web", [pod(1)])]);
+    let _syncer = fixture.sync(&api, options("east")).await;
+    fixture.expect("web", "p1:passing").await;
+    let stored = async || fixture.entries("web").await["p1"].instance.clone();
+    let drained = Instance { mode: Mode::Draining { window_ms: 600_000 }, ..stored().await };
+    fixture.client.set(&web(&drained.id), drained.encode()).await.expect("written");
+    eventually(async || stored().await.mode, Mode::Draining { window_ms: 0 }).await;
+    api.send([slice("web", [Endpoint { address: "10.0.0.2".into(), ..pod(1) }])]);
+    fixture.expect("web", "p1:passing").await;
+}

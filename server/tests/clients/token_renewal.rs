@@ -71,11 +71,15 @@ async fn a_lock_survives_100_renewals_without_a_reconnect() {
     from_file.transaction().guard_lock("/lock", guard.token()).await.expect("the lock is held");
     assert!(events.next().now_or_never().is_none(), "the session was never suspended");
 
-    ClusterClient::new(channel)
-        .close_session(CloseSessionRequest { session_id: by_call.session_id().0 })
-        .await
-        .expect("closed");
-    by_call.ended().await;
-    let successor = by_call.ensure_session().await.expect("no revoked token is presented");
-    assert_eq!(tokens_of(&successor).await, [id(&other), id(&token)]);
+    let tokens_of_next_session = async |client: &Client| {
+        let request = CloseSessionRequest { session_id: client.session_id().0 };
+        ClusterClient::new(channel.clone()).close_session(request).await.expect("closed");
+        client.ended().await;
+        tokens_of(&client.ensure_session().await.expect("no revoked token is presented")).await
+    };
+    assert_eq!(tokens_of_next_session(&by_call).await, [id(&other), id(&token)]);
+
+    std::fs::write(&file, &other).expect("written");
+    eventually(async || tokens_of(&from_file).await.len(), 2).await;
+    assert_eq!(tokens_of_next_session(&from_file).await, [id(&token)], "another name replaces nothing");
 }

@@ -45,9 +45,13 @@ pub(crate) fn registry_name(name: &ObjectName, service: &Service) -> Option<Serv
 /// Returns `desired` with what operators and the instance itself have set in its `stored` record.
 pub(crate) fn merge(desired: &Instance, stored: &Instance) -> Instance {
     let mut merged = Instance { load: stored.load, ..desired.clone() };
-    let is_operators_drain = desired.mode == Mode::Serving && stored.reason != TERMINATING;
-    if stored.mode == Mode::Maintenance || is_operators_drain {
-        merged.set_mode(stored.mode, stored.maintenance_reason());
+    match stored.mode {
+        Mode::Maintenance => merged.set_mode(Mode::Maintenance, stored.maintenance_reason()),
+        // An operator's drain lasts as long as the pod. After a window, the instance would be deleted and come back.
+        Mode::Draining { .. } if stored.reason != TERMINATING && stored.address == desired.address => {
+            merged.mode = Mode::Draining { window_ms: 0 };
+        }
+        Mode::Draining { .. } | Mode::Serving => {}
     }
     merged
 }
@@ -150,7 +154,7 @@ impl<'a> Settings<'a> {
                 template.health = Health::Critical;
                 template.reason = "the pod lacks the main port".into();
             }
-            None => {}
+            None => note("it has no port, so only DNS can use its instances".into()),
         }
         for port in slice.ports.iter().filter(|port| !port.name.is_empty()) {
             if template.ports.len() == PORTS_MAX {

@@ -34,8 +34,9 @@ pub(crate) struct Registry<'a> {
 }
 
 impl<'a> Registry<'a> {
-    /// Makes the source's instances of a service equal to `desired`. Writes nothing if they are.
-    pub async fn reconcile(self, name: &ServiceName, desired: &BTreeMap<String, Instance>) -> Result<()> {
+    /// Makes the source's instances of a service equal to `desired`. Writes nothing if they are. Returns
+    /// how many it has deleted.
+    pub async fn reconcile(self, name: &ServiceName, desired: &BTreeMap<String, Instance>) -> Result<usize> {
         let children = self.children(&name.instances_path()).await?;
         let decode = |child: &Child| {
             Some((child.name.clone(), Entry::decode(child.data.as_ref()?, &child.stat?).ok()?))
@@ -75,7 +76,7 @@ impl<'a> Registry<'a> {
             }
             outcome = outcome.and(transaction.await.map(drop));
         }
-        outcome
+        outcome.map(|()| removed.len())
     }
 
     pub async fn set_record(self, record: &SourceRecord) -> Result<()> {

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A replica holds the lock only while it can read Kubernetes. So another replica takes over from one that is cut
-//!   off, and the members need only the lock to tell whether a source is up to date.
+//!   off, and the members need only the lock to know whether a source is up to date.
 //! - A holder lists Kubernetes after it has acquired the lock, so it never undoes its predecessor's newer writes.
 //! - A service is written only while its scope is completely listed.
 
@@ -224,8 +224,16 @@ impl Syncer<'_> {
         }
     }
 
-    fn finish(&mut self, name: ServiceName, Desired { instances, notes }: Desired, outcome: Result<()>) {
+    fn finish(&mut self, name: ServiceName, Desired { instances, notes }: Desired, outcome: Result<usize>) {
         self.queue.finish(&name);
+        // Replicas with different options, or two clusters under one source's name, would otherwise go unnoticed.
+        if let Ok(deleted @ 1..) = outcome
+            && instances.is_empty()
+        {
+            self.report.note(&format!(
+                "deleted all {deleted} instances of {name}: it has no pods, or is no longer selected"
+            ));
+        }
         let before = self.notes.remove(&name).unwrap_or_default();
         notes.difference(&before).for_each(|note| self.report.warn(note));
         if !notes.is_empty() {
@@ -233,7 +241,7 @@ impl Syncer<'_> {
         } else if instances.is_empty() && outcome.is_ok() {
             self.known.remove(&name);
         }
-        self.record(Subject::Service(name), outcome);
+        self.record(Subject::Service(name), outcome.map(drop));
     }
 
     /// Records the outcome of an attempt, and reports a failure that persists.
@@ -273,7 +281,15 @@ impl Syncer<'_> {
 
     /// Writes the source's record if it has changed.
     async fn publish(&mut self) {
+        let overdue = self.failures.iter().filter(|(_, failure)| {
+            failure.message.is_some() && failure.since.elapsed() >= self.options.stale_after
+        });
+        let stale_namespaces = overdue.filter_map(|(subject, _)| match subject {
+            Subject::Kubernetes(namespace) => namespace.clone(),
+            _ => None,
+        });
         let record = SourceRecord {
+            stale_namespaces: stale_namespaces.collect(),
             stale_after_ms: self.options.stale_after.as_millis().try_into().unwrap_or(u64::MAX),
             failures: self
                 .failures

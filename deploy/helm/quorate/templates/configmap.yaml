@@ -16,6 +16,7 @@ data:
     {{- with (.Values.jwt).issuers }}{{ trim . | nindent 4 }}{{ end }}
     {{- if or (.Values.jwt).kubernetes (.Values.sync).enabled }}
     [k8s]
+    issuer = "*"
     audience = {{ quote .Values.jwt.audience }}
     jwks_url = "https://kubernetes.default.svc/openid/v1/jwks"
     ca_file = "/var/run/secrets/kubernetes.io/serviceaccount/ca.crt"
