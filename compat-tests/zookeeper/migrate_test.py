@@ -18,6 +18,7 @@ from pathlib import Path
 
 import host_steps
 import in_place
+import records
 import round_trips
 from applications import APPLICATIONS
 from ensemble import DIRECTORY_NODES, JAVA, Ensemble, Server, add_nodes, connect, fill, wait_until
@@ -207,8 +208,11 @@ def main(root: str, runs: Sequence[str]) -> None:
                 run(root, round_trips.run, int(value))
             case "move":
                 run(root, round_trips.measure, int(value))
+            case "sequences":
+                script = Path(__file__).with_name("sequences.py")
+                subprocess.run(["unshare", "--mount", "--net", sys.executable, "-Bu", script, root, value], check=True)
             case "guards" | "slow":
-                tests = [*in_place.TESTS, *host_steps.TESTS] if kind == "guards" else host_steps.SLOW_TESTS
+                tests = [*in_place.TESTS, *host_steps.TESTS, *records.TESTS] if kind == "guards" else host_steps.SLOW_TESTS
                 for test in [test for test in tests if value in test.__name__]:
                     run(root, test)
                     print(f"{test.__name__}: ok")

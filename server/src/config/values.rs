@@ -14,7 +14,7 @@ impl Settings {
     /// Returns these settings as a configuration file, or `None` unless reading that gives the same settings.
     pub(crate) fn to_toml(&self) -> Option<String> {
         let mut settings = Settings { zoo_cfg_source: None, ..self.clone() };
-        // This stands for "unlimited", and exceeds TOML's integers.
+        // The value for "unlimited" exceeds TOML's integers.
         settings.zookeeper_connections =
             settings.zookeeper_connections.map(|count| count.min(u32::MAX as usize));
         let mut literals = settings.literals();
