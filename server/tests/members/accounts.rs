@@ -37,7 +37,7 @@ async fn passwords_and_tokens_authenticate_and_are_audited_without_secrets() {
         "quorate --auth user:bob:first-secret get /retail/bobs",
         "quorate --auth user:nobody:first-secret auth",
         "echo third-secret | quorate user passwd bob",
-        "quorate --auth digest:eve:wrong-secret quota list",
+        "quorate --auth digest:eve:wrong-secret cluster digest",
         "quorate --auth digest:lone-secret create /retail/a",
         "quorate quota set /apps/pay --nodes 9",
         "quorate --auth user:bob:second-secret token create mine",
@@ -53,7 +53,7 @@ async fn passwords_and_tokens_authenticate_and_are_audited_without_secrets() {
     for expected in [
         r#""granted":["shop user:bob"]"#,
         r#""unverified:bob"],"what":"login","outcome":"AuthFailed""#,
-        r#""unverified:eve"],"what":"list_quotas""#,
+        r#""unverified:eve"],"what":"digest""#,
         "digest:(malformed)",
         r#""what":"discover","path":"/quorate/registry/shop/web""#,
         r#""what":"console","path":"/api/history?path=/apps/pay""#,

@@ -324,7 +324,7 @@ async fn a_lock_with_many_children_does_not_hide_other_locks() {
         client.multi(MultiRequest { operations, ..MultiRequest::default() }).await.expect("created");
     }
     let shown = member.get("/api/locks").await.json();
-    assert!(shown["locks"][0]["path"] == "/a" && shown["locks"][0]["waiting"].is_null(), "{shown}");
+    assert!(shown["locks"][0]["path"] == "/a" && shown["locks"][0]["holders"] == 1, "{shown}");
     assert!(shown["locks"][1]["path"] == "/b" && shown["locks"][1]["waiting"] == 0, "{shown}");
 }
 

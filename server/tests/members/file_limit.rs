@@ -11,29 +11,25 @@ const CREATE: i32 = 1;
 const FILES: usize = 200;
 
 #[test]
-fn a_member_at_its_file_limit_rejects_clients_and_keeps_serving() {
+fn a_member_at_its_file_limit_closes_silent_connections_and_keeps_serving() {
     let member = Member::start_with_files(FILES, &[("--checkpoint-log-mb", "1")]);
     assert!(member.process_status("FDSize:") >= FILES, "the descriptor table must not grow under load");
     let (mut wire, _) = member.session();
     let mut idle: Vec<TcpStream> = Vec::new();
     // A read times out on an accepted connection, and returns EOF on a rejected one.
     let is_rejected = |stream: &mut TcpStream| matches!(stream.read(&mut [0; 64]), Ok(0));
-    for port in [member.zookeeper_port, member.client_port()] {
-        let connect = |timeout: Duration| {
-            let stream = TcpStream::connect(("127.0.0.1", port)).expect("the kernel accepts the connection");
-            stream.set_read_timeout(Some(timeout)).expect("a live socket");
-            stream
-        };
+    for port in [member.client_port(), member.zookeeper_port] {
         for _ in 0..FILES {
-            let mut stream = connect(Duration::from_millis(5));
+            let mut stream =
+                TcpStream::connect(("127.0.0.1", port)).expect("the kernel accepts the connection");
+            stream.set_read_timeout(Some(Duration::from_millis(5))).expect("a live socket");
             if !is_rejected(&mut stream) {
                 idle.push(stream);
             }
         }
-        // The member accepts connections in order, so after this one it has handled all earlier ones.
-        assert!(is_rejected(&mut connect(WAIT_TIMEOUT)), "port {port} accepts connections beyond the limit");
     }
-    // A read also times out if the member was slow to reject the connection.
+    // A client replaces a silent connection. The member accepts in order, so it has then handled all earlier ones.
+    member.session();
     idle.retain_mut(|stream| !is_rejected(stream));
     let rejected_count = 2 * FILES - idle.len();
     assert!(
