@@ -160,7 +160,8 @@ class Rollout:
                 backend.name = protocol
                 options = ["--address=127.0.0.1", "--persistent", f"--port={backend.port}", f"--protocol={protocol}"]
                 self.east("service", "register", service, protocol, *options)
-            wait_until_all(self.callers, service, backends[is_tls].name.__eq__)
+            for call in self.callers.values():
+                wait_for(backends[is_tls].name, partial(call, service))
             backends[is_tls].server.stop(None).wait()
             for call in self.callers.values():
                 wait_for({backends[not is_tls].name}, lambda c=call, s=service: {c(s) for _ in range(40)})

@@ -45,12 +45,23 @@ pub enum Preference {
     PlaintextFirst,
     /// The TLS instances, and the others if the client reaches none of those.
     TlsFirst,
+    /// The second part of [`Self::TlsFirst`]. gRPC's C core skips a part that another aggregate has too.
+    PlaintextFallback,
+    /// The second part of [`Self::PlaintextFirst`].
+    TlsFallback,
 }
 
 impl Preference {
     /// All values.
-    pub const ALL: [Preference; 5] =
-        [Self::Nearest, Self::Plaintext, Self::Tls, Self::PlaintextFirst, Self::TlsFirst];
+    pub const ALL: [Preference; 7] = [
+        Self::Nearest,
+        Self::Plaintext,
+        Self::Tls,
+        Self::PlaintextFirst,
+        Self::TlsFirst,
+        Self::PlaintextFallback,
+        Self::TlsFallback,
+    ];
 
     /// Returns what follows the service in a cluster's name.
     fn suffix(self) -> &'static str {
@@ -60,6 +71,8 @@ impl Preference {
             Preference::Tls => "+tls",
             Preference::PlaintextFirst => "+plaintext+tls",
             Preference::TlsFirst => "+tls+plaintext",
+            Preference::PlaintextFallback => "+plaintext-fallback",
+            Preference::TlsFallback => "+tls-fallback",
         }
     }
 }
@@ -68,9 +81,9 @@ impl Preference {
 pub fn aggregated(cluster: &str) -> Option<[String; 2]> {
     let name = ClusterName::parse(cluster)?;
     let order = match name.preference {
-        Preference::PlaintextFirst => [Preference::Plaintext, Preference::Tls],
-        Preference::TlsFirst => [Preference::Tls, Preference::Plaintext],
-        Preference::Nearest | Preference::Plaintext | Preference::Tls => return None,
+        Preference::PlaintextFirst => [Preference::Plaintext, Preference::TlsFallback],
+        Preference::TlsFirst => [Preference::Tls, Preference::PlaintextFallback],
+        _ => return None,
     };
     Some(order.map(|preference| ClusterName { preference, ..name.clone() }.to_string()))
 }

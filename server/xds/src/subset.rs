@@ -62,8 +62,12 @@ impl<'a> Subset<'a> {
             Preference::Nearest => {
                 tiers.first().is_some_and(|nearest| !nearest.is_empty() && nearest.iter().all(uses_tls))
             }
-            Preference::Plaintext | Preference::PlaintextFirst => tiers.iter().flatten().all(uses_tls),
-            Preference::Tls | Preference::TlsFirst => tiers.iter().flatten().any(uses_tls),
+            Preference::Plaintext | Preference::PlaintextFirst | Preference::PlaintextFallback => {
+                tiers.iter().flatten().all(uses_tls)
+            }
+            Preference::Tls | Preference::TlsFirst | Preference::TlsFallback => {
+                tiers.iter().flatten().any(uses_tls)
+            }
         };
         Subset { release, transport: if is_tls { Transport::Tls } else { Transport::Plaintext } }
     }
