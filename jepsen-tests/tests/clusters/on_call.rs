@@ -150,8 +150,13 @@ fn locks_of_every_kind_show_their_holders_and_can_be_broken() -> Result<(), Fail
 
         let waiter = Lock::new(&bob, "/l/exclusive");
         let inspect = async {
-            let expected =
-                json!([["exclusive", 1, 1], ["semaphore", 2, 1], ["shared", 2, 1], ["consul", 1, 0]]);
+            let expected = json!([
+                ["exclusive", 1, 1],
+                ["semaphore", 2, 1],
+                ["shared", 2, 1],
+                ["exclusive", 1, 0],
+                ["consul", 1, 0]
+            ]);
             let mut locks = Vec::new();
             wait_until("all waiters are listed", async || {
                 locks = run_json(&cluster, &["locks"]).await["locks"].as_array().expect("a list").clone();

@@ -108,7 +108,9 @@ fn released_commands_flags_and_variables_still_exist() {
                     command.output().expect("the program starts").status.success()
                 };
                 let renamed = ALIASES.iter().find(|(alias, _)| *alias == option && is_accepted());
-                match new.get(&option).or_else(|| new.get(renamed?.1)) {
+                // A required argument may become optional.
+                let optional = option.replace('<', "[").replace('>', "]");
+                match new.get(&option).or(new.get(&optional)).or_else(|| new.get(renamed?.1)) {
                     None => incompatibilities.push(Incompatibility { name, found: "was removed".into() }),
                     Some(new) => incompatibilities.extend(promised.difference(new).map(|lost| {
                         Incompatibility { name: format!("{name}: {lost}"), found: format!("now: {new:?}") }

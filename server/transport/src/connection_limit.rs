@@ -66,8 +66,8 @@ impl ConnectionLimits {
         let health_checks = (files / 8).clamp(16, 1024);
         let available = files.saturating_sub(reserve + http + admin + dns + health_checks + closing).max(1);
         // An eighth more may be open: half of that for admins, and half for connections that are not admitted yet.
-        let admitted_clients = configured.unwrap_or(usize::MAX).min(available - available.div_ceil(9)).max(1);
-        let clients = admitted_clients + (admitted_clients / 8).max(2);
+        let admitted_clients = configured.unwrap_or(usize::MAX).min(available - available / 9).max(1);
+        let clients = (admitted_clients + (admitted_clients / 8).max(2)).min(available);
         let per_address = per_address.min(admitted_clients - admitted_clients / 10);
         let closing = Arc::new(Semaphore::new(closing));
         let limit = |name, max: usize, per_address: usize, replaces| {
