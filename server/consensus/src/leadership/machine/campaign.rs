@@ -114,6 +114,14 @@ impl Campaign {
         now >= self.turn_at && view.voters.has_quorum(grants)
     }
 
+    /// Returns how many elections to start from this member's `term`. Each raises the term by one.
+    ///
+    /// Raft rejects a rival with a short log without adopting its term. An election in that same term could lose
+    /// to the rival's vote for itself, and cost a whole timeout.
+    pub fn elections(&self, term: u64) -> u32 {
+        if self.term == term + 1 { 2 } else { 1 }
+    }
+
     /// Sends the requests that are due, and returns the next deadline. `term` is this member's current term.
     pub fn poll(
         &mut self,

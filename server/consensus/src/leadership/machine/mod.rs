@@ -622,8 +622,10 @@ impl Machine {
             campaign.postpone(now + self.floors.election_min)
         } else if campaign.is_won(now, self.member, view) {
             self.reason = campaign.reason;
-            self.pending_votes += 1;
-            self.actions.push(Action::Elect(self.reason));
+            for _ in 0..campaign.elections(self.ballot.term) {
+                self.pending_votes += 1;
+                self.actions.push(Action::Elect(self.reason));
+            }
             campaign.postpone(now + self.floors.election_min)
         } else {
             campaign.poll(now, self.member, self.ballot.term, view, &mut self.actions)
