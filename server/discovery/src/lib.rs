@@ -25,8 +25,8 @@ pub mod policies;
 pub mod registrar;
 pub mod reports;
 pub mod restore_grace;
-pub mod sources;
 mod resumption;
+pub mod sources;
 mod writer;
 
 use std::sync::Arc;
