@@ -5,7 +5,7 @@ use std::io::Read;
 use std::net::TcpStream;
 use std::time::Duration;
 
-use crate::support::{Member, WAIT_TIMEOUT, create};
+use crate::support::{Member, create};
 
 const CREATE: i32 = 1;
 const FILES: usize = 200;
