@@ -189,7 +189,8 @@ def test_teams_get_a_prefix_and_an_admins_export_is_complete_or_fails(_: Quorate
         admin, (root, pay, db) = admin_of(cluster), (with_token(cluster, name) for name in ("root", "pay", "db"))
         admin("role", "grant", "admin", "token:root")
         admin("policy", "set", "--default-access", "deny")
-        admin("team", "create", "pay", "token:pay", "--nodes", "4")
+        # The roots of the team's subtree, services and demand take three nodes.
+        admin("team", "create", "pay", "token:pay", "--nodes", "7")
         admin("team", "create", "db", "token:db", "--kv-prefix", "service/db/")
         for api, key in ((root, "notes"), (pay, "pay/a"), (db, "service/db/leader")):
             api.put(f"kv/{key}", 1)

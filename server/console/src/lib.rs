@@ -6,7 +6,7 @@
 //! - [`request`]: the caller's identity, query parsing and error responses; [`logins`]: password logins;
 //! - [`cluster`] and [`samples`]: the Cluster page and its charts;
 //! - [`tree`], [`writes`] and [`history`]: a node's contents, writes and recent changes;
-//! - [`walk`]: subtree traversal, used by [`search`], [`sizes`] and by the export in [`subtree`];
+//! - [`search`], [`sizes`] and [`subtree`]: what reads or writes a whole subtree;
 //! - [`services`] with [`rings`], [`locks`], [`sessions`], [`activity`] and [`configuration`]: the other pages.
 //!
 //! As in the gRPC frontend, a caller is identified by its address, certificate and login, and ACLs and roles
