@@ -80,7 +80,8 @@ for type in "${types[@]}"; do
     -connect "127.0.0.1:$secure_port" 2>openssl.log) || true
   [[ $response == imok ]] || fail "$type: no response over TLS"
   sed s/=changeit/=guess/ zoo.cfg >wrong.cfg
-  if timeout 60 "$QUORATED" serve --zoo-cfg wrong.cfg >wrong.log 2>&1 || ! grep -q "key.$type: the password is wrong" wrong.log; then
+  if SERVER_JVMFLAGS=-Djava.security.auth.login.config=/dev/null \
+    timeout 60 "$QUORATED" serve --zoo-cfg wrong.cfg >wrong.log 2>&1 || ! grep -q "key.$type: the password is wrong" wrong.log; then
     fail "$type: a wrong password is not reported"
   fi
   echo "$type: done"
