@@ -62,7 +62,9 @@ pub async fn dump(pid: u32, directory: &Path, number: u32) -> Outcome<Vec<(Strin
         let task = rest.split_once("(lwpid ")?.1.strip_suffix(')')?;
         let name = std::fs::read_to_string(format!("/proc/{pid}/task/{task}/comm")).ok()?;
         let file = directory.join(format!("callgrind.out.{pid}.{number}-{thread:0>2}"));
-        file.exists().then(|| (name.trim().to_owned(), file))
+        // valgrind gives the first thread its own name.
+        let name = if thread == "1" { "main" } else { name.trim() };
+        file.exists().then(|| (name.to_owned(), file))
     };
     let profiles: Vec<_> = monitor(pid, "v.info scheduler").await?.lines().filter_map(profile).collect();
     if profiles.is_empty() {
