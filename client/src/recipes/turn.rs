@@ -20,8 +20,9 @@ const PREFIX: &str = "quorate-turn-";
 const SPAN_MIN: u32 = 4;
 /// A queue's items use up sequence numbers too, so the search widens up to this span.
 const SPAN_MAX: u32 = 256;
-/// The number of stalled turns that one successful write removes.
-const EVICTIONS_MAX: u32 = 4;
+/// The number of turns that proceed when the line stalls. If all did, they would all race again. The number grows by
+/// this factor while the stall lasts, because those sessions may have crashed too.
+const FRONT_MIN: u32 = 8;
 /// Waiters proceed if the same turn has been first for this long, because its session may have crashed.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -61,7 +62,7 @@ impl Turn {
         Ok(Turn { node: Some(node), overtaken })
     }
 
-    /// Waits until the line has not moved for `timeout` although there was work. Returns its first turns.
+    /// Waits until the line has not moved for `timeout` although there was work. Returns the turns before this one.
     async fn until_stalled(
         node: &Contender,
         path: &str,
@@ -71,6 +72,7 @@ impl Turn {
         let client = node.client();
         let page = |after, limit| client.list(path).after(after).limit(limit);
         let mut last = None;
+        let mut front_size = FRONT_MIN;
         // Most waits end before the first read.
         sleep(timeout / 2).await;
         loop {
@@ -81,9 +83,15 @@ impl Turn {
             let has_work = items.is_none_or(|prefix| names.iter().any(|name| name.starts_with(prefix)));
             let first = names.first().filter(|_| has_work).map(|name| name.to_string());
             if first.is_some() && first == last {
-                let front = page(PREFIX, EVICTIONS_MAX).await?;
+                let front = page(PREFIX, front_size).await?;
                 let ahead = front.names().filter(|name| is_turn(name) && *name < node.name());
-                return Ok(ahead.map(|name| join(path, name)).collect());
+                let ahead: Vec<String> = ahead.map(|name| join(path, name)).collect();
+                if ahead.len() < front_size as usize {
+                    return Ok(ahead);
+                }
+                front_size = front_size.saturating_mul(FRONT_MIN);
+            } else {
+                front_size = FRONT_MIN;
             }
             last = first;
             sleep(timeout).await;

@@ -892,7 +892,7 @@ async fn many_dead_turns_do_not_block_a_queue() -> quorate::Result<()> {
     let fake = Fake::start().await;
     let clients = [fake.client().await, fake.client().await];
     clients[0].create("/queue", "").await?;
-    for _ in 0..6 {
+    for _ in 0..12 {
         clients[0].create("/queue/quorate-turn-", "").mode(quorate::CreateMode::EphemeralSequential).await?;
     }
     let [one, other] = clients.each_ref().map(|client| Queue::new(client, "/queue"));
