@@ -147,9 +147,42 @@ impl ShardMap {
 
     /// Takes over the proposals that `earlier` has computed, if they still apply.
     pub fn reuse_proposals(&self, earlier: &ShardMap) {
-        if let Some(proposals) = earlier.proposals.get().filter(|_| self.proposes_like(earlier)) {
+        let Some(proposals) = earlier.proposals.get() else { return };
+        if self.proposes_like(earlier) || self.continues_even_plan(earlier, proposals) {
             self.proposals.get_or_init(|| proposals.clone());
         }
+    }
+
+    /// Returns whether only moves of the even `plan` of `earlier` have happened since, which leave that plan unchanged.
+    /// Every instance sees every move, and would otherwise place all shards again for each.
+    fn continues_even_plan(&self, earlier: &ShardMap, plan: &[Option<usize>]) -> bool {
+        let rings = [self.service.ring(), earlier.service.ring()];
+        let [instances, earlier_instances] = rings
+            .each_ref()
+            .map(|ring| ring.entries.iter().map(|entry| (&entry.instance.id, entry.instance.weight)));
+        if [self.placement(), earlier.placement()] != [ShardPlacement::Even; 2]
+            || self.count != earlier.count
+            || instances.ne(earlier_instances)
+            || self.participants() != earlier.participants()
+        {
+            return false;
+        }
+        self.table.changed_shards(&earlier.table).all(|shard| {
+            let before = earlier.newest_claim(shard);
+            let now = self.newest_claim(shard);
+            let is_planned =
+                |claim: Option<(usize, Zxid)>| claim.map(|(member, _)| member) == plan[shard as usize];
+            now == before || is_planned(now) && !is_planned(before)
+        })
+    }
+
+    /// Returns the member and the token of the last claim that a participant has on a shard.
+    fn newest_claim(&self, shard: u32) -> Option<(usize, Zxid)> {
+        let claims = self
+            .table
+            .claims(Queue::Shard(shard))
+            .filter_map(|claim| Some((self.member(&claim.id)?, claim.token)));
+        claims.filter(|(member, _)| self.participants().contains_key(member)).last()
     }
 
     /// Returns whether [`ShardMap::proposed`] is certain to name the same instances in both maps.
@@ -256,5 +289,65 @@ impl ShardMap {
         self.service
             .entry(&claim.id)
             .filter(|entry| entry.owner == claim.session && entry.registered < claim.token)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::registry::{Catalog, Instance, ServiceName};
+    use crate::tree::znode::Stat;
+
+    const SHARDS: u32 = 40;
+    const INSTANCES: usize = 3;
+
+    fn claim(table: &mut ShardTable, name: &ServiceName, queue: Queue, instance: usize) {
+        let zxid = Zxid(table.zxid().0 + 1);
+        let stat = Stat { czxid: zxid, mzxid: zxid, ..Stat::default() };
+        let prefix = if queue == Queue::Participants { ShardPlacement::Even.prefix() } else { "" };
+        let path = format!("{}/{prefix}lock-{:010}", queue.path(name), zxid.0);
+        table.put(&path, Some(instance.to_string().as_bytes()), &stat);
+    }
+
+    fn unclaimed(name: &ServiceName) -> ShardMap {
+        let mut catalog = Catalog::default();
+        let mut table = ShardTable::new(name, Zxid(1));
+        table.put(&name.shards_path(), Some(format!("{{\"count\":{SHARDS}}}").as_bytes()), &Stat::default());
+        for number in 0..INSTANCES {
+            let instance = Instance::new(number.to_string(), "127.0.0.1", 80 + number as u16);
+            catalog.put(&name.instance_path(&instance.id), Some(&instance.encode()), &Stat::default());
+            claim(&mut table, name, Queue::Participants, number);
+        }
+        ShardMap::new(catalog.settle().remove(0), table).expect("the service is sharded")
+    }
+
+    proptest! {
+        #[test]
+        fn an_even_plan_is_reused_for_its_own_moves_and_never_wrongly(
+            // The last instance is not registered, and `None` releases the shard.
+            steps in prop::collection::vec((0..SHARDS, prop::option::of(0..=INSTANCES)), 80),
+        ) {
+            let name: ServiceName = "store".parse().expect("a valid name");
+            let mut map = unclaimed(&name);
+            for (shard, instance) in steps {
+                let queue = Queue::Shard(shard);
+                let is_move = map.proposals()[shard as usize] == instance
+                    && map.newest_claim(shard).map(|(member, _)| member) != instance;
+                let mut table = map.table.clone();
+                if let Some(instance) = instance {
+                    claim(&mut table, &name, queue, instance);
+                } else if let Some(holder) = map.table.claims(queue).next() {
+                    let stat = Stat { czxid: holder.token, ..Stat::default() };
+                    table.remove(&holder.path(&name, queue), &stat, table.zxid());
+                }
+                let next = ShardMap::new(map.service.clone(), table).expect("the service is sharded");
+                next.reuse_proposals(&map);
+                prop_assert!(!is_move || next.proposals.get().is_some(), "a planned move needs no new plan");
+                prop_assert_eq!(next.proposals(), &*next.place_evenly());
+                map = next;
+            }
+        }
     }
 }

@@ -220,6 +220,16 @@ impl ShardTable {
         claims.take_while(move |(key, _)| key.0 == queue).map(|(_, claim)| claim)
     }
 
+    /// Returns the shards whose claims differ from those in `other`. It skips the parts that the tables share.
+    pub(super) fn changed_shards(&self, other: &ShardTable) -> impl Iterator<Item = u32> {
+        let count = self.count().map_or(0, NonZeroU32::get);
+        let address = |table: &ShardTable, chunk| table.chunks.get(&Some(chunk)).map(Arc::as_ptr);
+        (0..count.div_ceil(CHUNK_SHARDS))
+            .filter(move |chunk| address(self, *chunk) != address(other, *chunk))
+            .flat_map(move |chunk| chunk * CHUNK_SHARDS..count.min((chunk + 1) * CHUNK_SHARDS))
+            .filter(move |shard| self.claims(Queue::Shard(*shard)).ne(other.claims(Queue::Shard(*shard))))
+    }
+
     /// Returns whether a claim was deleted, as opposed to present or newer than this table.
     pub fn is_deleted(&self, queue: Queue, token: Zxid) -> bool {
         token <= self.zxid && self.claims(queue).all(|claim| claim.token != token)
