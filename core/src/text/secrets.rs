@@ -4,16 +4,21 @@ use std::borrow::Cow;
 
 use crate::access::accounts::TOKEN_PREFIX;
 
-/// The start of a JSON object in base64, and so of every JWT.
-const JWT_PREFIX: &str = "eyJ";
+/// How the JSON objects of a JWT start in base64: a brace, and then a key, a space, a line feed or a carriage return.
+const JWT_PREFIXES: [&str; 4] = ["eyJ", "eyA", "ewo", "ew0"];
 /// Fewer hexadecimal digits than a token's id has are more likely a name.
 const TOKEN_DIGITS_MIN: usize = 16;
 
 /// Returns `text` with only the prefix of each of Quorate's tokens and of each JWT. Also hides a truncated one.
 pub fn without_tokens(text: &str) -> Cow<'_, str> {
     let is_token = |rest: &str| rest.bytes().filter(u8::is_ascii_hexdigit).count() >= TOKEN_DIGITS_MIN;
-    let text = hide(text.into(), JWT_PREFIX, "-_.", |rest| rest.contains(".ey"));
+    let text = JWT_PREFIXES.iter().fold(text.into(), |text, prefix| hide(text, prefix, "-_.", has_claims));
     hide(text, TOKEN_PREFIX, "_", is_token)
+}
+
+/// Returns whether the rest of a JWT's header is followed by a second JSON object.
+fn has_claims(rest: &str) -> bool {
+    rest.split('.').skip(1).any(|part| JWT_PREFIXES.iter().any(|prefix| part.starts_with(prefix)))
 }
 
 /// Hides the letters, digits and `symbols` after each `prefix`, if they are a secret.
@@ -30,4 +35,11 @@ fn hide<'a>(text: Cow<'a, str>, prefix: &str, symbols: &str, is_secret: fn(&str)
         shown.extend([before, prefix, if is_secret(word) { "…" } else { word }]);
     }
     (shown + unread).into()
+}
+
+#[test]
+fn a_jwt_with_indented_json_is_hidden() {
+    assert_eq!(without_tokens("/a/ewogICJhbGci.eyJzdWIi.c2ln/b"), "/a/ewo…/b");
+    assert_eq!(without_tokens("eyJhbGci.ewogICJzdWIi.c2ln"), "eyJ…");
+    assert_eq!(without_tokens("framework.eye"), "framework.eye");
 }
