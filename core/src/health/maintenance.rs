@@ -16,7 +16,7 @@ const CERTIFICATE_MS: i64 = 14 * 24 * 3_600_000;
 /// The time in milliseconds without new data after which a backup is reported as stalled.
 const BACKUP_MS: i64 = 3_600_000;
 /// The usual sync time in milliseconds from which a disk is reported as slow. A hard disk takes a tenth of it.
-const SLOW_SYNC_MS: u64 = 200;
+pub const SLOW_SYNC_MS: u64 = 200;
 /// The percentage of its open file limit above which a member gets a warning.
 const FILES_PERCENT: u64 = 85;
 

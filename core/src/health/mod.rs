@@ -27,7 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use self::clients::{format_amount, is_near_limit};
 pub use self::faults::{DISK_STALL_MS, STALL_MS};
 pub use self::finding::{Cause, Finding, Severity};
-pub use self::maintenance::CLOCK_SKEW_MS;
+pub use self::maintenance::{CLOCK_SKEW_MS, SLOW_SYNC_MS};
 use self::quorum::Quorum;
 pub use self::view::ClusterView;
 use self::view::MemberView;

@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 
 use quorate::Client;
 use quorate::tls::TlsFiles;
+use quorate_core::health::SLOW_SYNC_MS;
+use serde_json::Value;
 
 use super::{Failure, Measured, ensure, run_command, with_timeout};
 use crate::cluster::{Certificates, Cluster, Environment, Options};
@@ -89,9 +91,26 @@ impl Lifecycle {
         self.cluster.restart(leader).await?;
 
         self.add_observer().await?;
-        run_command(&self.cluster, &["cluster", "check"]).await?;
-        self.measured.note("cluster check: healthy");
+        self.check_health().await?;
         ensure(self.cluster.panics().is_empty(), || format!("{:?}", self.cluster.panics()))
+    }
+
+    /// Requires a healthy cluster. If its disks are slow, `cluster check` must warn of those and of nothing else.
+    async fn check_health(&mut self) -> Result<(), Failure> {
+        if self.layout.environment.sync < Duration::from_millis(SLOW_SYNC_MS) {
+            run_command(&self.cluster, &["cluster", "check"]).await?;
+            self.measured.note("cluster check: healthy");
+            return Ok(());
+        }
+        let output = self.cluster.quorate(&["-o", "json", "cluster", "check"]).await?;
+        let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+        let findings = report["findings"].as_array().into_iter().flatten();
+        let problems: Vec<&Value> = findings.filter(|finding| finding["severity"] != "note").collect();
+        let is_expected =
+            !problems.is_empty() && problems.iter().all(|problem| problem["cause"] == "slow_disk");
+        ensure(is_expected, || format!("quorate cluster check: {report}"))?;
+        self.measured.note("cluster check: warns of the slow disks");
+        Ok(())
     }
 
     async fn add_observer(&mut self) -> Result<(), Failure> {
