@@ -2,11 +2,11 @@
 //! repeated for several rounds, and the servers take turns within each round.
 //!
 //! Steady-state workloads, such as reads and writes, use one cluster per server for all rounds. That cluster
-//! is first warmed up with every workload. Disruptive workloads, such as killing the leader, get a new
+//! is warmed up with each workload before its rounds. Disruptive workloads, such as killing the leader, get a new
 //! cluster in each round, and no other cluster runs meanwhile. `--hard-rounds` sets their number of rounds.
 //! If a workload fails, the failure is reported and the comparison continues.
 
-use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
@@ -39,6 +39,9 @@ pub struct Comparison {
     /// The servers to compare.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "quorate,zookeeper,etcd")]
     pub targets: Vec<Protocol>,
+    /// Also measure this build of quorated, such as the previous release. Can be repeated.
+    #[arg(long = "build", value_name = "NAME=PATH", value_parser = parse_build)]
+    pub builds: Vec<(String, PathBuf)>,
     /// Size of each value, in bytes.
     #[arg(long, default_value_t = 100)]
     pub value_bytes: usize,
@@ -61,7 +64,44 @@ pub struct Comparison {
     pub warm_up: WarmUp,
 }
 
+/// One of the servers that are compared.
+struct Target {
+    /// The protocol's name, and for a further build `@` and the build's name.
+    name: String,
+    protocol: Protocol,
+    programs: Programs,
+}
+
+fn parse_build(text: &str) -> Result<(String, PathBuf), String> {
+    let (name, path) = text.split_once('=').ok_or("expected NAME=PATH")?;
+    // The members run in another directory.
+    let path = std::fs::canonicalize(path).map_err(|error| format!("{path}: {error}"))?;
+    Ok((name.into(), path))
+}
+
+/// Rotates `items` by one for each round, so that no server always runs first.
+fn order_for_round<T>(items: &[T], round: usize) -> impl Iterator<Item = &T> {
+    items.iter().cycle().skip(round - 1).take(items.len())
+}
+
 impl Comparison {
+    fn targets(&self) -> Outcome<Vec<Target>> {
+        let programs = Programs::find()?;
+        let mut targets = Vec::new();
+        for &protocol in &self.targets {
+            targets.push(Target { name: protocol.name().into(), protocol, programs: programs.clone() });
+            if matches!(protocol, Protocol::Zookeeper | Protocol::Etcd) {
+                continue;
+            }
+            for (build, path) in &self.builds {
+                let mut programs = programs.clone();
+                programs.quorated = path.clone();
+                targets.push(Target { name: format!("{}@{build}", protocol.name()), protocol, programs });
+            }
+        }
+        Ok(targets)
+    }
+
     fn params(&self, workload: Workload) -> Params {
         let (connections, in_flight) = workload.default_concurrency();
         Params {
@@ -93,11 +133,13 @@ impl Comparison {
         } else {
             self.workloads.clone()
         };
-        let (steady, mut disruptive): (Vec<Workload>, Vec<Workload>) =
+        let (mut steady, mut disruptive): (Vec<Workload>, Vec<Workload>) =
             all.into_iter().partition(|workload| !workload.is_disruptive());
         // The disruptive workloads share one cluster. Sort them into declaration order, which runs those that
         // need an empty tree first.
         disruptive.sort();
+        // Creates come last, because they leave the fastest server with the largest tree.
+        steady.sort_by_key(|workload| (*workload == Workload::Create, *workload == Workload::Unary));
         Ok((steady, disruptive))
     }
 
@@ -107,9 +149,9 @@ impl Comparison {
     /// Fails if an executable is missing or a cluster does not start. Workload failures are recorded in the
     /// report instead.
     pub async fn run(&self) -> Outcome<Report> {
-        let programs = Programs::find()?;
+        let targets = self.targets()?;
         let (steady, disruptive) = self.workloads()?;
-        let steps = (steady.len() * self.rounds + disruptive.len() * self.hard_rounds) * self.targets.len();
+        let steps = (steady.len() * self.rounds + disruptive.len() * self.hard_rounds) * targets.len();
         let mut progress = Progress {
             bar: progress_bar(steps as u64),
             report: Report {
@@ -117,11 +159,11 @@ impl Comparison {
                 ..Report::new(self.value_bytes, self.seconds)
             },
         };
-        for target in &self.targets {
-            let (version, settings) = Cluster::description(*target, &programs);
-            let election_timeouts = Cluster::election_timeouts(*target);
+        for target in &targets {
+            let (version, settings) = Cluster::description(target.protocol, &target.programs);
+            let election_timeouts = Cluster::election_timeouts(target.protocol);
             progress.report.targets.push(TargetInfo {
-                target: target.name(),
+                target: target.name.clone(),
                 version,
                 settings,
                 election_timeouts,
@@ -132,55 +174,50 @@ impl Comparison {
             progress.report.floor = floor::run(self.duration()).await?;
         }
         if !steady.is_empty() {
-            self.run_steady(&mut progress, &programs, &steady).await?;
+            self.run_steady(&mut progress, &targets, &steady).await?;
         }
         for round in 1..=self.hard_rounds {
-            for target in self.order_for_round(round) {
-                self.run_disruptive(&mut progress, &programs, &disruptive, round, target).await;
+            for target in order_for_round(&targets, round) {
+                self.run_disruptive(&mut progress, &disruptive, round, target).await;
             }
         }
         progress.bar.finish_and_clear();
         Ok(progress.report)
     }
 
-    /// Returns the servers under comparison in the order in which they run in round number `round`. The order
-    /// rotates each round, so that no server always runs first.
-    fn order_for_round(&self, round: usize) -> Vec<Protocol> {
-        let mut targets = self.targets.clone();
-        let count = targets.len().max(1);
-        targets.rotate_left((round - 1) % count);
-        targets
-    }
-
     async fn run_steady(
         &self,
         progress: &mut Progress,
-        programs: &Programs,
+        targets: &[Target],
         workloads: &[Workload],
     ) -> Outcome<()> {
-        let mut clusters = BTreeMap::new();
-        for target in &self.targets {
-            show_step(&progress.bar, &format!("starting {}", target.name()));
-            let cluster = Cluster::start_with(*target, programs, self.setup()).await?;
-            let cluster_info = TargetCluster::of(&cluster);
-            show_step(&progress.bar, &format!("warming up {}", target.name()));
-            progress.record_warm_up(*target, Workload::Set, self.warm_up.cluster(&cluster).await);
-            for workload in workloads.iter().filter(|one| **one != Workload::Set && one.supports(*target)) {
-                show_step(&progress.bar, &format!("warming up {workload:?} on {}", target.name()));
-                let warmed = self.warm_up.workload(&cluster, *workload, &self.params(*workload)).await;
-                progress.record_warm_up(*target, *workload, warmed);
-            }
-            clusters.insert(*target, (cluster, cluster_info));
+        let mut clusters = Vec::new();
+        for target in targets {
+            show_step(&progress.bar, &format!("starting {}", target.name));
+            let cluster = Cluster::start_with(target.protocol, &target.programs, self.setup()).await?;
+            show_step(&progress.bar, &format!("warming up {}", target.name));
+            progress.record_warm_up(target, Workload::Set, self.warm_up.cluster(&cluster).await);
+            clusters.push((target, cluster));
         }
-        for round in 1..=self.rounds {
-            for workload in workloads {
-                for target in self.order_for_round(round) {
-                    show_step(&progress.bar, &format!("round {round}: {workload:?} on {}", target.name()));
-                    if workload.supports(target) {
-                        let (_, cluster_info) = &clusters[&target];
+        for &workload in workloads {
+            let params = self.params(workload);
+            for (target, cluster) in &clusters {
+                if workload != Workload::Set && workload.supports(target.protocol) {
+                    show_step(&progress.bar, &format!("warming up {workload:?} on {}", target.name));
+                    progress.record_warm_up(
+                        target,
+                        workload,
+                        self.warm_up.workload(cluster, workload, &params).await,
+                    );
+                }
+            }
+            for round in 1..=self.rounds {
+                for (target, cluster) in order_for_round(&clusters, round) {
+                    show_step(&progress.bar, &format!("round {round}: {workload:?} on {}", target.name));
+                    if workload.supports(target.protocol) {
                         let outcome =
-                            workloads::run_steady(*workload, cluster_info, &self.params(*workload)).await;
-                        progress.record(round, target, *workload, outcome);
+                            workloads::run_steady(workload, &TargetCluster::of(cluster), &params).await;
+                        progress.record(round, target, cluster.leader().await.ok(), workload, outcome);
                     }
                     progress.bar.inc(1);
                 }
@@ -192,28 +229,27 @@ impl Comparison {
     async fn run_disruptive(
         &self,
         progress: &mut Progress,
-        programs: &Programs,
         workloads: &[Workload],
         round: usize,
-        target: Protocol,
+        target: &Target,
     ) {
         if workloads.is_empty() {
             return;
         }
-        let mut cluster = match Cluster::start_with(target, programs, self.setup()).await {
+        let mut cluster = match Cluster::start_with(target.protocol, &target.programs, self.setup()).await {
             Ok(cluster) => cluster,
-            Err(error) => return progress.record(round, target, workloads[0], Err(error)),
+            Err(error) => return progress.record(round, target, None, workloads[0], Err(error)),
         };
         for workload in workloads {
             // Warm up before each of the two, because `Failover` restarts members. `Rest` measures a new
             // cluster, and `Restart` a new process.
             if matches!(workload, Workload::Failover | Workload::Growth) {
-                show_step(&progress.bar, &format!("round {round}: warming up {}", target.name()));
+                show_step(&progress.bar, &format!("round {round}: warming up {}", target.name));
                 progress.record_warm_up(target, *workload, self.warm_up.cluster(&cluster).await);
             }
-            show_step(&progress.bar, &format!("round {round}: {workload:?} on {}", target.name()));
+            show_step(&progress.bar, &format!("round {round}: {workload:?} on {}", target.name));
             let outcome = workloads::run_disruptive(*workload, &mut cluster, &self.params(*workload)).await;
-            progress.record(round, target, *workload, outcome);
+            progress.record(round, target, None, *workload, outcome);
             progress.bar.inc(1);
         }
     }
@@ -228,18 +264,35 @@ struct Progress {
 impl Progress {
     /// Adds the result of a warm-up to the report. A failed warm-up is recorded as a failed run in round 0;
     /// the measured rounds start at 1.
-    fn record_warm_up(&mut self, target: Protocol, workload: Workload, outcome: Outcome<Option<Warmed>>) {
+    fn record_warm_up(&mut self, target: &Target, workload: Workload, outcome: Outcome<Option<Warmed>>) {
         match outcome {
-            Ok(warmed) => self.report.warm_ups.extend(warmed),
-            Err(error) => self.record(0, target, workload, Err(error)),
+            Ok(warmed) => self
+                .report
+                .warm_ups
+                .extend(warmed.map(|warmed| Warmed { target: target.name.clone(), ..warmed })),
+            Err(error) => self.record(0, target, None, workload, Err(error)),
         }
     }
 
-    fn record(&mut self, round: usize, target: Protocol, workload: Workload, outcome: Outcome<Vec<Stats>>) {
-        let (target, load_average) = (target.name(), processes::load_average());
+    fn record(
+        &mut self,
+        round: usize,
+        target: &Target,
+        leader: Option<usize>,
+        workload: Workload,
+        outcome: Outcome<Vec<Stats>>,
+    ) {
+        let target = target.name.clone();
+        let load_average = processes::load_average();
         match outcome {
             Ok(rows) => {
-                let runs = rows.into_iter().map(|stats| Run { round, target, load_average, stats });
+                let runs = rows.into_iter().map(|stats| Run {
+                    round,
+                    target: target.clone(),
+                    leader,
+                    load_average,
+                    stats,
+                });
                 self.report.runs.extend(runs);
             }
             Err(error) => {

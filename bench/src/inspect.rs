@@ -1,13 +1,14 @@
 //! `quorate-bench inspect`: measures the CLI's commands on large trees, and what `quorate top` costs a busy cluster.
 
 use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::backups::{Process, run_timed};
+use crate::cluster::tls::client;
 use crate::cluster::{Cluster, Programs};
 use crate::failure::Outcome;
 use crate::targets::Protocol;
@@ -25,7 +26,7 @@ const COMMANDS: [&str; 9] = [
     "cp /t /copy",
     "delete --recursive /copy",
 ];
-const NODES_PER_TRANSACTION: usize = 500;
+const NODES_PER_TRANSACTION: usize = 100;
 
 /// Options of the inspection benchmark, which starts a three-member cluster for each tree.
 #[derive(Args)]
@@ -89,11 +90,13 @@ async fn measure_commands(programs: &Programs, shape: Shape, nodes: usize) -> Ou
             (first..nodes.min(first + NODES_PER_TRANSACTION)).map(|number| shape.path(number)).collect();
         session.create_many(&paths, &value)
     };
+    let began = Instant::now();
     stream::iter((0..nodes).step_by(NODES_PER_TRANSACTION))
         .map(create)
         .buffered(8)
         .try_collect::<()>()
         .await?;
+    report_baseline("creates", began);
     TargetCluster::of(&cluster).settle().await;
     let term = cluster.term().await?;
     for line in COMMANDS {
@@ -101,7 +104,23 @@ async fn measure_commands(programs: &Programs, shape: Shape, nodes: usize) -> Ou
         println!("  {line:32} {timing}, {:.0} MiB", timing.peak_mib);
     }
     println!("  elections                        {}", cluster.term().await? - term);
+    let session = client(&[cluster.endpoint(cluster.leader().await?).to_owned()]).connect().await?;
+    let delete = |first: usize| {
+        let numbers = (first..nodes.min(first + NODES_PER_TRANSACTION)).rev();
+        numbers
+            .fold(session.transaction(), |transaction, number| transaction.delete(&shape.path(number)))
+            .send()
+    };
+    let began = Instant::now();
+    let deletes = stream::iter((0..nodes).step_by(NODES_PER_TRANSACTION).rev()).map(delete).buffered(8);
+    deletes.map_ok(drop).try_collect::<()>().await?;
+    report_baseline("deletes", began);
     Ok(())
+}
+
+fn report_baseline(writes: &str, began: Instant) {
+    let label = format!("{writes}, {NODES_PER_TRANSACTION} in a transaction");
+    println!("  {label:32} {:.1} s", began.elapsed().as_secs_f64());
 }
 
 async fn measure_top(programs: &Programs, rounds: usize) -> Outcome<()> {

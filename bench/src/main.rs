@@ -246,7 +246,8 @@ impl Load {
             let rows = workloads::run_steady(*workload, &cluster_info, &params).await?;
             report.runs.extend(rows.into_iter().map(|stats| Run {
                 round: 1,
-                target: self.target.name(),
+                target: self.target.name().into(),
+                leader: None,
                 load_average: None,
                 stats,
             }));

@@ -76,7 +76,13 @@ impl Steady {
                 let target = cluster.protocol().name();
                 show_step(&bar, &format!("round {round} on {target}"));
                 let stats = self.measure(cluster, &params).await?;
-                report.runs.push(Run { round, target, load_average: processes::load_average(), stats });
+                report.runs.push(Run {
+                    round,
+                    target: target.into(),
+                    leader: None,
+                    load_average: processes::load_average(),
+                    stats,
+                });
                 bar.inc(1);
             }
             clusters.reverse();

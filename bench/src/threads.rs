@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 
-use crate::cluster::processes::{cpu_micros, thread_cpu_micros};
+use crate::cluster::processes::{busy_threads, cpu_micros, thread_cpu_micros};
 use crate::cluster::{Cluster, Programs, Setup};
 use crate::failure::Outcome;
 use crate::progress::{progress_bar, show_step};
@@ -49,17 +49,12 @@ impl Threads {
         let connections = get::prepare(&member, &params).await?;
         let (before, total_before) = (thread_cpu_micros(pid)?, cpu_micros(&[pid]));
         let stats = get::measure(connections, &member, &params, Freshness::Local).await?;
-        let (after, total) = (thread_cpu_micros(pid)?, cpu_micros(&[pid]).saturating_sub(total_before));
+        let threads = busy_threads(pid, &before)?;
+        let total = cpu_micros(&[pid]).saturating_sub(total_before);
         bar.finish_and_clear();
         if total == 0 {
             return Err("the member used no measurable CPU time; raise --seconds".into());
         }
-        let mut threads: Vec<(String, u64)> = after
-            .into_iter()
-            .map(|(id, (name, micros))| (name, micros.saturating_sub(before.get(&id).map_or(0, |old| old.1))))
-            .filter(|(_, micros)| *micros > 0)
-            .collect();
-        threads.sort_by_key(|(_, micros)| std::cmp::Reverse(*micros));
 
         let share = |micros: u64| micros as f64 / total as f64;
         println!("{}", Cluster::description(cluster.protocol(), &programs).0);

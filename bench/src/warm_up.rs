@@ -34,7 +34,7 @@ pub struct WarmUp {
 #[derive(Clone, Debug, Serialize)]
 pub struct Warmed {
     /// Name of the target.
-    pub target: &'static str,
+    pub target: String,
     /// Name of the workload.
     pub workload: String,
     /// The throughput of each sample, in operations per second.
@@ -105,7 +105,7 @@ async fn repeat(
         let rows = rows.map_err(|error| format!("warm-up with {workload:?}: {error}"))?;
         rates.push(rows.iter().find_map(|row| row.throughput).unwrap_or_default());
     }
-    let (target, workload) = (cluster.protocol().name(), format!("{workload:?}"));
+    let (target, workload) = (cluster.protocol().name().into(), format!("{workload:?}"));
     Ok((!rates.is_empty()).then(|| Warmed { target, workload, is_steady: is_steady(&rates), rates }))
 }
 

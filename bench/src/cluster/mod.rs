@@ -59,8 +59,8 @@ pub struct Setup {
     pub profile: Profile,
     /// Quorate's `worker_threads`, or `None` for the default.
     pub worker_threads: Option<usize>,
-    /// Whether Quorate's members run under callgrind, which writes its profiles to [`Cluster::directory`].
-    pub is_under_callgrind: bool,
+    /// The options of valgrind, if Quorate's members run under it. Its tools write to [`Cluster::directory`].
+    pub valgrind: Option<&'static [&'static str]>,
 }
 
 /// Paths of the server executables.
@@ -214,8 +214,20 @@ impl Cluster {
 
     /// Sends SIGTERM to a member and waits for its graceful shutdown.
     pub async fn stop(&mut self, index: usize) -> Outcome<()> {
+        self.end(index, Signal::TERM).await
+    }
+
+    /// Ends all members with a signal that they do not handle. Unlike SIGKILL, it lets valgrind write its profiles.
+    pub async fn abort(&mut self) -> Outcome<()> {
+        for index in 0..MEMBERS {
+            self.end(index, Signal::ALARM).await?;
+        }
+        Ok(())
+    }
+
+    async fn end(&mut self, index: usize, signal: Signal) -> Outcome<()> {
         let Some(child) = &mut self.members[index].child else { return Ok(()) };
-        child.signal(Signal::TERM)?;
+        child.signal(signal)?;
         within(READY_TIMEOUT, "the member to exit", async {
             while child.try_wait()?.is_none() {
                 tokio::time::sleep(POLL_INTERVAL).await;

@@ -15,8 +15,22 @@ pub fn cpu_micros(pids: &[u32]) -> u64 {
     pids.iter().filter_map(|pid| ticks(&format!("/proc/{pid}"))).sum::<u64>() * (1_000_000 / TICKS)
 }
 
-/// Returns the name and the CPU time in microseconds of each thread of a process, by thread id.
-pub fn thread_cpu_micros(pid: u32) -> Outcome<BTreeMap<String, (String, u64)>> {
+/// The name and the CPU time in microseconds of each thread of a process, by thread id.
+pub type ThreadTimes = BTreeMap<String, (String, u64)>;
+
+/// Returns the name and the CPU time of each thread that has run since `before`, with the busiest first.
+pub fn busy_threads(pid: u32, before: &ThreadTimes) -> Outcome<Vec<(String, u64)>> {
+    let mut threads: Vec<(String, u64)> = thread_cpu_micros(pid)?
+        .into_iter()
+        .map(|(id, (name, micros))| (name, micros.saturating_sub(before.get(&id).map_or(0, |old| old.1))))
+        .filter(|(_, micros)| *micros > 0)
+        .collect();
+    threads.sort_by_key(|(_, micros)| std::cmp::Reverse(*micros));
+    Ok(threads)
+}
+
+/// Reads the CPU time of each thread of a process.
+pub fn thread_cpu_micros(pid: u32) -> Outcome<ThreadTimes> {
     let mut threads = BTreeMap::new();
     for entry in std::fs::read_dir(format!("/proc/{pid}/task"))? {
         let id = entry?.file_name().to_string_lossy().into_owned();

@@ -29,22 +29,20 @@ pub(super) fn plan(quorated: &Path, dir: &Path, ports: &PortBlock, setup: Setup)
         arguments.extend(member_flags(id, &dir.join(format!("member-{id}")), listen));
         arguments.extend(setup.worker_threads.map(|count| format!("--worker-threads={count}")));
         let plan = Plan { program: quorated.to_owned(), arguments, endpoint: ports.address(index, 0) };
-        if setup.is_under_callgrind { under_callgrind(plan) } else { plan }
+        match setup.valgrind {
+            Some(options) => under_valgrind(plan, options),
+            None => plan,
+        }
     };
     (0..MEMBERS).map(member).collect()
 }
 
-/// Runs a member under callgrind, with timeouts that suit its speed there.
-fn under_callgrind(plan: Plan) -> Plan {
+/// Runs a member under valgrind, with timeouts that suit its speed there.
+fn under_valgrind(plan: Plan, options: &[&str]) -> Plan {
     // Without fair scheduling, a spinning thread of sled delays the start by minutes.
-    let valgrind = [
-        "--tool=callgrind",
-        "--fair-sched=yes",
-        "--separate-threads=yes",
-        "--compress-strings=no",
-        &plan.program.to_string_lossy(),
-    ]
-    .map(str::to_owned);
+    let mut valgrind = vec!["--fair-sched=yes".to_owned()];
+    valgrind.extend(options.iter().map(ToString::to_string));
+    valgrind.push(plan.program.to_string_lossy().into_owned());
     let timing =
         ["--heartbeat-ms=1000", "--election-min-ms=10000", "--election-max-ms=15000"].map(str::to_owned);
     Plan { program: "valgrind".into(), arguments: [&valgrind[..], &plan.arguments, &timing].concat(), ..plan }

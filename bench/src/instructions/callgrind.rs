@@ -6,6 +6,9 @@ use std::process::Command;
 
 use crate::failure::Outcome;
 
+/// The options of valgrind that make it write these profiles.
+pub const OPTIONS: &[&str] = &["--tool=callgrind", "--separate-threads=yes", "--compress-strings=no"];
+
 /// What a thread has executed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {

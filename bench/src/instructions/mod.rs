@@ -2,6 +2,7 @@
 //! Unlike a time, the count hardly depends on the machine's load.
 
 mod callgrind;
+mod dhat;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,9 +13,10 @@ use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use indicatif::ProgressBar;
 
 use self::callgrind::Counts;
-use crate::cluster::{Cluster, MEMBERS, Programs, Setup};
+use crate::cluster::{Cluster, Programs, Setup};
 use crate::failure::Outcome;
 use crate::progress::{progress_bar, show_step};
 use crate::targets::{Connection, Freshness, Protocol};
@@ -49,44 +51,88 @@ pub struct Instructions {
     /// Keep each thread's profile of the requests in this directory, for callgrind_annotate.
     #[arg(long)]
     profiles: Option<PathBuf>,
+    /// Count the bytes that the members copy instead. valgrind does not report those by thread.
+    #[arg(long, conflicts_with = "profiles")]
+    copied_bytes: bool,
 }
 
 /// The counts by role and by the thread's name. Both followers are added up.
 type Threads = BTreeMap<(&'static str, String), Counts>;
 
 impl Instructions {
-    /// Prints each thread's counts for one request, without what it executes while idle.
+    /// Prints the counts for one request.
     pub async fn run(self) -> Outcome<()> {
-        let protocol = if self.grpc { Protocol::Quorate } else { Protocol::QuorateZookeeper };
-        let (sessions, in_flight) = if self.full_load { Workload::Set.default_concurrency() } else { (1, 1) };
-        let bar = progress_bar((NODES + self.requests) * sessions as u64);
-        show_step(&bar, "sending requests under callgrind");
-        let setup = Setup { is_under_callgrind: true, ..Setup::default() };
-        let cluster = Cluster::start_with(protocol, &Programs::find()?, setup).await?;
+        let requests = self.requests * self.concurrency().0 as u64;
+        let bar = progress_bar(requests);
+        show_step(&bar, "sending requests under valgrind");
+        if self.copied_bytes {
+            // DHAT reports only at the exit, so a second cluster shows what the start and the stop copy.
+            let busy = self.count_bytes(self.requests, &bar).await?;
+            let idle = self.count_bytes(0, &bar).await?;
+            bar.finish_and_clear();
+            println!(
+                "bytes copied for each request, by all members: {}",
+                busy.saturating_sub(idle) / requests
+            );
+            return Ok(());
+        }
+        let (cluster, clients) = self.start(callgrind::OPTIONS).await?;
         let leader = cluster.leader().await?;
-        let clients =
-            try_join_all((0..sessions).map(|index| cluster.connect((leader + index) % MEMBERS))).await?;
-        let load = |operation, numbers: Range<u64>| {
-            let bar = &bar;
-            try_join_all(clients.iter().enumerate().map(move |(session, client)| {
-                stream::iter(numbers.clone()).map(Ok).try_for_each_concurrent(in_flight, move |number| {
-                    bar.inc(1);
-                    send(&**client, operation, session, number)
-                })
-            }))
-        };
-        load(Operation::Create, 0..NODES).await?;
         count(&cluster, leader, 1, None).await?;
         let started = Instant::now();
-        load(self.operation, NODES..NODES + self.requests).await?;
+        self.load(&clients, self.operation, NODES..NODES + self.requests, &bar).await?;
         let duration = started.elapsed();
         let busy = count(&cluster, leader, 2, self.profiles.as_deref()).await?;
         show_step(&bar, "counting the idle members' instructions");
         tokio::time::sleep(duration).await;
         let idle = count(&cluster, leader, 3, None).await?;
         bar.finish_and_clear();
-        print(&busy, &idle, self.requests * sessions as u64);
+        print(&busy, &idle, requests);
         Ok(())
+    }
+
+    /// Returns the bytes that a cluster copies in its whole life, if each session sends so many requests.
+    async fn count_bytes(&self, requests: u64, bar: &ProgressBar) -> Outcome<u64> {
+        let (mut cluster, clients) = self.start(dhat::OPTIONS).await?;
+        self.load(&clients, self.operation, NODES..NODES + requests, bar).await?;
+        let pids = cluster.pids();
+        // A graceful shutdown would add a checkpoint of the writes.
+        cluster.abort().await?;
+        pids.into_iter().map(|pid| dhat::copied_bytes(pid, cluster.directory())).sum()
+    }
+
+    /// Returns the number of sessions, and of the requests that each has in flight.
+    fn concurrency(&self) -> (usize, usize) {
+        if self.full_load { Workload::Set.default_concurrency() } else { (1, 1) }
+    }
+
+    /// Starts a cluster under valgrind, opens the sessions and creates their nodes.
+    async fn start(&self, valgrind: &'static [&'static str]) -> Outcome<(Cluster, Vec<Box<dyn Connection>>)> {
+        let protocol = if self.grpc { Protocol::Quorate } else { Protocol::QuorateZookeeper };
+        let setup = Setup { valgrind: Some(valgrind), ..Setup::default() };
+        let cluster = Cluster::start_with(protocol, &Programs::find()?, setup).await?;
+        let leader = cluster.leader().await?;
+        let (sessions, _) = self.concurrency();
+        let clients = try_join_all((0..sessions).map(|index| cluster.connect(leader + index))).await?;
+        self.load(&clients, Operation::Create, 0..NODES, &ProgressBar::hidden()).await?;
+        Ok((cluster, clients))
+    }
+
+    async fn load(
+        &self,
+        clients: &[Box<dyn Connection>],
+        operation: Operation,
+        numbers: Range<u64>,
+        bar: &ProgressBar,
+    ) -> Outcome<()> {
+        let (_, in_flight) = self.concurrency();
+        let sessions = clients.iter().enumerate().map(|(session, client)| {
+            stream::iter(numbers.clone()).map(Ok).try_for_each_concurrent(in_flight, move |number| {
+                bar.inc(1);
+                send(&**client, operation, session, number)
+            })
+        });
+        try_join_all(sessions).await.map(drop)
     }
 }
 

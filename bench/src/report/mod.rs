@@ -6,12 +6,11 @@
 mod plot;
 mod table;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
 use crate::cluster::processes;
-use crate::targets::Protocol;
 use crate::warm_up::Warmed;
 use crate::workloads::Stats;
 
@@ -22,7 +21,7 @@ pub use table::{baseline_text, text};
 #[derive(Clone, Debug, Serialize)]
 pub struct TargetInfo {
     /// The target's name, such as `etcd`.
-    pub target: &'static str,
+    pub target: String,
     /// The server's version.
     pub version: String,
     /// The settings that differ from the server's defaults.
@@ -37,9 +36,11 @@ pub struct Run {
     /// Round number, starting at 1.
     pub round: usize,
     /// Name of the target.
-    pub target: &'static str,
+    pub target: String,
     /// The machine's load average after the run, which reveals interference from other processes.
     pub load_average: Option<f64>,
+    /// The position of the leader among the servers, if it is known.
+    pub leader: Option<usize>,
     /// The measurements of this run.
     #[serde(rename = "figures")]
     pub stats: Stats,
@@ -51,7 +52,7 @@ pub struct FailedRun {
     /// Round number, starting at 1.
     pub round: usize,
     /// Name of the target.
-    pub target: &'static str,
+    pub target: String,
     /// Name of the workload.
     pub workload: String,
     /// The error message.
@@ -86,6 +87,14 @@ pub struct Report {
     pub failed: Vec<FailedRun>,
 }
 
+/// The ratio between two targets, over all rounds.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Ratio {
+    pub min: f64,
+    pub median: f64,
+    pub max: f64,
+}
+
 /// Selects one statistic, such as throughput or p99 latency, from a run's results.
 pub type Selector = fn(&Stats) -> Option<f64>;
 
@@ -105,39 +114,43 @@ impl Report {
 
     /// Returns the distinct row labels, in order of first appearance.
     pub fn labels(&self) -> Vec<&str> {
-        let mut labels: Vec<&str> = Vec::new();
-        for run in &self.runs {
-            if !labels.contains(&run.stats.label.as_str()) {
-                labels.push(&run.stats.label);
-            }
-        }
-        labels
+        distinct(self.runs.iter().map(|run| run.stats.label.as_str()))
+    }
+
+    /// Returns the names of the targets that have run, in order of first appearance.
+    pub fn target_names(&self) -> Vec<&str> {
+        distinct(self.runs.iter().map(|run| run.target.as_str()))
     }
 
     /// Returns the median, over all rounds, of the statistic that `pick` selects from the results of the
     /// workload named `label` on `target`.
-    pub fn median(&self, label: &str, target: Protocol, pick: Selector) -> Option<f64> {
+    pub fn median(&self, label: &str, target: &str, pick: Selector) -> Option<f64> {
         median(self.by_round(label, target, pick).into_values().collect())
     }
 
-    /// Divides one target's statistic by another's within each round, and returns the median ratio.
-    pub fn ratio(
-        &self,
-        (label, target, pick): (&str, Protocol, Selector),
-        (other_label, other, other_pick): (&str, Protocol, Selector),
-    ) -> Option<f64> {
+    /// Divides one target's statistic by another's within each round.
+    pub fn ratio(&self, label: &str, target: &str, other: &str, pick: Selector) -> Option<Ratio> {
         let ours = self.by_round(label, target, pick);
-        let theirs = self.by_round(other_label, other, other_pick);
+        let theirs = self.by_round(label, other, pick);
         let ratios = ours.iter().filter_map(|(round, our)| {
             theirs.get(round).filter(|their| **their > 0.0).map(|their| our / their)
         });
-        median(ratios.collect())
+        Some(Ratio {
+            min: ratios.clone().reduce(f64::min)?,
+            max: ratios.clone().reduce(f64::max)?,
+            median: median(ratios.collect())?,
+        })
     }
 
-    fn by_round(&self, label: &str, target: Protocol, pick: Selector) -> BTreeMap<usize, f64> {
-        let runs = self.runs.iter().filter(|run| run.target == target.name() && run.stats.label == label);
+    fn by_round(&self, label: &str, target: &str, pick: Selector) -> BTreeMap<usize, f64> {
+        let runs = self.runs.iter().filter(|run| run.target == target && run.stats.label == label);
         runs.filter_map(|run| pick(&run.stats).map(|number| (run.round, number))).collect()
     }
+}
+
+fn distinct<'a>(names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
+    let mut seen = BTreeSet::new();
+    names.filter(|name| seen.insert(*name)).collect()
 }
 
 fn median(mut stats: Vec<f64>) -> Option<f64> {
@@ -153,11 +166,13 @@ fn median(mut stats: Vec<f64>) -> Option<f64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::targets::Protocol;
 
     fn report(stats: &[(usize, Protocol, f64)]) -> Report {
         let runs = stats.iter().map(|(round, target, throughput)| Run {
             round: *round,
-            target: target.name(),
+            target: target.name().into(),
+            leader: None,
             load_average: None,
             stats: Stats { throughput: Some(*throughput), ..Stats::named("set") },
         });
@@ -178,8 +193,11 @@ mod tests {
             (3, Zookeeper, 1.0),
         ]);
         let throughput: Selector = |stats| stats.throughput;
-        assert_eq!(report.ratio(("set", Quorate, throughput), ("set", Zookeeper, throughput)), Some(4.0));
-        assert_eq!(report.median("set", Quorate, throughput), Some(30.0));
+        assert_eq!(
+            report.ratio("set", "quorate", "zookeeper", throughput),
+            Some(Ratio { min: 3.0, median: 4.0, max: 4.0 })
+        );
+        assert_eq!(report.median("set", "quorate", throughput), Some(30.0));
     }
 
     #[test]
@@ -187,7 +205,7 @@ mod tests {
         use Protocol::{Etcd, Quorate};
         let report = report(&[(1, Quorate, 40.0), (2, Etcd, 10.0)]);
         let throughput: Selector = |stats| stats.throughput;
-        assert_eq!(report.ratio(("set", Quorate, throughput), ("set", Etcd, throughput)), None);
+        assert_eq!(report.ratio("set", "quorate", "etcd", throughput), None);
     }
 
     #[test]

@@ -34,7 +34,7 @@ pub fn svg(report: &Report) -> String {
         .into_iter()
         .map(|label| {
             let bars = TARGETS.iter().filter_map(|(target, colour)| {
-                report.median(label, *target, throughput).map(|number| (*target, *colour, number))
+                report.median(label, target.name(), throughput).map(|number| (*target, *colour, number))
             });
             (label, bars.collect())
         })

@@ -6,15 +6,8 @@ use crate::targets::Protocol;
 use crate::warm_up::Warmed;
 use crate::workloads::{Stats, failover};
 
-use super::{Report, Selector};
+use super::{Ratio, Report, Selector};
 
-const TARGETS: [Protocol; 5] = [
-    Protocol::Quorate,
-    Protocol::QuorateTls,
-    Protocol::QuorateZookeeper,
-    Protocol::Zookeeper,
-    Protocol::Etcd,
-];
 /// The ratio rows of the table: numerator, denominator and label.
 const RATIOS: [(Protocol, Protocol, &str); 4] = [
     (Protocol::Quorate, Protocol::Zookeeper, "÷ zk"),
@@ -55,25 +48,23 @@ pub fn text(report: &Report) -> String {
     );
     header(&mut out);
     for label in report.labels() {
-        for target in TARGETS {
+        for target in report.target_names() {
             let row = COLUMNS.map(|(_, pick)| report.median(label, target, pick));
             if row.iter().all(Option::is_none) {
                 continue;
             }
-            let _ = write!(out, "{label:<24} {:<17}", target.name());
+            let _ = write!(out, "{label:<24} {target:<17}");
             cells(&mut out, row);
         }
         for (ours, peer, name) in RATIOS {
-            let row = COLUMNS.map(|(_, pick)| report.ratio((label, ours, pick), (label, peer, pick)));
-            if row.iter().all(Option::is_none) {
-                continue;
+            ratio_row(&mut out, name, |pick| report.ratio(label, ours.name(), peer.name(), pick));
+        }
+        for other in report.target_names() {
+            if let Some((ours, build)) = other.split_once('@') {
+                ratio_row(&mut out, &format!("{ours} ÷ {build}"), |pick| {
+                    report.ratio(label, ours, other, pick)
+                });
             }
-            let _ = write!(out, "{:<24} {name:<17}", "");
-            let row = row.map(|ratio| ratio.map_or("–".into(), |ratio| format!("{}×", number(ratio))));
-            for (cell, width) in row.iter().zip(WIDTHS) {
-                let _ = write!(out, " {cell:>width$}");
-            }
-            out.push('\n');
         }
         if label == failover::LABEL {
             for target in &report.targets {
@@ -100,6 +91,23 @@ pub fn text(report: &Report) -> String {
         );
     }
     out
+}
+
+/// Appends the median ratio of each column, and the range of the ratio of throughputs.
+fn ratio_row(out: &mut String, name: &str, ratio: impl Fn(Selector) -> Option<Ratio>) {
+    let row = COLUMNS.map(|(_, pick)| ratio(pick));
+    if row.iter().all(Option::is_none) {
+        return;
+    }
+    let _ = write!(out, "{:<24} {name:<17}", "");
+    for (ratio, width) in row.iter().zip(WIDTHS) {
+        let cell = ratio.map_or("–".into(), |ratio| format!("{}×", number(ratio.median)));
+        let _ = write!(out, " {cell:>width$}");
+    }
+    if let Some(Ratio { min, max, .. }) = ratio(|stats| stats.throughput) {
+        let _ = write!(out, "  ops/s: {}× to {}×", number(min), number(max));
+    }
+    out.push('\n');
 }
 
 /// Formats the baseline measurements as a table.

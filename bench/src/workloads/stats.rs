@@ -26,6 +26,16 @@ pub struct Stats {
     pub client_cpu: Option<f64>,
     /// Resident memory of the largest server, in MiB.
     pub resident: Option<f64>,
+    /// The busiest thread of each server.
+    pub busiest_threads: Vec<Option<ThreadLoad>>,
+}
+
+/// What one operation costs a thread.
+#[derive(Clone, Debug, Serialize)]
+pub struct ThreadLoad {
+    name: String,
+    /// CPU time per operation, in µs.
+    cpu: f64,
 }
 
 impl Stats {
@@ -58,6 +68,7 @@ pub fn micros(time: Duration) -> u64 {
 pub struct Recorder {
     pids: Vec<u32>,
     servers: u64,
+    threads: Vec<processes::ThreadTimes>,
     client: u64,
     started: Instant,
 }
@@ -69,6 +80,7 @@ impl Recorder {
         Recorder {
             pids: pids.to_vec(),
             servers: processes::cpu_micros(pids),
+            threads: pids.iter().map(|pid| processes::thread_cpu_micros(*pid).unwrap_or_default()).collect(),
             client,
             started: Instant::now(),
         }
@@ -85,12 +97,17 @@ impl Recorder {
         let elapsed = self.started.elapsed().as_secs_f64();
         let client = processes::cpu_micros(&[std::process::id()]);
         let servers = processes::cpu_micros(&self.pids).saturating_sub(self.servers);
+        let busiest = |(pid, before): (&u32, _)| {
+            let (name, micros) = processes::busy_threads(*pid, before).ok()?.into_iter().next()?;
+            Some(ThreadLoad { name, cpu: each(micros)? })
+        };
         Stats {
             label: label.into(),
             throughput: Some(operations as f64 / elapsed),
             server_cpu: each(servers).filter(|_| !self.pids.is_empty()),
             client_cpu: each(client.saturating_sub(self.client)),
             resident: processes::resident_mib(&self.pids),
+            busiest_threads: self.pids.iter().zip(&self.threads).map(busiest).collect(),
             ..Stats::default()
         }
     }
