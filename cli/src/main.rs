@@ -2,6 +2,10 @@
 
 use std::process::ExitCode;
 
+/// Copying or comparing a subtree makes dozens of small allocations for each node.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     quorate_cli::run()
 }

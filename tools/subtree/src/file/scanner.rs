@@ -70,7 +70,7 @@ impl<'a, R: Read + Seek> Scanner<'a, R> {
         };
         if has_entry {
             self.position = Position::Entry;
-            return self.value().map(Some);
+            return self.entry().map(Some);
         }
         self.position = Position::End;
         if self.expect(b",}")? == b',' && self.fields()? {
@@ -110,6 +110,15 @@ impl<'a, R: Read + Seek> Scanner<'a, R> {
                 return Ok(false);
             }
         }
+    }
+
+    /// Parses the next entry. Most lie on one line within the current chunk, and need not be copied from it.
+    fn entry(&mut self) -> Result<(Entry, u64), Problem> {
+        self.token()?;
+        let Some((entry, length)) = entry_on_line(&self.chunk[self.index..]) else { return self.value() };
+        self.index += length;
+        self.previous = self.chunk[self.index - 1];
+        Ok((entry, self.line))
     }
 
     /// Parses the next value. Also returns the line at which it starts.
@@ -201,4 +210,12 @@ impl<'a, R: Read + Seek> Scanner<'a, R> {
     pub fn problem(&self, text: impl Into<String>) -> Problem {
         Problem { line: self.line, text: text.into() }
     }
+}
+
+/// Returns the entry at the start of `text` and its length, if it is valid and has no line break.
+fn entry_on_line(text: &[u8]) -> Option<(Entry, usize)> {
+    let mut entries = serde_json::Deserializer::from_slice(text).into_iter();
+    let entry = entries.next()?.ok()?;
+    let parsed = &text[..entries.byte_offset()];
+    (!parsed.contains(&b'\n') && !parsed.contains(&b'\r')).then_some((entry, parsed.len()))
 }
