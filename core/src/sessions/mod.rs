@@ -65,6 +65,8 @@ struct CachedReply {
     bytes: Box<[u8]>,
     /// The number of results in the reply: one per operation for a multi.
     results: u32,
+    /// The reply's part of `reply_hash`.
+    hash: u128,
 }
 
 impl CachedReply {
@@ -151,20 +153,19 @@ impl Session {
     }
 
     /// Drops the cached replies up to and including `through`, which the client has received.
-    pub fn acknowledge(&mut self, id: SessionId, through: WriteNumber, scratch: &mut Vec<u8>) {
-        while self.reply_first() <= through.0 && self.evict_oldest_reply(id, scratch) {}
+    pub fn acknowledge(&mut self, through: WriteNumber) {
+        while self.reply_first() <= through.0 && self.evict_oldest_reply() {}
         if self.replies.is_empty() && self.replies.capacity() > 64 {
             self.replies = VecDeque::new();
         }
     }
 
     /// Drops the oldest cached reply. Returns false if there is none.
-    fn evict_oldest_reply(&mut self, id: SessionId, scratch: &mut Vec<u8>) -> bool {
-        let number = WriteNumber(self.reply_first());
+    fn evict_oldest_reply(&mut self) -> bool {
         let Some(reply) = self.replies.pop_front() else { return false };
         self.reply_bytes -= reply.bytes.len();
         self.reply_weight -= reply.weight();
-        self.reply_hash = self.reply_hash.wrapping_sub(reply_element(id, number, &reply.bytes, scratch));
+        self.reply_hash = self.reply_hash.wrapping_sub(reply.hash);
         true
     }
 
@@ -180,15 +181,15 @@ impl Session {
         self.last_applied = self.last_applied.next();
         let head = start_element(id, self.last_applied, scratch);
         encode(scratch);
-        let reply = CachedReply { bytes: scratch[head..].into(), results };
+        let reply = CachedReply { bytes: scratch[head..].into(), results, hash: element_hash(scratch) };
         self.reply_bytes += reply.bytes.len();
         self.reply_weight += reply.weight();
-        self.reply_hash = self.reply_hash.wrapping_add(element_hash(scratch));
+        self.reply_hash = self.reply_hash.wrapping_add(reply.hash);
         self.replies.push_back(reply);
         while self.replies.len() > 1
             && (self.replies.len() > REPLIES_MAX || self.reply_weight > REPLY_WEIGHT_MAX)
         {
-            self.evict_oldest_reply(id, scratch);
+            self.evict_oldest_reply();
         }
     }
 
@@ -224,7 +225,7 @@ mod tests {
             session.applied(id, 1, |out| out.extend_from_slice(reply), &mut scratch);
         }
         assert_eq!(session.reply(WriteNumber(1)), Some(&b"one"[..]));
-        session.acknowledge(id, WriteNumber(1), &mut scratch);
+        session.acknowledge(WriteNumber(1));
         assert_eq!((session.reply(WriteNumber(1)), session.reply(WriteNumber(2))), (None, Some(&b"two"[..])));
         assert_eq!((session.reply(WriteNumber(0)), session.reply(WriteNumber(4))), (None, None));
         session.rehash(id, &mut scratch);
@@ -235,7 +236,7 @@ mod tests {
         let loaded = Session::decode(id, &value).expect("just encoded");
         assert_eq!(loaded.hash(), session.hash());
         assert_eq!(loaded.replies, session.replies);
-        session.acknowledge(id, WriteNumber(99), &mut scratch);
+        session.acknowledge(WriteNumber(99));
         assert_eq!(session.replies_after(WriteNumber(0)).count(), 0);
         session.applied(id, 1, |out| out.extend_from_slice(b"four"), &mut scratch);
         assert_eq!(session.reply(WriteNumber(4)), Some(&b"four"[..]));

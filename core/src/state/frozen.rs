@@ -189,7 +189,7 @@ impl State {
         let stored = dirty.blocks_stored.clone();
         let last = self.changes.block(numbers.end.saturating_sub(1));
         self.journal.frozen = Some(Box::new(Frozen {
-            digest: self.journal.digest,
+            digest: self.digest().0,
             keeps_values: true,
             meta: Some(meta.into()),
             settings: Some(settings.into()),

@@ -34,7 +34,8 @@ use crate::watches::change::Change;
 /// next checkpoint must write. The journal itself is kept only in memory.
 #[derive(Debug)]
 pub(super) struct Journal {
-    pub digest: u128,
+    /// The digest without the meta record. Every command changes that record, so it is hashed only on demand.
+    digest: u128,
     /// The current "dirty" value: modifying a node, session or cached reply sets that record's dirty flag to
     /// this value. The value alternates between `Even` and `Odd` each time a checkpoint starts. This
     /// distinguishes new changes from those that the running checkpoint has yet to write.
@@ -47,7 +48,6 @@ pub(super) struct Journal {
     pub scan: DigestScan,
     /// The nodes modified by the current command. Their hashes are added back to the digest when it ends.
     touched: Vec<Slot>,
-    meta_hash: u128,
     settings_hash: u128,
     cluster_hash: u128,
     /// The highest number of storage keys that the encoded cluster metadata has been split across since it
@@ -90,7 +90,6 @@ impl Default for Journal {
             reply_bytes: 0,
             scan: DigestScan::default(),
             touched: Vec::new(),
-            meta_hash: 0,
             settings_hash: 0,
             cluster_hash: 0,
             cluster_parts: 0,
@@ -113,7 +112,6 @@ impl Journal {
     pub fn start(&mut self) {
         self.settings_hash = 0;
         self.cluster_hash = 0;
-        self.meta_hash = 0;
         self.digest = 0;
     }
 
@@ -129,7 +127,7 @@ impl Journal {
 impl State {
     /// Returns the digest of the state, which is updated incrementally with every change.
     pub fn digest(&self) -> Digest {
-        Digest(self.journal.digest)
+        Digest(self.journal.digest.wrapping_add(self.meta_element()))
     }
 
     /// Estimates how many bytes of stored records the next checkpoint will replace or delete.
@@ -383,13 +381,6 @@ impl State {
             self.tree.reindex(slot);
         }
         self.journal.touched = touched;
-        scratch.clear();
-        RecordId::Meta.put_prefix(&mut scratch);
-        self.encode_meta(&mut scratch);
-        let hash = element_hash(&scratch);
-        let old = std::mem::replace(&mut self.journal.meta_hash, hash);
-        self.journal.subtract(old);
-        self.journal.add(hash);
         self.journal.scratch = scratch;
         if self.journal.settings_hash == 0 {
             self.rehash_settings();
@@ -429,7 +420,7 @@ impl State {
         self.journal.reply_bytes = self.sessions.values().map(Session::cached_bytes).sum();
         self.journal.start();
         self.finish_command();
-        self.journal.digest = self.recompute_digest().0;
+        self.journal.digest = self.recompute_digest().0.wrapping_sub(self.meta_element());
     }
 
     fn touch_session(&mut self, id: SessionId) {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{Digest, State};
-use crate::record::meta::{Meta, cluster_element, encode_acl, encode_settings};
+use crate::record::meta::{META_BYTES, Meta, cluster_element, encode_acl, encode_settings};
 use crate::record::node::encode_node;
 use crate::record::{ELEMENT_CHANGE, Record, RecordId, element_hash};
 use crate::sessions::request_table::request_element;
@@ -89,10 +89,7 @@ impl State {
         let mut digest = 0u128;
         let mut scratch = Vec::new();
         let mut add = |hash: u128| digest = digest.wrapping_add(hash);
-        RecordId::Meta.put_prefix(&mut scratch);
-        self.encode_meta(&mut scratch);
-        add(element_hash(&scratch));
-        scratch.clear();
+        add(self.meta_element());
         RecordId::Settings.put_prefix(&mut scratch);
         encode_settings(&self.settings, &mut scratch);
         add(element_hash(&scratch));
@@ -130,6 +127,14 @@ impl State {
             changes_floor: self.changes.floor,
         };
         meta.encode(out);
+    }
+
+    /// Hashes the meta record.
+    pub(super) fn meta_element(&self) -> u128 {
+        let mut element = Vec::with_capacity(1 + META_BYTES);
+        RecordId::Meta.put_prefix(&mut element);
+        self.encode_meta(&mut element);
+        element_hash(&element)
     }
 
     /// Hashes the storage record of the ACL `id`. The state digest (a checksum of the replicated state) is

@@ -89,7 +89,7 @@ impl State {
         let executed = self.execute(header, command);
         let reply = &executed.reply;
         self.edit_session(id, |session, scratch| {
-            session.acknowledge(id, acknowledged, scratch);
+            session.acknowledge(acknowledged);
             session.applied(id, reply.results(), |out| codec::reply::encode(reply, out), scratch);
         });
         Ok(executed)

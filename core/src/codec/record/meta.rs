@@ -8,7 +8,7 @@ use crate::id::{Position, Timestamp, Zxid};
 
 /// The version of the record format, stored as the first byte of the meta record.
 const RECORDS_VERSION: u8 = 1;
-const META_BYTES: usize = 1 + 6 * 8 + 4;
+pub(crate) const META_BYTES: usize = 1 + 6 * 8 + 4;
 
 /// The state's counters.
 pub(crate) struct Meta {
