@@ -53,13 +53,15 @@ impl<const N: usize> VarintBuffer<N> {
     /// Adds an unsigned integer.
     #[inline]
     pub fn put_u64(&mut self, mut value: u64) {
+        // A local variable stays in a register, whereas the field would be stored and loaded for each byte.
+        let mut end = self.length;
         while value >= 0x80 {
-            self.bytes[self.length] = value as u8 | 0x80;
-            self.length += 1;
+            self.bytes[end] = value as u8 | 0x80;
+            end += 1;
             value >>= 7;
         }
-        self.bytes[self.length] = value as u8;
-        self.length += 1;
+        self.bytes[end] = value as u8;
+        self.length = end + 1;
     }
 
     /// Adds a signed integer.
@@ -75,14 +77,12 @@ impl<const N: usize> VarintBuffer<N> {
 }
 
 /// Appends an unsigned integer.
-pub(crate) fn put_u64(out: &mut Vec<u8>, value: u64) {
-    if value < 0x80 {
-        out.push(value as u8);
-        return;
+pub(crate) fn put_u64(out: &mut Vec<u8>, mut value: u64) {
+    while value >= 0x80 {
+        out.push(value as u8 | 0x80);
+        value >>= 7;
     }
-    let mut integers = VarintBuffer::<10>::new();
-    integers.put_u64(value);
-    out.extend_from_slice(integers.as_slice());
+    out.push(value as u8);
 }
 
 /// Appends a byte string with its length.

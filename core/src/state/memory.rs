@@ -8,6 +8,9 @@ impl State {
     /// Loads the nodes that `commands` refer to into the CPU cache. This is an optional optimisation to run
     /// before apply, and changes nothing.
     pub fn prefetch(&self, commands: &[Command]) {
+        if !self.tree.needs_prefetch() {
+            return;
+        }
         let mut paths = Vec::with_capacity(commands.len());
         for command in commands {
             paths.extend(command.operation.steps().map(|step| step.path));

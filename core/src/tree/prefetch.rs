@@ -30,9 +30,14 @@ struct Walker<'a> {
 }
 
 impl Tree {
+    /// Returns whether the tree is too large for the CPU caches.
+    pub fn needs_prefetch(&self) -> bool {
+        self.count >= NODES_MIN
+    }
+
     /// Loads the nodes along each path, with their names and inline data, into the CPU cache.
     pub fn prefetch(&self, paths: &[&str]) {
-        if self.count < NODES_MIN || paths.len() < 2 {
+        if !self.needs_prefetch() || paths.len() < 2 {
             return;
         }
         for paths in paths.chunks(PREFETCH_PATHS) {
