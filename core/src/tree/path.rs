@@ -120,6 +120,13 @@ pub(crate) fn ancestors(path: &str) -> impl Iterator<Item = &str> {
     })
 }
 
+/// Returns the ancestor of `path` that is `length` bytes long, if there is one.
+pub(crate) fn ancestor_of_length(path: &str, length: usize) -> Option<&str> {
+    let next = *path.as_bytes().get(length)?;
+    // The root is the only ancestor that no slash follows.
+    if length == 1 || next == b'/' { path.get(..length) } else { None }
+}
+
 /// Returns the part after the last slash.
 pub fn last_name(path: &str) -> &str {
     &path[last_slash(path).map_or(0, |slash| slash + 1)..]

@@ -47,8 +47,9 @@ pub struct Watches {
     watchers: HashMap<WatcherId, HashSet<Watch>>,
     /// The total number of watches.
     count: usize,
-    /// The number of recursive watches. While it is 0, triggering skips the lookup of ancestors.
-    recursive: usize,
+    /// The number of recursive watches by the length of their path. A member always has a few of its own, so a change
+    /// would otherwise have to look up every ancestor.
+    recursive_by_length: BTreeMap<usize, usize>,
     /// The watch count and limit of each subtree that has a watch quota.
     below: BTreeMap<String, quotas::SubtreeQuota>,
     /// The estimated bytes of the watches, by client.
@@ -137,7 +138,9 @@ impl Watches {
             let watch = Watch { path: entry.path.clone(), kind, id };
             self.watchers.entry(watcher).or_default().insert(watch);
             self.count += 1;
-            self.recursive += usize::from(kind == WatchKind::Recursive);
+            if kind == WatchKind::Recursive {
+                *self.recursive_by_length.entry(path.len()).or_default() += 1;
+            }
             self.count_below(path, 1);
             self.memory.charge(watcher, path);
         }
@@ -249,7 +252,14 @@ impl Watches {
             }
         }
         self.count -= 1;
-        self.recursive -= usize::from(watch.kind == WatchKind::Recursive);
+        if watch.kind == WatchKind::Recursive
+            && let Some(count) = self.recursive_by_length.get_mut(&watch.path.len())
+        {
+            *count -= 1;
+            if *count == 0 {
+                self.recursive_by_length.remove(&watch.path.len());
+            }
+        }
         self.count_below(&watch.path, -1);
         self.memory.release(watcher, &watch.path);
     }

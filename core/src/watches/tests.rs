@@ -72,7 +72,10 @@ fn check(watches: &Watches) {
     by_watcher.sort();
     assert_eq!(by_path, by_watcher);
     assert_eq!(watches.count, by_path.len());
-    assert_eq!(watches.recursive, by_path.iter().filter(|watch| watch.2 == WatchKind::Recursive).count());
+    assert_eq!(
+        watches.recursive_by_length.values().sum::<usize>(),
+        by_path.iter().filter(|watch| watch.2 == WatchKind::Recursive).count()
+    );
 }
 
 #[test]

@@ -18,11 +18,13 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::{Watch, WatcherId, Watches, should_shrink};
 use crate::access::acl::AclEntry;
 use crate::injected_bugs::{InjectedBug, is_injected};
 use crate::operations::request::{WatchId, WatchKind};
-use crate::tree::path::ancestors;
+use crate::tree::path::{ancestor_of_length, parent};
 use crate::tree::znode::Stat;
 use crate::watches::change::{Change, ChangeKind, EventBody, EventKind, Value, WatchEvent};
 
@@ -92,8 +94,9 @@ impl Watches {
             }
             self.count_below(&path, self.count as i64 - before as i64);
         }
-        if self.recursive > 0 && trigger.watch_kinds.contains(&WatchKind::Recursive) {
-            for ancestor in ancestors(trigger.path) {
+        if trigger.watch_kinds.contains(&WatchKind::Recursive) {
+            for length in self.recursive_by_length.keys().take_while(|length| **length < trigger.path.len()) {
+                let Some(ancestor) = ancestor_of_length(trigger.path, *length) else { continue };
                 let list = self.paths.get(ancestor).map(|entry| entry.list(WatchKind::Recursive));
                 self.matched.extend(list.into_iter().flatten().map(matched_watch));
             }
@@ -130,7 +133,7 @@ pub(super) fn triggers(change: &Change) -> impl Iterator<Item = Trigger<'_>> {
     let on_node = Trigger { event, path: &change.path, watch_kinds, acl: &change.acl };
     let parent = match change.kind {
         ChangeKind::DataChanged => None,
-        ChangeKind::Created | ChangeKind::Deleted => ancestors(&change.path).next(),
+        ChangeKind::Created | ChangeKind::Deleted => Some(parent(&change.path)),
     };
     let on_parent = parent.map(|path| {
         let event = EventKind::NodeChildrenChanged;
@@ -147,12 +150,18 @@ pub(super) fn triggers(change: &Change) -> impl Iterator<Item = Trigger<'_>> {
 pub(super) fn body(trigger: &Trigger<'_>, change: &Change) -> EventBody {
     let is_own = trigger.event != EventKind::NodeChildrenChanged;
     let same_readers = || Arc::ptr_eq(&change.acl, &change.parent_acl) || change.acl == change.parent_acl;
+    let value = match &change.value {
+        _ if !is_own => Value::NotKept,
+        // The change's data points into its log entry, which an event in a client's queue must not keep in memory.
+        Value::Kept(data) => Value::Kept(data.as_deref().map(Bytes::copy_from_slice)),
+        Value::NotKept => Value::NotKept,
+    };
     EventBody {
         position: change.position,
         kind: trigger.event,
         path: if is_own { change.path.clone() } else { trigger.path.into() },
         stat: if is_own || same_readers() { change.stat } else { Stat::default() },
-        value: if is_own { change.value.clone() } else { Value::NotKept },
+        value,
     }
 }
 
