@@ -306,9 +306,12 @@ impl Inner {
             return false;
         };
         self.completed_writes += 1;
+        // Consecutive writes of a session share one wake-up, and the first of them has waited longest.
+        let is_first =
+            !matches!(self.wakes.last(), Some(Wake::Session(last)) if Arc::ptr_eq(last, &attached.progress));
         match outcome {
             CommandOutcome::Reply(reply) | CommandOutcome::Repeat(reply) => {
-                if self.slow_write.is_none() {
+                if is_first && self.slow_write.is_none() {
                     self.slow_write = attached.in_flight.older_than(SLOW_REQUEST);
                 }
                 if attached.in_flight.applied(number)
@@ -323,7 +326,9 @@ impl Inner {
             CommandOutcome::Gap { .. } => self.gap_seen = true,
             CommandOutcome::Stale(error) => attached.outbox.close(error),
         }
-        self.wakes.push(Wake::Session(attached.progress.clone()));
+        if is_first {
+            self.wakes.push(Wake::Session(attached.progress.clone()));
+        }
         attached.reads.front().is_some_and(|read| read.after_write <= number)
     }
 
