@@ -31,7 +31,7 @@ impl Bench {
         let mut state = State::new();
         let origin = Origin::Call { member: MemberId(1), ticket: 0, request: None };
         let operation = Operation::OpenSession { timeout_ms: 4000, member: MemberId(1) };
-        state.apply(&EntryHeader::default(), &Command { origin, identities: vec![], operation });
+        state.apply(&EntryHeader::default(), &Command { origin, identities: [].into(), operation });
         Bench { state, number: 0, random: 1 }
     }
 
@@ -48,7 +48,7 @@ impl Bench {
             number: WriteNumber(self.number),
             acknowledged: WriteNumber(self.number.saturating_sub(16)),
         };
-        Command { origin, identities: vec![], operation }
+        Command { origin, identities: [].into(), operation }
     }
 
     fn create(&mut self, path: String) -> Command {

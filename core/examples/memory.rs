@@ -39,7 +39,7 @@ fn measure(shape: &str, nodes: u32) {
     let apply_internal = |state: &mut State, operation| {
         state.apply(
             &EntryHeader::default(),
-            &Command { origin: Origin::Internal, identities: vec![], operation },
+            &Command { origin: Origin::Internal, identities: [].into(), operation },
         )
     };
     apply_internal(&mut state, Operation::Set(Setting::ChangeLogBytes(1 << 20)));
@@ -49,7 +49,10 @@ fn measure(shape: &str, nodes: u32) {
     for _ in 0..sessions {
         let open = Operation::OpenSession { timeout_ms: 4000, member: MemberId(1) };
         let call = Origin::Call { member: MemberId(1), ticket: 0, request: None };
-        state.apply(&EntryHeader::default(), &Command { origin: call, identities: vec![], operation: open });
+        state.apply(
+            &EntryHeader::default(),
+            &Command { origin: call, identities: [].into(), operation: open },
+        );
     }
     let mut writes = 0;
     let mut create = |state: &mut State, path: String, mode, data: &[u8]| {
@@ -64,7 +67,7 @@ fn measure(shape: &str, nodes: u32) {
         let data = Some(Bytes::copy_from_slice(data));
         let operation = Operation::Create(Create { path, data, acl: AclEntry::open(), mode });
         let header = EntryHeader { time: Timestamp(1_700_000_000_000 + writes as i64), entropy: [0; 16] };
-        let applied = state.apply(&header, &Command { origin, identities: vec![], operation });
+        let applied = state.apply(&header, &Command { origin, identities: [].into(), operation });
         assert!(matches!(applied.outcome, CommandOutcome::Reply(reply) if reply.result.is_ok()));
     };
     // Warm up, so that the change log and other bounded structures are full before the measurement starts.

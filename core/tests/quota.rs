@@ -110,7 +110,7 @@ impl Harness {
 
     fn administer(&mut self, operation: Operation) {
         let origin = Origin::Call { member: MemberId(1), ticket: 0, request: None };
-        let command = Command { origin, identities: vec![Identity::superuser()], operation };
+        let command = Command { origin, identities: [Identity::superuser()].into(), operation };
         self.state.apply(&EntryHeader::default(), &command);
     }
 
@@ -118,7 +118,7 @@ impl Harness {
     fn with_teams() -> Harness {
         let mut harness = Harness::new();
         let operation = Operation::Upgrade { cluster_version: 6, release: "test".into(), cluster: 1 };
-        let upgrade = Command { origin: Origin::Internal, identities: Vec::new(), operation };
+        let upgrade = Command { origin: Origin::Internal, identities: [].into(), operation };
         harness.state.apply(&EntryHeader::default(), &upgrade);
         let parents =
             ["/quorate", "/quorate/roles", "/quorate/roles/.access", teams::ROOT].map(str::to_owned);
@@ -152,7 +152,7 @@ impl Harness {
             acknowledged: WriteNumber(self.number - 1),
         };
         let applied =
-            self.state.apply(&EntryHeader::default(), &Command { origin, identities: Vec::new(), operation });
+            self.state.apply(&EntryHeader::default(), &Command { origin, identities: [].into(), operation });
         match applied.outcome {
             CommandOutcome::Reply(reply) => reply,
             other => panic!("unexpected outcome of an in-order write: {other:?}"),

@@ -34,7 +34,7 @@ impl World {
 
     fn apply(&mut self, origin: Origin, operation: Operation) -> Result<WriteResult, ErrorKind> {
         let applied =
-            self.state.apply(&EntryHeader::default(), &Command { origin, identities: Vec::new(), operation });
+            self.state.apply(&EntryHeader::default(), &Command { origin, identities: [].into(), operation });
         for change in &applied.changes {
             let zxid = change.position.zxid;
             match (&change.kind, &change.value) {

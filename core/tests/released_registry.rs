@@ -137,7 +137,7 @@ impl Digest {
     }
 
     fn add_write(&mut self, write: Result<Operation, Error>) {
-        let command = |operation| Command { origin: Origin::Internal, identities: Vec::new(), operation };
+        let command = |operation| Command { origin: Origin::Internal, identities: [].into(), operation };
         self.add(write.map(|operation| command(operation).encoded().to_vec()).map_err(|error| error.kind));
     }
 }

@@ -168,7 +168,7 @@ impl Harness {
         let header = quorate_core::operations::command::EntryHeader::default();
         let set = |setting| Command {
             origin: Origin::Internal,
-            identities: Vec::new(),
+            identities: [].into(),
             operation: Operation::Set(setting),
         };
         for bytes in [0, 1 << 20] {
@@ -359,7 +359,7 @@ fn the_change_log_replays_from_any_position_or_reports_a_gap() {
     let mut state = State::new();
     let call = |operation| Command {
         origin: Origin::Call { member: quorate_core::id::MemberId(1), ticket: 1, request: None },
-        identities: Vec::new(),
+        identities: [].into(),
         operation,
     };
     state.apply(&Default::default(), &call(Operation::Set(Setting::ChangeLogBytes(60_000))));
@@ -401,7 +401,7 @@ fn each_watch_needs_its_own_resume_position() {
     let mut state = State::new();
     let command = Command {
         origin: Origin::Call { member: quorate_core::id::MemberId(1), ticket: 1, request: None },
-        identities: Vec::new(),
+        identities: [].into(),
         operation: create("/a"),
     };
     state.apply(&Default::default(), &command);

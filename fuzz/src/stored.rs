@@ -65,7 +65,7 @@ pub fn batch() -> Bytes {
         Operation::SetData { path: "/a".into(), data: None, version: -1 },
     ] {
         let mut encoded = Vec::new();
-        Command { origin: origin.clone(), identities: Vec::new(), operation }.encode(&mut encoded);
+        Command { origin: origin.clone(), identities: [].into(), operation }.encode(&mut encoded);
         batch.push(&encoded);
     }
     batch.finish()

@@ -127,7 +127,7 @@ impl Source {
             let ticket = inner.1;
             let origin = Origin::Call { member: MemberId(1), ticket, request: None };
             let header = EntryHeader { time: Timestamp(1_700_000_000_000 + number as i64), entropy: [0; 16] };
-            inner.0.apply(&header, &Command { origin, identities: vec![], operation });
+            inner.0.apply(&header, &Command { origin, identities: [].into(), operation });
         }
     }
 
@@ -141,7 +141,7 @@ impl Source {
             let ticket = inner.1;
             let origin = Origin::Call { member: MemberId(1), ticket, request: None };
             let header = EntryHeader { time: Timestamp(1_800_000_000_000 + step as i64), entropy: [0; 16] };
-            inner.0.apply(&header, &Command { origin, identities: vec![], operation });
+            inner.0.apply(&header, &Command { origin, identities: [].into(), operation });
         }
     }
 }

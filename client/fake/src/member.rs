@@ -215,7 +215,7 @@ impl Inner {
         let mut entropy = [7; 16];
         entropy[..8].copy_from_slice(&self.clock.to_be_bytes());
         let header = EntryHeader { time: Timestamp(self.clock), entropy };
-        let command = Command { origin, identities, operation };
+        let command = Command { origin, identities: identities.into(), operation };
         let applied = self.state.apply(&header, &command);
         let connections = &self.connections;
         for (index, change) in applied.changes.iter().enumerate() {

@@ -3,9 +3,10 @@
 //! The encoding is a format version, the header, then each command prefixed with its length
 //! (docs/formats.md).
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::cluster::version::{ClusterVersion, NEWEST_VERSION, UnsupportedClusterVersion};
+use crate::codec::command::CommandDecoder;
 use crate::codec::primitives::{DecodeError, Reader};
 use crate::id::Timestamp;
 use crate::operations::command::{Command, EntryHeader, Operation};
@@ -38,6 +39,12 @@ impl BatchBuilder {
         self.bytes.put_u32(length);
         self.bytes.put_slice(encoded_command);
         self.count += 1;
+    }
+
+    /// Appends several encoded commands, and grows the buffer only once.
+    pub fn extend<'a>(&mut self, commands: impl Iterator<Item = &'a [u8]> + Clone) {
+        self.bytes.reserve(commands.clone().map(|command| size_of::<u32>() + command.len()).sum());
+        commands.for_each(|command| self.push(command));
     }
 
     /// Returns the number of commands.
@@ -92,14 +99,15 @@ impl Batch {
         let header =
             EntryHeader { time: Timestamp(i64::from_be_bytes(reader.array()?)), entropy: reader.array()? };
         let mut rest = payload.slice(HEAD_BYTES..);
+        let mut decoder = CommandDecoder::new(payload.clone());
         let commands = std::iter::from_fn(move || {
             if rest.is_empty() {
                 return None;
             }
-            let command = split_command(&mut rest).and_then(|bytes| Command::decode(&bytes));
-            if command.is_err() {
-                rest.clear();
-            }
+            let mut reader = Reader::new(&rest, "length of a command");
+            let command = next_command(&mut reader).and_then(|bytes| decoder.decode(bytes));
+            let remaining = if command.is_ok() { reader.rest().len() } else { 0 };
+            rest.advance(rest.len() - remaining);
             Some(command)
         });
         Ok((header, commands))
@@ -110,20 +118,21 @@ impl Batch {
     /// # Errors
     /// [`BatchError`] if the payload is malformed or requires a newer release.
     pub fn decode_all(payload: &Bytes) -> Result<(EntryHeader, Vec<Command>), BatchError> {
-        let (header, commands) = Batch::parse(payload)?;
-        let commands: Vec<Command> = commands.collect::<Result<_, _>>()?;
+        let (header, decoded) = Batch::parse(payload)?;
+        let mut reader = Reader::new(&payload[HEAD_BYTES..], "length of a command");
+        let count = std::iter::from_fn(|| next_command(&mut reader).ok()).count();
+        let mut commands = Vec::with_capacity(count);
+        for command in decoded {
+            commands.push(command?);
+        }
         check_supported(&commands)?;
         Ok((header, commands))
     }
 }
 
-fn split_command(rest: &mut Bytes) -> Result<Bytes, DecodeError> {
-    let mut reader = Reader::new(rest, "length of a command");
-    let length = u32::from_be_bytes(reader.array()?) as usize;
-    reader.take(length)?;
-    let command = rest.slice(4..4 + length);
-    *rest = rest.slice(4 + length..);
-    Ok(command)
+fn next_command<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], DecodeError> {
+    let length = u32::from_be_bytes(reader.array()?);
+    reader.take(length as usize)
 }
 
 /// Checks that this build can apply `commands`. A member stops rather than apply an entry that it does not
@@ -149,11 +158,13 @@ fn check_supported(commands: &[Command]) -> Result<(), UnsupportedClusterVersion
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::operations::command::Origin;
+    use crate::access::acl::{AclEntry, Identity};
+    use crate::operations::command::{Create, Origin};
+    use crate::tree::znode::CreateMode;
 
     fn command(path: &str) -> Command {
         let operation = Operation::Delete { path: path.into(), version: -1 };
-        Command { origin: Origin::Internal, identities: Vec::new(), operation }
+        Command { origin: Origin::Internal, identities: [].into(), operation }
     }
 
     fn payload() -> Bytes {
@@ -172,6 +183,39 @@ mod tests {
         let (header, commands) = Batch::parse(&payload()).expect("the payload is well formed");
         assert_eq!(header, EntryHeader { time: Timestamp(-5), entropy: [9; 16] });
         assert_eq!(commands.collect::<Vec<_>>(), [Ok(command("/a")), Ok(command("/b"))]);
+    }
+
+    #[test]
+    fn each_command_keeps_its_own_identities_and_data() {
+        let user = |id: &str| Identity { scheme: "user".into(), id: id.into() };
+        let callers = [vec![], vec![user("an")], vec![user("ann")], vec![user("ann"), user("bo")], vec![]];
+        let mut commands = Vec::new();
+        for identities in callers {
+            for data in [None, Some(Bytes::new()), Some(Bytes::from("value"))] {
+                let set = Operation::SetData { path: "/a".into(), data: data.clone(), version: 7 };
+                let mode = CreateMode::Ttl { ttl_ms: 9 };
+                let create =
+                    Operation::Create(Create { path: "/b".into(), data, acl: AclEntry::open(), mode });
+                for operation in [set, create, Operation::DigestMark] {
+                    commands.push(Command {
+                        origin: Origin::Internal,
+                        identities: identities[..].into(),
+                        operation,
+                    });
+                }
+            }
+        }
+        let mut batch = BatchBuilder::new(EntryHeader::default());
+        commands.iter().for_each(|command| batch.push(&command.encoded()));
+        let payload = batch.finish();
+        let (_, decoded) = Batch::decode_all(&payload).expect("the payload is well formed");
+        assert_eq!(decoded, commands);
+        for (_, data) in decoded.iter().flat_map(|command| command.operation.written_data()) {
+            assert!(
+                data.is_empty() || payload.as_ptr_range().contains(&data.as_ptr()),
+                "the data was copied"
+            );
+        }
     }
 
     #[test]
@@ -197,7 +241,7 @@ mod tests {
     fn an_unsupported_upgrade_is_rejected_with_the_required_release() {
         let raise = |cluster_version| Command {
             origin: Origin::Internal,
-            identities: Vec::new(),
+            identities: [].into(),
             operation: Operation::Upgrade { cluster_version, release: "9.1.0".into(), cluster: 7 },
         };
         assert_eq!(check_supported(&[raise(1), raise(NEWEST_VERSION.0)]), Ok(()));

@@ -82,12 +82,12 @@ mod tests {
     fn call(nonce: u8, operation: Operation) -> Command {
         let request = Some(RequestId { issued: Timestamp(0), nonce: [nonce; 16] });
         let origin = Origin::Call { member: MemberId(1), ticket: 1, request };
-        Command { origin, identities: Vec::new(), operation }
+        Command { origin, identities: [].into(), operation }
     }
 
     fn upgrade(state: &mut State, cluster_version: u32) {
         let operation = Operation::Upgrade { cluster_version, release: String::new(), cluster: 7 };
-        let command = Command { origin: Origin::Internal, identities: Vec::new(), operation };
+        let command = Command { origin: Origin::Internal, identities: [].into(), operation };
         state.apply(&EntryHeader::default(), &command);
     }
 
@@ -161,7 +161,7 @@ mod tests {
             (1, create_with_acl("auth", ""), "\"auth\" from a caller without an identity", "authenticated"),
             (
                 1,
-                Command { identities: long_identity, ..create_with_acl("auth", "") },
+                Command { identities: long_identity.into(), ..create_with_acl("auth", "") },
                 "\"auth\": an identity of 1025 bytes, at most 1024",
                 "too long",
             ),

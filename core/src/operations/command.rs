@@ -6,6 +6,8 @@
 //! - The postcard encoding of a command is stored on disk (docs/formats.md), so enum variants may be appended
 //!   but never reordered.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -33,8 +35,9 @@ pub struct EntryHeader {
 pub struct Command {
     /// The source of the command. The response is sent back to this source.
     pub origin: Origin,
-    /// The caller's identities, in the order in which the connection acquired them.
-    pub identities: Vec<Identity>,
+    /// The caller's identities, in the order in which the connection acquired them. Consecutive commands
+    /// of one caller share the list.
+    pub identities: Arc<[Identity]>,
     /// The operation to apply.
     pub operation: Operation,
 }
@@ -394,7 +397,7 @@ mod tests {
     #[test]
     fn the_encoding_matches_the_documented_bytes() {
         let operation = Operation::Delete { path: "/a".into(), version: -1 };
-        let command = Command { origin: Origin::Internal, identities: Vec::new(), operation };
+        let command = Command { origin: Origin::Internal, identities: [].into(), operation };
         let mut encoded = Vec::new();
         command.encode(&mut encoded);
         assert_eq!(encoded, [2, 0, 1, 2, b'/', b'a', 1]);

@@ -153,8 +153,13 @@ mod tests {
             let create = Create { path, data: None, acl: AclEntry::open(), mode: CreateMode::Persistent };
             let origin = Origin::Call { member: MemberId(1), ticket: 1, request: None };
             let operation = Operation::Multi(vec![MultiOperation::Create(create)]);
-            check(&state, &Command { origin, identities, operation }, Source::Leader, Shortage::Memory)
-                .is_ok()
+            check(
+                &state,
+                &Command { origin, identities: identities.into(), operation },
+                Source::Leader,
+                Shortage::Memory,
+            )
+            .is_ok()
         };
         assert!(is_accepted("west/stale", vec![Identity::superuser()]));
         assert!(!is_accepted("west/stale", Vec::new()));

@@ -235,7 +235,7 @@ mod tests {
         let mut state = State::new();
         let mut apply = |operation| {
             let origin = Origin::Call { member: MemberId(1), ticket: 1, request: None };
-            let command = Command { origin, identities: Vec::new(), operation };
+            let command = Command { origin, identities: [].into(), operation };
             !state.apply(&EntryHeader::default(), &command).changes.is_empty()
         };
         let create = |path: &str, data: &str| {

@@ -85,7 +85,7 @@ mod tests {
     use crate::tree::znode::CreateMode;
 
     fn apply(state: &mut State, operation: Operation) {
-        let command = Command { origin: Origin::Internal, identities: Vec::new(), operation };
+        let command = Command { origin: Origin::Internal, identities: [].into(), operation };
         state.apply(&EntryHeader::default(), &command);
     }
 

@@ -405,7 +405,7 @@ mod tests {
         let origin = Origin::Call { member: MemberId(1), ticket: 1, request: None };
         let operation = Operation::Multi(vec![operation]);
         let applied =
-            state.apply(&EntryHeader::default(), &Command { origin, identities: Vec::new(), operation });
+            state.apply(&EntryHeader::default(), &Command { origin, identities: [].into(), operation });
         match applied.outcome {
             CommandOutcome::Reply(WriteReply { result: Ok(WriteResult::Multi(mut results)), .. }) => {
                 results.remove(0)
@@ -448,7 +448,7 @@ mod tests {
     fn a_lock_has_its_first_contender_as_holder_after_its_numbers_have_wrapped() {
         let mut state = State::new();
         let upgrade = Operation::Upgrade { cluster_version: 2, release: String::new(), cluster: 7 };
-        let command = Command { origin: Origin::Internal, identities: Vec::new(), operation: upgrade };
+        let command = Command { origin: Origin::Internal, identities: [].into(), operation: upgrade };
         state.apply(&EntryHeader::default(), &command);
         write(&mut state, create("/l", CreateMode::Persistent));
         let slot = state.tree.lookup("/l").expect("just created");
@@ -478,7 +478,7 @@ mod tests {
         write(&mut state, create(&top, CreateMode::Persistent));
         let origin = Origin::Call { member: MemberId(1), ticket: 1, request: None };
         let mut apply = |operation| {
-            let command = Command { origin: origin.clone(), identities: Vec::new(), operation };
+            let command = Command { origin: origin.clone(), identities: [].into(), operation };
             match state.apply(&EntryHeader::default(), &command).outcome {
                 CommandOutcome::Reply(reply) => reply.result,
                 other => panic!("unexpected outcome of a call: {other:?}"),

@@ -264,7 +264,7 @@ mod tests {
         let creates = all.map(|path| MultiOperation::Create(create(path, CreateMode::Persistent)));
         let operation = Operation::Multi(creates.collect());
         let origin = Origin::Call { member: MemberId(1), ticket: 1, request: None };
-        state.apply(&EntryHeader::default(), &Command { origin, identities: Vec::new(), operation });
+        state.apply(&EntryHeader::default(), &Command { origin, identities: [].into(), operation });
         let read = |request: &ReadRequest| state.read(request, &Caller { identities: &[], session: None });
         let list = ReadRequest::List {
             path: "/many".into(),

@@ -18,7 +18,7 @@ const START: i64 = 10_000_000;
 
 fn apply_internal(state: &mut State, time: i64, operation: Operation) {
     let header = EntryHeader { time: Timestamp(time), entropy: [0; 16] };
-    state.apply(&header, &Command { origin: Origin::Internal, identities: vec![], operation });
+    state.apply(&header, &Command { origin: Origin::Internal, identities: [].into(), operation });
 }
 
 fn call(state: &mut State, time: i64, issued: i64, nonce: u8) -> CommandOutcome {
@@ -32,7 +32,7 @@ fn call(state: &mut State, time: i64, issued: i64, nonce: u8) -> CommandOutcome 
     let origin = Origin::Call { member: MemberId(1), ticket: 1, request };
     let header = EntryHeader { time: Timestamp(time), entropy: [0; 16] };
     let operation = Operation::Create(create);
-    state.apply(&header, &Command { origin, identities: vec![], operation }).outcome
+    state.apply(&header, &Command { origin, identities: [].into(), operation }).outcome
 }
 
 fn rejection(outcome: CommandOutcome) -> ErrorKind {
@@ -84,7 +84,7 @@ fn a_retryable_error_is_not_cached() {
         let origin = Origin::Call { member: MemberId(1), ticket: 1, request };
         let header = EntryHeader { time: Timestamp(START), entropy: [0; 16] };
         let operation = Operation::Rejected(kind.into());
-        state.apply(&header, &Command { origin, identities: vec![], operation }).outcome
+        state.apply(&header, &Command { origin, identities: [].into(), operation }).outcome
     };
     let zxid = state.zxid();
     assert_eq!(rejection(reject(&mut state, 1, ErrorKind::Overloaded)), ErrorKind::Overloaded);
@@ -143,7 +143,7 @@ fn load(state: &mut State, identities: &[Identity], number: u128, nodes: usize) 
     let request = Some(RequestId { issued: Timestamp(START), nonce: number.to_be_bytes() });
     let origin = Origin::Call { member: MemberId(1), ticket: 1, request };
     let command =
-        Command { origin, identities: identities.to_vec(), operation: Operation::Multi(vec![create; nodes]) };
+        Command { origin, identities: identities.into(), operation: Operation::Multi(vec![create; nodes]) };
     state.apply(&EntryHeader { time: Timestamp(START), entropy: [0; 16] }, &command).outcome
 }
 

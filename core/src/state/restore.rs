@@ -64,7 +64,7 @@ impl State {
         let sessions: Vec<SessionId> = self.sessions().map(|session| session.session).collect();
         for session in sessions {
             let operation = Operation::CloseSession { session, reason: CloseReason::ByOperator };
-            self.apply(&header, &Command { origin: Origin::Internal, identities: Vec::new(), operation });
+            self.apply(&header, &Command { origin: Origin::Internal, identities: [].into(), operation });
         }
         self.zxid = first_zxid(self.zxid, self.time, now);
         self.restore_keys(now.max(self.time));
@@ -155,7 +155,7 @@ mod tests {
         let upgrade = |state: &mut State, cluster_version, entropy| {
             let header = EntryHeader { time: Timestamp(1), entropy: [entropy; 16] };
             let operation = Operation::Upgrade { cluster_version, release: String::new(), cluster: 7 };
-            state.apply(&header, &Command { origin: Origin::Internal, identities: Vec::new(), operation });
+            state.apply(&header, &Command { origin: Origin::Internal, identities: [].into(), operation });
             assert_eq!(state.digest(), state.recompute_digest());
             state.cluster().unique_id
         };
@@ -201,7 +201,7 @@ mod tests {
         let header = EntryHeader::default();
         let call = |ticket| Origin::Call { member: MemberId(1), ticket, request: None };
         let mut apply = |origin, operation| {
-            state.apply(&header, &Command { origin, identities: Vec::new(), operation }).outcome
+            state.apply(&header, &Command { origin, identities: [].into(), operation }).outcome
         };
         let opened = apply(call(1), Operation::OpenSession { timeout_ms: 4000, member: MemberId(1) });
         let CommandOutcome::Reply(reply) = opened else { panic!("failed to open a session: {opened:?}") };
@@ -247,7 +247,7 @@ mod tests {
         };
         assert_eq!(members(&restored), None, "the old cluster's membership is cleared");
         let operation = published(1);
-        restored.apply(&header, &Command { origin: call(1), identities: Vec::new(), operation });
+        restored.apply(&header, &Command { origin: call(1), identities: [].into(), operation });
         assert!(members(&restored).is_some(), "the new cluster's first membership is published");
         assert_eq!(restored.digest(), restored.recompute_digest());
         let gap = restored.changes_since(Position::after(Zxid(before.0 + 5))).err();

@@ -77,7 +77,7 @@ mod tests {
     fn apply(state: &mut State, operation: Operation) {
         state.apply(
             &EntryHeader::default(),
-            &Command { origin: Origin::Internal, identities: Vec::new(), operation },
+            &Command { origin: Origin::Internal, identities: [].into(), operation },
         );
     }
 
@@ -134,7 +134,7 @@ mod tests {
         let open = |state: &mut State| {
             let origin = Origin::Call { member: MemberId(1), ticket: 1, request: None };
             let operation = Operation::OpenSession { timeout_ms: 4000, member: MemberId(1) };
-            state.apply(&EntryHeader::default(), &Command { origin, identities: Vec::new(), operation });
+            state.apply(&EntryHeader::default(), &Command { origin, identities: [].into(), operation });
             assert!(state.sessions.contains_key(&session), "the new session has the same id");
         };
         assert!(is_checkpoint_exact(&mut state, &mut stored, open), "the session is newer than the freeze");

@@ -11,7 +11,7 @@ use crate::operations::command::{
 use crate::tree::znode::CreateMode;
 
 fn apply(state: &mut State, origin: Origin, operation: Operation) -> Applied {
-    state.apply(&EntryHeader::default(), &Command { origin, identities: vec![], operation })
+    state.apply(&EntryHeader::default(), &Command { origin, identities: [].into(), operation })
 }
 
 fn write(state: &mut State, number: u64, operation: Operation) -> Applied {

@@ -235,7 +235,7 @@ impl World {
             }
             None => operation,
         };
-        Command { origin, identities: Vec::new(), operation }
+        Command { origin, identities: [].into(), operation }
     }
 }
 
@@ -398,7 +398,7 @@ fn a_full_view_keeps_few_old_values_and_is_mostly_sorted() {
     const NODES: usize = 400;
     let apply = |state: &mut State, operation| {
         let origin = Origin::Call { member: MemberId(1), ticket: 1, request: None };
-        state.apply(&EntryHeader::default(), &Command { origin, identities: Vec::new(), operation });
+        state.apply(&EntryHeader::default(), &Command { origin, identities: [].into(), operation });
     };
     let mut state = State::new();
     for node in 0..NODES {
@@ -467,7 +467,7 @@ fn a_view_after_a_reload_holds_what_changed_since() {
 #[test]
 fn a_checkpoint_deletes_the_parts_that_the_cluster_record_no_longer_has() {
     let apply = |state: &mut State, operation| {
-        let command = Command { origin: Origin::Internal, identities: Vec::new(), operation };
+        let command = Command { origin: Origin::Internal, identities: [].into(), operation };
         state.apply(&EntryHeader::default(), &command);
     };
     let mark_all = |state: &mut State, mark: fn(String) -> BulkOperation| {
@@ -554,7 +554,7 @@ fn trimming_during_a_transaction_equals_trimming_at_its_end() {
         let create =
             Create { path: "/a".into(), data: None, acl: AclEntry::open(), mode: CreateMode::Persistent };
         let origin = Origin::Internal;
-        let command = Command { origin, identities: Vec::new(), operation: Operation::Create(create) };
+        let command = Command { origin, identities: [].into(), operation: Operation::Create(create) };
         let mut change = state.apply(&EntryHeader::default(), &command).changes.remove(0);
         let acl = state.tree.node(state.tree.lookup("/a").expect("just created")).acl;
         state.settings.change_log_bytes = bytes_max;
@@ -584,7 +584,7 @@ fn referenced_acls_count_towards_the_change_log_limit() {
     let mut run = |operation| {
         let applied = state.apply(
             &EntryHeader::default(),
-            &Command { origin: Origin::Internal, identities: Vec::new(), operation },
+            &Command { origin: Origin::Internal, identities: [].into(), operation },
         );
         assert!(matches!(applied.outcome, CommandOutcome::Reply(reply) if reply.result.is_ok()));
         state.acls.ids().count()

@@ -132,7 +132,8 @@ impl World {
         let mut entropy = [0; 16];
         entropy[..8].copy_from_slice(&self.commands.to_be_bytes());
         let header = EntryHeader { time: Timestamp(self.clock), entropy };
-        let applied = self.state.apply(&header, &Command { origin, identities, operation });
+        let applied =
+            self.state.apply(&header, &Command { origin, identities: identities.into(), operation });
         self.check_expirable_changes();
         let World { watches, clients, output, .. } = self;
         for change in &applied.changes {

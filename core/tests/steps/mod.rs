@@ -308,7 +308,7 @@ pub fn resolve(step: &Step, clock: &mut i64, count: u64, model: &Model) -> Optio
         Action::Mark => (Origin::Internal, Operation::DigestMark),
     };
     let operation = resolve_operation(operation, model);
-    Some((header, Command { origin, identities: identities(step.caller), operation }))
+    Some((header, Command { origin, identities: identities(step.caller).into(), operation }))
 }
 
 fn origin(model: &Model, id: u64, number: Numbering, is_late: bool, acknowledges: u8) -> Origin {

@@ -234,7 +234,7 @@ fn corrupt_checkpoint(data_dir: &Path) -> Result<(), CheckpointError> {
     let create =
         Create { path: "/false".into(), data: None, acl: AclEntry::open(), mode: CreateMode::Persistent };
     let change =
-        Change { origin: Origin::Internal, identities: Vec::new(), operation: Operation::Create(create) };
+        Change { origin: Origin::Internal, identities: [].into(), operation: Operation::Create(create) };
     state.apply(&EntryHeader::default(), &change);
     (meta.zxid, meta.digest) = (state.zxid(), state.digest());
     store_state(&store, &state, &meta)

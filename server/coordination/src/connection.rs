@@ -159,7 +159,7 @@ impl Sessions {
             sessions: self.clone(),
             id: (attachment.session, attachment.epoch),
             timeout: Duration::from_millis(attachment.timeout_ms.into()),
-            identities: connect.identities,
+            identities: connect.identities.into(),
             outbox,
             progress,
             submitted: attachment.last_applied,
@@ -264,7 +264,7 @@ struct SessionLoop {
     sessions: Arc<Sessions>,
     id: (SessionId, AttachEpoch),
     timeout: Duration,
-    identities: Vec<Identity>,
+    identities: Arc<[Identity]>,
     outbox: Outbox,
     progress: Arc<Notify>,
     submitted: WriteNumber,
@@ -347,7 +347,9 @@ impl SessionLoop {
                 Incoming::Identified { xid, identities } => {
                     self.serve_reads(&mut reads).await?;
                     self.wait_in_flight(0, 0).await?;
-                    let merged = merge_identities(&mut self.identities, &identities);
+                    let mut all = self.identities.to_vec();
+                    let merged = merge_identities(&mut all, &identities);
+                    self.identities = all.into();
                     self.sessions.local.identify(session, epoch, &self.identities);
                     let charged = Box::pin(self.sessions.charge_to_team(session, &self.identities)).await;
                     charged.map_err(|error| self.end(error))?;

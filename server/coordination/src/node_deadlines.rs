@@ -117,7 +117,7 @@ mod tests {
         fn write(&mut self, operation: MultiOperation) {
             let origin = Origin::Call { member: MemberId(1), ticket: 1, request: None };
             let operation = Operation::Multi(vec![operation]);
-            self.state.apply(&EntryHeader::default(), &Command { origin, identities: Vec::new(), operation });
+            self.state.apply(&EntryHeader::default(), &Command { origin, identities: [].into(), operation });
         }
 
         fn create(&mut self, path: &str, mode: CreateMode) {
@@ -163,7 +163,7 @@ mod tests {
     fn a_lock_node_ages_from_its_last_contender() {
         let mut fixture = Fixture::default();
         let operation = Operation::Upgrade { cluster_version: 5, release: String::new(), cluster: 7 };
-        let upgrade = Command { origin: Origin::Internal, identities: Vec::new(), operation };
+        let upgrade = Command { origin: Origin::Internal, identities: [].into(), operation };
         fixture.state.apply(&EntryHeader::default(), &upgrade);
         fixture.create("/lock", CreateMode::LOCK);
         fixture.create("/lock/holder", CreateMode::Persistent);

@@ -12,6 +12,7 @@
 
 mod resends;
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -174,7 +175,7 @@ impl Writes {
         let fence = self.fence.filter(|_| !is_injected(InjectedBug::UnfencedLeaderWrites));
         let is_resent = request.is_some() && fence.is_none();
         let origin = Origin::Call { member: self.member, ticket, request };
-        let command = Command { origin, identities, operation }.encoded();
+        let command = Command { origin, identities: identities.into(), operation }.encoded();
         self.limits.check_encoded(command.len())?;
         self.availability.ensure_serving().await?;
         if let Some(why) = self.replica.write_rejection() {
@@ -234,7 +235,7 @@ impl Writes {
     /// the session or node that it is based on, so applying it late is harmless. It is appended only in
     /// `term`, because a later leader may have newer information.
     pub(super) fn propose_internal(&self, term: u64, operation: Operation) -> Result<(), Error> {
-        let command = Command { origin: Origin::Internal, identities: Vec::new(), operation };
+        let command = Command { origin: Origin::Internal, identities: [].into(), operation };
         if is_injected(InjectedBug::ExpireByLocalClock) {
             return self.replica.try_propose(command.encoded());
         }
@@ -244,7 +245,7 @@ impl Writes {
     /// Proposes a command without waiting for its result.
     pub fn propose_without_waiting(&self, operation: Operation) -> Result<(), Error> {
         let origin = Origin::Call { member: self.member, ticket: self.next_ticket(), request: None };
-        self.replica.try_propose(Command { origin, identities: Vec::new(), operation }.encoded())
+        self.replica.try_propose(Command { origin, identities: [].into(), operation }.encoded())
     }
 
     /// Proposes a session's next write. If this member rejects the write, it proposes a command that carries
@@ -256,7 +257,7 @@ impl Writes {
     pub(super) async fn write_for_session(
         &self,
         (session, epoch): (SessionId, AttachEpoch),
-        identities: &[Identity],
+        identities: &Arc<[Identity]>,
         number: WriteNumber,
         acknowledged: WriteNumber,
         operation: Operation,
@@ -271,11 +272,12 @@ impl Writes {
             }
         };
         let origin = Origin::Session { session, epoch, number, acknowledged };
-        let mut command = Command { origin, identities: identities.to_vec(), operation };
+        let mut command = Command { origin, identities: identities.clone(), operation };
         let mut encoded = command.encoded();
         if let Err(rejection) = self.limits.check_encoded(encoded.len()) {
             // Drop the identities too, because they may be what exceeds the limit.
-            (command.identities, command.operation) = (Vec::new(), Operation::Rejected(rejection));
+            command.identities = Arc::default();
+            command.operation = Operation::Rejected(rejection);
             encoded = command.encoded();
         }
         Ok(self.local.expect_write(&command, encoded.clone())

@@ -104,7 +104,7 @@ async fn a_member_that_diverges_from_the_majority_stops() {
 
     damaged.local.with_state_mut(|state| {
         let command =
-            Command { origin: Origin::Internal, identities: Vec::new(), operation: create("/damage") };
+            Command { origin: Origin::Internal, identities: [].into(), operation: create("/damage") };
         state.apply(&EntryHeader::default(), &command);
     });
     let reason = async {

@@ -89,7 +89,7 @@ impl Inner {
         let header = EntryHeader { time, entropy: [self.applied as u8; 16] };
         let origin = Origin::Call { member: MemberId(1), ticket: self.applied, request: None };
         // Failed commands, such as one for a deleted node, also change the state.
-        self.state.apply(&header, &Command { origin, identities: vec![], operation });
+        self.state.apply(&header, &Command { origin, identities: [].into(), operation });
     }
 
     fn meta(&self) -> CheckpointMeta {

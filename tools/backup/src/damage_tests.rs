@@ -84,7 +84,7 @@ impl History {
             };
             let payload = operation.map(|operation| {
                 let header = EntryHeader { time, entropy: [entropy; 16] };
-                let command = Command { origin: Origin::Internal, identities: Vec::new(), operation };
+                let command = Command { origin: Origin::Internal, identities: [].into(), operation };
                 state.apply(&header, &command);
                 let mut batch = BatchBuilder::new(header);
                 batch.push(&command.encoded());

@@ -57,7 +57,7 @@ mod tests {
         for cluster_version in 1..=3 {
             let header = EntryHeader { time: Timestamp(1000 + i64::from(cluster_version)), entropy: [1; 16] };
             let operation = Operation::Upgrade { cluster_version, release: String::new(), cluster: 7 };
-            state.apply(&header, &Command { origin: Origin::Internal, identities: Vec::new(), operation });
+            state.apply(&header, &Command { origin: Origin::Internal, identities: [].into(), operation });
             let mut summary = SnapshotSummary::default();
             state.all_records().for_each(|record| summary.push(&record.key, &record.value));
             assert_eq!(summary.finish(), Ok((header.time, state.cluster().clone())));

@@ -11,7 +11,7 @@ use crate::state::{CommandOutcome, StateLoader};
 fn apply(state: &mut State, time: i64, operation: Operation) -> Result<WriteResult, Error> {
     let header = EntryHeader { time: Timestamp(time), entropy: [7; 16] };
     let applied =
-        state.apply(&header, &Command { origin: Origin::Internal, identities: Vec::new(), operation });
+        state.apply(&header, &Command { origin: Origin::Internal, identities: [].into(), operation });
     let (mut loader, digest) = (StateLoader::new(), state.digest());
     state.all_records().for_each(|record| loader.push(&record.key, &record.value).expect("a valid record"));
     *state = loader.finish().expect("a valid state");

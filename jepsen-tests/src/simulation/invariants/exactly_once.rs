@@ -85,7 +85,7 @@ mod tests {
     const SESSION: SessionId = SessionId(9);
 
     fn apply(invariant: &mut ExactlyOnce, origin: Origin, result: WriteResult) -> Result<(), String> {
-        let command = Command { origin, identities: Vec::new(), operation: Operation::DigestMark };
+        let command = Command { origin, identities: [].into(), operation: Operation::DigestMark };
         let outcome = CommandOutcome::Reply(WriteReply { zxid: Zxid(1), result: Ok(result) });
         let applied = Applied { zxid: Zxid(1), outcome, changes: Vec::new(), ended_session: None };
         invariant.applied(&command, &applied)

@@ -404,7 +404,7 @@ mod tests {
         };
         let origin = Origin::Call { member: MemberId(1), ticket: 1, request: None };
         let identities = vec![identity("ip", "10.0.0.9"), identity("digest", "ann:aGFzaA==")];
-        Command { origin, identities, operation: Operation::Create(create) }
+        Command { origin, identities: identities.into(), operation: Operation::Create(create) }
     }
 
     /// Applies `log` to a fresh state and audits it to `path`.

@@ -123,7 +123,7 @@ pub(crate) async fn record_boot(
     let writer = boots.clone();
     blocking_io(move || writer.file.write(BootCounter::Latest(start))).await?;
     let operation = Operation::Started { member: peers.node.member, start };
-    let encoded = Command { origin: Origin::Internal, identities: Vec::new(), operation }.encoded();
+    let encoded = Command { origin: Origin::Internal, identities: [].into(), operation }.encoded();
     let mut progress = boots.local.progress();
     loop {
         progress.mark_unchanged();

@@ -141,7 +141,7 @@ mod tests {
         let data = Some(vec![0; bytes].into());
         let operation = Operation::SetData { path: path.into(), data, version: -1 };
         let mut encoded = Vec::new();
-        Command { origin, identities: Vec::new(), operation }.encode(&mut encoded);
+        Command { origin, identities: [].into(), operation }.encode(&mut encoded);
         bytes::Bytes::from(encoded).into()
     }
 

@@ -190,7 +190,7 @@ impl Proposer {
         for batch in batches(groups, now) {
             let time = self.clock.next_timestamp(term, || self.node.voter_ids());
             let mut builder = BatchBuilder::new(EntryHeader { time, entropy: self.environment.entropy() });
-            batch.iter().for_each(|proposal| builder.push(&proposal.command));
+            builder.extend(batch.iter().map(|proposal| &proposal.command[..]));
             self.metrics.commands_proposed.inc_by(batch.len() as u64);
             self.metrics.commands_per_entry.observe(batch.len() as f64);
             let payload = Payload(builder.finish());

@@ -144,7 +144,7 @@ mod tests {
 
     fn command(identities: &[Identity], operation: Operation) -> Command {
         let origin = Origin::Call { member: MemberId(1), ticket: 1, request: None };
-        Command { origin, identities: identities.to_vec(), operation }
+        Command { origin, identities: identities.into(), operation }
     }
 
     /// Returns a throttle for 10 writes a second at `/a`, 100 at `/a/wide`, and 10 at `/closed`, which only the

@@ -35,7 +35,7 @@ impl Fixture {
     fn apply(&mut self, operation: Operation) -> Zxid {
         let before = self.local.progress_now().zxid;
         self.applied += 1;
-        let command = Command { origin: Origin::Internal, identities: Vec::new(), operation };
+        let command = Command { origin: Origin::Internal, identities: [].into(), operation };
         self.local.apply(self.applied, &EntryHeader::default(), &[command]);
         let zxid = self.local.progress_now().zxid;
         assert!(zxid > before, "the write was rejected");

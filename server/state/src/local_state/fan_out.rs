@@ -203,7 +203,7 @@ mod tests {
 
     fn apply(local: &LocalState, operation: Operation) {
         let command =
-            Command { origin: Origin::Internal, identities: vec![Identity::superuser()], operation };
+            Command { origin: Origin::Internal, identities: [Identity::superuser()].into(), operation };
         local.apply(1, &EntryHeader::default(), &[command]);
     }
 

@@ -277,7 +277,11 @@ mod tests {
     }
 
     fn apply(local: &LocalState, origin: Origin, identities: Vec<Identity>, operation: Operation) {
-        local.apply(1, &EntryHeader::default(), &[Command { origin, identities, operation }]);
+        local.apply(
+            1,
+            &EntryHeader::default(),
+            &[Command { origin, identities: identities.into(), operation }],
+        );
     }
 
     /// Opens a session if `local` admits the caller. The session is attached to another member (member 2), so

@@ -108,7 +108,7 @@ mod tests {
             for id in 0..=MATCHES_MAX as u64 {
                 inner.watches.add(WatcherId(1), WatchId(id), watched, kind, false);
             }
-            let commands = [Command { origin: Origin::Internal, identities: Vec::new(), operation }];
+            let commands = [Command { origin: Origin::Internal, identities: [].into(), operation }];
             assert_eq!(is_small(&commands, &State::new(), &inner), expected, "{commands:?}");
         }
     }

@@ -71,7 +71,7 @@ impl Memory {
 
     pub fn apply(&self, operation: Operation) -> Result<WriteResult, CoreError> {
         let origin = Origin::Call { member: MemberId(1), ticket: 1, request: None };
-        let command = Command { origin, identities: Vec::new(), operation };
+        let command = Command { origin, identities: [].into(), operation };
         if self.is_low_on_disk {
             reserve::check(&self.state.borrow(), &command, Source::Client, Shortage::Disk)?;
         }

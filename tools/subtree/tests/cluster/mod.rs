@@ -60,7 +60,12 @@ impl Cluster {
         operation: Operation,
     ) -> Result<WriteResult, Error> {
         let header = EntryHeader { time: Timestamp(1_000), entropy: [7; 16] };
-        match self.0.lock().apply(&header, &Command { origin, identities, operation }).outcome {
+        match self
+            .0
+            .lock()
+            .apply(&header, &Command { origin, identities: identities.into(), operation })
+            .outcome
+        {
             CommandOutcome::Reply(reply) => reply.result,
             other => panic!("not executed: {other:?}"),
         }
@@ -73,7 +78,7 @@ impl Cluster {
     /// Moves the cluster's clock forward.
     pub fn advance(&self, time: Timestamp) {
         let command =
-            Command { origin: Origin::Internal, identities: Vec::new(), operation: Operation::DigestMark };
+            Command { origin: Origin::Internal, identities: [].into(), operation: Operation::DigestMark };
         self.0.lock().apply(&EntryHeader { time, entropy: [0; 16] }, &command);
     }
 
