@@ -149,6 +149,18 @@ fn the_comparison_flags_a_leader_that_takes_its_snapshots_for_faults() {
     }
 }
 
+/// In these seeds the leader's peer port closes while it sends a snapshot that any other quorum would need.
+#[test]
+fn the_receiver_of_a_snapshot_does_not_depose_a_leader_that_commits() {
+    let mut compare = std::process::Command::new(env!("CARGO_BIN_EXE_jepsen-tests"));
+    compare.args(["compare", "--seeds", "436,1616", "--actions", "depose_unconfirmed"]);
+    let output = String::from_utf8(compare.output().expect("the harness runs").stdout).expect("text");
+    assert!(
+        output.contains("| `depose_unconfirmed` | 2 |") && !output.contains("depose_unconfirmed hurts"),
+        "{output}"
+    );
+}
+
 #[test]
 fn a_seed_determines_the_trace_across_processes() {
     let mut batch = batch([5, 6], Duration::from_secs(3));

@@ -227,7 +227,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         _option: RPCOption,
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let (previous, last) = (rpc.prev_log_id, rpc.last_log_id());
-        let status = self.shared.elector.read(Machine::leader_status);
+        let status = self.shared.elector.read(|machine| machine.leader_status(MemberId(self.envelope.to)));
         let request = encode(&self.envelope, &(PeerRequest::Append(rpc), status));
         let (response, hint) = self.call(request, self.timeouts().stall()).await?;
         let PeerResponse::Append(appended) = response else { return Err(unexpected(&response)) };

@@ -28,6 +28,8 @@ pub(super) struct Lease {
     pub receiving_at: Option<Time>,
     /// Since when the leader has reported stalled commits.
     pub stalled_since: Option<Time>,
+    /// Whether a leader whose commits advance is sending this member a snapshot.
+    pub awaits_snapshot: bool,
 }
 
 impl Lease {
@@ -41,6 +43,7 @@ impl Lease {
             is_disconnected: false,
             receiving_at: None,
             stalled_since: None,
+            awaits_snapshot: false,
         }
     }
 
@@ -74,6 +77,8 @@ impl Lease {
         let alive_at = round_at.clamp(heard_at, heard_at + 2 * timeouts.unconfirmed());
         let silent = alive_at + timeouts.lease(self.is_disconnected);
         let unconfirmed = match self.confirmed_at {
+            // A quorum that needs this member could commit only after another leader had sent the snapshot again.
+            _ if self.awaits_snapshot => Time::MAX,
             Some(at) => at + timeouts.unconfirmed(),
             None => self.granted_at + timeouts.stall().max(election),
         };

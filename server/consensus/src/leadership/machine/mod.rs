@@ -141,6 +141,7 @@ impl Machine {
             Event::Heartbeat(ballot, status) => {
                 if let Some(lease) = self.observe(now, ballot) {
                     lease.heartbeats += 1;
+                    lease.awaits_snapshot = status.sends_snapshot && !status.is_stalled;
                     lease.stalled_since = status.is_stalled.then(|| lease.stalled_since.unwrap_or(now));
                     self.announce(status.reason);
                 }
@@ -332,13 +333,18 @@ impl Machine {
         matches!(self.role, Role::Campaigning(_))
     }
 
-    /// Returns what to send with a heartbeat. Raft may send the first one before its victory is reported here.
-    pub fn leader_status(&self) -> LeaderStatus {
+    /// Returns what to send with a heartbeat to `follower`. Raft may send the first one before its victory is reported
+    /// here.
+    pub fn leader_status(&self, follower: MemberId) -> LeaderStatus {
         match &self.role {
-            Role::Leading(leader) => {
-                LeaderStatus { is_stalled: leader.replication.is_stalled, reason: leader.reason }
+            Role::Leading(leader) => LeaderStatus {
+                is_stalled: leader.replication.is_stalled,
+                reason: leader.reason,
+                sends_snapshot: self.snapshots.contains(&(follower, SnapshotPhase::Running)),
+            },
+            Role::Following | Role::Campaigning(_) => {
+                LeaderStatus { reason: self.reason, ..LeaderStatus::default() }
             }
-            Role::Following | Role::Campaigning(_) => LeaderStatus { is_stalled: false, reason: self.reason },
         }
     }
 

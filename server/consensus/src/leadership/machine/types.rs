@@ -42,6 +42,8 @@ pub(crate) struct LeaderStatus {
     pub is_stalled: bool,
     /// Why the leader was elected.
     pub reason: Reason,
+    /// Whether the leader is building or sending a snapshot for the heartbeat's recipient.
+    pub sends_snapshot: bool,
 }
 
 /// The current state of Raft and of the timing model. The state machine gets it with each call, so that no

@@ -322,7 +322,6 @@ impl Cluster {
 
     fn heartbeat(&mut self, id: MemberId) {
         let Member { vote: leader, log, delay, .. } = self.members[&id];
-        let status = self.members[&id].machine.leader_status();
         for to in self.ids() {
             let theirs = self.members[&to].vote;
             if to == id || !self.connects(id, to) {
@@ -333,6 +332,7 @@ impl Cluster {
             } else if theirs > leader {
                 return self.store(id, theirs);
             }
+            let status = self.members[&id].machine.leader_status(to);
             self.report(to, Event::Heartbeat(leader, status));
             self.report(to, Event::HeartbeatHandled(leader));
             self.store(to, leader);
