@@ -171,6 +171,13 @@ impl Walk {
         };
         context.api.observe_zxid(page.zxid);
         self.scanned = page.nodes.into();
+        // Read a parent again with its children. If it became unreadable in between, they would be left out silently.
+        let is_leaf = |node: &v1::ScannedNode| node.stat.is_none_or(|stat| stat.num_children == 0);
+        if page.more
+            && let Some(last) = self.scanned.iter().rposition(is_leaf)
+        {
+            self.scanned.truncate(last + 1);
+        }
         Ok(self
             .scanned
             .back()

@@ -4,6 +4,8 @@ use jepsen_tests::cluster::{Cluster, Options};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
 use quorate::{Client, CreateMode};
+use quorate_proto::v1::ScanRequest;
+use quorate_proto::v1::znodes_client::ZnodesClient;
 use serde_json::json;
 
 use crate::links::run_json;
@@ -84,6 +86,21 @@ fn a_walk_of_several_pages_visits_each_node_once_and_in_order() -> Result<(), Fa
             "└── c",
         ];
         assert_eq!(branches, expected);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_scan_fails_if_it_continues_in_a_subtree_that_has_become_unreadable() -> Result<(), Failure> {
+    run_local(async {
+        let (cluster, _client) = start().await?;
+        let mut znodes = ZnodesClient::new(Client::builder().endpoints(cluster.endpoints()).channel().await?);
+        let after =
+            |path: &str| ScanRequest { path: "/t".into(), after: Some(path.into()), ..Default::default() };
+        let denied =
+            znodes.scan(after("/t/hidden/child")).await.expect_err("later children would be missing");
+        assert_eq!(denied.code(), tonic::Code::PermissionDenied);
+        znodes.scan(after("/t/hidden")).await.expect("the previous page has reported this node as denied");
         Ok(())
     })
 }

@@ -25,9 +25,17 @@ impl Lister for LocalLister<'_> {
     async fn list(&mut self, path: &str, after: Option<String>) -> Result<Option<Children>, Error> {
         // A local read never waits, so other tasks would not run during a scan.
         tokio::task::consume_budget().await;
-        let (limit, with_data) = (PAGE_SIZE, self.with_data);
-        let list =
-            ReadRequest::List { path: path.into(), after, limit, with_stat: true, with_data, watch: None };
+        // A listing that has begun must not end as if it were complete.
+        let has_begun = after.as_ref().is_some_and(|name| !name.is_empty());
+        let with_data = self.with_data;
+        let list = ReadRequest::List {
+            path: path.into(),
+            after,
+            limit: PAGE_SIZE,
+            with_stat: true,
+            with_data,
+            watch: None,
+        };
         match self.reads.read_local(self.identities, &list).await {
             Ok(ReadResult::Children { children, more, .. }) => {
                 let next = children.last().filter(|_| more).map(|last| last.name.clone());
@@ -35,7 +43,7 @@ impl Lister for LocalLister<'_> {
             }
             Ok(_) => Err(Error::new(ErrorKind::Internal, "a list returned no children")),
             Err(error) if error.kind == ErrorKind::NoNode => Ok(Some(Children::default())),
-            Err(error) if error.kind == ErrorKind::NoAuth => Ok(None),
+            Err(error) if error.kind == ErrorKind::NoAuth && !has_begun => Ok(None),
             Err(error) => Err(error),
         }
     }
