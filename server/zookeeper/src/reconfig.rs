@@ -24,11 +24,14 @@ use quorate_core::error::{Error, ErrorKind};
 use quorate_core::operations::request::ReadRequest;
 use quorate_core::state::{State, published_version};
 use quorate_core::text::HostPort;
-use tokio::time::timeout;
+use quorate_runtime::backoff::Backoff;
+use tokio::time::{Instant, timeout};
 
 use super::ZooKeeperFrontend;
 use super::requests::ReconfigRequest;
 
+/// How long a new voter may take to respond. It serves `ruok` a moment before it serves its peers.
+const START_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a new voter to catch up and be promoted.
 const PROMOTE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for this member to learn of a completed membership change.
@@ -94,7 +97,7 @@ async fn apply_change(
     for (id, server) in &joining {
         if server.votes
             && !members.iter().any(|member| member.id.0 == *id)
-            && !admin.membership.responds_at(*id, &server.peer).await
+            && !is_running(frontend, *id, &server.peer).await
         {
             let detail = format!("server.{id} is not reachable at {}; start it first", server.peer);
             return Err(Error::new(ErrorKind::NewConfigNoQuorum, detail));
@@ -147,6 +150,19 @@ async fn apply_change(
     let clients: BTreeMap<u64, String> =
         joining.into_iter().map(|(id, server)| (id, server.clients)).collect();
     admin.publisher.publish_members(&clients).await
+}
+
+/// Returns whether server `id` responds at its `peer` address, or begins to within [`START_TIMEOUT`].
+async fn is_running(frontend: &ZooKeeperFrontend, id: u64, peer: &str) -> bool {
+    let deadline = Instant::now() + START_TIMEOUT;
+    let mut backoff = Backoff::default();
+    while !frontend.admin.membership.responds_at(id, peer).await {
+        if Instant::now() >= deadline {
+            return false;
+        }
+        backoff.wait().await;
+    }
+    true
 }
 
 /// Checks that a quorum of the resulting voters is reachable. A membership change is applied in several
