@@ -43,8 +43,6 @@ use crate::read::{check_paths, required_consistency};
 const BATCH_MAX: usize = 512;
 /// How long a session may serve reads before it yields to the other connections on its worker thread.
 const TIME_SLICE: Duration = Duration::from_millis(1);
-/// The number of single-node reads between two checks of the time slice. Reading the clock would slow each down.
-const READS_PER_CHECK: usize = 16;
 /// The maximum number of a reconnecting client's watches that are restored per acquisition of the state lock.
 const REARM_STEP: usize = 1024;
 /// How long a connecting client waits for this member to apply the last zxid that the client has seen.
@@ -445,7 +443,7 @@ impl SessionLoop {
         }
         let mut slice_end = now + TIME_SLICE;
         let backlog_deadline = slice_end + self.timeout / 3;
-        for (count, (xid, request, consistency, _permit)) in (1_usize..).zip(reads.drain(..)) {
+        for (xid, request, consistency, _permit) in reads.drain(..) {
             if !self.outbox.has_capacity() {
                 self.wait_outbox_capacity().await?;
             }
@@ -470,17 +468,8 @@ impl SessionLoop {
                     self.respond_to_read(xid, Err(error));
                 }
             }
-            let is_slice_over = match request {
-                // Replaying missed events may have scanned the whole change log.
-                ReadRequest::AddWatch { since: Some(_), .. } => true,
-                ReadRequest::Get { .. } | ReadRequest::Exists { .. }
-                    if !count.is_multiple_of(READS_PER_CHECK) =>
-                {
-                    false
-                }
-                _ => Instant::now() > slice_end,
-            };
-            if is_slice_over {
+            // Replaying missed events may have scanned the whole change log, so it always ends the time slice.
+            if matches!(request, ReadRequest::AddWatch { since: Some(_), .. }) || Instant::now() > slice_end {
                 tokio::task::yield_now().await;
                 slice_end = Instant::now() + TIME_SLICE;
             }

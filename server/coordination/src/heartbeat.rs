@@ -5,6 +5,7 @@
 //! afterwards. The client counts its timeout from when it *sent* its last acknowledged heartbeat, so the
 //! client's deadline always comes before the leader's.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -12,7 +13,6 @@ use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, SessionId};
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_runtime::backoff::Backoff;
-use rustc_hash::FxHashSet;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -33,17 +33,15 @@ pub(super) struct Heartbeats {
 
 #[derive(Debug, Default)]
 struct Batch {
-    touched: FxHashSet<(SessionId, AttachEpoch)>,
+    touched: HashSet<(SessionId, AttachEpoch)>,
     awaiting_response: Vec<(SessionId, AttachEpoch, u64)>,
 }
 
 impl Heartbeats {
     /// Records that a session's client is alive. Any request counts as a sign of life.
     pub(super) fn touch(&self, session: SessionId, epoch: AttachEpoch) {
-        // The session's first touch in this batch has already sent the notification.
-        if self.waiting.lock().touched.insert((session, epoch)) {
-            self.ready.notify_one();
-        }
+        self.waiting.lock().touched.insert((session, epoch));
+        self.ready.notify_one();
     }
 
     /// Queues a heartbeat whose response is sent after the leader has confirmed the batch.
