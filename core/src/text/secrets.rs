@@ -12,7 +12,9 @@ const TOKEN_DIGITS_MIN: usize = 16;
 /// Returns `text` with only the prefix of each of Quorate's tokens and of each JWT. Also hides a truncated one.
 pub fn without_tokens(text: &str) -> Cow<'_, str> {
     let is_token = |rest: &str| rest.bytes().filter(u8::is_ascii_hexdigit).count() >= TOKEN_DIGITS_MIN;
-    let text = JWT_PREFIXES.iter().fold(text.into(), |text, prefix| hide(text, prefix, "-_.", has_claims));
+    // Words rarely contain the usual header's prefix, so after it any start of the claims is enough.
+    let text = hide(text.into(), JWT_PREFIXES[0], "-_.", |rest| rest.contains(".ey"));
+    let text = JWT_PREFIXES.iter().fold(text, |text, prefix| hide(text, prefix, "-_.", has_claims));
     hide(text, TOKEN_PREFIX, "_", is_token)
 }
 
@@ -42,4 +44,9 @@ fn a_jwt_with_indented_json_is_hidden() {
     assert_eq!(without_tokens("/a/ewogICJhbGci.eyJzdWIi.c2ln/b"), "/a/ewo…/b");
     assert_eq!(without_tokens("eyJhbGci.ewogICJzdWIi.c2ln"), "eyJ…");
     assert_eq!(without_tokens("framework.eye"), "framework.eye");
+}
+
+#[test]
+fn a_jwt_whose_first_claim_starts_with_a_digit_is_hidden() {
+    assert_eq!(without_tokens("eyJhbGci.eyIyZmEi.c2ln"), "eyJ…");
 }
