@@ -63,8 +63,14 @@ impl Heartbeats {
 impl Sessions {
     /// Returns the time since the session's last heartbeat. Only the leader knows it.
     pub fn idle_time(&self, session: SessionId) -> Option<Duration> {
-        let leads = self.replica.leadership().borrow().leader == Some(self.member);
-        self.deadlines.idle_time(session).filter(|_| leads)
+        if self.replica.leadership().borrow().leader != Some(self.member) {
+            return None;
+        }
+        // After an election, or for a new session, the timer does not exist until the next scan.
+        self.deadlines.idle_time(session).or_else(|| {
+            let known = self.local.with_state(|state| state.session(session))?;
+            Some(Duration::from_millis(known.silent_ms.into()))
+        })
     }
 
     /// Restarts a session's timer, and returns its timeout in milliseconds once the leader has confirmed that.

@@ -2,7 +2,7 @@
 //! own origin, the caller has permission, and the request names the current version of the object that it
 //! modifies.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_proto::v1::locks_client::LocksClient;
 use quorate_proto::v1::registry_client::RegistryClient;
@@ -11,7 +11,7 @@ use quorate_transport::security::AdminAccess;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::console::{Member, Response, start};
 
@@ -270,16 +270,8 @@ async fn a_session_is_shown_with_its_nodes_and_can_be_ended() {
     let acquire =
         AcquireRequest { path: "/locks/nightly".into(), ttl_ms: 30_000, ..AcquireRequest::default() };
     locks.acquire(acquire).await.expect("the lock is free");
-    // The leader scans its sessions periodically, so poll until the idle time is known.
-    let began = Instant::now();
-    let sessions = loop {
-        let sessions = member.get("/api/sessions").await.json();
-        if sessions["sessions"][0]["silent_ms"].is_u64() {
-            break sessions;
-        }
-        assert!(began.elapsed() < WAIT_TIMEOUT, "the leader reports no idle time: {sessions}");
-        sleep(Duration::from_millis(20)).await;
-    };
+    let sessions = member.get("/api/sessions").await.json();
+    assert!(sessions["sessions"][0]["silent_ms"].is_u64(), "a new session has an idle time: {sessions}");
     assert_eq!(sessions["sessions"][0]["locks"], 1, "{sessions}");
     let id = sessions["sessions"][0]["id"].as_str().expect("an id").to_owned();
     let nodes = member.get(&format!("/api/session?id={id}")).await.json();
