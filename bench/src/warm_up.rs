@@ -17,8 +17,7 @@ const WINDOW: usize = 3;
 const TOLERANCE: f64 = 0.05;
 /// The duration of one throughput sample is the minimum warm-up time divided by this number.
 const SAMPLES: u32 = 20;
-/// A cluster's initial warm-up stops after this multiple of the minimum warm-up time, even if throughput is
-/// not yet steady.
+/// A warm-up stops after this multiple of the minimum warm-up time, even if throughput is not yet steady.
 const LIMIT_FACTOR: u32 = 3;
 
 /// The warm-up option of the commands that compare servers.
@@ -60,7 +59,7 @@ impl WarmUp {
     }
 
     /// Warms up a cluster for one specific workload, by running `workload` until its throughput is steady.
-    /// Call this after the cluster's initial warm-up. The `--warm-up` option gives the maximum duration.
+    /// Call this after the cluster's initial warm-up.
     pub async fn workload(
         self,
         cluster: &Cluster,
@@ -73,7 +72,7 @@ impl WarmUp {
             // workloads, most of all on the fastest server.
             return repeat(cluster, workload, &params, Duration::ZERO, params.duration).await.map(|_| None);
         }
-        repeat(cluster, workload, &params, Duration::ZERO, self.minimum()).await
+        repeat(cluster, workload, &params, Duration::ZERO, self.minimum() * LIMIT_FACTOR).await
     }
 
     fn minimum(self) -> Duration {
