@@ -34,7 +34,7 @@ go_stubs=(golang-go protobuf-compiler protoc-gen-go protoc-gen-go-grpc golang-go
 java_stubs=(protobuf-compiler-grpc-java-plugin libgrpc-java libprotobuf-java libperfmark-java libgoogle-gson-java
   libnetty-java libguava-java libgeronimo-annotation-1.3-spec-java)
 
-steps=() name="" began=$SECONDS lints="" cluster=""
+steps=() failed=() name="" began=$SECONDS lints="" cluster=""
 finish_step() { if [[ -n $name ]]; then steps+=("$(printf '%5d s  %s' $((SECONDS - began)) "$name")"); fi; }
 step() {
   finish_step
@@ -52,7 +52,7 @@ report() {
   printf '\n== %s\n' skipped
   sort --unique "$SKIPPED" | grep . || echo nothing
   if [[ $status -ne 0 ]]; then
-    echo "failed in: $name"
+    echo "failed in: ${failed[*]:-$name}"
     # A failed test prints its members' logs after its own message, so repeat the message.
     grep --no-messages -A 6 '^---- .* stdout ----$' "$target/tests.log" | cut -c -500 || true
   fi
