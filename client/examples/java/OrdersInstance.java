@@ -20,7 +20,7 @@ public final class OrdersInstance {
 
   private record Reply<R>(R message, long sentNanos) {}
 
-  /** Sends a request to one member after another, and throws only if the lease or the instance is gone. */
+  /** Sends a request to one member after another, and throws only if every member would reject it. */
   private static <Q, R> Reply<R> call(MethodDescriptor<Q, R> method, Q request) throws InterruptedException {
     while (true) {
       long sent = System.nanoTime();
@@ -28,9 +28,10 @@ public final class OrdersInstance {
         var options = CallOptions.DEFAULT.withDeadlineAfter(2, TimeUnit.SECONDS);
         return new Reply<>(ClientCalls.blockingUnaryCall(members.peek(), method, options, request), sent);
       } catch (StatusRuntimeException error) {
-        if (error.getStatus().getCode() == Status.Code.FAILED_PRECONDITION) throw error;
-        if (error.getStatus().getCode() == Status.Code.NOT_FOUND) throw error;
-        System.err.println(error.getMessage());
+        switch (error.getStatus().getCode()) {
+          case FAILED_PRECONDITION, NOT_FOUND, INVALID_ARGUMENT, PERMISSION_DENIED, UNAUTHENTICATED -> throw error;
+          default -> System.err.println(error.getMessage());
+        }
         members.peek().resetConnectBackoff();
         members.add(members.remove());
         Thread.sleep(100);
@@ -76,6 +77,7 @@ public final class OrdersInstance {
         return;
       } catch (StatusRuntimeException error) {
         if (error.getStatus().getCode() == Status.Code.NOT_FOUND) return;
+        if (error.getStatus().getCode() != Status.Code.FAILED_PRECONDITION) throw error;
         System.err.println("the lease has ended; registering again");
       }
     }

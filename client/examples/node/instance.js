@@ -18,10 +18,11 @@ const members = addresses.map((address) => {
   return Object.fromEntries(["Registry", "Locks", "Shards", "Ring"].map((name) => [name, new v1[name](...channel)]));
 });
 const instance = { id, address: "127.0.0.1", ports: { main: Number(port) }, generation: Date.now() };
+const permanent = ["FAILED_PRECONDITION", "NOT_FOUND", "INVALID_ARGUMENT", "PERMISSION_DENIED", "UNAUTHENTICATED"];
 let current = 0;
 
 /**
- * Sends a request to one member after another, and throws only if the lease or the instance is gone.
+ * Sends a request to one member after another, and throws only if every member would reject it.
  * @param {string} service
  * @param {string} method
  * @param {object} request
@@ -34,7 +35,7 @@ async function call(service, method, request) {
     try {
       return [await promisify(stub[method]).call(stub, request, { deadline: Date.now() + 2000 }), sent];
     } catch (error) {
-      if ([grpc.status.FAILED_PRECONDITION, grpc.status.NOT_FOUND].includes(codeOf(error))) throw error;
+      if (permanent.includes(grpc.status[codeOf(error)])) throw error;
       console.error(String(error));
       current = (current + 1) % members.length;
       await sleep(100);
