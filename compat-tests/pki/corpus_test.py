@@ -225,6 +225,14 @@ class Corpus(Fixture):
             self.assertEqual("any wildcard certificate" in log, warns)
             self.assertNotIn("reject", log)
 
+    def test_a_certificate_without_the_advertised_host_warns(self) -> None:
+        options = ["check", "--member-id=1", "--data-dir=unused", "--client-tls=required"]
+        options += ["--tls-certificate=wildcard.pem", "--tls-key=wildcard.key", "--tls-client-ca=root.pem"]
+        for host, warns in [("127.0.0.1", True), ("one.quorate.svc", False)]:
+            command = [os.environ["QUORATED"], *options, f"--client-advertise={host}:7400"]
+            result = subprocess.run(command, capture_output=True, text=True, check=True)
+            self.assertEqual(f"does not name {host}" in result.stderr, warns, result.stderr)
+
     def test_a_links_cas_are_checked_like_a_file(self) -> None:
         own = ["--tls-certificate=by-old-root.pem", "--tls-key=by-old-root.key"]
         west = self.enterContext(Cluster(1, "--client-tls=required", "--tls-client-auth=none", *own))

@@ -272,6 +272,14 @@ impl Certificates {
         for warning in active.identity.warnings.iter().chain(&active.trust.warnings) {
             tracing::warn!("{warning}");
         }
+        // Only a warning, because clients may be configured to expect another name.
+        if uses.clients && !active.identity.for_clients.leaf().covers(&uses.client_host) {
+            tracing::warn!(
+                "tls_certificate does not name {}, which this member advertises to clients; add that host to the \
+                 certificate, set client_advertise, or give clients --tls-server-name",
+                uses.client_host
+            );
+        }
         let is_shared = files.peer_authorities.is_none() || active.trust.shares_member_ca();
         let Some(names) = uses.members.as_ref().filter(|_| is_shared) else { return };
         const REMEDY: &str = "set tls_peer_ca to a CA that signs only member certificates";
