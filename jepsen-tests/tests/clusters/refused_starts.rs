@@ -107,7 +107,7 @@ fn a_refused_start_changes_nothing() -> Result<(), Failure> {
         ("has not finished", |data, _| {
             ["founding", "log/OWNER"].iter().try_for_each(|name| fs::remove_file(data.join(name)))
         }),
-        ("not a valid data directory", |data, _| {
+        (r#""notes.txt") and lacks the file "founding", so it is not a valid data directory"#, |data, _| {
             fs::remove_dir_all(data)?;
             fs::create_dir(data).and_then(|()| fs::write(data.join("notes.txt"), "not a member's"))
         }),

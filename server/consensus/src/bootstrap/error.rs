@@ -42,13 +42,16 @@ pub enum BootstrapError {
     /// The data directory is not empty, but lacks the file that records which member and cluster it belongs
     /// to.
     #[error(
-        "{directory}: the directory is not empty, and its file \"founding\" is missing, so it is not a \
-         valid data directory. Choose an empty directory, or, if this one belonged to a member, replace \
-         that member: quorate cluster replace, or with peers: quorate cluster reconcile"
+        "{directory}: the directory {}lacks the file \"founding\", so it is not a valid data directory. \
+         Choose an empty directory, or, if this one belonged to a member, replace that member: quorate \
+         cluster replace, or with peers: quorate cluster reconcile",
+        .entry.as_ref().map_or(String::new(), |entry| format!("is not empty (it contains {entry:?}) and "))
     )]
     Foreign {
         /// The data directory.
         directory: String,
+        /// The name of one of its entries, which may be hidden from a plain `ls`.
+        entry: Option<String>,
     },
     /// The directory belongs to another member or another cluster.
     #[error(

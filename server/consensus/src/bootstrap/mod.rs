@@ -211,7 +211,7 @@ pub fn mark_as_member(
     bootstrapped: &Bootstrapped,
 ) -> Result<(), BootstrapError> {
     let Some(record) = bootstrap_file::read(files, directory)? else {
-        return Err(BootstrapError::Foreign { directory: directory.display().to_string() });
+        return Err(BootstrapError::Foreign { directory: directory.display().to_string(), entry: None });
     };
     let record = BootstrapRecord {
         cluster: bootstrapped.cluster,
@@ -260,7 +260,10 @@ fn check_empty(files: &dyn Files, directory: &Path) -> Result<(), BootstrapError
         Ok(names) if names.iter().any(|name| name == UNFINISHED) => {
             Err(BootstrapError::UnfinishedRestore { directory: directory.display().to_string() })
         }
-        Ok(_) => Err(BootstrapError::Foreign { directory: directory.display().to_string() }),
+        Ok(names) => Err(BootstrapError::Foreign {
+            directory: directory.display().to_string(),
+            entry: names.into_iter().find(|name| !is_ignorable(name)),
+        }),
         Err(_) => Ok(()), // a missing directory is created later, and any I/O error is reported then
     }
 }
