@@ -101,6 +101,7 @@ fn fill(
     directory: &Path,
     given: &ArgMatches,
 ) -> Outcome {
+    global.cluster = Some(cluster.name);
     if !overrides(given, "endpoints") {
         global.endpoints = cluster.endpoints;
     }
@@ -157,6 +158,7 @@ mod tests {
         let global = completed("quorate --cluster prod --endpoints p:3 --tls-ca mine.pem get /a");
         assert_eq!((global.endpoints, global.tls.tls_ca), (vec!["p:3".to_owned()], Some("mine.pem".into())));
         assert_eq!(completed("quorate get /a").endpoints, ["t:1"], "`current` is the default");
+        assert_eq!(completed("quorate shell").cluster.as_deref(), Some("test"), "the prompt shows its name");
         let global = completed("quorate service register a b --port 1 --cluster prod");
         assert_eq!(global.endpoints, ["t:1"], "this --cluster belongs to `service register`");
     }

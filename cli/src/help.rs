@@ -12,6 +12,9 @@ const GROUPS: [(&str, &str); 6] = [
     ("Shell commands:", "shell completions"),
 ];
 const GLOBAL_OPTIONS: &str = "For the global options, such as --endpoints and --output, see `quorate -h`.";
+/// The help of a command that only groups others, whose list the global options would push off the screen.
+const GROUP_TEMPLATE: &str = "{about-with-newline}\n{usage-heading} {usage}\n\nCommands:\n{subcommands}\n\n\
+                              Options:\n  -h, --help  Print help{after-help}";
 
 /// Returns `root` with this layout. It accepts the same arguments.
 pub fn arrange(root: Command) -> Command {
@@ -21,7 +24,7 @@ pub fn arrange(root: Command) -> Command {
         template += &format!("{style}{heading}{style:#}\n{}\n\n", list(&root, names).trim_end());
     }
     let globals: Vec<Arg> = root.get_arguments().filter(|option| option.is_global_set()).cloned().collect();
-    let usage = format!("{} [OPTIONS] <COMMAND>", root.get_name());
+    let usage = format!("{} [OPTIONS] <COMMAND>", root.get_name()).trim_start().to_owned();
     root.help_template(template + "{all-args}{after-help}")
         .override_usage(usage)
         .mut_subcommands(|command| without_globals(command, &globals).hide(true))
@@ -39,7 +42,10 @@ fn list(root: &Command, names: &'static str) -> String {
 }
 
 /// Hides the global options in the short help of a command and its subcommands.
-fn without_globals(command: Command, globals: &[Arg]) -> Command {
+fn without_globals(mut command: Command, globals: &[Arg]) -> Command {
+    if command.has_subcommands() && command.get_arguments().next().is_none() {
+        command = command.help_template(GROUP_TEMPLATE);
+    }
     // clap copies a global option only to the commands that lack one with its id.
     let is_inherited = |global: &&Arg| command.get_arguments().all(|own| own.get_id() != global.get_id());
     let hidden: Vec<Arg> =
@@ -79,5 +85,7 @@ mod tests {
         let lines =
             ["quorate -h", "quorate get -h", "quorate cluster status -h", "quorate cluster status --help"];
         assert_eq!(lines.map(|line| help(line).contains("--tls-server-name")), [true, false, false, true]);
+        let group = help("quorate tls --help");
+        assert!(group.contains("create-cert") && !group.contains("--tls-server-name"), "{group}");
     }
 }

@@ -21,6 +21,9 @@ struct File {
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct NamedCluster {
+    /// The name under which the file lists the cluster.
+    #[serde(skip)]
+    pub name: String,
     /// The members' client addresses.
     pub endpoints: Vec<String>,
     /// The members' CA.
@@ -74,7 +77,7 @@ impl NamedCluster {
         let Some(name) = name.map(str::to_owned).or(file.current) else { return Ok(None) };
         Err(Error::BadArguments(match file.clusters.remove(&name) {
             Some(cluster) if cluster.endpoints.is_empty() => format!("clusters.{name}: endpoints is empty"),
-            Some(cluster) => return Ok(Some(cluster)),
+            Some(cluster) => return Ok(Some(NamedCluster { name, ..cluster })),
             None => {
                 let names: Vec<&str> = file.clusters.keys().map(String::as_str).collect();
                 format!("unknown cluster {name:?}; defined clusters: {}", names.join(", "))

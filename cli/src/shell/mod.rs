@@ -18,6 +18,7 @@ use crate::command_line::{self, Command};
 use crate::commands::link::rewrite_remote_options;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
+use crate::help;
 use crate::job::Signals;
 use crate::walk::Page;
 use crate::words;
@@ -139,12 +140,15 @@ async fn run_line(
         Some(_) => {}
     }
     let words = rewrite_remote_options(words.into_iter().map(Into::into));
-    let given = directory::within(Line::command(), current).try_get_matches_from(words);
+    let given = directory::within(Line::command(), current).try_get_matches_from(&words);
     let line = match given.and_then(|given| Line::from_arg_matches(&given)) {
         Ok(line) => line,
         Err(error) if !error.use_stderr() => {
             // clap returns the output of `help` and `--help` as an error. Print it as normal output.
-            context.output.text(&error.render().to_string())?;
+            let is_overview = words.len() == 1;
+            let text =
+                if is_overview { help::arrange(Line::command()).render_help() } else { error.render() };
+            context.output.text(&text.to_string())?;
             return Ok(Next::Continue);
         }
         Err(error) => {
