@@ -40,7 +40,7 @@ pub async fn run(arguments: &VerifyArguments, context: &mut Context) -> Outcome 
         let Verified { snapshots, entries, digests, gaps, .. } = &verified;
         let mut lines = vec![
             format!(
-                "{}: {snapshots} snapshot(s), {entries} entries; verified {digests} digests against the cluster",
+                "{}: {snapshots} snapshot(s), {entries} entries; all checksums and {digests} digest(s) of replayed state match",
                 style.good("valid")
             ),
             format!("restorable: {}", describe(&verified.ranges)),
