@@ -5,7 +5,8 @@
 
 use bytes::Bytes;
 use futures_util::StreamExt;
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, mpsc};
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 
 use super::{Changes, Connection, Freshness, HeldLock, ResponseFuture};
@@ -131,14 +132,16 @@ impl Connection for Session {
         let create = RequestUnion::CreateRequest(WatchCreateRequest { key: key(path) });
         let request = WatchRequest { request_union: Some(create) };
         Box::pin(async move {
-            // Keep the request stream open, because closing it would cancel the watch.
-            let requests = tokio_stream::once(request).chain(tokio_stream::pending());
+            // Closing the request stream would cancel the watch, but one that never ends would leak its connection.
+            let (keep_open, rest) = mpsc::channel(1);
+            let requests = tokio_stream::once(request).chain(ReceiverStream::new(rest));
             let mut responses = client.watch(requests).await?.into_inner();
             match responses.message().await? {
                 Some(response) if response.created => {}
                 other => return Err(format!("etcd did not create the watch: {other:?}").into()),
             }
-            let changes = responses.flat_map(|response| {
+            let changes = responses.flat_map(move |response| {
+                let _ = &keep_open;
                 let changes: Vec<Outcome<()>> = match response {
                     Ok(response) if response.canceled => vec![Err("etcd cancelled the watch".into())],
                     Ok(response) => response.events.iter().map(|_| Ok(())).collect(),
