@@ -1,107 +1,198 @@
 #!/usr/bin/env python3
-"""Writes the medians from `quorate-bench compare --json FILE` into the manual's tables. Usage: bench/tables.py FILE"""
+"""Writes the results of `quorate-bench compare --build tuned=PATH --json FILE` into the manual's tables.
+
+Usage: bench/tables.py FILE...
+
+Each row comes from the last file that measured it, so a workload that was not steady can be repeated alone. A row of
+throughput that is unfit to publish is left out. A row of recovery or memory that no file has stays as it is.
+"""
 
 import json
 import statistics
 import sys
+from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
-TARGETS = ("quorate", "zookeeper", "etcd")
+Json = dict[str, Any]
+Rounds = list[Json]
+Row = dict[str, Rounds]
+
+PLAIN, TUNED = "quorate", "quorate@tuned"
+PEERS = ("zookeeper", "etcd")
+TARGETS = (PLAIN, *PEERS)
 ROOT = Path(__file__).resolve().parent.parent
+ROUNDS_MIN = 5
+SECONDS_MIN = 10
 
-# Each row's label in the JSON report, its label in the manual, and its cell format.
-ROWS = (
-    ("set", "set", "speed"),
-    ("single set, at leader", "set, one at a time, at the leader", "speed"),
-    ("single set, at follower", "set, one at a time, at a follower", "speed"),
-    ("set in a large tree", "set, in a tree of a million nodes", "speed"),
-    ("create", "create", "speed"),
-    ("unary create", "create, without a session", "speed"),
-    ("get, local", "get, local", "speed"),
-    ("get, linearizable", "get, linearizable", "speed"),
-    ("mixed 90/10", "9 gets to 1 set", "speed"),
-    ("ephemeral churn", "open a session, create an ephemeral node, close", "speed"),
-    ("lock hand-over", "hand over a lock", "speed"),
-    ("fan-out, send to last", "notify 1,000 watchers", "speed"),
-    ("load, 100 a transaction", "create, 100 in a transaction", "load"),
-    ("failover", "leader killed: until the next write succeeds", "time"),
-    ("failover", "election timeout", "timeouts"),
-    ("restart of a follower", "follower killed: until it serves again", "time"),
-    ("memory, 1000000 nodes", "memory of a member with a million nodes", "memory"),
-    ("at rest, a second", "idle: CPU time of the three members", "rest"),
-    ("at rest, a second", "idle: memory of a member", "memory"),
+# The rows of throughput: the label in the report, the workload that measures it, and the label in the manual.
+RATES = (
+    ("set", "Set", "set"),
+    ("single set, at leader", "SetOne", "set, one at a time, at the leader"),
+    ("single set, at follower", "SetOne", "set, one at a time, at a follower"),
+    ("create", "Create", "create"),
+    ("unary create", "Unary", "create, without a session"),
+    ("get, local", "Get", "get, local"),
+    ("get, linearizable", "GetLinearizable", "get, linearizable"),
+    ("mixed 90/10", "Mixed", "9 gets to 1 set"),
+    ("ephemeral churn", "Churn", "open a session, create an ephemeral node, close"),
+    ("lock hand-over", "Lock", "hand over a lock"),
+    ("fan-out, send to last", "FanOut", "notify 1,000 watchers"),
 )
-
-# The rows that also appear in the README: report label to (README label, cell format).
-SHORT = {
-    "set": ("sets per second", "count"),
-    "failover": ("leader killed, until the next write succeeds", "median"),
-    "memory, 1000000 nodes": ("memory of a member with a million nodes", "memory"),
-}
+# Each operation of these workloads waits for the previous one, so latency limits them before any thread does.
+SERIAL = ("SetOne", "Lock")
+MEMORY, IDLE = "memory, 1000000 nodes", "at rest, a second"
 
 
-def round_to_two(number: float) -> str:
+def median(rounds: Rounds, field: str) -> float:
+    """Returns the median of one statistic."""
+    return statistics.median(float(run["figures"][field]) for run in rounds)
+
+
+def short(number: float) -> str:
     """Formats a number with one decimal below 10, and none from 10 up."""
-    return f"{number:,.0f}" if number >= 10 else f"{number:.1f}"
+    return f"{number:,.0f}" if round(number, 1) >= 10 else f"{number:.1f}"
 
 
-def cell(stats: dict[str, float], kind: str) -> str:
-    """Formats one target's statistics as a table cell."""
-    if not stats:
+def rate(rounds: Rounds) -> str:
+    """Formats the throughput."""
+    return f"{median(rounds, 'throughput'):,.0f}"
+
+
+def speed(rounds: Rounds) -> str:
+    """Formats throughput, latency and CPU time."""
+    times = f"{short(median(rounds, 'p50') / 1000)} / {short(median(rounds, 'p99') / 1000)} ms"
+    return f"{rate(rounds)}/s, {times}, {short(median(rounds, 'server_cpu'))} µs"
+
+
+def usual_time(rounds: Rounds) -> str:
+    """Formats the median latency."""
+    return f"{median(rounds, 'p50') / 1000:,.0f} ms"
+
+
+def recovery(rounds: Rounds) -> str:
+    """Formats the median and the longest of a few latencies."""
+    return f"{usual_time(rounds)}, at most {median(rounds, 'p999') / 1000:,.0f} ms"
+
+
+def memory(rounds: Rounds) -> str:
+    """Formats the resident memory."""
+    return f"{median(rounds, 'resident'):,.0f} MiB"
+
+
+def idle_cpu(rounds: Rounds) -> str:
+    """Formats the CPU time of an idle cluster."""
+    return f"{short(median(rounds, 'server_cpu') / 1000)} ms per second"
+
+
+def ratio(row: Row, ours: str, theirs: str, field: str = "throughput") -> str:
+    """Formats the median and the range of the ratios within each round."""
+    if theirs not in row:
         return "–"
-    if kind == "memory":
-        return f"{stats['resident']:,.0f} MiB"
-    if kind == "rest":
-        return f"{round_to_two(stats['server_cpu'] / 1000)} ms per second"
-    if kind == "median":
-        return f"{stats['p50'] / 1000:,.0f} ms"
-    if kind == "time":
-        return f"{stats['p50'] / 1000:,.0f} ms, at most {stats['p999'] / 1000:,.0f} ms"
-    if kind == "count":
-        return f"{stats['throughput']:,.0f}"
-    cpu = f"{round_to_two(stats['server_cpu'])} µs"
-    if kind == "load":
-        return f"{stats['throughput']:,.0f}/s, {cpu}"
-    times = f"{round_to_two(stats['p50'] / 1000)} / {round_to_two(stats['p99'] / 1000)} ms"
-    return f"{stats['throughput']:,.0f}/s, {times}, {cpu}"
+    pairs = zip(row[ours], row[theirs], strict=True)
+    ratios = [our["figures"][field] / their["figures"][field] for our, their in pairs]
+    middle = statistics.median(ratios)
+    digits = 2 if middle < 2 else 1
+    return f"{middle:.{digits}f}× ({min(ratios):.{digits}f} to {max(ratios):.{digits}f})"
 
 
-def replace_table(page: Path, header: str, rows: list[str]) -> None:
+def bottleneck(rounds: Rounds, workload: str) -> list[str]:
+    """Formats the leader's busiest thread, and the rate at which that thread would fill a core."""
+    threads = [run["figures"]["busiest_threads"][run["leader"]] for run in rounds]
+    name = statistics.mode(thread["name"] for thread in threads)
+    # Consensus runs on the main thread, which has the program's name.
+    name = "consensus" if name == "quorated" else name.removeprefix("quorate-")
+    micros = statistics.median(thread["cpu"] for thread in threads)
+    estimate = float(f"{1e6 / micros:.2g}")
+    return [f"{name}, {short(micros)} µs", "–" if workload in SERIAL else f"{estimate:,.0f}/s"]
+
+
+def find_row(reports: list[Json], label: str) -> tuple[Json, Row]:
+    """Returns the last report that has this row, and the row's rounds by target. Both may be empty."""
+    for report in reversed(reports):
+        row: Row = {}
+        for run in report["runs"]:
+            if run["figures"]["label"] == label:
+                row.setdefault(run["target"], []).append(run)
+        if row:
+            return report, row
+    return {}, {}
+
+
+def flaw(report: Json, row: Row, workload: str) -> str | None:
+    """Returns why a row of throughput is unfit to publish, if it is."""
+    if TUNED not in row:
+        return "it was not measured with --build tuned=PATH"
+    if any(failure["workload"] == workload for failure in report["broken"]):
+        return "it has failed rounds"
+    if report["seconds"] < SECONDS_MIN or min(map(len, row.values())) < ROUNDS_MIN:
+        return f"it needs at least {ROUNDS_MIN} rounds of {SECONDS_MIN} s"
+    warm_ups = report["warm_ups"]
+    if not warm_ups or any(one["workload"] == workload and not one["is_steady"] for one in warm_ups):
+        return "it was not steady"
+    return None
+
+
+def by_target(name: str, row: Row, cell: Callable[[Rounds], str]) -> list[str]:
+    """Returns the name, and a cell for each system."""
+    return [name, *(cell(row[target]) if target in row else "–" for target in TARGETS)]
+
+
+def replace_row(page: Path, cells: list[str]) -> None:
+    """Replaces the row that has the same first cell."""
+    lines = page.read_text(encoding="utf-8").split("\n")
+    (index,) = (index for index, line in enumerate(lines) if line.startswith(f"| {cells[0]} |"))
+    lines[index] = f"| {' | '.join(cells)} |"
+    page.write_text("\n".join(lines), encoding="utf-8")
+
+
+def replace_table(page: Path, header: str, rows: list[list[str]]) -> None:
     """Replaces the rows of the table with this header."""
     lines = page.read_text(encoding="utf-8").split("\n")
     first = lines.index(header) + 2
     last = first
     while lines[last].startswith("|"):
         last += 1
-    page.write_text("\n".join([*lines[:first], *rows, *lines[last:]]), encoding="utf-8")
+    lines[first:last] = [f"| {' | '.join(row)} |" for row in rows]
+    page.write_text("\n".join(lines), encoding="utf-8")
 
 
 def main() -> None:
-    """Reads the report and writes the tables."""
-    report = json.loads(Path(sys.argv[1]).read_text(encoding="utf-8"))
-    rounds: dict[tuple[str, str], list[dict[str, float | None]]] = {}
-    for run in report["runs"]:
-        rounds.setdefault((run["figures"]["label"], run["target"]), []).append(run["figures"])
+    """Reads the reports and writes the tables."""
+    if len(sys.argv) < 2:
+        sys.exit(__doc__)
+    reports = [json.loads(Path(name).read_text(encoding="utf-8")) for name in sys.argv[1:]]
 
-    def median(label: str, target: str) -> dict[str, float]:
-        measured = rounds.get((label, target), [])
-        fields = [name for name, value in measured[0].items() if isinstance(value, float)] if measured else []
-        return {field: statistics.median(stats[field] for stats in measured) for field in fields}
+    page, readme = ROOT / "docs/performance.md", ROOT / "README.md"
+    speeds, ratios, builds, threads = [], [], [], []
+    for label, workload, name in RATES:
+        report, row = find_row(reports, label)
+        if reason := flaw(report, row, workload):
+            print(f"left out '{name}': {reason}", file=sys.stderr)
+            continue
+        if label == "set":
+            replace_row(readme, by_target("sets per second", row, rate))
+        speeds.append(by_target(name, row, speed))
+        ratios.append([name, *(ratio(row, ours, peer) for ours in (PLAIN, TUNED) for peer in PEERS)])
+        builds.append([name, speed(row[TUNED]), ratio(row, TUNED, PLAIN), ratio(row, TUNED, PLAIN, "server_cpu")])
+        threads.append([name, *bottleneck(row[PLAIN], workload), *bottleneck(row[TUNED], workload)])
 
-    def row(label: str, name: str, kind: str) -> str:
-        if kind == "timeouts":
-            timeouts = {target["target"]: target["election_timeouts"] for target in report["targets"]}
-            return f"| {name} | {' | '.join(timeouts.get(target, '–') for target in TARGETS)} |"
-        return f"| {name} | {' | '.join(cell(median(label, target), kind) for target in TARGETS)} |"
+    replace_table(page, "| workload | Quorate | ZooKeeper | etcd |", speeds)
+    replace_table(page, "| workload | plain ÷ ZooKeeper | plain ÷ etcd | PGO ÷ ZooKeeper | PGO ÷ etcd |", ratios)
+    replace_table(page, "| workload | PGO | throughput ÷ plain | CPU time ÷ plain |", builds)
+    replace_table(page, "| workload | plain: busiest thread | estimate | PGO: busiest thread | estimate |", threads)
 
-    replace_table(
-        ROOT / "docs/performance.md", "| workload | Quorate | ZooKeeper | etcd |", [row(*one) for one in ROWS]
-    )
-    replace_table(
-        ROOT / "README.md",
-        "| | Quorate | ZooKeeper | etcd |",
-        [row(label, *shown) for label, shown in SHORT.items()],
-    )
+    for file, name, label, cell in (
+        (page, "leader killed: until the next write succeeds", "failover", recovery),
+        (page, "follower killed: until it serves again", "restart of a follower", recovery),
+        (page, "memory of a member with a million nodes", MEMORY, memory),
+        (page, "idle: CPU time of the three members", IDLE, idle_cpu),
+        (page, "idle: memory of a member", IDLE, memory),
+        (readme, "leader killed, until the next write succeeds", "failover", usual_time),
+        (readme, "memory of a member with a million nodes", MEMORY, memory),
+    ):
+        if row := find_row(reports, label)[1]:
+            replace_row(file, by_target(name, row, cell))
 
 
 if __name__ == "__main__":
