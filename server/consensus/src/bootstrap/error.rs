@@ -42,16 +42,24 @@ pub enum BootstrapError {
     /// The data directory is not empty, but lacks the file that records which member and cluster it belongs
     /// to.
     #[error(
-        "{directory}: the directory {}lacks the file \"founding\", so it is not a valid data directory. \
-         Choose an empty directory, or, if this one belonged to a member, replace that member: quorate \
-         cluster replace, or with peers: quorate cluster reconcile",
-        .entry.as_ref().map_or(String::new(), |entry| format!("is not empty (it contains {entry:?}) and "))
+        "{directory}: the directory is not empty (it contains {entry:?}) and lacks the file \"founding\", so it is \
+         not a valid data directory. Choose an empty directory, or, if this one belonged to a member, replace that \
+         member: quorate cluster replace, or with peers: quorate cluster reconcile"
     )]
     Foreign {
         /// The data directory.
         directory: String,
         /// The name of one of its entries, which may be hidden from a plain `ls`.
-        entry: Option<String>,
+        entry: String,
+    },
+    /// The bootstrap file was removed after this start had read or written it.
+    #[error(
+        "{directory}: the file \"founding\" disappeared while the member started; check that the volume is \
+         mounted, and that no other program changes it"
+    )]
+    BootstrapFileRemoved {
+        /// The data directory.
+        directory: String,
     },
     /// The directory belongs to another member or another cluster.
     #[error(

@@ -211,7 +211,7 @@ pub fn mark_as_member(
     bootstrapped: &Bootstrapped,
 ) -> Result<(), BootstrapError> {
     let Some(record) = bootstrap_file::read(files, directory)? else {
-        return Err(BootstrapError::Foreign { directory: directory.display().to_string(), entry: None });
+        return Err(BootstrapError::BootstrapFileRemoved { directory: directory.display().to_string() });
     };
     let record = BootstrapRecord {
         cluster: bootstrapped.cluster,
@@ -255,15 +255,12 @@ pub(crate) fn is_ignorable(name: &str) -> bool {
 
 /// Checks that a directory without a bootstrap file is empty.
 fn check_empty(files: &dyn Files, directory: &Path) -> Result<(), BootstrapError> {
-    match files.list(directory) {
-        Ok(names) if names.iter().all(|name| is_ignorable(name)) => Ok(()),
-        Ok(names) if names.iter().any(|name| name == UNFINISHED) => {
-            Err(BootstrapError::UnfinishedRestore { directory: directory.display().to_string() })
-        }
-        Ok(names) => Err(BootstrapError::Foreign {
-            directory: directory.display().to_string(),
-            entry: names.into_iter().find(|name| !is_ignorable(name)),
-        }),
-        Err(_) => Ok(()), // a missing directory is created later, and any I/O error is reported then
+    // A missing directory is created later, and any I/O error is reported then.
+    let Ok(names) = files.list(directory) else { return Ok(()) };
+    let Some(entry) = names.iter().find(|name| !is_ignorable(name)) else { return Ok(()) };
+    let directory = directory.display().to_string();
+    if names.iter().any(|name| name == UNFINISHED) {
+        return Err(BootstrapError::UnfinishedRestore { directory });
     }
+    Err(BootstrapError::Foreign { directory, entry: entry.clone() })
 }
