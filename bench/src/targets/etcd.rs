@@ -25,8 +25,8 @@ use crate::generated::etcdserverpb::{
 use crate::generated::v3lockpb::lock_client::LockClient;
 use crate::generated::v3lockpb::{LockRequest, UnlockRequest};
 
-/// The TTL of etcd leases, in seconds. It equals the session timeout used with Quorate and ZooKeeper.
-const LEASE_SECONDS: i64 = 10;
+/// The TTL of etcd leases, in seconds. This client does not renew them, so they must outlast the longest round.
+const LEASE_SECONDS: i64 = 2 * 3600;
 
 struct Session {
     channel: Channel,
