@@ -7,6 +7,7 @@ debug=$target/debug
 # Steps and suites add a line to this file for whatever they skip.
 export SKIPPED=$target/skipped.log
 : >"$SKIPPED"
+: >"$target/tests.log"
 
 # The project's CI machine keeps the data and binaries of the releases outside the repository.
 for released in "${QUORATE_RELEASED:-}" ../shared/released target/released; do
@@ -39,7 +40,6 @@ finish_step() { if [[ -n $name ]]; then steps+=("$(printf '%5d s  %s' $((SECONDS
 step() {
   finish_step
   name="$*" began=$SECONDS
-  rm -f "$target/tests.log"
   printf '\n== %s\n' "$name"
 }
 skip() { echo "$name: skipped $*" | tee --append "$SKIPPED"; }
@@ -60,7 +60,7 @@ report() {
 trap report EXIT
 
 # Runs a command, and ends it after that many minutes, so that a hang fails its own step.
-within() { timeout --verbose --kill-after=30 "$1m" "${@:2}" </dev/null > >(tee "$target/tests.log"); }
+within() { timeout --verbose --kill-after=30 "$1m" "${@:2}" </dev/null > >(tee --append "$target/tests.log"); }
 
 # Installs a conda-forge package into the target directory if its program is missing.
 conda_tool() {

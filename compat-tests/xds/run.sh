@@ -36,7 +36,10 @@ start_cluster
 
 export PYTHONPATH="$work/stubs:$here/.." PYTHONDONTWRITEBYTECODE=1 QUORATE_PORT="$port" ENVOY WORK="$work"
 SDK_CALLER="$(dirname "$quorated")/examples/keys"
-if [ ! -x "$SDK_CALLER" ]; then (cd "$root" && cargo quick-build --locked -p quorate --example keys); fi
+if [ ! -x "$SDK_CALLER" ]; then
+  SDK_CALLER=$(cd "$root" && cargo quick-build --locked -p quorate --example keys &&
+    realpath "${CARGO_TARGET_DIR:-target}/debug/examples/keys")
+fi
 export SDK_CALLER
 for test in ${TESTS:-xds_test killed_test ${ENVOY:+envoy_test outage_test owners_test access_test}}; do
   timeout "${TIMEOUT:-300}" "$python" "$here/$test.py"
