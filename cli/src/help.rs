@@ -11,15 +11,13 @@ const GROUPS: [(&str, &str); 6] = [
     ("Cluster commands:", "cluster top backup snapshot import export migrate bench"),
     ("Shell commands:", "shell completions"),
 ];
+const INTRODUCTION: &str = "{about-with-newline}\n{usage-heading} {usage}\n\n";
 const GLOBAL_OPTIONS: &str = "For the global options, such as --endpoints and --output, see `quorate -h`.";
-/// The help of a command that only groups others, whose list the global options would push off the screen.
-const GROUP_TEMPLATE: &str = "{about-with-newline}\n{usage-heading} {usage}\n\nCommands:\n{subcommands}\n\n\
-                              Options:\n  -h, --help  Print help{after-help}";
 
 /// Returns `root` with this layout. It accepts the same arguments.
 pub fn arrange(root: Command) -> Command {
     let style = *root.get_styles().get_header();
-    let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n\n");
+    let mut template = String::from(INTRODUCTION);
     for (heading, names) in GROUPS {
         template += &format!("{style}{heading}{style:#}\n{}\n\n", list(&root, names).trim_end());
     }
@@ -44,7 +42,12 @@ fn list(root: &Command, names: &'static str) -> String {
 /// Hides the global options in the short help of a command and its subcommands.
 fn without_globals(mut command: Command, globals: &[Arg]) -> Command {
     if command.has_subcommands() && command.get_arguments().next().is_none() {
-        command = command.help_template(GROUP_TEMPLATE);
+        // This command only groups others, whose list the global options would push off the screen.
+        let style = *command.get_styles().get_header();
+        command = command.help_template(format!(
+            "{INTRODUCTION}{style}Commands:{style:#}\n{{subcommands}}\n\n\
+             {style}Options:{style:#}\n  -h, --help  Print help{{after-help}}"
+        ));
     }
     // clap copies a global option only to the commands that lack one with its id.
     let is_inherited = |global: &&Arg| command.get_arguments().all(|own| own.get_id() != global.get_id());
