@@ -327,6 +327,8 @@ fn hint_of(kind: ErrorKind) -> Option<&'static str> {
 fn hint_of_endpoints(unreachable: &[String]) -> &'static str {
     if unreachable.join(",") == DEFAULT_ENDPOINTS {
         "start `quorated dev`, or select another cluster with --endpoints or QUORATE_ENDPOINTS"
+    } else if unreachable.iter().all(|endpoint| endpoint.starts_with("unix:")) {
+        "check that you may access the socket, and that the member has finished starting; its log says what it waits for"
     } else {
         "check that the members are running and that --endpoints or QUORATE_ENDPOINTS lists their client addresses"
     }

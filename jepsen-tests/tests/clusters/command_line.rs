@@ -11,6 +11,7 @@ use jepsen_tests::scenarios::Failure;
 use quorate::Client;
 
 use crate::relay::relay;
+use crate::repair::{file, wait_until};
 
 /// The timeout for every wait in these tests.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -178,6 +179,30 @@ fn concurrent_changes_of_a_policy_all_apply() -> Result<(), Failure> {
                 serde_json::from_slice(&policy(&[])?.output()?.stdout).expect("JSON");
             assert_eq!(settings.map(|(_, field)| shown[field].as_u64()), [Some(value); 3]);
         }
+        Ok(())
+    })
+}
+
+#[test]
+fn hints_point_at_the_log_while_a_first_start_waits() -> Result<(), Failure> {
+    run_local(async {
+        let mut cluster = Cluster::prepare(Options::members(3))?;
+        cluster.launch(1)?;
+        let program = Binaries::find()?.quorate;
+        let status_error = |endpoint: &str| {
+            let arguments = ["--endpoints", endpoint, "--timeout", "1s", "cluster", "status"];
+            let output = Command::new(&program).args(arguments).output().expect("the CLI runs");
+            String::from_utf8_lossy(&output.stderr).into_owned()
+        };
+        let mut error = String::new();
+        wait_until("the member waits for its peers", async || {
+            error = status_error(&cluster.member(1).client);
+            error.contains("waiting for member 2")
+        })
+        .await;
+        assert!(error.contains("their logs") && !error.contains("cluster status"), "{error}");
+        let error = status_error(&format!("unix:{}", file(&cluster, 1, "admin.sock").display()));
+        assert!(error.contains("has finished starting"), "{error}");
         Ok(())
     })
 }

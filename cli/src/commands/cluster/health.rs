@@ -11,7 +11,8 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use quorate::admin::MemberClient;
+use quorate::ErrorKind;
+use quorate::admin::{self, MemberClient};
 use quorate_core::health::{Cause, Finding, Severity};
 use quorate_proto::convert::health::{evaluate, is_removed};
 use quorate_proto::v1;
@@ -21,7 +22,7 @@ use tonic::Code;
 
 use crate::api::{Api, Call};
 use crate::context::Context;
-use crate::failure::Outcome;
+use crate::failure::{Failure, Outcome};
 use crate::output::human::now_ms;
 
 /// The timeout of a `Status` call to one member.
@@ -68,7 +69,7 @@ pub async fn examine(context: &mut Context, depth: Depth) -> Outcome<v1::HealthR
         Some(candidate) => candidate,
         // No endpoint responded. Fall back to an ordinary `Status` call, which retries until the timeout and
         // then reports that the cluster is unreachable.
-        None => Candidate::from_status(context.api.admin.status().await?),
+        None => Candidate::from_status(context.api.admin.status().await.map_err(no_status)?),
     };
     let endpoints: Vec<(String, StatusResult)> = endpoints.into_iter().zip(statuses).collect();
     if add_direct_statuses(&context.api, &mut health, &endpoints).await || !is_evaluated {
@@ -83,6 +84,16 @@ pub async fn examine(context: &mut Context, depth: Depth) -> Outcome<v1::HealthR
         }
     }
     Ok(health)
+}
+
+/// Converts the error of the last attempt to get a status. The usual hint would suggest `cluster status` itself.
+fn no_status(error: admin::Error) -> Failure {
+    match &error {
+        admin::Error::Rejected(rejection) if rejection.kind == ErrorKind::Unavailable => {
+            Failure::from(error).with_hint("no member can report its status; their logs say why")
+        }
+        _ => error.into(),
+    }
 }
 
 impl Candidate {
@@ -257,7 +268,8 @@ fn endpoint_finding(health: &v1::HealthResponse, endpoint: &str, status: &Status
             health.members.iter().find(|member| member.id == id && member.state() == v1::MemberState::Up)?;
             let what =
                 format!("member {id} does not respond at {endpoint}, although other members can reach it");
-            let remedy = "check the network and firewalls between clients and that address";
+            let remedy = "check the network and firewalls between clients and that address, and with TLS, \
+                          that the member's certificate names that host";
             Some(Finding {
                 member: Some(id),
                 ..Finding::new(Severity::Warning, Cause::Endpoint, what, remedy)
