@@ -42,6 +42,19 @@ def named_backend(name: str) -> tuple[grpc.Server, int]:
     return server, port
 
 
+def rejoin(instances: Instances, name: str) -> None:
+    """Registers an instance again, and retries while the member throttles it as one that flaps."""
+    deadline = time.monotonic() + 30
+    while True:
+        try:
+            instances.register(name)
+            return
+        except grpc.RpcError as error:
+            if not error.details().startswith("Throttled") or time.monotonic() > deadline:
+                raise
+            time.sleep(1)
+
+
 def test_a_join_or_leave_moves_no_other_key(registry: registry_pb2_grpc.RegistryStub, clients: Clients) -> None:
     service = "resized"
     instances = Instances(registry, service)
@@ -75,7 +88,7 @@ def test_a_join_or_leave_moves_no_other_key(registry: registry_pb2_grpc.Registry
         try:
             for change in range(RING_CHANGES):
                 if change % 2:
-                    instances.register("visitor")
+                    rejoin(instances, "visitor")
                 else:
                     registry.Deregister(registry_pb2.DeregisterRequest(service=service, instance_id="visitor"), timeout=CALL_TIMEOUT)
                 # Two of five changes follow at once, and so overtake the one before.
