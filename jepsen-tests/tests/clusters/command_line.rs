@@ -206,3 +206,17 @@ fn hints_point_at_the_log_while_a_first_start_waits() -> Result<(), Failure> {
         Ok(())
     })
 }
+
+#[test]
+fn the_error_for_a_compressed_snapshot_names_the_cause() -> Result<(), Failure> {
+    run_local(async {
+        let cluster = Cluster::start(Options::members(1)).await?;
+        let snapshot = cluster.base_dir().join("snapshot").display().to_string();
+        assert!(quorate(&cluster, &["snapshot", "save", &snapshot], b"")?.status.success());
+        assert!(Command::new("gzip").arg(&snapshot).status()?.success());
+        let output = quorate(&cluster, &["snapshot", "inspect", &format!("{snapshot}.gz")], b"")?;
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && error.contains("decompress it"), "{error}");
+        Ok(())
+    })
+}

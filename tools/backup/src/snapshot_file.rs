@@ -162,9 +162,12 @@ impl<R: Read> Pieces<R> {
 
     /// Reads the header and returns the log index and the state digest stored in it.
     fn header(&mut self) -> Result<(u64, Digest), Problem> {
-        let foreign = || Problem::Foreign("the file has no snapshot header".into());
-        let mut header = self.take(HEADER).map_err(|_| foreign())?;
-        let length = record_file::meta_length(&header).map_err(|_| foreign())?;
+        let mut header =
+            self.take(HEADER).map_err(|_| Problem::Foreign("the file has no snapshot header".into()))?;
+        let length = record_file::meta_length(&header).map_err(|error| match error {
+            PieceError::Damaged(cause) => Problem::Foreign(cause),
+            other => other.into(),
+        })?;
         header.extend(self.take(length)?);
         let meta = record_file::decode_header(&header, Kind::Snapshot)?;
         state_header::index_and_digest(meta).map_err(|error| match error {
