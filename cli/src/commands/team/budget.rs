@@ -127,7 +127,7 @@ pub(super) async fn list(context: &mut Context) -> Outcome {
         .collect();
     context.output.show(&serde_json::json!({ "budgets": rows }), |style| {
         if rows.is_empty() {
-            return style.dim("no team has a budget");
+            return style.dim("no team has a budget; `quorate team set NAME` gives an existing team one");
         }
         let mut table = Table::new(&["TEAM", "RESOURCE", "USED", "LIMIT"]);
         rows.iter().for_each(|row| table.row(usage_row(&row.team, &row.kind, row.used, row.limit)));
