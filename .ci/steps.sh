@@ -25,7 +25,10 @@ slowest_tests=(programs_with_stubs leases_are_exclusive_across_a_restore
   a_misconfigured_link_reports a_leader_whose_disk_hangs_exits a_restore_does_not_crash a_subtree_too_large
   a_member_cut_off_from_its_peers calls_prefer_the_local_cluster a_diverged_member_is_reported a_member_with_a_hung_fsync
   a_dropped_connection_is_replaced a_link_between_clusters_with_slow_disks on_a_slow_link_a_removal_overtakes
-  earlier_releases_upgrade)
+  earlier_releases_upgrade a_successor_keeps_the_leadership_that_it_won an_ordinary_checkpoint_follows_each_failed
+  leadership_moves_between_the_last_release a_new_leader_needs_no_search an_outage_counts_against_no_timer
+  a_permanently_lagging_follower a_killed_instance_is_ejected a_rolling_restart_neither_loses
+  writes_to_a_distant_quorum memory_follows_the_data_after_a_restart fails_over_with_delays_of_seconds)
 
 # What compat-tests/stubs/build.sh needs for Go and for Java.
 # shellcheck disable=SC2034
@@ -35,7 +38,7 @@ go_stubs=(golang-go protobuf-compiler protoc-gen-go protoc-gen-go-grpc golang-go
 java_stubs=(protobuf-compiler-grpc-java-plugin libgrpc-java libprotobuf-java libperfmark-java libgoogle-gson-java
   libnetty-java libguava-java libgeronimo-annotation-1.3-spec-java)
 
-steps=() failed=() name="" began=$SECONDS lints="" cluster=""
+steps=() failed=() name="" began=$SECONDS build="" lints="" cluster=""
 finish_step() { if [[ -n $name ]]; then steps+=("$(printf '%5d s  %s' $((SECONDS - began)) "$name")"); fi; }
 step() {
   finish_step
@@ -45,7 +48,7 @@ step() {
 skip() { echo "$name: skipped $*" | tee --append "$SKIPPED"; }
 report() {
   status=$?
-  for process in $lints $cluster; do kill "$process" 2>/dev/null || true; done
+  for process in $build $lints $cluster; do kill "$process" 2>/dev/null || true; done
   finish_step
   printf '\n== %s\n' "time of each step"
   printf '%s\n' "${steps[@]}"
@@ -73,7 +76,10 @@ conda_tool() {
 # Installs a subcommand of cargo if it is missing.
 cargo_tool() {
   conda_tool "cargo-$1" "cargo-$1"
-  if ! cargo "$1" --version >/dev/null 2>&1; then cargo install "cargo-$1" --locked; fi
+  if ! cargo "$1" --version >/dev/null 2>&1; then
+    # Optimising the tool would take much longer than running it once.
+    CARGO_PROFILE_RELEASE_OPT_LEVEL=0 CARGO_PROFILE_RELEASE_LTO=off cargo install "cargo-$1" --locked
+  fi
 }
 
 # Installs Debian packages without starting their services.
