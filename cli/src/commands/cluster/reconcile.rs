@@ -67,8 +67,10 @@ pub async fn run(arguments: ReconcileArguments, context: &mut Context) -> Outcom
         }
     };
     for id in &unreachable {
-        context.output.warn(&format!("member {id} does not respond, and stays in the cluster; if it has lost its data, start it and run \
-             this command again"));
+        context.output.warn(&format!(
+            "member {id} does not respond, and stays in the cluster; if it has lost its data, start it and \
+             run this command again"
+        ));
     }
     let summary =
         if dry_run && !steps.is_empty() { "dry run: nothing was changed" } else { "the membership matches" };
