@@ -220,3 +220,16 @@ fn the_error_for_a_compressed_snapshot_names_the_cause() -> Result<(), Failure> 
         Ok(())
     })
 }
+
+#[test]
+fn restoring_a_directory_as_a_snapshot_points_at_backup_restore() -> Result<(), Failure> {
+    let backup = tempfile::tempdir()?;
+    let data_dir = tempfile::tempdir()?;
+    let mut restore = Command::new(Binaries::find()?.quorated);
+    restore.args(["restore", "--member-id", "1", "--data-dir"]).arg(data_dir.path());
+    let output = restore.arg("--snapshot").arg(backup.path()).output()?;
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && error.contains("quorate backup restore"), "{error}");
+    assert!(!error.contains("the new cluster"), "nothing was restored: {error}");
+    Ok(())
+}

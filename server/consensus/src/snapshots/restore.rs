@@ -54,8 +54,8 @@ pub fn restore(
     environment: &Environment,
 ) -> Result<Restored, StorageError> {
     let target = Target::open(config, snapshot)?;
-    warn_of_losses();
     let state = read(snapshot, &target.scratch())?;
+    warn_of_losses();
     target.write(environment, state, cluster_id::by_name(&config.cluster_name))
 }
 
@@ -261,6 +261,11 @@ fn begin_log(directory: PathBuf, applied: LogId) -> Result<(), StorageError> {
 
 /// Reads and verifies the snapshot.
 fn read(snapshot: &Path, scratch: &Path) -> Result<State, CheckpointError> {
+    if snapshot.is_dir() {
+        let detail = "it is a directory; to make a snapshot file from a backup, run: \
+                      quorate backup restore --from DIR --snapshot FILE";
+        return Err(io_error("read", snapshot)(io::Error::new(io::ErrorKind::IsADirectory, detail)));
+    }
     let seekable = spool(snapshot, scratch).map_err(io_error("copy", snapshot))?;
     let state = SnapshotReader::open(&ReadOnlyFiles::default(), &seekable)?.load()?;
     // The checkpoint needs the space of the copy.
@@ -279,7 +284,7 @@ fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Chec
 fn spool(snapshot: &Path, scratch: &Path) -> io::Result<PathBuf> {
     let mut input: Box<dyn io::Read> = match snapshot.metadata() {
         _ if snapshot == Path::new("-") => Box::new(io::stdin()),
-        Ok(found) if !found.is_file() && !found.is_dir() => Box::new(File::open(snapshot)?),
+        Ok(found) if !found.is_file() => Box::new(File::open(snapshot)?),
         _ => return Ok(snapshot.into()),
     };
     let (copy, mut options) = (scratch.join("piped-snapshot"), File::options());
