@@ -105,6 +105,8 @@ async fn run(
         bootstrapped = bootstrap(&mut config, &platform) => bootstrapped?,
         () = &mut shutdown => return Ok(()),
     };
+    // The probes would otherwise keep asking the operator to add this member, until it serves.
+    platform.switch.set_waits_for("");
 
     crate::access::record_bootstrap(&config, &bootstrapped)?;
     let audit = open_audit_log(&config, bootstrapped.cluster, &metrics, &environment)?;

@@ -101,25 +101,75 @@ fn a_large_write_on_slow_links_is_replicated_once() -> Result<(), Failure> {
     })
 }
 
+async fn add_learner(cluster: &mut Cluster) -> Result<(), Failure> {
+    let learner = cluster.add_slot(2, true)?;
+    let (peer, client) = (learner.peer.clone(), learner.client.clone());
+    cluster.launch(2)?;
+    let added = cluster.quorate(&["cluster", "add", "2", "--peer", &peer, "--client", &client]).await?;
+    assert!(added.status.success(), "{added:?}");
+    Ok(())
+}
+
+/// Starts a cluster with the voter 1 and the learner 2, and waits until both are ready.
+async fn start_with_learner() -> Result<Cluster, Failure> {
+    let mut cluster = Cluster::start(Options::members(1).with_fault_injection()).await?;
+    add_learner(&mut cluster).await?;
+    cluster.wait_ready(2).await?;
+    Ok(cluster)
+}
+
+async fn promote_learner(cluster: &Cluster) -> Result<(), Failure> {
+    let promoted = cluster.quorate(&["cluster", "promote", "2"]).await?;
+    assert!(promoted.status.success(), "{promoted:?}");
+    Ok(())
+}
+
 #[test]
 fn a_promotion_waits_for_a_learner_on_a_slow_link() -> Result<(), Failure> {
     run_local(async {
-        let mut cluster = Cluster::start(Options::members(1).with_fault_injection()).await?;
-        let learner = cluster.add_slot(2, true)?;
-        let (peer, client) = (learner.peer.clone(), learner.client.clone());
-        cluster.launch(2)?;
-        let added = cluster.quorate(&["cluster", "add", "2", "--peer", &peer, "--client", &client]).await?;
-        assert!(added.status.success(), "{added:?}");
-        // A promotion waits much longer for a learner that has no entries yet.
-        eventually("the learner has entries", async || {
-            admin::status(&client).await.is_ok_and(|status| status.last_log_index > 0)
-        })
-        .await;
+        let cluster = start_with_learner().await?;
         // The one large entry takes seven seconds, during which the learner's log does not advance.
         cluster.limit_bandwidth(&[2], 1_000_000)?;
         write(&connect(&cluster, &[1]).await?, "/large", 900_000).await?;
-        let promoted = cluster.quorate(&["cluster", "promote", "2"]).await?;
-        assert!(promoted.status.success(), "{promoted:?}");
+        promote_learner(&cluster).await
+    })
+}
+
+#[test]
+fn a_promotion_returns_once_the_new_voter_serves() -> Result<(), Failure> {
+    run_local(async {
+        let mut cluster = start_with_learner().await?;
+        // The learner keeps receiving the log, but its requests for a read index are lost.
+        cluster.firewall(1)?;
+        eventually("the learner is stale", async || !is_ready(&cluster, 2).await).await;
+        cluster.heal()?;
+        promote_learner(&cluster).await?;
+        assert!(is_ready(&cluster, 2).await, "{}", cluster.log_tails(10));
+        Ok(())
+    })
+}
+
+#[test]
+fn a_promotion_waits_for_the_startup_of_a_member_that_denies_by_default() -> Result<(), Failure> {
+    run_local(async {
+        let options =
+            Options::members(1).flag("--default-access", "deny").flag("--super-identities", "ip:0.0.0.0/0");
+        let mut cluster = Cluster::start(options.with_fault_injection()).await?;
+        add_learner(&mut cluster).await?;
+        promote_learner(&cluster).await?;
+        assert!(is_ready(&cluster, 2).await, "{}", cluster.log_tails(10));
+        Ok(())
+    })
+}
+
+#[test]
+fn a_promotion_completes_although_the_new_voter_never_serves() -> Result<(), Failure> {
+    run_local(async {
+        let cluster = start_with_learner().await?;
+        cluster.firewall(1)?;
+        eventually("the learner is stale", async || !is_ready(&cluster, 2).await).await;
+        promote_learner(&cluster).await?;
+        assert!(!is_ready(&cluster, 2).await, "the fault has ended");
         Ok(())
     })
 }

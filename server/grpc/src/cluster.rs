@@ -1,6 +1,7 @@
 //! The `Cluster` service: members, digests, snapshots and sessions, for operators.
 
 use std::pin::Pin;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -14,7 +15,7 @@ use quorate_coordination::locks::{Contender, ContenderDetails, Lock, LockPage};
 use quorate_core::access::acl::Identity;
 use quorate_core::access::roles::Role;
 use quorate_core::error::Error;
-use quorate_core::id::SessionId;
+use quorate_core::id::{MemberId, SessionId};
 use quorate_core::operations::request::Consistency;
 use quorate_core::text::HostPort;
 use quorate_frontends::Backend;
@@ -25,6 +26,9 @@ use tonic::{Request, Response, Status};
 
 use super::caller::{ServiceContext, to_status};
 
+/// How long `Reconcile` waits for a new voter to serve. Clients retry a call that takes a few seconds, and would
+/// never learn of its step.
+const RECONCILE_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The maximum number of sessions that one request describes.
 const DESCRIBED_SESSIONS_MAX: usize = 10_000;
 /// The maximum number of locks in one response.
@@ -146,7 +150,9 @@ impl v1::cluster_server::Cluster for ClusterService {
         let (message, identities) = self.context.open(request, |_| &[])?;
         let admin = &self.backend.admin;
         let change = admin.membership.change(MembershipChange::Promote { member: message.id });
-        self.change("promote", &identities, vec![message.id], change).await
+        let response = self.change("promote", &identities, vec![message.id], change).await?;
+        self.backend.monitor.wait_serving(MemberId(message.id)).await;
+        Ok(response)
     }
 
     async fn remove_member(
@@ -173,7 +179,9 @@ impl v1::cluster_server::Cluster for ClusterService {
                 false => admin.membership.change(MembershipChange::Replace { lost, member, address }).await,
             }
         };
-        self.change("replace_member", &identities, vec![lost, member], change).await
+        let response = self.change("replace_member", &identities, vec![lost, member], change).await?;
+        self.backend.monitor.wait_serving(MemberId(member)).await;
+        Ok(response)
     }
 
     async fn reconcile(
@@ -193,6 +201,10 @@ impl v1::cluster_server::Cluster for ClusterService {
         if let (Some(audit), Some(step)) = (&self.administration.audit, &response.taken) {
             let members = step.replaces.into_iter().chain([step.id]).collect();
             audit.record_membership_change("reconcile", &identities, members, None);
+        }
+        if let Some(step) = response.taken.as_ref().filter(|step| step.action == "promote") {
+            let serving = self.backend.monitor.wait_serving(MemberId(step.id));
+            let _ = tokio::time::timeout(RECONCILE_WAIT_MAX, serving).await;
         }
         Ok(Response::new(response))
     }

@@ -11,6 +11,7 @@ use quorate_consensus::peers::messages::{MemberStatus, PeerRequest, PeerResponse
 use quorate_core::id::MemberId;
 use quorate_proto::quorate::peer::v1::ReportRequest;
 use quorate_proto::v1::StatusResponse;
+use quorate_runtime::backoff::Backoff;
 use quorate_transport::peer::PeerError;
 use quorate_transport::rejection::Rejection;
 
@@ -70,6 +71,28 @@ pub(crate) async fn echo(
 }
 
 impl Monitor {
+    /// Waits until a member that was just promoted serves clients, so that the caller's next step finds it ready.
+    /// A member that has the log must still apply it, complete a read index round, and start its frontends.
+    ///
+    /// The promotion is already committed, so a member that stays stale or stops responding only ends the wait.
+    pub async fn wait_serving(&self, member: MemberId) {
+        let timeouts = self.timing().of_peer(member.0);
+        let serving = async {
+            let mut backoff = Backoff::default();
+            loop {
+                let request = self.report_request(false);
+                match request_report(self.coordinator().replica(), member, request, timeouts.request()).await
+                {
+                    Ok(PeerReport::Full(status)) if status.reaches_leader() => return,
+                    // A member's report is partial until its frontends have started.
+                    Ok(_) => backoff.wait().await,
+                    Err(_) => return,
+                }
+            }
+        };
+        let _ = tokio::time::timeout(timeouts.new_leader(), serving).await;
+    }
+
     /// Responds to a request for this member's report.
     pub(super) async fn handle_peer(
         self,
