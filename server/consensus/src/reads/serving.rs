@@ -125,6 +125,8 @@ struct Rounds {
     unapplied: VecDeque<(Instant, u64)>,
     /// The start time of the last round whose read index has been applied.
     current_at: Option<Instant>,
+    /// Whether that round has exceeded the age limit.
+    has_expired: bool,
 }
 
 impl Rounds {
@@ -141,16 +143,20 @@ impl Rounds {
     fn apply(&mut self, applied: u64) {
         while let Some((started, _)) = self.unapplied.pop_front_if(|(_, index)| *index <= applied) {
             self.current_at = Some(started);
+            self.has_expired = false;
         }
     }
 
     /// Returns the serving state based on the read index rounds only, ignoring faults.
-    fn state(&self, previous: Serving, uptime: Duration, stale_after: Duration) -> Serving {
+    fn state(&mut self, previous: Serving, uptime: Duration, stale_after: Duration) -> Serving {
         // Apply hysteresis: a stale member must meet a stricter age limit to become current again, so that
         // its state does not flap.
         let limit = if previous == Serving::Current { stale_after } else { stale_after * 2 / 3 };
         let is_within = |at: Option<Instant>, limit| at.is_some_and(|at| at.elapsed() < limit);
-        if is_within(self.current_at, limit) {
+        // The limit follows the measured delays. A round stays expired when the limit grows, because a slow
+        // handshake would otherwise make a member current that has not heard from the leader.
+        self.has_expired |= !is_within(self.current_at, limit);
+        if !self.has_expired {
             Serving::Current
         } else if previous == Serving::Stale(StaleReason::Starting) && uptime < stale_after {
             Serving::Stale(StaleReason::Starting)
@@ -257,7 +263,7 @@ mod tests {
     const LIMIT: Duration = Duration::from_secs(3);
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn state(rounds: &Rounds, previous: Serving) -> Serving {
+    fn state(rounds: &mut Rounds, previous: Serving) -> Serving {
         rounds.state(previous, Duration::MAX, LIMIT)
     }
 
@@ -266,13 +272,27 @@ mod tests {
         let mut rounds = Rounds::default();
         let starting = Serving::Stale(StaleReason::Starting);
         assert_eq!(rounds.state(starting, SECOND, LIMIT), starting);
-        assert_eq!(state(&rounds, starting), Serving::Stale(StaleReason::NoQuorum));
+        assert_eq!(state(&mut rounds, starting), Serving::Stale(StaleReason::NoQuorum));
         rounds.complete(Instant::now(), 5);
         rounds.apply(5);
         advance(LIMIT - SECOND / 2).await;
-        assert_eq!(state(&rounds, Serving::Current), Serving::Current);
+        assert_eq!(state(&mut rounds, Serving::Current), Serving::Current);
         advance(SECOND).await;
-        assert_eq!(state(&rounds, Serving::Current), Serving::Stale(StaleReason::NoQuorum));
+        assert_eq!(state(&mut rounds, Serving::Current), Serving::Stale(StaleReason::NoQuorum));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_longer_age_limit_does_not_end_staleness_without_a_new_round() {
+        let mut rounds = Rounds::default();
+        let stale = Serving::Stale(StaleReason::NoQuorum);
+        rounds.complete(Instant::now(), 5);
+        rounds.apply(5);
+        advance(LIMIT + SECOND).await;
+        assert_eq!(state(&mut rounds, Serving::Current), stale);
+        assert_eq!(rounds.state(stale, Duration::MAX, 10 * LIMIT), stale);
+        rounds.complete(Instant::now(), 5);
+        rounds.apply(5);
+        assert_eq!(state(&mut rounds, stale), Serving::Current);
     }
 
     #[tokio::test(start_paused = true)]
@@ -283,14 +303,14 @@ mod tests {
             rounds.complete(Instant::now(), index);
         }
         rounds.apply(2);
-        assert_eq!(state(&rounds, Serving::Current), behind);
+        assert_eq!(state(&mut rounds, Serving::Current), behind);
         rounds.apply(3);
         assert_eq!(
-            state(&rounds, behind),
+            state(&mut rounds, behind),
             behind,
             "a stale member must meet a stricter age limit to become current again"
         );
         rounds.apply(4);
-        assert_eq!(state(&rounds, behind), Serving::Current);
+        assert_eq!(state(&mut rounds, behind), Serving::Current);
     }
 }
