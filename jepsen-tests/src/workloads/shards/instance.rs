@@ -5,6 +5,7 @@
 //!
 //! An instance uses the SDK, only [stubs](super::stub), or a released SDK in a process of its own.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::process::Stdio;
@@ -203,14 +204,16 @@ impl Incarnation {
             ..Default::default()
         };
         let holdings = stub::Holdings::default();
+        let has_left = Cell::new(false);
         let leave = async {
             registry.deregister(removal).await?;
+            has_left.set(true);
             std::future::pending().await
         };
         let sample = || self.sample(|shard| holdings.token(shard).map(Some));
         tokio::select! {
             ended = self.inject_faults(leave, is_cut, random.fork(), sample) => ended,
-            ended = holdings.renew(&members, request, random) => Ok(ended?),
+            ended = holdings.renew(&members, request, &has_left, random) => Ok(ended?),
         }
     }
 

@@ -1,6 +1,6 @@
 //! An instance that uses only generated stubs, as docs/grpc.md describes.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
 
 use quorate_proto::v1;
@@ -26,6 +26,7 @@ impl Holdings {
         &self,
         members: &[Channel],
         mut request: v1::RenewRequest,
+        has_left: &Cell<bool>,
         mut random: fastrand::Rng,
     ) -> Result<(), Status> {
         let mut current = random.usize(..members.len());
@@ -41,6 +42,8 @@ impl Holdings {
             let held = match ShardsClient::new(members[current].clone()).renew(request.clone()).await {
                 Ok(response) => response.into_inner(),
                 Err(status) if status.code() == Code::FailedPrecondition => return Err(status),
+                // Members that were rolled back to a release without this call never confirm the removal.
+                Err(status) if status.code() == Code::Unimplemented && has_left.get() => return Err(status),
                 Err(_) => {
                     current = (current + 1) % members.len();
                     sleep(Duration::from_millis(50)).await;
