@@ -30,7 +30,8 @@ slowest_tests=(programs_with_stubs leases_are_exclusive_across_a_restore
   earlier_releases_upgrade a_successor_keeps_the_leadership_that_it_won an_ordinary_checkpoint_follows_each_failed
   leadership_moves_between_the_last_release a_new_leader_needs_no_search an_outage_counts_against_no_timer
   a_permanently_lagging_follower a_killed_instance_is_ejected a_rolling_restart_neither_loses
-  writes_to_a_distant_quorum memory_follows_the_data_after_a_restart fails_over_with_delays_of_seconds)
+  writes_to_a_distant_quorum memory_follows_the_data_after_a_restart fails_over_with_delays_of_seconds
+  stalled_commits_do_not_count)
 
 steps=() failed=() name="" began=$SECONDS build="" lints="" cluster=""
 finish_step() { if [[ -n $name ]]; then steps+=("$(printf '%5d s  %s' $((SECONDS - began)) "$name")"); fi; }

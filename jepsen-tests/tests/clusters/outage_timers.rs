@@ -72,3 +72,37 @@ fn an_outage_counts_against_no_timer_that_clients_renew() -> Result<(), Failure>
         Ok(())
     })
 }
+
+/// The followers still confirm the leader, but a client could not reconnect.
+#[test]
+fn stalled_commits_do_not_count_against_a_session() -> Result<(), Failure> {
+    run_local(async {
+        let mut cluster = Cluster::start(Options { faults: true, ..Options::members(3) }).await?;
+        cluster.wait_all_ready().await?;
+        let leader = cluster.leader().await?;
+        let address = cluster.member(leader).client.clone();
+        let client = Client::builder().endpoints([address.clone()]).connect().await?;
+        let instance = Some(Instance::new("leased", "127.0.0.1", 80).into());
+        let lease =
+            v1::RegisterRequest { service: "web".into(), instance, ttl_ms: TTL_MS, ..Default::default() };
+        let mut registry = RegistryClient::new(channel(&address).await.expect("the leader listens"));
+        registry.register(lease).await.expect("the lease is granted");
+
+        for follower in cluster.ids().into_iter().filter(|id| *id != leader) {
+            cluster.hang_fsync(follower)?;
+        }
+        let stall = sleep(Duration::from_millis(TTL_MS.into()) + OUTAGE / 5);
+        let heal = async {
+            stall.await;
+            cluster.heal()
+        };
+        let (_, healed) = tokio::join!(async { client.create("/stalled", "").await }, heal);
+        healed?;
+        cluster.wait_all_ready().await?;
+
+        // An expiry that was proposed during the stall precedes this client's session in the log.
+        let client = Client::builder().endpoints([address]).connect().await?;
+        assert!(client.registry().service("web").await?.entry("leased").is_some());
+        Ok(())
+    })
+}

@@ -3,8 +3,10 @@
 //! Each part lists its own state first, and then what it uses. It uses only the parts that precede it in this file.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_consensus::Replica;
 use quorate_core::id::MemberId;
 use quorate_runtime::metrics::Metrics;
@@ -31,8 +33,8 @@ pub struct View {
 pub struct Availability {
     /// Whether this member is ready for clients.
     pub(crate) is_ready: watch::Sender<bool>,
-    /// Whether writes have been pending for long, while none was applied.
-    pub(crate) are_writes_stuck: AtomicBool,
+    /// How long writes have been pending, while none was applied.
+    pub(crate) write_stall: Mutex<Duration>,
     pub(crate) view: Opaque<View>,
     pub(crate) local: Opaque<Arc<LocalState>>,
     pub(crate) replica: Replica,

@@ -49,7 +49,7 @@ impl Coordinator {
         let view = Opaque::new(View { local: local.clone(), replica: replica.clone() });
         let availability = Opaque::new(Availability {
             is_ready: watch::Sender::new(false),
-            are_writes_stuck: false.into(),
+            write_stall: Default::default(),
             view: view.clone(),
             local: local.clone(),
             replica: replica.clone(),

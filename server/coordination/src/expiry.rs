@@ -126,7 +126,8 @@ impl Sessions {
         let (local, deadlines) = (&self.local, &self.deadlines);
         let replica = &self.replica;
         // A client that has lost its member needs a write to reconnect. Unobserved, this time counts as an outage.
-        if replica.write_rejection().is_some() {
+        let write_stall = *self.availability.write_stall.lock();
+        if replica.write_rejection().is_some() || write_stall >= replica.timing().of_quorum().stall() {
             return;
         }
         let mut observe = |contact| {

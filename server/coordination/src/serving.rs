@@ -1,7 +1,6 @@
 //! Applies the [serving state](quorate_consensus::reads::serving) to clients. A stale member fails their pending
 //! requests and watches with a retryable error, so that they move to another member.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_core::error::{Error, ErrorKind};
@@ -90,7 +89,7 @@ impl Availability {
         if let Some(why) = self.replica.write_rejection() {
             return Err(Error::new(ErrorKind::Overloaded, why));
         }
-        if self.are_writes_stuck.load(Ordering::Relaxed) {
+        if *self.write_stall.lock() >= timing.of_quorum().catch_up() {
             let detail = "writes through this member do not complete; run: quorate cluster check";
             return Err(Error::new(ErrorKind::Unavailable, detail));
         }
@@ -118,8 +117,7 @@ impl Availability {
                 applied = index;
                 progress_at = Instant::now();
             }
-            let is_stuck = progress_at.elapsed() >= self.replica.timing().of_quorum().catch_up();
-            self.are_writes_stuck.store(is_stuck, Ordering::Relaxed);
+            *self.write_stall.lock() = progress_at.elapsed();
             let ready = self.check_ready();
             self.metrics.gauges.has_leader.set(ready.is_ok().into());
             self.is_ready.send_if_modified(|was| std::mem::replace(was, ready.is_ok()) != ready.is_ok());
