@@ -147,7 +147,7 @@ impl Leader {
     fn cause_to_hand_over(&self, view: &View, circumstances: Circumstances) -> Option<Cause> {
         let faster = self.links.faster_voters(circumstances.member, view);
         let mut cause = if !faster.is_empty() {
-            // This leader's own entries and snapshots may fill its link, and would fill the successor's too.
+            // This leader's own entries may fill its link, and would fill the successor's too.
             let is_loaded = self.replication.load >= LOAD_MIN && !is_injected(InjectedBug::OwnWorkIsFault);
             Cause {
                 outcome: Yield::HandOver(Reason::SlowNetwork),

@@ -37,7 +37,7 @@ pub(super) struct Replication {
     pub needs_probe: bool,
     /// Whether the latest probe in that time was lost.
     pub is_probe_lost: bool,
-    /// The recent bytes per second to all followers.
+    /// The recent bytes per second of entries to all followers. Snapshots are paced, so they fill no link's queue.
     pub load: u64,
     followers: BTreeMap<MemberId, Follower>,
     committed_index: u64,
@@ -100,17 +100,22 @@ impl Replication {
     ) {
         let last_index = view.last_log.map_or(0, |last| last.index);
         let mut sent_bytes = 0;
+        let mut entry_bytes = 0;
         self.followers.retain(|id, _| sample.followers.contains_key(id));
         for (&id, &latest) in &sample.followers {
             let follower = self.followers.entry(id).or_insert(Follower { latest, ..Follower::default() });
-            sent_bytes += latest.received_bytes.saturating_sub(follower.latest.received_bytes);
+            let received = latest.received_bytes.saturating_sub(follower.latest.received_bytes);
+            sent_bytes += received;
+            if !follower.gets_snapshot && !gets_snapshot(id) {
+                entry_bytes += received;
+            }
             follower.gets_snapshot = gets_snapshot(id) && !sample.is_disk_stalled();
             // Index zero means that the leader has not found the end of the follower's log yet.
             follower.is_caught_up = latest.matched_index >= self.committed_index.max(1);
             follower.record(latest, last_index);
         }
         self.committed_index = sample.committed_index;
-        self.load = (3 * self.load + per_second(sent_bytes, SAMPLE_INTERVAL)) / 4;
+        self.load = (3 * self.load + per_second(entry_bytes, SAMPLE_INTERVAL)) / 4;
         self.follow_transit(leader, view, last_index, sent_bytes);
         self.diagnose(leader, view, sample);
     }
