@@ -40,6 +40,8 @@ const STALE_WAIT: Duration = Duration::from_secs(1);
 const PAUSE_FACTOR: u32 = 10;
 /// The minimum and maximum pause of a blocking query after a registry change that left its result the same.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
+/// A compressed response is this many times cheaper than a plain one, including its share of the compression.
+const GZIP_SAVING: usize = 6;
 
 /// Returns the result of `query`, after waiting for a change if the request has an index.
 pub async fn respond(call: &Call<'_>, query: &Query) -> Result<Response, Failure> {
@@ -242,7 +244,8 @@ async fn pace(call: &Call<'_>, query: &Query, view: &View) {
     let _timer = call.coordinator().metrics().consul_pacing.start_timer();
     let turn = async {
         if let Some(name) = query.service() {
-            call.directory().pacer().wait(Api::Consul, name, view.bytes().await).await;
+            let saving = if call.accepts_gzip() { GZIP_SAVING } else { 1 };
+            call.directory().pacer().wait(Api::Consul, name, view.bytes().await / saving).await;
         }
         call.shared.pacer.wait().await;
     };

@@ -19,8 +19,11 @@ const ROUND: Duration = Duration::from_millis(200);
 const BURST: Duration = Duration::from_millis(400);
 /// The fixed cost of an update, as the number of bytes that take as long to send.
 const UPDATE_BYTES: usize = 64 << 10;
-/// The budget of a round for each worker thread. It counts the sending of updates, but not their shared encoding.
+/// The budget of a round for each worker thread.
 const ROUND_BYTES: usize = 200 * UPDATE_BYTES;
+/// A byte of a ring or of xDS endpoints counts this many times, because computing each version costs far more than
+/// sending it.
+const COMPUTED_WEIGHT: usize = 8;
 
 /// The API of a follower. Each has its own budgets, so that a costly one does not delay the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -67,7 +70,8 @@ impl Pacer {
         if round.begins > now + DELAY_MAX {
             round.begins -= 3 * ROUND;
         }
-        round.bytes += UPDATE_BYTES + bytes;
+        let weight = if matches!(api, Api::Ring | Api::Xds) { COMPUTED_WEIGHT } else { 1 };
+        round.bytes += UPDATE_BYTES + weight * bytes;
         (round.begins > now).then_some(round.begins)
     }
 
