@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -176,9 +175,7 @@ impl CheckpointStore for MemoryCheckpoints {
         self.lock().check_intact()?;
         let records = self.lock().records.clone();
         for (key, value) in &records {
-            if visitor(key, value) == ControlFlow::Break(()) {
-                break;
-            }
+            visitor(key, value)?;
         }
         Ok(())
     }

@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
-use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -247,7 +246,7 @@ fn checkpoints_are_atomic_across_a_kill() {
         store
             .visit(&mut |key, value| {
                 records.insert(key.to_vec(), value.to_vec());
-                ControlFlow::Continue(())
+                Ok(())
             })
             .expect("readable");
         assert!(records == model, "cycle {cycle}: the records are not those of checkpoint {found}");

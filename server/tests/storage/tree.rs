@@ -1,7 +1,6 @@
 //! A znode tree for checkpoint tests. It can apply random changes, supply its state to a checkpoint, and list
 //! the records that the checkpoint must contain.
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -193,7 +192,7 @@ pub fn stored(store: &dyn CheckpointStore) -> Vec<Record> {
         .visit(&mut |key, value| {
             let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
             records.push(Record { key, value });
-            ControlFlow::Continue(())
+            Ok(())
         })
         .expect("readable");
     records

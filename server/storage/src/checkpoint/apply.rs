@@ -3,7 +3,7 @@
 //! A small set of changes is written as one sled batch. A large set is stored in run files, which are files
 //! of changes sorted by key. An [`Overlay`] merges the run files with the blocks for reading.
 
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
 use std::path::Path;
 
 use quorate_core::record::RecordWrite;
@@ -79,12 +79,12 @@ pub fn cost(change: &RecordWrite) -> usize {
 }
 
 /// Overlays a scan of the records in sled with the newer changes that are stored in sorted run files.
-pub struct Overlay(Option<Merge>);
+pub struct Overlay(Merge);
 
 impl Overlay {
     /// Opens the sorted run files in `directory` whose numbers are in `runs`. The range may be empty.
     pub fn open(directory: &Path, runs: &Range<u32>) -> Result<Overlay, CheckpointError> {
-        Ok(Overlay((!runs.is_empty()).then(|| Merge::open(directory, runs)).transpose()?))
+        Merge::open(directory, runs).map(Overlay)
     }
 
     /// Passes the next record of a sled scan (`key`, `value`) to `visitor`, merged with the newer changes
@@ -97,37 +97,29 @@ impl Overlay {
         key: &[u8],
         value: &[u8],
         visitor: RecordVisitor<'_>,
-    ) -> Result<ControlFlow<()>, CheckpointError> {
-        while let Some(merge) = &mut self.0
-            && merge.peek().is_some_and(|changed| changed[..] <= *key)
-        {
-            let Some(change) = merge.next()? else { break };
-            let is_same = change.key == key;
-            if visit_change(&change, visitor) == ControlFlow::Break(()) {
-                return Ok(ControlFlow::Break(()));
-            }
-            if is_same {
-                return Ok(ControlFlow::Continue(()));
+    ) -> Result<(), CheckpointError> {
+        while self.0.peek().is_some_and(|changed| changed[..] <= *key) {
+            let Some(change) = self.0.next()? else { break };
+            visit_change(&change, visitor)?;
+            if change.key == key {
+                return Ok(());
             }
         }
-        Ok(visitor(key, value))
+        visitor(key, value)
     }
 
     /// Visits the changes that sort after the last stored record.
     pub fn visit_rest(&mut self, visitor: RecordVisitor<'_>) -> Result<(), CheckpointError> {
-        let Some(merge) = &mut self.0 else { return Ok(()) };
-        while let Some(change) = merge.next()? {
-            if visit_change(&change, visitor) == ControlFlow::Break(()) {
-                break;
-            }
+        while let Some(change) = self.0.next()? {
+            visit_change(&change, visitor)?;
         }
         Ok(())
     }
 }
 
 /// Visits a change, unless it is a deletion.
-fn visit_change(change: &RecordWrite, visitor: RecordVisitor<'_>) -> ControlFlow<()> {
-    change.value.as_ref().map_or(ControlFlow::Continue(()), |value| visitor(&change.key, value))
+fn visit_change(change: &RecordWrite, visitor: RecordVisitor<'_>) -> Result<(), CheckpointError> {
+    change.value.as_ref().map_or(Ok(()), |value| visitor(&change.key, value))
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use quorate_core::state::{State, StateLoader};
 
-use super::{CheckpointError, CheckpointMeta, CheckpointStore, try_visit};
+use super::{CheckpointError, CheckpointMeta, CheckpointStore};
 use crate::types::LogId;
 
 /// Loads the durable checkpoint, or returns `None` if none exists. `label` names the store in error messages.
@@ -18,7 +18,7 @@ pub fn load_state(
 ) -> Result<Option<(State, CheckpointMeta)>, CheckpointError> {
     let Some(meta) = store.meta()? else { return Ok(None) };
     let mut loader = StateLoader::with_index_seed(index_seed);
-    try_visit(store, |key, value| {
+    store.visit(&mut |key, value| {
         loader.push(key, value).map_err(|error| CheckpointError::damaged(label, error.to_string()))
     })?;
     let state = loader.finish().map_err(|error| CheckpointError::damaged(label, error.to_string()))?;

@@ -30,7 +30,6 @@ mod panics;
 mod runs;
 mod sled_store;
 
-use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -55,27 +54,8 @@ pub use sled_store::SledCheckpoints;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ticket(pub u64);
 
-/// A callback that receives each record in key order and returns whether to continue.
-pub type RecordVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
-
-/// Calls `take` for each record of the durable checkpoint, stopping at the first error.
-///
-/// # Errors
-/// Returns the error from `take` or from the store.
-pub fn try_visit(
-    store: &dyn CheckpointStore,
-    mut take: impl FnMut(&[u8], &[u8]) -> Result<(), CheckpointError>,
-) -> Result<(), CheckpointError> {
-    let mut outcome = Ok(());
-    store.visit(&mut |key, value| match take(key, value) {
-        Ok(()) => ControlFlow::Continue(()),
-        Err(error) => {
-            outcome = Err(error);
-            ControlFlow::Break(())
-        }
-    })?;
-    outcome
-}
+/// A callback that receives each record in key order. Its first error ends the visit, which returns it.
+pub type RecordVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<(), CheckpointError>;
 
 /// Storage for checkpoints. Only one thread writes, but any thread may call `meta`, `disk_bytes` and `paths`,
 /// which do not block.
@@ -102,7 +82,7 @@ pub trait CheckpointStore: Send + Sync + 'static {
 
     /// Reads the durable checkpoint from the disk, and fails if it is damaged.
     fn verify(&self) -> Result<(), CheckpointError> {
-        self.visit(&mut |_, _| ControlFlow::Continue(()))
+        self.visit(&mut |_, _| Ok(()))
     }
 
     /// Returns the disk space that the durable checkpoint takes, including overwritten and deleted records.

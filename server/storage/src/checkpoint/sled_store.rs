@@ -17,7 +17,7 @@
 //! An open sled database keeps about 80 MB of buffers and pages for a large tree, yet is used for only a few
 //! seconds per minute. It is therefore closed while idle.
 
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 
@@ -371,9 +371,7 @@ impl CheckpointStore for SledCheckpoints {
                 let block = block?;
                 for record in database.open_block(&block)? {
                     let (key, value) = record.map_err(|error| database.block_error(error))?;
-                    if overlay.visit(key, value, visitor)? == ControlFlow::Break(()) {
-                        return Ok(());
-                    }
+                    overlay.visit(key, value, visitor)?;
                 }
             }
             overlay.visit_rest(visitor)
@@ -394,7 +392,7 @@ impl CheckpointStore for SledCheckpoints {
         let path = directory.join(name_of(current.number));
         let runs = current.runs.clone();
         drop(current);
-        let mut ignore = |_: &[u8], _: &[u8]| ControlFlow::Continue(());
+        let mut ignore = |_: &[u8], _: &[u8]| Ok(());
         // Opening sled rewrites up to a whole segment, so it stays closed while its files are unchanged.
         let verified = *self.0.verified_checksum.lock();
         if verified.is_some() && verified == checksum_closed(&path).ok() {
@@ -512,7 +510,7 @@ mod tests {
         let mut all = BTreeMap::new();
         let visited = store.visit(&mut |key, value| {
             assert!(all.insert(key[1], value[0]).is_none(), "each record is visited once");
-            ControlFlow::Continue(())
+            Ok(())
         });
         visited.expect("the data is valid");
         all

@@ -24,7 +24,7 @@ pub use reader::SnapshotReader;
 pub use rebuild::{OpenedCheckpoint, UsableCheckpoint};
 pub use receiver::{ReceivedSnapshot, SnapshotReceiver};
 
-use crate::checkpoint::{CheckpointError, CheckpointMeta, CheckpointStore, DiskBudget, try_visit};
+use crate::checkpoint::{CheckpointError, CheckpointMeta, CheckpointStore, DiskBudget};
 use crate::files::{self, Files, TEMPORARY_ENDING};
 use quorate_core::record::file::{self as record_file, ChunkWriter, Kind};
 
@@ -228,7 +228,7 @@ impl SnapshotStore {
         };
         put(&record_file::encode_header(Kind::Snapshot, &meta.encode()))?;
         let mut writer = ChunkWriter::new(CHUNK);
-        try_visit(checkpoints, |key, value| match writer.push(key, Some(value)) {
+        checkpoints.visit(&mut |key, value| match writer.push(key, Some(value)) {
             Some(chunk) => put(&chunk),
             None => Ok(()),
         })?;
