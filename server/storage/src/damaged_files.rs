@@ -5,7 +5,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::files::Files;
+use crate::files::{Files, ignore_missing};
 
 const PREFIX: &str = "damaged-";
 
@@ -16,10 +16,8 @@ pub fn path(directory: &Path, number: u32) -> PathBuf {
 
 /// Returns the numbers of the subdirectories.
 fn numbers(files: &dyn Files, directory: &Path) -> io::Result<Vec<u32>> {
-    match files.list(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        names => Ok(names?.iter().filter_map(|name| name.strip_prefix(PREFIX)?.parse().ok()).collect()),
-    }
+    let names = ignore_missing(files.list(directory))?;
+    Ok(names.iter().filter_map(|name| name.strip_prefix(PREFIX)?.parse().ok()).collect())
 }
 
 /// Returns the subdirectories that can be listed, beginning with the latest.

@@ -20,7 +20,7 @@ use quorate_storage::checkpoint::{
     CheckpointError, CheckpointMeta, SledCheckpoints, load_state, store_state,
 };
 use quorate_storage::data_dir::{DataDirLock, LOCK, lock_data_dir};
-use quorate_storage::files::{DiskFiles, Files, ReadOnlyFiles, temporary_name};
+use quorate_storage::files::{DiskFiles, Files, ReadOnlyFiles, ignore_missing, temporary_name};
 use quorate_storage::log_store::{LogError, LogOptions, LogStore, OpenMode, WriterMode, synced_end_path};
 use quorate_storage::snapshot_store::SnapshotReader;
 use quorate_storage::types::{CommittedLeaderId, LogId, Membership, StoredMembership, Vote};
@@ -212,10 +212,7 @@ fn remove_written(directory: &Path) -> Result<(), CheckpointError> {
     for path in [directory.join(bootstrap_file::NAME)].into_iter().chain(partial_files(directory)) {
         let removed =
             if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) };
-        match removed {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            removed => removed.map_err(io_error("remove", &path))?,
-        }
+        ignore_missing(removed).map_err(io_error("remove", &path))?;
     }
     Ok(())
 }

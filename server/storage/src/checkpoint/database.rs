@@ -371,10 +371,7 @@ fn batch_of(writes: Vec<BlockWrite>) -> sled::Batch {
 /// such a file incomplete, sled treats it as the newest snapshot and fails to open. Removing the file loses
 /// nothing, because sled then replays its log from the previous snapshot.
 fn remove_half_written(path: &Path) -> Result<(), CheckpointError> {
-    let names = match DiskFiles.list(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        listed => listed.map_err(CheckpointError::io("list", path))?,
-    };
+    let names = files::ignore_missing(DiskFiles.list(path)).map_err(CheckpointError::io("list", path))?;
     for name in names.iter().filter(|name| name.starts_with("snap.") && name.ends_with(HALF_WRITTEN)) {
         let file = path.join(name);
         DiskFiles.remove(&file).map_err(CheckpointError::io("remove", &file))?;

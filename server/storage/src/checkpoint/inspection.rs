@@ -176,10 +176,7 @@ fn size_of_database(path: &Path) -> u64 {
 }
 
 fn list(directory: &Path) -> Result<Vec<String>, CheckpointError> {
-    match DiskFiles.list(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        names => names.map_err(CheckpointError::io("list", directory)),
-    }
+    files::ignore_missing(DiskFiles.list(directory)).map_err(CheckpointError::io("list", directory))
 }
 
 fn is_run(path: &Path) -> bool {

@@ -146,12 +146,7 @@ impl Drop for RunWriter {
 impl RunWriter {
     /// Creates the file of run `number` at `path`, replacing any file left there by a crash.
     fn create(path: PathBuf, number: u32) -> Result<RunWriter, CheckpointError> {
-        match DiskFiles.remove(&path) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                return Err(CheckpointError::io("remove", &path)(error));
-            }
-            _ => {}
-        }
+        files::ignore_missing(DiskFiles.remove(&path)).map_err(CheckpointError::io("remove", &path))?;
         let file = DiskFiles.create(&path).map_err(CheckpointError::io("create", &path))?;
         let writer = ChunkWriter::new(CHUNK);
         let mut run = RunWriter { path, file, offset: 0, synced: 0, writer, is_finished: false };

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use rustix::io::Errno;
 
-use super::{File, Files};
+use super::{File, Files, ignore_missing};
 
 /// A deleted file is truncated in steps of this many bytes. If the file system discards (TRIMs) freed blocks,
 /// freeing space stalls syncs of the Raft log for about a millisecond per MiB. Small steps keep each stall
@@ -69,10 +69,7 @@ impl Files for DiskFiles {
         let names = self.list(path).unwrap_or_default();
         // Dropping the handles frees the files' space gradually.
         let _handles: Vec<_> = names.iter().map(|name| self.open(&path.join(name))).collect();
-        match fs::remove_dir_all(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            other => other,
-        }
+        ignore_missing(fs::remove_dir_all(path))
     }
 
     fn sync_directory(&self, path: &Path) -> io::Result<()> {

@@ -75,6 +75,14 @@ pub fn is_unavailable(error: &io::Error) -> bool {
     matches!(error.kind(), NotFound | UnexpectedEof | InvalidData)
 }
 
+/// Treats `NotFound` as success: a missing directory has no entries, and a missing file needs no removal.
+pub fn ignore_missing<T: Default>(result: io::Result<T>) -> io::Result<T> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(T::default()),
+        result => result,
+    }
+}
+
 /// Reads exactly `length` bytes at `offset`, or fails with `UnexpectedEof`.
 pub fn read_exactly(file: &dyn File, offset: u64, length: usize) -> io::Result<Vec<u8>> {
     let mut buffer = vec![0; length];
@@ -139,10 +147,7 @@ pub fn create_durable_directory(files: &dyn Files, directory: &Path) -> io::Resu
 pub fn replace_whole(files: &dyn Files, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let directory = parent(path)?;
     let temporary = temporary_name(path);
-    match files.remove(&temporary) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    ignore_missing(files.remove(&temporary))?;
     let file = files.create(&temporary)?;
     file.write_at(0, bytes)?;
     file.sync()?;

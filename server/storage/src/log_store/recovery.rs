@@ -25,7 +25,6 @@
 //! Recovery therefore rewrites the bytes, and then syncs the last two segments and the directory.
 
 use std::collections::VecDeque;
-use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -38,7 +37,7 @@ use super::locations::{Location, Locations};
 use super::segment::{self, ActiveSegment, PAGE, Segment};
 use super::state::State;
 use super::tail::{self, Tail};
-use crate::files::{Files, Window};
+use crate::files::{Files, Window, ignore_missing};
 
 /// The result of recovering a log.
 pub struct Recovered {
@@ -154,11 +153,7 @@ pub fn verify(segment: &mut Segment) -> Result<(), LogError> {
 }
 
 fn open_segments(files: &dyn Files, directory: &Path) -> Result<Vec<Segment>, LogError> {
-    let names = match files.list(directory) {
-        Ok(names) => names,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(LogError::io("list", directory)(error)),
-    };
+    let names = ignore_missing(files.list(directory)).map_err(LogError::io("list", directory))?;
     let mut segments: Vec<Segment> = Vec::new();
     for (name, number) in names.iter().filter_map(|name| Some((name, segment::parse_file_name(name)?))) {
         let path = directory.join(name);

@@ -73,13 +73,7 @@ impl ActiveSegment {
     ) -> Result<ActiveSegment, LogError> {
         let path = directory.join(file_name(header.number));
         let unfinished = files::temporary_name(&path);
-        match files.remove(&unfinished) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(LogError::io("remove", &unfinished)(error));
-            }
-            // Either a temporary file left by a crash was removed, or no such file existed.
-            _ => {}
-        }
+        files::ignore_missing(files.remove(&unfinished)).map_err(LogError::io("remove", &unfinished))?;
         let file = files.create(&unfinished).map_err(LogError::io("create", &unfinished))?;
         let segment = Segment { number: header.number, path, file, length: 0, end: 0, highest_index: None };
         let mut active = ActiveSegment { segment, growth };

@@ -242,11 +242,8 @@ impl SnapshotStore {
     }
 
     fn names(&self) -> Result<Vec<String>, CheckpointError> {
-        match self.files.list(&self.directory) {
-            // Snapshot files can be built again, so the loss of their directory need not stop anything.
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
-            listed => listed.map_err(CheckpointError::io("list", &self.directory)),
-        }
+        files::ignore_missing(self.files.list(&self.directory))
+            .map_err(CheckpointError::io("list", &self.directory))
     }
 
     fn remove(&self, path: &Path) -> Result<(), CheckpointError> {
