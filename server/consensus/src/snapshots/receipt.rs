@@ -105,11 +105,7 @@ async fn next_piece(input: &mut Inbound) -> Result<Option<Bytes>, String> {
 /// Fails unless `bytes` are free. On a full disk, the next write to the log would stop the member.
 fn ensure_free(budget: &DiskBudget, bytes: u64) -> Result<(), CheckpointError> {
     let check = |free| if free < bytes { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) };
-    budget.measure().and_then(check).map_err(|error| CheckpointError::Io {
-        action: "store",
-        path: source(),
-        source: error,
-    })
+    budget.measure().and_then(check).map_err(CheckpointError::io("store", &source()))
 }
 
 /// Returns the name that errors use for a received snapshot, in place of a file path.

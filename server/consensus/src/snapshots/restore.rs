@@ -105,7 +105,7 @@ impl<'a> Target<'a> {
         let target = Target { config, is_finished: false, _lock: lock };
         remove_written(&config.data_dir)?;
         let scratch = target.scratch();
-        std::fs::create_dir(&scratch).map_err(io_error("create", &scratch))?;
+        std::fs::create_dir(&scratch).map_err(CheckpointError::io("create", &scratch))?;
         Ok(target)
     }
 
@@ -175,7 +175,7 @@ fn write(
     load_state(&store, &directory, 0)?;
     // Create all that a start would, which may yet be refused because the old cluster still runs.
     let snapshots = config.data_dir.join(SNAPSHOTS);
-    std::fs::create_dir(&snapshots).map_err(io_error("create", &snapshots))?;
+    std::fs::create_dir(&snapshots).map_err(CheckpointError::io("create", &snapshots))?;
     begin_log(config.data_dir.join("log"), applied)?;
     // Write the bootstrap file last, because no member starts from a directory without it.
     let record = BootstrapRecord {
@@ -212,7 +212,7 @@ fn remove_written(directory: &Path) -> Result<(), CheckpointError> {
     for path in [directory.join(bootstrap_file::NAME)].into_iter().chain(partial_files(directory)) {
         let removed =
             if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) };
-        ignore_missing(removed).map_err(io_error("remove", &path))?;
+        ignore_missing(removed).map_err(CheckpointError::io("remove", &path))?;
     }
     Ok(())
 }
@@ -227,7 +227,7 @@ pub fn remove_marker(directory: &Path) -> Result<(), StorageError> {
     let marker = directory.join(UNFINISHED);
     if marker.is_dir() && directory.join(bootstrap_file::NAME).exists() {
         let removed = std::fs::remove_dir_all(&marker).and_then(|()| DiskFiles.sync_directory(directory));
-        removed.map_err(io_error("remove", &marker))?;
+        removed.map_err(CheckpointError::io("remove", &marker))?;
     }
     Ok(())
 }
@@ -272,19 +272,18 @@ fn read(snapshot: &Path, scratch: &Path) -> Result<State, CheckpointError> {
     if snapshot.is_dir() {
         let detail = "it is a directory; to make a snapshot file from a backup, run: \
                       quorate backup restore --from DIR --snapshot FILE";
-        return Err(io_error("read", snapshot)(io::Error::new(io::ErrorKind::IsADirectory, detail)));
+        return Err(CheckpointError::io("read", snapshot)(io::Error::new(
+            io::ErrorKind::IsADirectory,
+            detail,
+        )));
     }
-    let seekable = spool(snapshot, scratch).map_err(io_error("copy", snapshot))?;
+    let seekable = spool(snapshot, scratch).map_err(CheckpointError::io("copy", snapshot))?;
     let state = SnapshotReader::open(&ReadOnlyFiles::default(), &seekable)?.load()?;
     // The checkpoint needs the space of the copy.
     if seekable != snapshot {
-        std::fs::remove_file(&seekable).map_err(io_error("remove", &seekable))?;
+        std::fs::remove_file(&seekable).map_err(CheckpointError::io("remove", &seekable))?;
     }
     Ok(state)
-}
-
-fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> CheckpointError {
-    move |source| CheckpointError::Io { action, path: path.into(), source }
 }
 
 /// Returns a path at which the snapshot can be read by offset. Standard input (`-`) and pipes are first copied

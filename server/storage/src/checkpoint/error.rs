@@ -132,7 +132,8 @@ impl CheckpointError {
         }
     }
 
-    pub(crate) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> CheckpointError {
+    /// Returns a function that adds the failed action and its path to an I/O error.
+    pub fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> CheckpointError {
         let path = path.to_path_buf();
         move |source| CheckpointError::Io { action, path, source }
     }
