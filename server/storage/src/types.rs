@@ -42,12 +42,6 @@ impl Payload {
     }
 }
 
-impl From<Bytes> for Payload {
-    fn from(bytes: Bytes) -> Payload {
-        Payload(bytes)
-    }
-}
-
 // Payloads hold user data, so `Display` and `Debug` show only the length.
 impl fmt::Display for Payload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

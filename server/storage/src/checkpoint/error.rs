@@ -174,17 +174,3 @@ impl CheckpointError {
         CheckpointError::DamagedFile { path: path.to_path_buf(), offset, what: what.into() }
     }
 }
-
-/// Wraps the error in the `io::Error` that openraft's storage traits require, keeping its message.
-impl From<CheckpointError> for io::Error {
-    fn from(error: CheckpointError) -> io::Error {
-        let kind = match &error {
-            CheckpointError::Io { source, .. } => source.kind(),
-            CheckpointError::Damaged { .. }
-            | CheckpointError::Missing { .. }
-            | CheckpointError::DamagedFile { .. } => io::ErrorKind::InvalidData,
-            _ => io::ErrorKind::Other,
-        };
-        io::Error::new(kind, error)
-    }
-}

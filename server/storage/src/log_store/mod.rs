@@ -83,7 +83,7 @@ pub struct LogOptions {
 }
 
 /// Where the log writer runs.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub enum WriterMode {
     /// On a dedicated thread, so that no other thread blocks on the disk.
     Thread,
@@ -100,12 +100,6 @@ pub struct TaskHooks {
     pub spawn: Arc<dyn Fn(BoxFuture<'static, ()>) + Send + Sync>,
     /// Returns the simulated disk latency for the next batch.
     pub pause: Arc<dyn Fn() -> Duration + Send + Sync>,
-}
-
-impl std::fmt::Debug for TaskHooks {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Pace").finish_non_exhaustive()
-    }
 }
 
 impl LogOptions {

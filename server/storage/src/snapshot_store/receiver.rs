@@ -67,11 +67,6 @@ impl SnapshotReceiver {
         })
     }
 
-    /// Returns the snapshot's metadata.
-    pub fn meta(&self) -> &CheckpointMeta {
-        &self.meta
-    }
-
     /// Frees the state built so far, and stores the remaining pieces only on disk. Their checksums are still
     /// verified, but the digest is not until the checkpoint is loaded.
     pub fn discard_state(&mut self) {
