@@ -19,7 +19,6 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
-use tower::Service;
 
 /// The upper bound on any wait in these tests.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -82,12 +81,11 @@ impl Machine {
 
 /// Connects `dialer` to `acceptor` and exchanges one message. Returns the accepted socket, or `None` if the
 /// exchange fails.
-async fn call(acceptor: &Acceptor, mut dialer: Dialer) -> Option<Socket> {
+async fn call(acceptor: &Acceptor, dialer: Dialer) -> Option<Socket> {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address: SocketAddr = listener.local_addr().expect("an address");
     let calling = async {
-        let mut socket =
-            dialer.call(format!("http://{address}").parse().expect("a URI")).await.ok()?.into_inner();
+        let mut socket = dialer.dial(&address.to_string()).await.ok()?;
         socket.write_all(b"hello").await.ok()?;
         let mut response = [0; 5];
         socket.read_exact(&mut response).await.ok()

@@ -4,16 +4,11 @@
 //! An attacker on the network can force that fallback, so use `both` only while migrating a cluster to TLS.
 
 use std::io;
-use std::task::{Context, Poll};
 
-use futures_util::future::BoxFuture;
-use http::Uri;
 use http::uri::Authority;
-use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use tokio::net::{TcpStream, lookup_host};
 use tokio_rustls::TlsConnector;
-use tower::Service;
 
 use super::TlsMode;
 use super::certificates::Certificates;
@@ -72,22 +67,4 @@ impl Dialer {
 
 async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
     crate::connect::connect_any(lookup_host((host, port)).await?).await
-}
-
-impl Service<Uri> for Dialer {
-    type Response = TokioIo<Socket>;
-    type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<TokioIo<Socket>>>;
-
-    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, address: Uri) -> Self::Future {
-        let dialer = self.clone();
-        Box::pin(async move {
-            let address = address.authority().map_or("", Authority::as_str);
-            dialer.dial(address).await.map(TokioIo::new)
-        })
-    }
 }
