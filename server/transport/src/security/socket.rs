@@ -72,17 +72,14 @@ enum Stream {
 }
 
 impl Socket {
+    fn new(stream: Stream, caller: Caller, validity: Option<Box<Validity>>) -> Socket {
+        Socket { stream, caller, lacks_tls: false, permit: None, validity, put_back: Bytes::new() }
+    }
+
     /// Wraps a plaintext connection.
     pub fn plain(stream: TcpStream, address: Option<SocketAddr>) -> Socket {
         let caller = Caller { address, ..Caller::default() };
-        Socket {
-            stream: Stream::Plain(stream),
-            caller,
-            lacks_tls: false,
-            permit: None,
-            validity: None,
-            put_back: Bytes::new(),
-        }
+        Socket::new(Stream::Plain(stream), caller, None)
     }
 
     /// Wraps a TLS connection after its handshake, and extracts the caller's identities from its certificate.
@@ -101,28 +98,15 @@ impl Socket {
             (_, None) => Arc::default(),
         };
         let validity = (!chain.is_empty()).then(|| Box::new(Validity::new(remote, chain, trust)));
-        Socket {
-            stream: Stream::Tls(Box::new(stream)),
-            caller: Caller { address, authenticated, is_encrypted: true, ..Caller::default() },
-            lacks_tls: false,
-            permit: None,
-            validity,
-            put_back: Bytes::new(),
-        }
+        let caller = Caller { address, authenticated, is_encrypted: true, ..Caller::default() };
+        Socket::new(Stream::Tls(Box::new(stream)), caller, validity)
     }
 
     /// Wraps a connection to the admin socket, whose caller is the superuser.
     pub fn of_superuser(stream: UnixStream) -> Socket {
         let authenticated = [Identity::superuser()].into();
         let caller = Caller { authenticated, ..Caller::default() };
-        Socket {
-            stream: Stream::Local(stream),
-            caller,
-            lacks_tls: false,
-            permit: None,
-            validity: None,
-            put_back: Bytes::new(),
-        }
+        Socket::new(Stream::Local(stream), caller, None)
     }
 
     /// Returns whether the connection uses TLS.
