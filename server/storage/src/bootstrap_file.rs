@@ -19,7 +19,7 @@ const FORMAT: &str = "quorate founding 1";
 const GENERATION: &str = "generation=";
 
 /// The contents of the bootstrap file.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BootstrapRecord {
     /// The cluster's id.
     pub cluster: u128,
@@ -122,15 +122,7 @@ pub fn parse(text: &str) -> Result<BootstrapRecord, usize> {
     if expected != Some(crc32fast::hash(body.as_bytes())) {
         return Err(lines);
     }
-    let mut record = BootstrapRecord {
-        cluster: 0,
-        id: 0,
-        incarnation_id: 0,
-        incarnation_ids: BTreeMap::new(),
-        is_member: false,
-        is_repairing: false,
-        generation: 0,
-    };
+    let mut record = BootstrapRecord::default();
     for (index, line) in body.lines().enumerate() {
         let mut words = line.split(' ');
         let (name, mut word) = (words.next(), || words.next().ok_or(index + 1));

@@ -3,8 +3,6 @@
 //! On the wire a rejection is plain text, and releases 0.1.0 and 0.2.0 recognize some kinds by their prefix. The text
 //! is parsed once, on receipt, so all other code matches on [`Rejection`]. The prefixes must never change.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
 /// The wire prefix of [`Rejection::Malformed`].
@@ -15,18 +13,22 @@ const RELEASE_TOO_OLD: &str = "this cluster needs release";
 const DISK_FULL: &str = "disk";
 
 /// The reason why a peer rejected a request. Each variant holds the text after its prefix.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(from = "String", into = "String")]
 pub enum Rejection {
     /// The peer cannot decode the message. A peer also responds with this if the request type is newer than
     /// its release.
+    #[error("{MALFORMED}: {0}")]
     Malformed(String),
     /// The sender runs a release that is too old for the cluster version, which determines the features that
     /// all members must support. The text starts with the number of the required release.
+    #[error("{RELEASE_TOO_OLD} {0}")]
     ReleaseTooOld(String),
     /// The leader's disk is almost full, so it accepts no proposals.
+    #[error("{DISK_FULL}: {0}")]
     DiskFull(String),
     /// Any other reason. No code depends on its text.
+    #[error("{0}")]
     Other(String),
 }
 
@@ -46,17 +48,6 @@ impl From<String> for Rejection {
 impl From<Rejection> for String {
     fn from(rejection: Rejection) -> String {
         rejection.to_string()
-    }
-}
-
-impl fmt::Display for Rejection {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Rejection::Malformed(detail) => write!(f, "{MALFORMED}: {detail}"),
-            Rejection::ReleaseTooOld(detail) => write!(f, "{RELEASE_TOO_OLD} {detail}"),
-            Rejection::DiskFull(detail) => write!(f, "{DISK_FULL}: {detail}"),
-            Rejection::Other(text) => f.write_str(text),
-        }
     }
 }
 

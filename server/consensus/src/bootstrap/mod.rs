@@ -175,15 +175,8 @@ fn create_record(
     files: &dyn Files,
 ) -> Result<BootstrapRecord, BootstrapError> {
     let incarnation_id = u128::from_le_bytes(environment.entropy());
-    let record = BootstrapRecord {
-        cluster,
-        id: config.member.0,
-        incarnation_id,
-        incarnation_ids: BTreeMap::new(),
-        is_member: false,
-        is_repairing: false,
-        generation: 0,
-    };
+    let record =
+        BootstrapRecord { cluster, id: config.member.0, incarnation_id, ..BootstrapRecord::default() };
     bootstrap_file::write(files, &config.data_dir, &record)?;
     Ok(record)
 }

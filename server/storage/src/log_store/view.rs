@@ -26,6 +26,7 @@ use crate::types::{Entry, EntryPayload, LogId};
 const ENTRY_OVERHEAD: usize = 64;
 
 /// The log as readers see it. No slow operation may run while it is locked.
+#[derive(Default)]
 pub struct View {
     /// The log's state, including changes that are still queued for writing. The exception is the vote, which
     /// changes here only once it is durable.
@@ -74,23 +75,7 @@ impl View {
         cache_bytes_max: usize,
     ) -> View {
         let unwritten_from = state.next_index().unwrap_or(0);
-        View {
-            state,
-            checkpointed: None,
-            locations,
-            segments,
-            failure: None,
-            is_damaged: false,
-            unreadable_from: watch::Sender::new(None),
-            bytes_written: 0,
-            writing: None,
-            sync_times: SyncTimes::default(),
-            cache: VecDeque::new(),
-            cache_bytes: 0,
-            cache_bytes_max,
-            unwritten_from,
-            truncations_pending: 0,
-        }
+        View { state, locations, segments, cache_bytes_max, unwritten_from, ..View::default() }
     }
 
     /// Returns the earlier write error if the log has failed.
