@@ -222,11 +222,11 @@ fn spawn_tasks(
         state.spawn("resends", async move { resends.writes().run_resends().await }),
         state.spawn("expiry", async move { expiry.sessions().run_expiry().await }),
         workers.spawn("admin requests", admin.clone().serve_peers()),
-        workers.spawn("digests", admin.clone().run_digest_comparisons()),
+        workers.spawn("digests", admin.digests.clone().run()),
         workers.spawn("directory", discovery.clone().run_directory()),
-        workers.spawn("first upgrade", admin.clone().run_first_upgrade(peer_versions)),
+        workers.spawn("first upgrade", admin.upgrades.clone().run_first_upgrade(peer_versions)),
         workers.spawn("reports", discovery.clone().run_reports()),
-        workers.spawn("published membership", admin.clone().run_membership_publisher()),
+        workers.spawn("published membership", admin.publisher.clone().run()),
         workers.spawn("reply wakes", local.clone().run_reply_wakes()),
     ]
 }

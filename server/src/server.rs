@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_admin::audit::Audit;
+use quorate_admin::resource_guard::ResourceGuard;
 use quorate_consensus::bootstrap::{Bootstrapped, assignment, check_directory, predecessor};
 use quorate_consensus::snapshots::restore;
 use quorate_consensus::startup::{CHECKPOINT, Disk, LOG, StorageError};
@@ -208,11 +209,11 @@ fn open_audit_log(
 
 /// Spawns the tasks that measure this machine and report to the other members.
 fn spawn_monitoring(config: &Config, backend: &Backend, acceptors: &Acceptors) -> [TaskGuard; 3] {
-    let Backend { admin, monitor, diagnostics, .. } = backend.clone();
+    let Backend { coordinator, monitor, diagnostics, .. } = backend.clone();
     let (data_dir, reserve_bytes) = (config.replica.data_dir.clone(), config.replica.disk_reserve_bytes);
     [
         TaskGuard::spawn("events", diagnostics.run(data_dir.clone())),
-        TaskGuard::spawn("resource guard", admin.run_resource_guard(data_dir, reserve_bytes)),
+        TaskGuard::spawn("resource guard", ResourceGuard::new(coordinator, data_dir, reserve_bytes).run()),
         TaskGuard::spawn("monitor", monitor.run(acceptors.certificates.clone())),
     ]
 }

@@ -20,8 +20,6 @@ pub mod resource_guard;
 pub mod sessions;
 pub mod upgrade;
 
-use std::path::PathBuf;
-
 use quorate_consensus::peers::messages::{PeerRequest, PeerResponse, rejected};
 use quorate_consensus::peers::routes::Topic;
 use quorate_coordination::Coordinator;
@@ -34,7 +32,6 @@ pub use self::health::Monitor;
 use self::digests::Digests;
 use self::membership::Membership;
 use self::publication::Publisher;
-use self::resource_guard::ResourceGuard;
 use self::sessions::SessionAdmin;
 use self::upgrade::Upgrades;
 
@@ -67,26 +64,6 @@ impl ClusterAdmin {
             sessions: SessionAdmin::new(coordinator.clone()),
             coordinator,
         }
-    }
-
-    /// Runs the [`ResourceGuard`] of a data directory until the member stops.
-    pub async fn run_resource_guard(self, directory: PathBuf, reserve_bytes: u64) {
-        ResourceGuard::new(self.coordinator, directory, reserve_bytes).run().await;
-    }
-
-    /// Runs [`Digests::run`].
-    pub async fn run_digest_comparisons(self) {
-        self.digests.run().await;
-    }
-
-    /// Runs [`Upgrades::run_first_upgrade`].
-    pub async fn run_first_upgrade(self, at_bootstrap: Vec<quorate_consensus::MemberVersion>) {
-        self.upgrades.run_first_upgrade(at_bootstrap).await;
-    }
-
-    /// Runs [`Publisher::run`].
-    pub async fn run_membership_publisher(self) {
-        self.publisher.run().await;
     }
 
     /// Serves the other members' requests for digests and session details, until the future is dropped.
