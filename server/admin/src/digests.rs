@@ -15,7 +15,6 @@ use quorate_runtime::metrics::Metrics;
 use tokio::time::sleep;
 
 pub use crate::member_digests::MemberDigest;
-use crate::member_digests::MemberDigests;
 
 /// The state digests that all members recorded when they applied one `DigestMark` command.
 #[derive(Clone, Debug)]
@@ -114,17 +113,12 @@ pub const INTERACTIVE_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug)]
 pub struct Digests {
     comparisons: ComparisonMetrics,
-    pub(crate) members: MemberDigests,
-    coordinator: Coordinator,
+    pub(crate) coordinator: Coordinator,
 }
 
 impl Digests {
     pub(crate) fn new(coordinator: Coordinator) -> Digests {
-        Digests {
-            comparisons: ComparisonMetrics::new(coordinator.metrics()),
-            members: MemberDigests::new(coordinator.clone()),
-            coordinator,
-        }
+        Digests { comparisons: ComparisonMetrics::new(coordinator.metrics()), coordinator }
     }
 
     /// Compares digests while this member leads, and stops members whose state differs from the majority's.
@@ -148,7 +142,7 @@ impl Digests {
         if let Some((majority, others)) = compared.minority()
             && !others.is_empty()
         {
-            self.members.stop_diverged(compared.mark, majority, &others).await;
+            self.stop_diverged(compared.mark, majority, &others).await;
         }
         Ok(())
     }
@@ -160,7 +154,7 @@ impl Digests {
         let reply =
             self.coordinator.writes().call(ticket, Vec::new(), Operation::DigestMark, None, None).await?;
         reply.result?;
-        let members = self.members.digests_at(ticket, recompute, timeout).await;
+        let members = self.digests_at(ticket, recompute, timeout).await;
         let applied_index = self.coordinator.local().progress_now().index;
         let compared = Comparison { applied_index, zxid: reply.zxid, mark: ticket, members };
         self.comparisons.record(&compared, self.coordinator.view().cluster_time());

@@ -78,12 +78,11 @@ impl ClusterAdmin {
                 Ok(PeerResponse::Sessions(self.sessions.own_details(&sessions)))
             }
             PeerRequest::Digest { mark, recompute } => {
-                let (digest, again) =
-                    self.digests.members.digest_at(mark, recompute).await.map_err(rejected)?;
+                let (digest, again) = self.digests.digest_at(mark, recompute).await.map_err(rejected)?;
                 Ok(PeerResponse::Digest(digest, again))
             }
             PeerRequest::StopIfDiverged { mark, majority } => {
-                self.digests.members.stop_if_diverged(mark, majority);
+                self.digests.stop_if_diverged(mark, majority);
                 Ok(PeerResponse::Done)
             }
             _ => Err(rejected("not an administrative request")),

@@ -5,8 +5,9 @@
 use std::time::Duration;
 
 use quorate_consensus::peers::messages::{PeerRequest, PeerResponse};
-use quorate_coordination::Coordinator;
 use quorate_core::id::MemberId;
+
+use crate::digests::Digests;
 
 /// How long a request for this member's state digest waits for the member to apply the `DigestMark` command.
 /// That command is a no-op in the log, at which every member records its digest.
@@ -21,17 +22,7 @@ pub struct MemberDigest {
     pub recomputed: Option<u128>,
 }
 
-/// Reads the digests of this member and its peers, and stops those that differ.
-#[derive(Clone, Debug)]
-pub(crate) struct MemberDigests {
-    coordinator: Coordinator,
-}
-
-impl MemberDigests {
-    pub(crate) fn new(coordinator: Coordinator) -> MemberDigests {
-        MemberDigests { coordinator }
-    }
-
+impl Digests {
     /// Collects the state digest that each member recorded when it applied the `DigestMark` command with id
     /// `mark`. Returns a digest or an error for each member, in id order. With `recompute`, each member also
     /// hashes its whole state again.
