@@ -168,9 +168,11 @@ impl Audit {
         std::mem::replace(&mut self.access.lock(), access.clone())
     }
 
-    fn who(&self, identities: &[Identity]) -> Who {
+    /// Starts the entry of a request that is not in the Raft log, and so has this member's time.
+    fn local_entry<'a>(&self, what: &'static str, caller: &[Identity], outcome: String) -> Entry<'a> {
+        let time_ms = self.environment.wall_clock().0;
         let access = self.access.lock().clone();
-        Who::of(identities, &access)
+        Entry { time_ms, who: Who::of(caller, &access), what, outcome, ..Entry::default() }
     }
 
     /// Returns the last `limit` entries that changed `node`, oldest first.
@@ -194,13 +196,8 @@ impl Audit {
         identities: &[Identity],
         rejection: Option<ErrorKind>,
     ) {
-        self.writer.write(&Entry {
-            time_ms: self.environment.wall_clock().0,
-            who: self.who(identities),
-            what,
-            outcome: rejection.map_or_else(|| "allowed".into(), |kind| format!("{kind:?}")),
-            ..Entry::default()
-        });
+        let outcome = rejection.map_or_else(|| "allowed".into(), |kind| format!("{kind:?}"));
+        self.writer.write(&self.local_entry(what, identities, outcome));
     }
 
     /// Records the outcome of a membership change that affects `members`.
@@ -211,14 +208,8 @@ impl Audit {
         members: Vec<u64>,
         rejection: Option<&Error>,
     ) {
-        self.writer.write(&Entry {
-            time_ms: self.environment.wall_clock().0,
-            who: self.who(identities),
-            what,
-            members,
-            outcome: outcome(rejection.map(|error| error.kind)),
-            ..Entry::default()
-        });
+        let entry = self.local_entry(what, identities, outcome(rejection.map(|error| error.kind)));
+        self.writer.write(&Entry { members, ..entry });
     }
 }
 
@@ -263,16 +254,9 @@ impl ApplyObserver for Audit {
             }
             _ => Vec::new(),
         };
-        self.writer.write(&Entry {
-            time_ms: self.environment.wall_clock().0,
-            session: session.map(Session::from),
-            who: self.who(caller),
-            what,
-            path,
-            operations,
-            outcome: outcome(reply.result.as_ref().err().map(|error| error.kind)),
-            ..Entry::default()
-        });
+        let entry =
+            self.local_entry(what, caller, outcome(reply.result.as_ref().err().map(|error| error.kind)));
+        self.writer.write(&Entry { session: session.map(Session::from), path, operations, ..entry });
     }
 }
 
@@ -288,28 +272,19 @@ impl Auditor for Audit {
         caller: &[Identity],
         rejection: Option<ErrorKind>,
     ) {
-        self.writer.write(&Entry {
-            time_ms: self.environment.wall_clock().0,
-            who: self.who(caller),
-            what,
-            path: path.map(shortened),
-            outcome: outcome(rejection),
-            ..Entry::default()
-        });
+        let entry = self.local_entry(what, caller, outcome(rejection));
+        self.writer.write(&Entry { path: path.map(shortened), ..entry });
     }
 
     fn rejected_write(&self, operation: &Operation, caller: &[Identity], rejection: &Error) {
         // The write has passed no limit, so its size must not determine the entry's.
         let (what, path) = describe_write(operation).unwrap_or(("refused", None));
         let parts = parts(operation).into_iter().take(REJECTED_PARTS_MAX);
+        let entry = self.local_entry(what, caller, outcome(Some(rejection.kind)));
         self.writer.write(&Entry {
-            time_ms: self.environment.wall_clock().0,
-            who: self.who(caller),
-            what,
             path: path.map(shortened),
             operations: parts.map(|part| Part { path: shortened(part.path), ..part }).collect(),
-            outcome: outcome(Some(rejection.kind)),
-            ..Entry::default()
+            ..entry
         });
     }
 }

@@ -12,7 +12,6 @@ use quorate_core::operations::request::ReadRequest;
 use quorate_core::state::{Caller, State};
 use quorate_core::tree::path::last_name;
 use quorate_proto::v1;
-use quorate_state::load::Usage;
 use quorate_state::local_state::SessionRecord;
 
 use super::{Diagnostics, Scope};
@@ -74,13 +73,7 @@ impl Diagnostics {
                 ..describe_client(&record.identities, record.team.as_deref())
             }),
             port: record.port.unwrap_or(0).into(),
-            load: usage.map(|Usage { reads, writes, bytes, events }| v1::LoadEntry {
-                name: session.to_string(),
-                reads,
-                writes,
-                bytes,
-                events,
-            }),
+            load: usage.map(|usage| super::top::load_entry((session.to_string(), usage))),
             watches: watches.unwrap_or(0) as u64,
             end_reason: record.ending.map(|ending| ending.reason.into()).unwrap_or_default(),
             ended_ms: record.ending.map(|ending| ending.time.0),

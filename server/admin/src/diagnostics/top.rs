@@ -93,12 +93,14 @@ fn checked_duration(request: v1::TopRequest) -> Result<Duration, Error> {
     Ok(Duration::from_millis(request.duration_ms.into()))
 }
 
+pub(super) fn load_entry((name, Usage { reads, writes, bytes, events }): (String, Usage)) -> v1::LoadEntry {
+    v1::LoadEntry { name, reads, writes, bytes, events }
+}
+
 fn entries<K>(table: Table<K>, name: impl Fn(K) -> String) -> Vec<v1::LoadEntry> {
     let rows =
         table.rows.into_iter().map(|(key, usage)| (name(key), usage)).chain([(OTHER.into(), table.other)]);
-    let entry =
-        |(name, Usage { reads, writes, bytes, events })| v1::LoadEntry { name, reads, writes, bytes, events };
-    rows.filter(|(_, usage)| *usage != Usage::default()).map(entry).collect()
+    rows.filter(|(_, usage)| *usage != Usage::default()).map(load_entry).collect()
 }
 
 /// Adds up the entries of each name, and puts those with the most requests and events first.
@@ -107,9 +109,7 @@ fn sum(entries: impl Iterator<Item = v1::LoadEntry>) -> Vec<v1::LoadEntry> {
     for v1::LoadEntry { name, reads, writes, bytes, events } in entries {
         *sums.entry(name).or_default() += Usage { reads, writes, bytes, events };
     }
-    let entry =
-        |(name, Usage { reads, writes, bytes, events })| v1::LoadEntry { name, reads, writes, bytes, events };
-    let mut entries: Vec<v1::LoadEntry> = sums.into_iter().map(entry).collect();
+    let mut entries: Vec<v1::LoadEntry> = sums.into_iter().map(load_entry).collect();
     entries.sort_by_key(|entry| Reverse(entry.reads + entry.writes + entry.events));
     entries
 }
