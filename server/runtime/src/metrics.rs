@@ -9,6 +9,12 @@ use prometheus::{
     Opts, Registry, TextEncoder,
 };
 
+/// The upper bounds of the buckets of a latency histogram, in seconds.
+const LATENCY_BUCKETS: &[f64] = &[
+    0.00001, 0.00003, 0.0001, 0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1.0,
+    2.5, 10.0,
+];
+
 /// All metrics of one member. Clones are cheap and share the same metrics.
 #[derive(Clone, Debug)]
 pub struct Metrics {
@@ -109,56 +115,43 @@ impl Metrics {
     /// Creates the metrics in a new registry, so that members in the same process do not share them.
     pub fn new() -> Metrics {
         let registry = Registry::new();
+        let counter = |name: &str, help: &str| register(&registry, IntCounter::new(name, help));
+        let histogram = |name: &str, help: &str, buckets: &[f64]| {
+            register(
+                &registry,
+                Histogram::with_opts(HistogramOpts::new(name, help).buckets(buckets.to_vec())),
+            )
+        };
+        let latency = |name: &str, help: &str| histogram(name, help, LATENCY_BUCKETS);
         Metrics {
             proposal: latency(
-                &registry,
                 "quorate_proposal_seconds",
                 "Time from the arrival of a unary write until it is applied.",
             ),
             consul_pacing: latency(
-                &registry,
                 "quorate_consul_pacing_seconds",
                 "Time for which a blocking Consul query yields to other requests.",
             ),
-            fsync: latency(
-                &registry,
-                "quorate_log_sync_seconds",
-                "Time to write and sync one batch of log entries.",
-            ),
-            apply: latency(&registry, "quorate_apply_seconds", "Time to apply one log entry."),
-            read: latency(
-                &registry,
-                "quorate_read_seconds",
-                "Duration of a unary read, including its read barrier.",
-            ),
+            fsync: latency("quorate_log_sync_seconds", "Time to write and sync one batch of log entries."),
+            apply: latency("quorate_apply_seconds", "Time to apply one log entry."),
+            read: latency("quorate_read_seconds", "Duration of a unary read, including its read barrier."),
             delivery: latency(
-                &registry,
                 "quorate_delivery_seconds",
                 "Time to encode a batch of replies and watch events into a frame for a client.",
             ),
-            commands_per_entry: register(
-                &registry,
-                Histogram::with_opts(
-                    HistogramOpts::new("quorate_commands_per_entry", "Number of commands per log entry.")
-                        .buckets(vec![
-                            1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0, 4096.0,
-                        ]),
-                ),
+            commands_per_entry: histogram(
+                "quorate_commands_per_entry",
+                "Number of commands per log entry.",
+                &[1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0, 4096.0],
             ),
-            repairs: register(
-                &registry,
-                IntCounter::new("quorate_repairs_total", "Repairs of this member's damaged files."),
+            repairs: counter("quorate_repairs_total", "Repairs of this member's damaged files."),
+            snapshots_installed: counter(
+                "quorate_snapshots_installed_total",
+                "Snapshots installed from a leader.",
             ),
-            snapshots_installed: register(
-                &registry,
-                IntCounter::new("quorate_snapshots_installed_total", "Snapshots installed from a leader."),
-            ),
-            commands_proposed: register(
-                &registry,
-                IntCounter::new(
-                    "quorate_commands_proposed_total",
-                    "Commands proposed by this member as leader.",
-                ),
+            commands_proposed: counter(
+                "quorate_commands_proposed_total",
+                "Commands proposed by this member as leader.",
             ),
             requests: register(
                 &registry,
@@ -170,33 +163,21 @@ impl Metrics {
                     &["door", "method", "outcome"],
                 ),
             ),
-            sessions_expired: register(
-                &registry,
-                IntCounter::new(
-                    "quorate_sessions_expired_total",
-                    "Sessions that this member, as leader, expired for lack of heartbeats.",
-                ),
+            sessions_expired: counter(
+                "quorate_sessions_expired_total",
+                "Sessions that this member, as leader, expired for lack of heartbeats.",
             ),
-            logins_failed: register(
-                &registry,
-                IntCounter::new(
-                    "quorate_logins_failed_total",
-                    "Passwords and tokens that were not accepted.",
-                ),
+            logins_failed: counter(
+                "quorate_logins_failed_total",
+                "Passwords and tokens that were not accepted.",
             ),
-            sessions_rejected: register(
-                &registry,
-                IntCounter::new(
-                    "quorate_sessions_rejected_total",
-                    "New sessions and leases that this member rejected because of a limit.",
-                ),
+            sessions_rejected: counter(
+                "quorate_sessions_rejected_total",
+                "New sessions and leases that this member rejected because of a limit.",
             ),
-            slow_clients_disconnected: register(
-                &registry,
-                IntCounter::new(
-                    "quorate_clients_cut_off_total",
-                    "Clients disconnected for reading too slowly.",
-                ),
+            slow_clients_disconnected: counter(
+                "quorate_clients_cut_off_total",
+                "Clients disconnected for reading too slowly.",
             ),
             gauges: Gauges::new(&registry),
             registry,
@@ -230,11 +211,13 @@ impl Default for Metrics {
 impl Gauges {
     fn new(registry: &Registry) -> Gauges {
         let gauge = |name: &str, help: &str| register(registry, IntGauge::new(name, help));
-        let build = IntGaugeVec::new(
-            Opts::new("quorate_build_info", "Always 1. The label gives the server version."),
-            &["version"],
-        );
-        register(registry, build).with_label_values(&[env!("CARGO_PKG_VERSION")]).set(1);
+        let float_gauge = |name: &str, help: &str| register(registry, Gauge::new(name, help));
+        let gauge_vec = |name: &str, help: &str, labels: &[&str]| {
+            register(registry, IntGaugeVec::new(Opts::new(name, help), labels))
+        };
+        let build =
+            gauge_vec("quorate_build_info", "Always 1. The label gives the server version.", &["version"]);
+        build.with_label_values(&[env!("CARGO_PKG_VERSION")]).set(1);
         Gauges {
             sessions: gauge("quorate_sessions", "Sessions in the cluster."),
             sessions_attached: gauge("quorate_sessions_attached", "Sessions attached to this member."),
@@ -261,29 +244,19 @@ impl Gauges {
                 "quorate_rules_version_known",
                 "The highest cluster version that this member supports.",
             ),
-            clock_ahead: register(
-                registry,
-                Gauge::with_opts(Opts::new(
-                    "quorate_clock_ahead_seconds",
-                    "How far this member's wall clock is ahead of the cluster's time.",
-                )),
+            clock_ahead: float_gauge(
+                "quorate_clock_ahead_seconds",
+                "How far this member's wall clock is ahead of the cluster's time.",
             ),
             quotas: [
                 ("quorate_quota_used", "Current usage of a quota."),
                 ("quorate_quota_limit", "The limit of a quota."),
             ]
-            .map(|(name, help)| {
-                register(registry, IntGaugeVec::new(Opts::new(name, help), &["path", "kind"]))
-            }),
-            backups: register(
-                registry,
-                IntGaugeVec::new(
-                    Opts::new(
-                        "quorate_backup_timestamp_seconds",
-                        "Unix time up to which all writes have been backed up.",
-                    ),
-                    &["name"],
-                ),
+            .map(|(name, help)| gauge_vec(name, help, &["path", "kind"])),
+            backups: gauge_vec(
+                "quorate_backup_timestamp_seconds",
+                "Unix time up to which all writes have been backed up.",
+                &["name"],
             ),
             links: [
                 ("quorate_link_connected", "1 if the leader can reach the linked cluster."),
@@ -292,7 +265,7 @@ impl Gauges {
                     "Services with instances imported from an unreachable linked cluster.",
                 ),
             ]
-            .map(|(name, help)| register(registry, IntGaugeVec::new(Opts::new(name, help), &["link"]))),
+            .map(|(name, help)| gauge_vec(name, help, &["link"])),
             link_lags: register(
                 registry,
                 GaugeVec::new(
@@ -301,13 +274,7 @@ impl Gauges {
                 ),
             ),
             log_bytes: gauge("quorate_log_bytes", "Bytes of the log on disk."),
-            resident_bytes: register(
-                registry,
-                Gauge::with_opts(Opts::new(
-                    "process_resident_memory_bytes",
-                    "Resident memory of the process.",
-                )),
-            ),
+            resident_bytes: float_gauge("process_resident_memory_bytes", "Resident memory of the process."),
             open_files: [
                 gauge("process_open_fds", "Open file descriptors, including one per client connection."),
                 gauge("process_max_fds", "Maximum number of open file descriptors."),
@@ -321,14 +288,6 @@ impl Gauges {
             ],
         }
     }
-}
-
-fn latency(registry: &Registry, name: &str, help: &str) -> Histogram {
-    let buckets = vec![
-        0.00001, 0.00003, 0.0001, 0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1.0,
-        2.5, 10.0,
-    ];
-    register(registry, Histogram::with_opts(HistogramOpts::new(name, help).buckets(buckets)))
 }
 
 /// Registers a metric. Names are constants that are registered once, so a failure is a programming error.
