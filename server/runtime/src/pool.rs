@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_core::access::teams::Payer;
 
 /// A limited number of units that clients reserve. The default pool has no limits. Cheap to clone.
@@ -52,22 +52,22 @@ impl Pool {
 
     /// Returns the size of the pool.
     pub fn capacity(&self) -> usize {
-        self.lock().total_max
+        self.0.lock().total_max
     }
 
     /// Changes the size of the pool. Reservations beyond it stay.
     pub fn resize(&self, total_max: usize) {
-        self.lock().total_max = total_max;
+        self.0.lock().total_max = total_max;
     }
 
     /// Returns the number of units that `owner` holds.
     pub fn held_by(&self, owner: &Payer) -> usize {
-        self.lock().by_owner.get(owner).copied().unwrap_or(0)
+        self.0.lock().by_owner.get(owner).copied().unwrap_or(0)
     }
 
     /// Returns the number of units of each owner that holds any.
     pub fn holdings(&self) -> Vec<(Payer, usize)> {
-        self.lock().by_owner.iter().map(|(owner, units)| (owner.clone(), *units)).collect()
+        self.0.lock().by_owner.iter().map(|(owner, units)| (owner.clone(), *units)).collect()
     }
 
     /// Returns an empty reservation for `owner`.
@@ -83,11 +83,7 @@ impl Pool {
 
     /// Checks that `owner` could reserve `units` more.
     pub fn check(&self, owner: Option<&Payer>, units: usize) -> Result<(), Exhausted> {
-        self.lock().check(owner, units)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Usage> {
-        self.0.lock()
+        self.0.lock().check(owner, units)
     }
 }
 
@@ -112,7 +108,7 @@ impl Reservation {
 
     /// Reserves `units` more, or nothing if that would exceed a limit.
     pub fn add(&mut self, units: usize) -> Result<(), Exhausted> {
-        let mut usage = self.pool.lock();
+        let mut usage = self.pool.0.lock();
         usage.check(self.owner.as_ref(), units)?;
         usage.replace(self.owner.as_ref(), 0, units);
         self.units += units;
@@ -122,7 +118,7 @@ impl Reservation {
     /// Sets the size of the reservation, regardless of the limits.
     pub fn set(&mut self, units: usize) {
         if units != self.units {
-            self.pool.lock().replace(self.owner.as_ref(), self.units, units);
+            self.pool.0.lock().replace(self.owner.as_ref(), self.units, units);
             self.units = units;
         }
     }

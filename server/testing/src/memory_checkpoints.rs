@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_core::record::RecordWrite;
 use quorate_storage::checkpoint::{
     CheckpointBackend, CheckpointError, CheckpointMeta, CheckpointStore, RecordVisitor, Replacement, Ticket,
@@ -48,7 +48,7 @@ impl MemoryCheckpoints {
     /// Simulates a crash: discards uncommitted changes. Any checkpoint write or snapshot installation that
     /// began before the crash can no longer complete.
     pub fn crash(&self) {
-        let mut stored = self.lock();
+        let mut stored = self.0.lock();
         stored.ticket += 1;
         stored.generation += 1;
         stored.staged.clear();
@@ -56,46 +56,42 @@ impl MemoryCheckpoints {
 
     /// Makes reads and commits fail until all records are replaced.
     pub fn damage(&self) {
-        self.lock().is_damaged = true;
+        self.0.lock().is_damaged = true;
     }
 
     /// Returns a copy of the committed checkpoint.
     pub fn copy(&self) -> CheckpointCopy {
-        let stored = self.lock();
+        let stored = self.0.lock();
         CheckpointCopy { records: stored.records.clone(), meta: stored.meta.clone() }
     }
 
     /// Replaces the checkpoint of a closed store.
     pub fn put_back(&self, copy: CheckpointCopy) {
-        let mut stored = self.lock();
+        let mut stored = self.0.lock();
         stored.records = copy.records;
         stored.meta = copy.meta;
     }
 
     /// Makes every full checkpoint fail, as if it exceeded a disk quota.
     pub fn limit_by_quota(&self) {
-        self.lock().has_quota = true;
+        self.0.lock().has_quota = true;
     }
 
     /// Removes the quota, and returns how many full checkpoints have exceeded it.
     pub fn remove_quota(&self) -> u64 {
-        let mut store = self.lock();
+        let mut store = self.0.lock();
         store.has_quota = false;
         store.quota_failures
     }
 
     /// Returns the number of commits since all records were replaced.
     pub fn commits(&self) -> u64 {
-        self.lock().commits
+        self.0.lock().commits
     }
 
     /// Makes the next commit fail and leave the old checkpoint in place.
     pub fn fail_next_commit(&self) {
-        self.lock().failures += 1;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Stored> {
-        self.0.lock()
+        self.0.lock().failures += 1;
     }
 }
 
@@ -125,12 +121,12 @@ impl Stored {
 
 impl CheckpointBackend for MemoryCheckpoints {
     fn open(&self, _directory: &Path) -> Result<Arc<dyn CheckpointStore>, CheckpointError> {
-        self.lock().check_intact()?;
+        self.0.lock().check_intact()?;
         Ok(Arc::new(self.clone()))
     }
 
     fn set_aside(&self, directory: &Path) -> Result<PathBuf, CheckpointError> {
-        let mut stored = self.lock();
+        let mut stored = self.0.lock();
         *stored = Stored { ticket: stored.ticket, generation: stored.generation, ..Stored::default() };
         Ok(directory.into())
     }
@@ -138,25 +134,25 @@ impl CheckpointBackend for MemoryCheckpoints {
 
 impl CheckpointStore for MemoryCheckpoints {
     fn meta(&self) -> Result<Option<CheckpointMeta>, CheckpointError> {
-        Ok(self.lock().meta.clone())
+        Ok(self.0.lock().meta.clone())
     }
 
     fn begin(&self) -> Result<Ticket, CheckpointError> {
-        let mut stored = self.lock();
+        let mut stored = self.0.lock();
         stored.ticket += 1;
         stored.staged.clear();
         Ok(Ticket(stored.ticket))
     }
 
     fn stage(&self, ticket: Ticket, writes: Vec<RecordWrite>) -> Result<(), CheckpointError> {
-        let mut stored = self.lock();
+        let mut stored = self.0.lock();
         stored.check(ticket)?;
         stored.staged.extend(writes);
         Ok(())
     }
 
     fn commit(&self, ticket: Ticket, meta: &CheckpointMeta) -> Result<(), CheckpointError> {
-        let mut stored = self.lock();
+        let mut stored = self.0.lock();
         stored.check(ticket)?;
         stored.inject_failure()?;
         stored.check_intact()?;
@@ -172,8 +168,8 @@ impl CheckpointStore for MemoryCheckpoints {
     }
 
     fn visit(&self, visitor: RecordVisitor<'_>) -> Result<(), CheckpointError> {
-        self.lock().check_intact()?;
-        let records = self.lock().records.clone();
+        self.0.lock().check_intact()?;
+        let records = self.0.lock().records.clone();
         for (key, value) in &records {
             visitor(key, value)?;
         }
@@ -181,7 +177,7 @@ impl CheckpointStore for MemoryCheckpoints {
     }
 
     fn begin_replacement(&self) -> Result<Box<dyn Replacement>, CheckpointError> {
-        let generation = self.lock().generation;
+        let generation = self.0.lock().generation;
         Ok(Box::new(MemoryReplacement {
             store: self.clone(),
             generation,
@@ -206,8 +202,8 @@ impl Replacement for MemoryReplacement {
     }
 
     fn seal(&mut self, meta: &CheckpointMeta) -> Result<(), CheckpointError> {
-        if self.store.lock().has_quota {
-            self.store.lock().quota_failures += 1;
+        if self.store.0.lock().has_quota {
+            self.store.0.lock().quota_failures += 1;
             let source = io::ErrorKind::QuotaExceeded.into();
             return Err(CheckpointError::Io { action: "write", path: "memory".into(), source });
         }
@@ -216,7 +212,7 @@ impl Replacement for MemoryReplacement {
     }
 
     fn finish(self: Box<Self>) -> Result<(), CheckpointError> {
-        let mut stored = self.store.lock();
+        let mut stored = self.store.0.lock();
         // A task from before a simulated crash must not write to the restarted member's store.
         if stored.generation != self.generation || self.meta.is_none() {
             return Err(CheckpointError::Superseded);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_runtime::backoff::Backoff;
 use quorate_runtime::tasks::TaskGuard;
 use tokio::net::{TcpListener, TcpStream};
@@ -89,7 +89,7 @@ impl ListenerHandoff {
     /// by earlier calls receive no more connections.
     pub fn next_server(&self) -> BoxStream<'static, Socket> {
         let (sender, receiver) = mpsc::channel(BACKLOG);
-        *lock(&self.to) = sender;
+        *self.to.lock() = sender;
         ReceiverStream::new(receiver).chain(futures_util::stream::pending()).boxed()
     }
 }
@@ -99,7 +99,7 @@ async fn forward(mut listener: Listener, to: Arc<Mutex<mpsc::Sender<Socket>>>) {
         let mut arrival = listener.next().await;
         let mut backoff = Backoff::default();
         loop {
-            let server = lock(&to).clone();
+            let server = to.lock().clone();
             match server.send(arrival).await {
                 Ok(()) => break,
                 // The server has stopped. Keep the connection for the next server.
@@ -108,10 +108,6 @@ async fn forward(mut listener: Listener, to: Arc<Mutex<mpsc::Sender<Socket>>>) {
             backoff.wait().await;
         }
     }
-}
-
-fn lock(to: &Mutex<mpsc::Sender<Socket>>) -> MutexGuard<'_, mpsc::Sender<Socket>> {
-    to.lock()
 }
 
 /// Performs a new connection's TLS handshake, if it has one. Returns `None` if the connection must be closed.

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_core::id::Timestamp;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
@@ -124,7 +124,7 @@ impl ClusterClock {
     pub fn record_sample(&self, member: u64, wall_ms: i64, sent: Instant, received: Instant) {
         let at = self.monotonic(sent + (received - sent) / 2);
         let offset = wall_ms.saturating_mul(1000).saturating_sub(at);
-        self.lock().others.insert(member, ClockSample { offset, received });
+        self.known.lock().others.insert(member, ClockSample { offset, received });
         self.sample_added.notify_waiters();
     }
 
@@ -139,7 +139,7 @@ impl ClusterClock {
                 let notified = self.sample_added.notified();
                 tokio::pin!(notified);
                 notified.as_mut().enable();
-                if self.bounds(&self.lock(), voters, Instant::now()) != Bounds::NONE {
+                if self.bounds(&self.known.lock(), voters, Instant::now()) != Bounds::NONE {
                     return;
                 }
                 notified.await;
@@ -157,7 +157,7 @@ impl ClusterClock {
     /// once per second.
     pub fn next_timestamp(&self, term: u64, voters: impl Fn() -> Vec<u64>) -> Timestamp {
         let now = Instant::now();
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         let mut leading = match known.leading {
             Some(leading) if leading.term == term => leading,
             _ => {
@@ -188,7 +188,7 @@ impl ClusterClock {
     /// neither stands still while a member is down, nor stays ahead after the clocks were corrected.
     pub fn time_of_day(&self, voters: &[u64]) -> Timestamp {
         let now = Instant::now();
-        let bounds = self.bounds(&self.lock(), voters, now);
+        let bounds = self.bounds(&self.known.lock(), voters, now);
         if bounds == Bounds::NONE {
             return self.wall();
         }
@@ -201,7 +201,7 @@ impl ClusterClock {
     /// cluster was paused or shut down. If the estimated time is behind the voters' wall clocks, it is
     /// therefore moved forward.
     fn offset(&self, voters: &[u64], now: Instant) -> i64 {
-        self.bounds(&self.lock(), voters, now).correct(self.applied_offset().0, 0)
+        self.bounds(&self.known.lock(), voters, now).correct(self.applied_offset().0, 0)
     }
 
     /// Returns how far each member's wall clock is ahead of cluster time, in milliseconds. Members whose
@@ -209,7 +209,7 @@ impl ClusterClock {
     pub fn ahead(&self, member: u64, voters: &[u64]) -> BTreeMap<u64, i64> {
         let now = Instant::now();
         let offset = self.offset(voters, now);
-        let known = self.lock();
+        let known = self.known.lock();
         if self.bounds(&known, voters, now) == Bounds::NONE {
             // Without a majority's clocks, cluster time may have stood still since the last entry.
             return BTreeMap::new();
@@ -243,10 +243,6 @@ impl ClusterClock {
 
     fn monotonic(&self, at: Instant) -> i64 {
         i64::try_from(at.saturating_duration_since(self.origin).as_micros()).unwrap_or(i64::MAX)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ClockState> {
-        self.known.lock()
     }
 }
 

@@ -14,7 +14,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use argon2::{Argon2, PasswordHash, PasswordHasher, PasswordVerifier};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_core::access::accounts::fingerprint;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_runtime::pool::Pool;
@@ -102,7 +102,7 @@ impl Passwords {
     ) -> Result<bool, Error> {
         let source = (address.map(network), stored.map_or("", |_| name).to_owned());
         let key = fingerprint(&[stored.unwrap_or_default().as_bytes(), name.as_bytes(), b":", password]);
-        let (verification, is_charged) = self.lock().admit(&source, key)?;
+        let (verification, is_charged) = self.tables.lock().admit(&source, key)?;
         let permit = verification.in_flight.clone().acquire_owned().await;
         let is_right = match verification.is_right.get() {
             Some(is_right) => *is_right,
@@ -117,7 +117,7 @@ impl Passwords {
             }
         };
         if is_right && is_charged {
-            self.lock().guesses.refund(&source);
+            self.tables.lock().guesses.refund(&source);
         }
         Ok(is_right)
     }
@@ -141,10 +141,6 @@ impl Passwords {
             hash()
         });
         hashed.await.map_err(|_| Error::new(ErrorKind::Unavailable, "this member is stopping"))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Tables> {
-        self.tables.lock()
     }
 }
 

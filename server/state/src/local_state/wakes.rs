@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_core::id::{AttachEpoch, SessionId};
 use tokio::sync::{Notify, oneshot};
 
@@ -42,17 +42,11 @@ pub(super) struct WakeQueue {
     ready: Notify,
 }
 
-impl WakeQueue {
-    fn lock(&self) -> MutexGuard<'_, Vec<Wake>> {
-        self.wakes.lock()
-    }
-}
-
 impl LocalState {
     /// Wakes tasks after an apply. The locks must not be held.
     pub(super) fn wake_all(&self, mut wakes: Vec<Wake>) {
         if wakes.len() > DIRECT_WAKES_MAX && self.writer.has_threads() {
-            self.wake_queue.lock().append(&mut wakes);
+            self.wake_queue.wakes.lock().append(&mut wakes);
             self.wake_queue.ready.notify_one();
         } else {
             wakes.into_iter().for_each(|wake| self.wake(wake));
@@ -64,7 +58,7 @@ impl LocalState {
     pub async fn run_reply_wakes(self: Arc<Self>) {
         loop {
             self.wake_queue.ready.notified().await;
-            let wakes = std::mem::take(&mut *self.wake_queue.lock());
+            let wakes = std::mem::take(&mut *self.wake_queue.wakes.lock());
             wakes.into_iter().for_each(|wake| self.wake(wake));
         }
     }

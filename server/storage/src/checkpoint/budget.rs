@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::full_writer::full_bytes;
@@ -62,13 +62,13 @@ impl DiskBudget {
     /// Measures and returns the free bytes, which can block. After an error, the disk counts as full.
     pub fn measure(&self) -> io::Result<u64> {
         let free = self.files.free_bytes(&self.directory);
-        self.usage().free = *free.as_ref().unwrap_or(&0);
+        self.usage.lock().free = *free.as_ref().unwrap_or(&0);
         free
     }
 
     /// Returns the free bytes at the latest measurement.
     pub fn free(&self) -> u64 {
-        self.usage().free
+        self.usage.lock().free
     }
 
     /// Returns the free bytes below which writes that add data must be rejected, or 0 if that is disabled.
@@ -98,13 +98,13 @@ impl DiskBudget {
 
     /// Returns whether a compaction fits on the disk.
     pub fn can_compact(&self, live: u64) -> bool {
-        let is_delayed = self.usage().failed_at.is_some_and(|at| at.elapsed() < RETRY_DELAY);
+        let is_delayed = self.usage.lock().failed_at.is_some_and(|at| at.elapsed() < RETRY_DELAY);
         !is_delayed && self.missing(live) == 0
     }
 
     /// Returns whether a compaction has run out of space since `time`.
     pub fn has_failed_since(&self, time: Instant) -> bool {
-        self.usage().failed_at.is_some_and(|at| at >= time)
+        self.usage.lock().failed_at.is_some_and(|at| at >= time)
     }
 
     /// Returns how many more free bytes a compaction needs, or `None` if it would reclaim too little.
@@ -116,7 +116,7 @@ impl DiskBudget {
             Pressure::Moderate => (live / 2).max(32 << 20),
             Pressure::Severe => (live / 16).max(8 << 20),
         };
-        let overhead = self.usage().overhead;
+        let overhead = self.usage.lock().overhead;
         (stored > full_bytes(live) + overhead + garbage_min).then(|| self.missing(live))
     }
 
@@ -131,17 +131,18 @@ impl DiskBudget {
 
     /// Records that the running compaction has `written` bytes, and returns whether there is space for more.
     pub(super) fn may_continue(&self, written: u64) -> bool {
-        self.usage().written = full_bytes(written);
+        self.usage.lock().written = full_bytes(written);
         self.measure().is_ok_and(|free| free > self.log_reserve())
     }
 
     pub(super) fn compacted(&self, live: u64, stored: u64) {
         let free = self.measure().unwrap_or(0);
-        *self.usage() = Usage { free, overhead: stored.saturating_sub(full_bytes(live)), ..Usage::default() };
+        *self.usage.lock() =
+            Usage { free, overhead: stored.saturating_sub(full_bytes(live)), ..Usage::default() };
     }
 
     pub(super) fn compaction_failed(&self) {
-        let mut usage = self.usage();
+        let mut usage = self.usage.lock();
         (usage.written, usage.failed_at) = (0, Some(Instant::now()));
     }
 
@@ -149,11 +150,7 @@ impl DiskBudget {
     /// A running compaction uses the space that was kept for it, so what it has written is subtracted.
     fn required(&self, live: u64) -> u64 {
         let half = self.configured / 2;
-        half + full_bytes(live).max(half).saturating_sub(self.usage().written)
-    }
-
-    fn usage(&self) -> MutexGuard<'_, Usage> {
-        self.usage.lock()
+        half + full_bytes(live).max(half).saturating_sub(self.usage.lock().written)
     }
 }
 
@@ -166,7 +163,7 @@ mod tests {
 
     fn budget(free: u64) -> DiskBudget {
         let budget = DiskBudget::new(Arc::new(DiskFiles), std::env::temp_dir(), 256 * MIB);
-        budget.usage().free = free;
+        budget.usage.lock().free = free;
         budget
     }
 

@@ -5,7 +5,6 @@
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use parking_lot::Mutex;
 use quorate_core::record::RecordWrite;
 use tokio::sync::{mpsc, oneshot};
 
@@ -59,7 +58,7 @@ pub struct Checkpointer {
 }
 
 enum Worker {
-    Thread { queue: Option<mpsc::Sender<Work>>, thread: Mutex<Option<JoinHandle<()>>> },
+    Thread { queue: Option<mpsc::Sender<Work>>, thread: Option<JoinHandle<()>> },
     Inline,
 }
 
@@ -88,7 +87,7 @@ impl Checkpointer {
                             });
                         }
                     })?;
-                Worker::Thread { queue: Some(sender), thread: Mutex::new(Some(thread)) }
+                Worker::Thread { queue: Some(sender), thread: Some(thread) }
             }
         };
         Ok(Checkpointer { store, worker: Arc::new(worker) })
@@ -152,8 +151,7 @@ impl Drop for Worker {
     fn drop(&mut self) {
         let Worker::Thread { queue, thread } = self else { return };
         queue.take();
-        let thread = thread.get_mut().take();
-        if let Some(thread) = thread
+        if let Some(thread) = thread.take()
             && thread.thread().id() != std::thread::current().id()
             && thread.join().is_err()
         {

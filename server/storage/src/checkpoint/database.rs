@@ -41,7 +41,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_core::record::file::PieceError;
 use quorate_runtime::memory;
 
@@ -113,8 +113,8 @@ impl Drop for Database {
     fn drop(&mut self) {
         let is_broken = self.is_broken.load(Ordering::Relaxed);
         if is_broken || (self.drain().is_ok() && self.sync_files().is_err()) {
-            std::mem::forget(self.lock().take());
-        } else if let Err(error) = panics::catch(|| *self.lock() = None) {
+            std::mem::forget(self.open.lock().take());
+        } else if let Err(error) = panics::catch(|| *self.open.lock() = None) {
             // The disk has failed since the sync above, so nothing is lost.
             tracing::warn!(path = %self.path.display(), %error, "failed to close a checkpoint database");
         }
@@ -294,7 +294,7 @@ impl Database {
 
     /// Records that `bytes` have entered sled's cache, and empties the cache if its budget is used up.
     fn count_cached(&self, bytes: usize) -> Result<(), CheckpointError> {
-        if let Some(open) = &mut *self.lock()
+        if let Some(open) = &mut *self.open.lock()
             && open.cache_left > bytes
         {
             open.cache_left -= bytes;
@@ -307,19 +307,15 @@ impl Database {
     pub fn reopen(&self) -> Result<(), CheckpointError> {
         // Sync first, so that a failing disk is an error here and not a panic in sled's drop.
         self.sync()?;
-        let mut open = self.lock();
+        let mut open = self.open.lock();
         guarded(&self.path, || *open = None)?;
         collect_garbage();
         *open = Some(Database::open_sled(&self.path)?);
         Ok(())
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<Open>> {
-        self.open.lock()
-    }
-
     fn run<T>(&self, work: impl FnOnce(&sled::Db) -> sled::Result<T>) -> Result<T, CheckpointError> {
-        let open = self.lock();
+        let open = self.open.lock();
         let Some(Open { tree, .. }) = &*open else {
             return Err(CheckpointError::io("access", &self.path)(io::Error::other(
                 "reopening it has failed",
@@ -508,7 +504,7 @@ mod tests {
     fn reopening_to_empty_the_cache_loses_no_block() {
         let directory = tempfile::tempdir().expect("a directory");
         let database = Database::open(directory.path()).expect("opens");
-        let take_budget = || std::mem::take(&mut database.lock().as_mut().expect("open").cache_left);
+        let take_budget = || std::mem::take(&mut database.open.lock().as_mut().expect("open").cache_left);
         take_budget();
         for key in 1..4 {
             database.write(BlockWrite { key: vec![key], value: Some(vec![key; 40_000]) }).expect("written");

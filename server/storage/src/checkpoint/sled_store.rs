@@ -224,13 +224,9 @@ impl Shared {
         self.current.lock()
     }
 
-    fn open(&self) -> MutexGuard<'_, Option<Arc<Database>>> {
-        self.open.lock()
-    }
-
     /// Returns the current checkpoint's database, reopening it if it was closed while idle.
     fn database(&self) -> Result<Arc<Database>, CheckpointError> {
-        let mut open = self.open();
+        let mut open = self.open.lock();
         if let Some(database) = &*open {
             return Ok(database.clone());
         }
@@ -406,7 +402,7 @@ impl CheckpointStore for SledCheckpoints {
 
     fn release_resources(&self) {
         // Drop the database outside the lock: closing sled writes to disk and waits for its threads.
-        let database = self.0.open().take();
+        let database = self.0.open.lock().take();
         drop(database);
         collect_garbage();
     }
@@ -448,7 +444,7 @@ impl Replacement for SledReplacement {
         self.is_kept = true;
         let directory = &self.shared.directory;
         // Close the old checkpoint's files before they are replaced or removed.
-        let database = self.shared.open().take();
+        let database = self.shared.open.lock().take();
         let staged = std::mem::take(&mut self.shared.current().staged);
         drop((database, staged));
         write_current(directory, self.number)?;

@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::error::LogError;
 use crate::files::{self, File, Files};
@@ -50,7 +50,7 @@ impl<const N: usize> SectorFile<N> {
 
     /// Durably creates or replaces the file with the current value.
     pub fn create(&self) -> Result<(), LogError> {
-        let mut current = self.lock();
+        let mut current = self.current.lock();
         let created = files::replace_whole(self.files.as_ref(), &self.path, &self.encode(current.value));
         let file = created.and_then(|()| self.files.open(&self.path));
         current.file = Some(file.map_err(LogError::io("write", &self.path))?);
@@ -58,12 +58,12 @@ impl<const N: usize> SectorFile<N> {
     }
 
     pub fn is_created(&self) -> bool {
-        self.lock().file.is_some()
+        self.current.lock().file.is_some()
     }
 
     /// Changes the value. Returns whether the file now needs a sync.
     pub fn set(&self, value: [u64; N]) -> Result<bool, LogError> {
-        let mut current = self.lock();
+        let mut current = self.current.lock();
         if std::mem::replace(&mut current.value, value) != value
             && let Some(file) = &current.file
         {
@@ -76,7 +76,7 @@ impl<const N: usize> SectorFile<N> {
 
     /// Syncs the file if it has changed. Does not block [`SectorFile::set`].
     pub fn sync(&self) -> Result<(), LogError> {
-        let mut current = self.lock();
+        let mut current = self.current.lock();
         let dirty = current.file.clone().filter(|_| std::mem::take(&mut current.is_dirty));
         drop(current);
         dirty.map_or(Ok(()), |file| file.sync().map_err(LogError::io("sync", &self.path)))
@@ -84,7 +84,7 @@ impl<const N: usize> SectorFile<N> {
 
     /// Rewrites the file if it does not hold the current value, and returns whether it did.
     pub fn repair(&self) -> Result<bool, LogError> {
-        let current = self.lock();
+        let current = self.current.lock();
         let is_intact = match self.read() {
             _ if current.file.is_none() => true,
             Err(error) if error.damage().is_none() => return Err(error),
@@ -99,9 +99,5 @@ impl<const N: usize> SectorFile<N> {
         let (content, crc) = bytes.split_at_mut(8 * (N + 1));
         crc.copy_from_slice(&crc32fast::hash(content).to_le_bytes());
         bytes
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Current<N>> {
-        self.current.lock()
     }
 }
