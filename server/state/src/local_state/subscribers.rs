@@ -437,16 +437,8 @@ impl Inner {
     }
 
     fn fail_calls(&mut self, error: &Error, is_lost: impl Fn(u64, &PendingCall) -> bool) {
-        let lost: Vec<u64> = self
-            .calls
-            .iter()
-            .filter(|(number, call)| is_lost(**number, call))
-            .map(|(number, _)| *number)
-            .collect();
-        for number in lost {
-            if let Some(call) = self.calls.remove(&number) {
-                let _ = call.responder.send(Err(error.clone()));
-            }
+        for (_, call) in self.calls.extract_if(|number, call| is_lost(*number, call)) {
+            let _ = call.responder.send(Err(error.clone()));
         }
     }
 }

@@ -3,7 +3,6 @@
 //! A watch belongs to a connection, with or without a session. The connection receives events only for nodes
 //! that its authenticated identities may read.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use quorate_core::access::acl::{self, Identity, Permissions};
@@ -292,11 +291,10 @@ impl LocalState {
     /// Returns the watched paths of each session attached to this member.
     pub fn watches_by_session(&self) -> Vec<(SessionId, Vec<Arc<str>>)> {
         let inner = self.lock();
-        let sessions: HashMap<WatcherId, SessionId> =
-            inner.attached.iter().map(|(session, attached)| (attached.watcher, *session)).collect();
         let by_watcher = inner.watches.by_watcher().into_iter();
-        let mut found: Vec<_> =
-            by_watcher.filter_map(|(watcher, paths)| Some((*sessions.get(&watcher)?, paths))).collect();
+        let mut found: Vec<_> = by_watcher
+            .filter_map(|(watcher, paths)| Some((inner.watchers.get(&watcher)?.session?, paths)))
+            .collect();
         found.sort_unstable_by_key(|(session, _)| *session);
         found
     }
@@ -306,11 +304,7 @@ impl LocalState {
     pub fn watchers_of(&self, path: &str) -> Vec<Option<SessionId>> {
         let inner = self.lock();
         let watchers = inner.watches.watchers_of(path);
-        let sessions: HashMap<WatcherId, SessionId> = match watchers.is_empty() {
-            true => HashMap::new(),
-            false => inner.attached.iter().map(|(session, attached)| (attached.watcher, *session)).collect(),
-        };
-        watchers.into_iter().map(|watcher| sessions.get(&watcher).copied()).collect()
+        watchers.into_iter().map(|watcher| inner.watchers.get(&watcher)?.session).collect()
     }
 }
 
