@@ -113,6 +113,11 @@ impl Bootstrap {
         self.join.load(Ordering::Relaxed)
     }
 
+    /// Queries the peers once. Returns what this member still waits for, or `None` if it is admitted.
+    async fn round(&self) -> Result<Option<String>, BootstrapError> {
+        if self.joins() { self.join_round().await } else { self.bootstrap_round().await }
+    }
+
     /// Returns the handler that responds to peers during bootstrap.
     pub fn handler(&self, occupant: Occupant) -> Arc<dyn PeerHandler> {
         Arc::new(BootstrapHandler {
@@ -137,11 +142,7 @@ impl Bootstrap {
     ) -> Result<(u128, BTreeMap<u64, IncarnationId>), BootstrapError> {
         let (mut round, mut backoff) = (0_u32, Backoff::default());
         loop {
-            let pending_peers = match self.joins() {
-                true => self.join_round().await?,
-                false => self.bootstrap_round().await?,
-            };
-            match pending_peers {
+            match self.round().await? {
                 None => return Ok((self.id()?, self.known_incarnation_ids())),
                 Some(waiting_for) => {
                     switch.set_waits_for(&waiting_for);
@@ -158,11 +159,7 @@ impl Bootstrap {
     /// Returns the `DiskLost` error for a member whose data loss was already detected during an earlier
     /// start. This method queries the peers once, only so that the error can suggest an unused member id.
     pub async fn repeat_rejection(&self, incarnation_ids: &BTreeMap<u64, IncarnationId>) -> BootstrapError {
-        let result = match self.joins() {
-            true => self.join_round().await,
-            false => self.bootstrap_round().await,
-        };
-        match result {
+        match self.round().await {
             Err(rejection @ BootstrapError::DiskLost { .. }) => rejection,
             _ => self.disk_lost(incarnation_ids, &BTreeMap::new()),
         }

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use quorate_core::error::{Error, ErrorKind};
+use quorate_core::error::Error;
 use quorate_core::id::MemberId;
 
-use super::{Membership, unavailable, used_ids};
+use super::{Membership, no_leader, unavailable, used_ids};
 use crate::bootstrap::Hello;
 use crate::peers::messages::PeerRequest;
 use crate::peers::occupant::{KnownCluster, Occupant};
@@ -39,10 +39,7 @@ impl Membership {
         let leader = self.node.leader();
         match leader {
             _ if !is_learner => Ok(()),
-            None => Err(Error::new(
-                ErrorKind::Unavailable,
-                "no leader is known; check that a majority of the voters are running",
-            )),
+            None => Err(no_leader()),
             Some(leader) if leader == self.node.member => self.reset_learner_on_leader(member).await,
             Some(MemberId(leader)) => {
                 let pending = self.peers.query(leader, &PeerRequest::ResetLearner(member)).await;

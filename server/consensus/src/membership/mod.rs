@@ -192,10 +192,7 @@ impl Membership {
         self.confirm_quorum().await?;
         let leader = self.node.leader();
         match leader {
-            None => Err(Error::new(
-                ErrorKind::Unavailable,
-                "no leader is known; check that a majority of the voters are running",
-            )),
+            None => Err(no_leader()),
             Some(leader) if leader == self.node.member => self.change_on_leader(change, healthy).await,
             Some(MemberId(leader)) => self.forward(leader, change, healthy).await,
         }
@@ -435,17 +432,18 @@ impl Membership {
             }
         };
         timeout(CATCH_UP_TIMEOUT, caught_up).await.unwrap_or_else(|_| {
-            Err(Error::new(
-                ErrorKind::Unavailable,
-                format!(
-                    "learner {member} did not catch up within {} s; check that it is running",
-                    CATCH_UP_TIMEOUT.as_secs()
-                ),
-            ))
+            Err(unavailable(format!(
+                "learner {member} did not catch up within {} s; check that it is running",
+                CATCH_UP_TIMEOUT.as_secs()
+            )))
         })
     }
 }
 
 fn unavailable(error: impl std::fmt::Display) -> Error {
     Error::new(ErrorKind::Unavailable, error.to_string())
+}
+
+fn no_leader() -> Error {
+    unavailable("no leader is known; check that a majority of the voters are running")
 }
