@@ -30,7 +30,7 @@ impl Monitor {
                  one member's data, start the others with empty data directories, and run `quorate cluster reconcile`"
             ));
         }
-        let replica = self.coordinator().replica();
+        let replica = self.coordinator.replica();
         let foreign = self.observed().foreign_members.clone();
         let unknown = replica.membership().unknown_configured_members().into_iter();
         let foreign: Vec<String> = unknown
@@ -62,36 +62,36 @@ impl Monitor {
     /// Compares the cluster with the settings for its bootstrap, for as long as the member runs.
     pub async fn watch_initial_access(self, initial: InitialAccess) {
         loop {
-            self.coordinator().availability().until_current().await;
-            let differences = initial.differences(self.coordinator()).await;
+            self.coordinator.availability().until_current().await;
+            let differences = initial.differences(&self.coordinator).await;
             self.observed().initial_access_differences = differences;
-            self.coordinator().replica().ticker().next(CHECK_INTERVAL).await;
+            self.coordinator.replica().ticker().next(CHECK_INTERVAL).await;
         }
     }
 
     /// Looks for other clusters among the configured `peers`, for as long as the member runs.
     pub async fn watch_peers(self, config: ReplicaConfig) {
         loop {
-            self.coordinator().availability().until_current().await;
-            let foreign = self.coordinator().replica().membership().foreign_peers(&config).await;
+            self.coordinator.availability().until_current().await;
+            let foreign = self.coordinator.replica().membership().foreign_peers(&config).await;
             self.observed().foreign_peers = foreign;
-            self.coordinator().replica().ticker().next(CHECK_INTERVAL).await;
+            self.coordinator.replica().ticker().next(CHECK_INTERVAL).await;
         }
     }
 
     /// Checks the configuration periodically, and logs a conflict as an error.
     pub(super) async fn watch_configuration(&self) {
         let log = LogThrottle::default();
-        self.coordinator().availability().until_current().await;
+        self.coordinator.availability().until_current().await;
         loop {
-            let foreign = self.coordinator().replica().membership().foreign_configured_members().await;
+            let foreign = self.coordinator.replica().membership().foreign_configured_members().await;
             self.observed().foreign_members = foreign;
             if let Some(conflict) = self.configuration_conflict()
                 && log.admit()
             {
                 tracing::error!("{conflict}");
             }
-            self.coordinator().replica().ticker().next(CHECK_INTERVAL).await;
+            self.coordinator.replica().ticker().next(CHECK_INTERVAL).await;
         }
     }
 }

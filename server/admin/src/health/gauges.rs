@@ -11,9 +11,9 @@ use super::Monitor;
 impl Monitor {
     /// Brings every gauge up to date.
     pub fn refresh_gauges(&self) {
-        let gauges = &self.coordinator().metrics().gauges;
-        let sizes = self.coordinator().local().sizes();
-        let status = self.coordinator().replica().own_status();
+        let gauges = &self.coordinator.metrics().gauges;
+        let sizes = self.coordinator.local().sizes();
+        let status = self.coordinator.replica().own_status();
         gauges.sessions.set(sizes.state.sessions as i64);
         gauges.sessions_attached.set(sizes.attached as i64);
         gauges.watches.set(sizes.watches.watches as i64);
@@ -21,22 +21,22 @@ impl Monitor {
         gauges.data_bytes.set(sizes.state.data_bytes as i64);
         gauges.writes_in_flight.set(sizes.in_flight as i64);
         gauges.outbox_messages.set(sizes.outbox_messages as i64);
-        gauges.proposal_queue.set(self.coordinator().replica().proposal_queue_depth() as i64);
-        gauges.is_leader.set(self.coordinator().replica().is_leader().into());
+        gauges.proposal_queue.set(self.coordinator.replica().proposal_queue_depth() as i64);
+        gauges.is_leader.set(self.coordinator.replica().is_leader().into());
         gauges.term.set(status.term as i64);
         gauges.applied_index.set(status.applied_index as i64);
         gauges
             .apply_lag
-            .set(self.coordinator().replica().committed_index().saturating_sub(status.applied_index) as i64);
+            .set(self.coordinator.replica().committed_index().saturating_sub(status.applied_index) as i64);
         gauges.zxid.set(status.zxid as i64);
         gauges
             .rules_version
-            .set(self.coordinator().view().with_state(|state| state.cluster_version().0).into());
+            .set(self.coordinator.view().with_state(|state| state.cluster_version().0).into());
         gauges.rules_version_known.set(cluster_version::NEWEST_VERSION.0.into());
-        let ahead = self.coordinator().replica().clocks_ahead().get(&status.member).copied().unwrap_or(0);
+        let ahead = self.coordinator.replica().clocks_ahead().get(&status.member).copied().unwrap_or(0);
         gauges.clock_ahead.set(ahead as f64 / 1000.0);
         gauges.quotas.iter().for_each(IntGaugeVec::reset);
-        for quota in self.coordinator().local().quotas() {
+        for quota in self.coordinator.local().quotas() {
             for (gauge, amount) in gauges.quotas.iter().zip([quota.used, quota.limit]) {
                 if let Some(amount) = amount {
                     gauge.with_label_values(&[&*quota.path, quota.kind]).set(amount as i64);
@@ -58,7 +58,7 @@ impl Monitor {
 
     /// Updates the gauges for open file descriptors and their limit.
     pub fn refresh_file_gauges(&self) {
-        let [open, open_max] = &self.coordinator().metrics().gauges.open_files;
+        let [open, open_max] = &self.coordinator.metrics().gauges.open_files;
         if let Some(count) = open_files::count() {
             open.set(count as i64);
         }
@@ -67,7 +67,7 @@ impl Monitor {
 
     fn refresh_link_gauges(&self) {
         let ([connected, stale], lags) =
-            (&self.coordinator().metrics().gauges.links, &self.coordinator().metrics().gauges.link_lags);
+            (&self.coordinator.metrics().gauges.links, &self.coordinator.metrics().gauges.link_lags);
         connected.reset();
         stale.reset();
         lags.reset();

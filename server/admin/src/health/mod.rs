@@ -132,14 +132,14 @@ impl Monitor {
         }
         let monitor = self.clone();
         let route = self
-            .coordinator()
+            .coordinator
             .replica()
             .serve(Topic::Health, move |from, request| monitor.clone().handle_peer(from, request));
         async move {
             let _route = route;
-            let metrics = PeerMetrics::new(self.coordinator().metrics());
+            let metrics = PeerMetrics::new(self.coordinator.metrics());
             tokio::join!(
-                metrics.count_leader_changes(self.coordinator().replica().leadership()),
+                metrics.count_leader_changes(self.coordinator.replica().leadership()),
                 self.poll_members(&metrics),
                 self.count_open_files(),
                 self.track_progress(),
@@ -176,7 +176,7 @@ impl Monitor {
     /// tree, and names teams' paths.
     pub async fn check_contents(&self, directory: &Directory, response: &mut v1::HealthResponse) {
         const NAMED_MAX: usize = 5;
-        let coordinator = self.coordinator();
+        let coordinator = &self.coordinator;
         let scan = || coordinator.view().with_state(|state| state.paths_with_shared_subjects(NAMED_MAX));
         response.shared_identity_paths = coordinator.reads().run_long_read(scan).await;
         let scan = || leases::crash_loops(directory).take(NAMED_MAX).collect();
@@ -212,7 +212,7 @@ impl Monitor {
                 problem: state.unwrap_or_default().problem,
                 name: link.name,
             });
-        let sources = sources::list(self.coordinator()).into_iter().map(|source| v1::SourceHealth {
+        let sources = sources::list(&self.coordinator).into_iter().map(|source| v1::SourceHealth {
             name: source.name,
             has_syncer: source.has_syncer,
             is_stale: source.record.is_stale,
@@ -230,7 +230,7 @@ impl Monitor {
             links: links.collect(),
             sources: sources.collect(),
             digests,
-            time_ms: self.coordinator().view().cluster_time().0,
+            time_ms: self.coordinator.view().cluster_time().0,
             ..Default::default()
         };
         let evaluation = evaluate(&mut response);
@@ -241,7 +241,7 @@ impl Monitor {
         let mut checkpoint = None;
         // Wait for a leader first. Otherwise the first poll would find none, and the cluster would be
         // reported as leaderless until the next poll.
-        let _ = self.coordinator().reads().wait_ready().await;
+        let _ = self.coordinator.reads().wait_ready().await;
         loop {
             let members = self.other_members();
             let reports = join_all(members.iter().map(|member| self.collect_report(*member)));
@@ -256,15 +256,15 @@ impl Monitor {
                 .iter()
                 .zip(round_trips)
                 .for_each(|(member, round_trip)| metrics.record(*member, round_trip));
-            metrics.set_members(&self.coordinator().replica().members());
+            metrics.set_members(&self.coordinator.replica().members());
             self.finish_poll(link_lags, metrics);
-            let index = Some(self.coordinator().replica().own_status().checkpoint_index);
+            let index = Some(self.coordinator.replica().own_status().checkpoint_index);
             let is_new = std::mem::replace(&mut checkpoint, index) != index;
             // An idle member writes no checkpoints, which must not raise the alert for an old one.
-            if is_new || self.coordinator().replica().is_checkpoint_current() {
-                metrics.set_checkpoint_time(self.coordinator().view().cluster_time());
+            if is_new || self.coordinator.replica().is_checkpoint_current() {
+                metrics.set_checkpoint_time(self.coordinator.view().cluster_time());
             }
-            self.coordinator().replica().ticker().next(POLL_INTERVAL).await;
+            self.coordinator.replica().ticker().next(POLL_INTERVAL).await;
         }
     }
 
@@ -284,7 +284,7 @@ impl Monitor {
     async fn count_open_files(&self) {
         loop {
             self.refresh_file_gauges();
-            self.coordinator().replica().ticker().next(FILES_INTERVAL).await;
+            self.coordinator.replica().ticker().next(FILES_INTERVAL).await;
         }
     }
 
@@ -300,10 +300,6 @@ impl Monitor {
             Some(member)
         };
         timeout(PROBE_TIMEOUT, probed).await.unwrap_or(Some(member))
-    }
-
-    fn coordinator(&self) -> &Coordinator {
-        &self.coordinator
     }
 
     /// Requests a member's report and stores the outcome. Returns the round-trip time if it responded.
@@ -344,16 +340,16 @@ impl Monitor {
     }
 
     fn timing(&self) -> &TimingModel {
-        self.coordinator().replica().timing()
+        self.coordinator.replica().timing()
     }
 
     fn report_request(&self, probe: bool) -> ReportRequest {
-        ReportRequest { probe, membership_index: self.coordinator().replica().committed_members().1 }
+        ReportRequest { probe, membership_index: self.coordinator.replica().committed_members().1 }
     }
 
     fn other_members(&self) -> Vec<MemberId> {
-        let members = self.coordinator().replica().members().into_iter().map(|member| member.id);
-        members.filter(|member| *member != self.coordinator().member()).collect()
+        let members = self.coordinator.replica().members().into_iter().map(|member| member.id);
+        members.filter(|member| *member != self.coordinator.member()).collect()
     }
 
     fn observed(&self) -> MutexGuard<'_, Observed> {

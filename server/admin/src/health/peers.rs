@@ -81,8 +81,7 @@ impl Monitor {
             let mut backoff = Backoff::default();
             loop {
                 let request = self.report_request(false);
-                match request_report(self.coordinator().replica(), member, request, timeouts.request()).await
-                {
+                match request_report(self.coordinator.replica(), member, request, timeouts.request()).await {
                     Ok(PeerReport::Full(status)) if status.reaches_leader() => return,
                     // A member's report is partial until its frontends have started.
                     Ok(_) => backoff.wait().await,

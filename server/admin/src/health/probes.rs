@@ -84,7 +84,7 @@ impl Monitor {
         loop {
             let background = async {
                 loop {
-                    self.coordinator().replica().ticker().next(BACKGROUND_INTERVAL).await;
+                    self.coordinator.replica().ticker().next(BACKGROUND_INTERVAL).await;
                     self.probe_paths(false).await;
                 }
             };
@@ -103,7 +103,7 @@ impl Monitor {
     /// Executes a write that changes no data, exactly as a client's write is executed.
     pub(super) async fn test_write(&self) {
         if let Err(error) =
-            self.coordinator().writes().write(vec![Identity::superuser()], Operation::DigestMark, None).await
+            self.coordinator.writes().write(vec![Identity::superuser()], Operation::DigestMark, None).await
         {
             tracing::debug!(%error, "a test write failed");
         }
@@ -118,7 +118,7 @@ impl Monitor {
         let replicated = async {
             // The stall of a write counts from the first sample in which it is pending.
             tokio::join!(biased; self.test_write(), async { self.sample_progress() });
-            let index = self.coordinator().local().progress_now().index;
+            let index = self.coordinator.local().progress_now().index;
             let is_pending = |member: &Replication| {
                 member.matched_index < index && member.stalled < Duration::from_millis(STALL_MS)
             };
@@ -130,13 +130,12 @@ impl Monitor {
     }
 
     async fn probe_paths(&self, is_check: bool) {
-        let members = self.coordinator().replica().members();
-        let is_voter =
-            members.iter().any(|member| member.id == self.coordinator().member() && member.is_voter);
+        let members = self.coordinator.replica().members();
+        let is_voter = members.iter().any(|member| member.id == self.coordinator.member() && member.is_voter);
         // Learners do not replicate to each other, so a learner probes only the voters.
         let peers = members
             .iter()
-            .filter(|member| member.id != self.coordinator().member() && (is_voter || member.is_voter));
+            .filter(|member| member.id != self.coordinator.member() && (is_voter || member.is_voter));
         join_all(peers.map(|member| self.probe_path(member.id, is_check))).await;
     }
 

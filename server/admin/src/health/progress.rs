@@ -91,19 +91,19 @@ impl Monitor {
             if self.sample_progress().writes >= RETEST_AFTER {
                 let _ = timeout(SAMPLE_INTERVAL, self.test_write()).await;
             }
-            self.coordinator().replica().ticker().next(SAMPLE_INTERVAL).await;
+            self.coordinator.replica().ticker().next(SAMPLE_INTERVAL).await;
         }
     }
 
     /// Takes a sample, and returns the stalls as of now.
     pub(super) fn sample_progress(&self) -> Stalls {
-        let sizes = self.coordinator().local().sizes();
+        let sizes = self.coordinator.local().sizes();
         let sample = Sample {
-            leader: self.coordinator().replica().leader_progress(),
+            leader: self.coordinator.replica().leader_progress(),
             is_writable: self.is_writable(),
             has_pending_writes: sizes.in_flight + sizes.calls > 0,
             completed_writes: sizes.completed_writes,
-            has_queued_proposals: self.coordinator().replica().proposal_queue_depth() > 0,
+            has_queued_proposals: self.coordinator.replica().proposal_queue_depth() > 0,
         };
         self.observed().progress.update(Instant::now(), &sample)
     }
@@ -111,7 +111,7 @@ impl Monitor {
     /// Returns whether writes through this member should succeed: it is serving, and the leader is not
     /// rejecting all writes.
     pub(super) fn is_writable(&self) -> bool {
-        self.is_serving() && self.coordinator().replica().write_rejection().is_none()
+        self.is_serving() && self.coordinator.replica().write_rejection().is_none()
     }
 }
 

@@ -38,7 +38,7 @@ impl Monitor {
 
     /// Returns the members, in id order.
     pub fn member_list(&self) -> Vec<v1::Member> {
-        let replica = self.coordinator().replica();
+        let replica = self.coordinator.replica();
         let (matched, ahead) = (replica.matched_indexes(), replica.clocks_ahead());
         let members = replica.members().into_iter().map(|member| v1::Member {
             id: member.id.0,
@@ -56,13 +56,13 @@ impl Monitor {
 
     /// Returns whether this member serves current data.
     pub(super) fn is_serving(&self) -> bool {
-        self.coordinator().availability().serving() == Serving::Current
+        self.coordinator.availability().serving() == Serving::Current
     }
 
     fn status_without_backups(&self) -> v1::StatusResponse {
         let (replica, monitor, gauges) =
-            (self.coordinator().replica(), &self.shared, &self.coordinator().metrics().gauges);
-        let sizes = self.coordinator().local().sizes();
+            (self.coordinator.replica(), &self.shared, &self.coordinator.metrics().gauges);
+        let sizes = self.coordinator.local().sizes();
         let certificates = monitor.certificates.get();
         let cluster = self.backups.cluster_ids();
         let mut problems = replica.problems();
@@ -82,9 +82,9 @@ impl Monitor {
             committed_index: replica.committed_index(),
             problems,
             certificate_end_ms: certificates.map(|own| own.active().ends * 1000),
-            administration_is_open: !self.coordinator().authorizer().requires_roles()
+            administration_is_open: !self.coordinator.authorizer().requires_roles()
                 && replica.repair_wait().borrow().is_none(),
-            rules_version: self.coordinator().view().with_state(|state| state.cluster_version().0),
+            rules_version: self.coordinator.view().with_state(|state| state.cluster_version().0),
             rules_version_known: cluster_version::NEWEST_VERSION.0,
             counts: Some(v1::StateCounts {
                 znodes: sizes.state.znodes,
@@ -111,7 +111,7 @@ impl Monitor {
 
     /// Returns why a migration keeps this member from serving clients, although Raft works.
     fn migration_problem(&self) -> Option<&'static str> {
-        let cluster = self.coordinator().local().cluster();
+        let cluster = self.coordinator.local().cluster();
         if cluster.is_retired() {
             return Some(
                 "it serves no clients, because the cluster is retired; complete `quorate migrate back` on every host, \
@@ -123,16 +123,16 @@ impl Monitor {
 
     fn diagnostics(&self) -> v1::Diagnostics {
         let stalls = self.sample_progress();
-        let (members, membership_index) = self.coordinator().replica().committed_members();
+        let (members, membership_index) = self.coordinator.replica().committed_members();
         let others = self.other_members();
-        let low_sequences = self.coordinator().view().with_state(|state| {
+        let low_sequences = self.coordinator.view().with_state(|state| {
             state
                 .low_sequences(LOW_SEQUENCES_MAX)
                 .map(|(path, remaining)| v1::LowSequence { path, remaining })
                 .collect()
         });
-        let is_retired = self.coordinator().local().cluster().is_retired();
-        let near_limits = self.coordinator().local().near_limits();
+        let is_retired = self.coordinator.local().cluster().is_retired();
+        let near_limits = self.coordinator.local().near_limits();
         let observed = self.observed();
         let peers = others.into_iter().map(|MemberId(id)| {
             let replication = stalls.replication.get(&id).copied().unwrap_or_default();
@@ -146,13 +146,13 @@ impl Monitor {
         });
         let mut security_settings = observed.security_settings.clone();
         security_settings
-            .push(format!("jwt_issuers_file = {}", self.coordinator().authorizer().issuers().rules()));
+            .push(format!("jwt_issuers_file = {}", self.coordinator.authorizer().issuers().rules()));
         v1::Diagnostics {
-            stale_reason: match self.coordinator().availability().serving() {
+            stale_reason: match self.coordinator.availability().serving() {
                 Serving::Stale(reason) => reason.to_string(),
                 Serving::Current => String::new(),
             },
-            is_removed: self.coordinator().availability().serving() == Serving::Stale(StaleReason::Removed),
+            is_removed: self.coordinator.availability().serving() == Serving::Stale(StaleReason::Removed),
             disk_stalled_ms: self.timing().disk_stall().map_or(0, millis),
             sync_us: self.timing().own_sync().map(micros),
             commit_stalled_ms: millis(stalls.commit),
@@ -164,16 +164,16 @@ impl Monitor {
             removed_running: observed.removed_running.keys().copied().collect(),
             low_sequences,
             security_settings,
-            issuer_problems: self.coordinator().authorizer().issuers().problems(),
+            issuer_problems: self.coordinator.authorizer().issuers().problems(),
             near_limits: near_limits.into_iter().map(Into::into).collect(),
-            snapshot_received_bytes: self.coordinator().replica().snapshot_received_bytes(),
+            snapshot_received_bytes: self.coordinator.replica().snapshot_received_bytes(),
             has_unfinished_move: observed.has_unfinished_move && !is_retired,
             repairs: Some(self.repairs()).filter(|repairs| *repairs != v1::Repairs::default()),
         }
     }
 
     fn repairs(&self) -> v1::Repairs {
-        let replica = self.coordinator().replica();
+        let replica = self.coordinator.replica();
         let (count, last) = replica.repairs().summary().unwrap_or_default();
         let waits_for = replica.repair_wait().borrow().map(|wait| wait.to_string()).unwrap_or_default();
         v1::Repairs { count: count as u32, last, waits_for }
@@ -185,7 +185,7 @@ impl Monitor {
     fn record_if_removed(&self, sender: u64, sender_membership_index: u64) {
         // A sender whose membership is newer than this member's may have just been added, so it does not
         // count as removed.
-        let is_removed = (1..=self.coordinator().replica().committed_members().1)
+        let is_removed = (1..=self.coordinator.replica().committed_members().1)
             .contains(&sender_membership_index)
             && !self.other_members().contains(&MemberId(sender));
         let removed_running = &mut self.observed().removed_running;
