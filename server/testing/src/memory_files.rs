@@ -94,7 +94,7 @@ impl MemoryFiles {
                         if content.durable.len() < end {
                             content.durable.resize(end, 0);
                         }
-                        let (seen, durable) = content.both();
+                        let Content { seen, durable, .. } = &mut *content;
                         durable[start..end].copy_from_slice(&seen[start..end]);
                     }
                     start = end;
@@ -200,12 +200,6 @@ impl MemoryFiles {
 
     fn handle(&self, disk: &Disk, content: &Arc<Mutex<Content>>) -> Arc<dyn File> {
         Arc::new(MemoryFile { files: self.clone(), content: content.clone(), generation: disk.generation })
-    }
-}
-
-impl Content {
-    fn both(&mut self) -> (&[u8], &mut [u8]) {
-        (&self.seen, &mut self.durable)
     }
 }
 
@@ -395,7 +389,7 @@ impl File for MemoryFile {
         let length = content.seen.len();
         content.durable.resize(length, 0);
         for (from, to) in std::mem::take(&mut content.dirty) {
-            let (seen, durable) = content.both();
+            let Content { seen, durable, .. } = &mut *content;
             durable[from..to].copy_from_slice(&seen[from..to]);
         }
         Ok(())

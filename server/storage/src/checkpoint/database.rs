@@ -174,7 +174,7 @@ impl Database {
 
     /// Returns the checkpoint's metadata, or `None` if nothing has been committed.
     pub fn meta(&self) -> Result<Option<CheckpointMeta>, CheckpointError> {
-        self.get(META)?.map(|bytes| self.decode_meta(&bytes)).transpose()
+        self.run(|tree| tree.get(META))?.map(|bytes| self.decode_meta(&bytes)).transpose()
     }
 
     /// Writes blocks and metadata atomically and durably.
@@ -279,10 +279,6 @@ impl Database {
             }
         }
         if any { sync_directory(&directory) } else { Ok(()) }
-    }
-
-    fn get(&self, key: &[u8]) -> Result<Option<sled::IVec>, CheckpointError> {
-        self.run(|tree| tree.get(key))
     }
 
     fn decode_meta(&self, bytes: &[u8]) -> Result<CheckpointMeta, CheckpointError> {

@@ -7,7 +7,7 @@
 
 use std::io;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::CheckpointMeta;
 use super::database::sync_directory;
@@ -36,7 +36,7 @@ pub struct Manifest {
 impl Manifest {
     /// Reads the manifest in `directory`. Returns `None` if there is none.
     pub fn read(directory: &Path) -> Result<Option<Manifest>, CheckpointError> {
-        let path = path_in(directory);
+        let path = directory.join(NAME);
         match files::read_whole(&DiskFiles, &path) {
             Ok(bytes) => Manifest::decode(&path, &bytes).map(Some),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -46,7 +46,7 @@ impl Manifest {
 
     /// Replaces the manifest atomically and durably.
     pub fn write(&self, directory: &Path) -> Result<(), CheckpointError> {
-        let path = path_in(directory);
+        let path = directory.join(NAME);
         let mut bytes = VERSION.to_le_bytes().to_vec();
         bytes.extend_from_slice(&self.checkpoint.to_le_bytes());
         bytes.extend_from_slice(&self.runs.start.to_le_bytes());
@@ -59,7 +59,7 @@ impl Manifest {
 
     /// Removes the manifest durably, if it exists.
     pub fn remove(directory: &Path) -> Result<(), CheckpointError> {
-        let path = path_in(directory);
+        let path = directory.join(NAME);
         match DiskFiles.remove(&path) {
             Ok(()) => sync_directory(directory),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -98,10 +98,6 @@ impl Manifest {
     }
 }
 
-fn path_in(directory: &Path) -> PathBuf {
-    directory.join(NAME)
-}
-
 #[cfg(test)]
 mod tests {
     use openraft::vote::RaftLeaderId;
@@ -127,7 +123,7 @@ mod tests {
         manifest.write(directory.path()).expect("written");
         assert_eq!(Manifest::read(directory.path()).expect("readable"), Some(manifest));
 
-        let path = path_in(directory.path());
+        let path = directory.path().join(NAME);
         let whole = std::fs::read(&path).expect("the manifest exists");
         for bit in 0..whole.len() * 8 {
             let mut bad = whole.clone();
