@@ -73,6 +73,7 @@ impl ActiveSegment {
     ) -> Result<ActiveSegment, LogError> {
         let path = directory.join(file_name(header.number));
         let unfinished = files::temporary_name(&path);
+        // A crash may have left a temporary file.
         files::ignore_missing(files.remove(&unfinished)).map_err(LogError::io("remove", &unfinished))?;
         let file = files.create(&unfinished).map_err(LogError::io("create", &unfinished))?;
         let segment = Segment { number: header.number, path, file, length: 0, end: 0, highest_index: None };

@@ -242,6 +242,7 @@ impl SnapshotStore {
     }
 
     fn names(&self) -> Result<Vec<String>, CheckpointError> {
+        // Snapshot files can be built again, so the loss of their directory need not stop anything.
         files::ignore_missing(self.files.list(&self.directory))
             .map_err(CheckpointError::io("list", &self.directory))
     }
