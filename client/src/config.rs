@@ -13,7 +13,7 @@ use quorate_core::tree::znode::Stat;
 
 use crate::chroot::Chroot;
 use crate::client::Client;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, if_exists};
 use crate::recipes::require_stat;
 
 /// A configuration value. Returned by [`Client::config`].
@@ -72,7 +72,7 @@ impl Client {
 impl Config {
     /// Returns the current revision, or `None` if the value does not exist.
     pub async fn get(&self) -> Result<Option<Revision>> {
-        let Some(node) = existing(self.client.get(&self.path).await)? else { return Ok(None) };
+        let Some(node) = if_exists(self.client.get(&self.path).await)? else { return Ok(None) };
         Ok(Some(Revision::new(configuration::revision_of(node.stat.version), node.data, node.stat)))
     }
 
@@ -94,7 +94,7 @@ impl Config {
 
     /// Returns the retained revisions, oldest first.
     pub async fn history(&self) -> Result<Vec<Revision>> {
-        let list = existing(self.client.list(&self.path).with_stat().with_data().await)?;
+        let list = if_exists(self.client.list(&self.path).with_stat().with_data().await)?;
         let mut revisions = Vec::new();
         for child in list.into_iter().flat_map(|list| list.children) {
             if let Some(number) = configuration::parse_revision(&child.name) {
@@ -111,7 +111,7 @@ impl Config {
     /// `NoNode` if `revision` is not retained.
     pub async fn rollback(&self, revision: u32) -> Result<u32> {
         let path = configuration::revision_path(&self.name, revision).map_err(rejected)?;
-        let Some(node) = existing(self.client.get(&path).await)? else {
+        let Some(node) = if_exists(self.client.get(&path).await)? else {
             let detail = format!("{} has no revision {revision}", self.name);
             return Err(rejected(Rejection::new(ErrorKind::NoNode, detail)));
         };
@@ -136,7 +136,7 @@ impl Config {
     async fn write(&self, data: Bytes, expected: Option<u32>) -> Result<u32> {
         let mut last_conflict = None;
         loop {
-            let list = existing(self.client.list(&self.path).await)?;
+            let list = if_exists(self.client.list(&self.path).await)?;
             let stat = list.as_ref().map(|list| list.stat);
             // If no other client has written, the same conflict would recur.
             if let Some((_, error)) = last_conflict.take().filter(|(before, _)| *before == stat) {
@@ -164,13 +164,6 @@ impl Config {
                 _ => return Err(error),
             }
         }
-    }
-}
-
-fn existing<T>(read: Result<T>) -> Result<Option<T>> {
-    match read {
-        Err(error) if error.kind() == ErrorKind::NoNode => Ok(None),
-        read => read.map(Some),
     }
 }
 

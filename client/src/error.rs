@@ -93,3 +93,11 @@ impl Error {
 
 /// The result of a call.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// Turns the error `NoNode` into `None`.
+pub(crate) fn if_exists<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NoNode => Ok(None),
+        result => result.map(Some),
+    }
+}

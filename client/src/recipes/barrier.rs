@@ -6,7 +6,7 @@ use quorate_core::operations::request::Consistency;
 
 use super::contender::wait_for_event;
 use crate::client::Client;
-use crate::error::Result;
+use crate::error::{Result, if_exists};
 
 /// A barrier at a path.
 ///
@@ -62,11 +62,7 @@ impl Barrier {
     /// # Cancel safety
     /// A request that was already queued is applied even if the future is dropped.
     pub async fn open(&self) -> Result<bool> {
-        match self.client.delete(&self.path).await {
-            Ok(_) => Ok(true),
-            Err(error) if error.kind() == ErrorKind::NoNode => Ok(false),
-            Err(error) => Err(error),
-        }
+        Ok(if_exists(self.client.delete(&self.path).await)?.is_some())
     }
 
     /// Waits until the barrier opens, even if it closes again at once.

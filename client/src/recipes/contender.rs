@@ -28,7 +28,7 @@ use quorate_core::watches::change::EventKind;
 use super::nearest;
 use crate::calls::{Children, Created};
 use crate::client::Client;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, if_exists};
 use crate::failover::Backoff;
 use crate::pending::Pending;
 use crate::session::OnDenial;
@@ -51,11 +51,9 @@ impl Contender {
     /// Creates `parent` and its ancestors if they are missing.
     pub(super) async fn join(client: &Client, parent: &str, data: Bytes) -> Result<Contender> {
         loop {
-            match Contender::create(client, parent, CONTENDER, data.clone()).await {
-                Err(error) if error.kind() == ErrorKind::NoNode => {
-                    client.ensure_node(parent, CreateMode::LOCK).await?
-                }
-                joined => return joined,
+            match if_exists(Contender::create(client, parent, CONTENDER, data.clone()).await)? {
+                Some(contender) => return Ok(contender),
+                None => client.ensure_node(parent, CreateMode::LOCK).await?,
             }
         }
     }

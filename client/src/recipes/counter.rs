@@ -7,7 +7,7 @@ use super::line::{Place, Recipe};
 use super::turn::Turn;
 use crate::calls::Node;
 use crate::client::Client;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, if_exists};
 
 /// A counter at a path.
 ///
@@ -43,11 +43,7 @@ impl Counter {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn value(&self) -> Result<i64> {
-        match self.client.get(&self.path).await {
-            Ok(node) => parse(&node),
-            Err(error) if error.kind() == ErrorKind::NoNode => Ok(0),
-            Err(error) => Err(error),
-        }
+        if_exists(self.client.get(&self.path).await)?.as_ref().map_or(Ok(0), parse)
     }
 
     /// Adds `delta` exactly once, and returns the new value.
@@ -86,13 +82,9 @@ impl Counter {
     /// Returns the new value, or `None` if another client has written first.
     async fn try_add(&self, delta: i64) -> Result<Option<i64>> {
         loop {
-            let node = match self.client.get(&self.path).await {
-                Ok(node) => node,
-                Err(error) if error.kind() == ErrorKind::NoNode => {
-                    self.client.ensure_path(&self.path).await?;
-                    continue;
-                }
-                Err(error) => return Err(error),
+            let Some(node) = if_exists(self.client.get(&self.path).await)? else {
+                self.client.ensure_path(&self.path).await?;
+                continue;
             };
             let sum = parse(&node)?
                 .checked_add(delta)

@@ -18,7 +18,7 @@ use quorate_core::tree::znode::Stat;
 use super::contender::{Contender, wait_for_event};
 use super::nearest::is_sdk_name;
 use crate::client::Client;
-use crate::error::Result;
+use crate::error::{Result, if_exists};
 
 /// A double barrier at a path, for a fixed number of participants.
 ///
@@ -115,12 +115,7 @@ impl DoubleBarrierGuard {
 /// Waits until all participants that entered the barrier before its `ready` node was created have left or
 /// lost their sessions, then deletes that node. `round` is the zxid at which `ready` was created.
 async fn end_round(client: &Client, members: &str, ready: &str, round: Zxid) -> Result<()> {
-    loop {
-        let name = match any_participant(client, members, round).await {
-            Ok(Some(name)) => name,
-            Err(error) if error.kind() != ErrorKind::NoNode => return Err(error),
-            _ => break,
-        };
+    while let Some(name) = if_exists(any_participant(client, members, round).await)?.flatten() {
         let path = join(members, &name);
         let (stat, changed) = client.exists(&path).consistency(Consistency::Session).and_watch().await?;
         if stat.is_some_and(|stat| stat.czxid < round) {

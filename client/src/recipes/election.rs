@@ -15,7 +15,7 @@ use super::contender::{Contender, require_stat, wait_for_event};
 use super::nearest::{AFTER_ALL, is_sdk_name};
 use crate::calls::lists;
 use crate::client::Client;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, if_exists};
 use crate::watch::OneShot;
 
 /// An election at a path. It is compatible with the server's `Elections` gRPC service.
@@ -123,16 +123,9 @@ impl Election {
     async fn watch(&self, leader: Option<&Leader>) -> Result<OneShot> {
         let Some(leader) = leader else {
             loop {
-                match self
-                    .client
-                    .list(&self.path)
-                    .limit(1)
-                    .consistency(Consistency::Session)
-                    .and_watch()
-                    .await
-                {
-                    Err(error) if error.kind() == ErrorKind::NoNode => {}
-                    listed => return Ok(listed?.1),
+                let list = self.client.list(&self.path).limit(1).consistency(Consistency::Session);
+                if let Some((_, changed)) = if_exists(list.and_watch().await)? {
+                    return Ok(changed);
                 }
                 let exists = self.client.exists(&self.path).consistency(Consistency::Session);
                 if let (None, created) = exists.and_watch().await? {
@@ -145,11 +138,7 @@ impl Election {
 
     /// Returns the leader that this client's member knows.
     async fn known_leader(&self) -> Result<Option<Leader>> {
-        let children = match self.front().await {
-            Ok(children) => children,
-            Err(error) if error.kind() == ErrorKind::NoNode => return Ok(None),
-            Err(error) => return Err(error),
-        };
+        let children = if_exists(self.front().await)?.unwrap_or_default();
         let queued = children.into_iter().filter_map(|child| Some((queue_number(&child.name)?, child)));
         let first = queued.min_by_key(|(number, _)| *number).map(|(_, child)| child);
         let leader = |first: Child| {

@@ -10,7 +10,7 @@ use quorate_core::tree::znode::CreateMode;
 use super::contender::{Contender, require_stat};
 use super::{MonitoredGuard, TreeCache};
 use crate::client::Client;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, if_exists};
 
 /// A group at a path.
 ///
@@ -72,11 +72,7 @@ impl Group {
     pub async fn members(&self) -> Result<Vec<Member>> {
         let list =
             self.client.list(&self.path).with_stat().with_data().consistency(Consistency::Linearizable).await;
-        let children = match list {
-            Ok(list) => list.children,
-            Err(error) if error.kind() == ErrorKind::NoNode => Vec::new(),
-            Err(error) => return Err(error),
-        };
+        let children = if_exists(list)?.map(|list| list.children).unwrap_or_default();
         let member = |found: quorate_core::operations::reply::Child| {
             let path = join(&self.path, &found.name);
             let token = require_stat(&path, found.stat)?.czxid;

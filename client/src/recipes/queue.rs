@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::error::ErrorKind;
 use quorate_core::id::Zxid;
 use quorate_core::operations::request::Consistency;
 use quorate_core::tree::path::join;
@@ -15,7 +14,7 @@ use super::line::{Place, Recipe};
 use super::turn::Turn;
 use crate::SessionState;
 use crate::client::Client;
-use crate::error::Result;
+use crate::error::{Result, if_exists};
 use crate::watch::OneShot;
 
 const PREFIX: &str = "item-";
@@ -70,12 +69,9 @@ impl Queue {
         let (prefix, data) = (join(&self.path, PREFIX), data.into());
         loop {
             let create = self.client.create(&prefix, data.clone()).mode(CreateMode::PersistentSequential);
-            match create.await {
-                Ok(created) => return Ok(created.stat.czxid),
-                Err(error) if error.kind() == ErrorKind::NoNode => {
-                    self.client.ensure_path(&self.path).await?;
-                }
-                Err(error) => return Err(error),
+            match if_exists(create.await)? {
+                Some(created) => return Ok(created.stat.czxid),
+                None => self.client.ensure_path(&self.path).await?,
             }
         }
     }
@@ -133,14 +129,13 @@ impl Queue {
         let mut late_attempts = 0;
         loop {
             match self.next(deadline).await? {
-                Next::Item(item) => match self.client.delete(&item.path).await {
-                    Ok(_) => {
+                Next::Item(item) => {
+                    let deleted = if_exists(self.client.delete(&item.path).await)?;
+                    if deleted.is_some() {
                         turn.unwrap_or_default().finish();
                         return Ok(Some(item));
                     }
-                    Err(error) if error.kind() == ErrorKind::NoNode => {}
-                    Err(error) => return Err(error),
-                },
+                }
                 // The change may have been another consumer's turn. Turns end at their deadlines, so one would cause the next.
                 Next::Missed if deadline.is_some() && !has_passed(deadline) => continue,
                 Next::Missed => {}
@@ -192,13 +187,9 @@ impl Queue {
         let mut limit = 1u32;
         loop {
             let list = self.client.list(&self.path).after(PREFIX).limit(limit).with_stat().with_data();
-            let (list, changed) = match list.consistency(consistency).and_watch().await {
-                Ok(found) => found,
-                Err(error) if error.kind() == ErrorKind::NoNode => {
-                    self.client.ensure_path(&self.path).await?;
-                    continue;
-                }
-                Err(error) => return Err(error),
+            let Some((list, changed)) = if_exists(list.consistency(consistency).and_watch().await)? else {
+                self.client.ensure_path(&self.path).await?;
+                continue;
             };
             for child in list.children {
                 if !child.name.starts_with(PREFIX) {

@@ -20,7 +20,7 @@ use super::drains::Drains;
 use super::{Liveness, OwnInstances, Service, ServiceName, ShardMap};
 use crate::calls::{read_result, unexpected};
 use crate::client::Client;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, if_exists};
 use crate::failover::Backoff;
 use crate::session::ReadOrder;
 use crate::watch::{NodeEvent, Watch, WatchEvent};
@@ -370,10 +370,8 @@ impl Updater {
             if let Some(after) = &after {
                 list = list.after(after);
             }
-            let list = match list.consistency(Consistency::Session).await {
-                Ok(list) => list,
-                Err(error) if error.kind() == ErrorKind::NoNode => return Ok(listing),
-                Err(error) => return Err(error),
+            let Some(list) = if_exists(list.consistency(Consistency::Session).await)? else {
+                return Ok(listing);
             };
             after = list.children.last().map(|child| child.name.clone());
             for child in list.children {
@@ -389,10 +387,8 @@ impl Updater {
 
     async fn read(&mut self, path: &str) -> Result<()> {
         self.has_read = true;
-        match self.client.get(path).consistency(Consistency::Session).await {
-            Ok(node) => self.put(path, node.data.as_deref(), &node.stat),
-            Err(error) if error.kind() == ErrorKind::NoNode => {}
-            Err(error) => return Err(error),
+        if let Some(node) = if_exists(self.client.get(path).consistency(Consistency::Session).await)? {
+            self.put(path, node.data.as_deref(), &node.stat);
         }
         Ok(())
     }

@@ -10,7 +10,7 @@ use quorate_core::registry::plan::{self, Inheritance, Plan, Register};
 use quorate_core::registry::registration;
 
 use super::{Entry, Instance, Mode, Registry, ServiceName};
-use crate::error::Result;
+use crate::error::{Result, if_exists};
 
 impl Registry {
     /// Registers an instance, with an [owner marker](Plan::with_owner_marker) at the path `marker`. Returns the zxid of
@@ -129,10 +129,8 @@ impl Registry {
 
     /// Reads an instance's current entry. Returns `None` if the instance is not registered.
     pub(super) async fn entry(&self, service: &ServiceName, id: &str) -> Result<Option<Entry>> {
-        let node = match self.client.get(&service.instance_path(id)).await {
-            Ok(node) => node,
-            Err(error) if error.kind() == ErrorKind::NoNode => return Ok(None),
-            Err(error) => return Err(error),
+        let Some(node) = if_exists(self.client.get(&service.instance_path(id)).await)? else {
+            return Ok(None);
         };
         Entry::decode(&node.data.unwrap_or_default(), &node.stat)
             .map(Some)

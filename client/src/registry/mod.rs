@@ -56,7 +56,7 @@ pub use shards::{Lease, ShardEvent, ShardOptions, Shards};
 
 use crate::chroot::Chroot;
 use crate::client::Client;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, if_exists};
 
 /// A handle to the service registry that uses a client's session. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -115,11 +115,7 @@ impl Registry {
     /// The removal is queued when the future is first polled.
     pub async fn deregister(&self, service: &str, id: &str) -> Result<bool> {
         let service = self.name(service)?;
-        let has_existed = match self.client.delete(&service.instance_path(id)).await {
-            Ok(_) => true,
-            Err(error) if error.kind() == ErrorKind::NoNode => false,
-            Err(error) => return Err(error),
-        };
+        let has_existed = if_exists(self.client.delete(&service.instance_path(id)).await)?.is_some();
         self.end_maintenance(&service, id).await?;
         Ok(has_existed)
     }

@@ -5,7 +5,7 @@ use quorate_core::operations::request::Consistency;
 use quorate_core::registry::plan::{self, PolicyParts};
 
 use super::{KeyOptions, Registry, Route, ServiceIdentity, ServiceName};
-use crate::error::Result;
+use crate::error::{Result, if_exists};
 
 impl Registry {
     /// Replaces the routes of the service's policy atomically, and keeps its other settings. An empty list
@@ -69,11 +69,8 @@ impl Registry {
     async fn set_policy_part(&self, service: &ServiceName, path: &str, parts: &PolicyParts) -> Result<()> {
         parts.validate().map_err(|error| self.rejected(error))?;
         let plan = |_| async move {
-            let stored = match self.client.get(&service.policy_path()).await {
-                Ok(node) => Some((node.data.unwrap_or_default(), node.stat.version)),
-                Err(error) if error.kind() == ErrorKind::NoNode => None,
-                Err(error) => return Err(error),
-            };
+            let node = if_exists(self.client.get(&service.policy_path()).await)?;
+            let stored = node.map(|node| (node.data.unwrap_or_default(), node.stat.version));
             let exists = match self.client.exists(path).consistency(Consistency::Session).await {
                 // An ACL may allow a write to a node that it hides.
                 Err(error) if error.kind() == ErrorKind::NoAuth => true,

@@ -14,7 +14,7 @@ use super::CachedNode;
 use super::contents::Overlay;
 use crate::calls::{self, Children};
 use crate::client::Client;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, if_exists};
 use crate::failover::Backoff;
 use crate::pending::Pending;
 
@@ -30,10 +30,8 @@ pub(super) type Fetched = BTreeMap<String, (Zxid, Option<CachedNode>)>;
 
 /// Reads the subtree at `root`, without the nodes that the client may not read and their descendants.
 pub(super) async fn subtree(client: &Client, root: &str) -> Result<Overlay> {
-    let node = match retrying(|| client.get(root).consistency(Consistency::Session).into_future()).await {
-        Err(error) if error.kind() == ErrorKind::NoNode => return Ok(Overlay::new()),
-        node => node?,
-    };
+    let read = retrying(|| client.get(root).consistency(Consistency::Session).into_future()).await;
+    let Some(node) = if_exists(read)? else { return Ok(Overlay::new()) };
     let mut nodes = Overlay::from([(root.into(), Some(CachedNode { data: node.data, stat: node.stat }))]);
     let (mut waiting, mut pages) = (vec![(root.to_owned(), String::new())], FuturesUnordered::new());
     loop {

@@ -11,7 +11,7 @@ use quorate_core::registry::shards::planner::BATCH_MAX;
 use quorate_core::registry::shards::{Queue, check_placement, check_same_count, declaration, decode_count};
 
 use super::ShardOptions;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, if_exists};
 use crate::failover::Backoff;
 use crate::registry::{Registry, ServiceFollower, ServiceName, View, follower};
 use crate::transaction::Transaction;
@@ -69,13 +69,9 @@ impl Writer {
         let client = &self.registry.client;
         let mut has_conflicted = false;
         loop {
-            match client.get(&self.service.shards_path()).await {
-                Ok(node) => {
-                    self.check_count(node.data.as_deref().and_then(decode_count))?;
-                    return Ok(Written { zxid: node.stat.mzxid, claims: Vec::new() });
-                }
-                Err(error) if error.kind() == ErrorKind::NoNode => {}
-                Err(error) => return Err(error),
+            if let Some(node) = if_exists(client.get(&self.service.shards_path()).await)? {
+                self.check_count(node.data.as_deref().and_then(decode_count))?;
+                return Ok(Written { zxid: node.stat.mzxid, claims: Vec::new() });
             }
             let service = follower::read_once(client.clone(), self.service.clone()).await?;
             let mut operations = declaration(&service, self.count, self.options.placement)
