@@ -55,6 +55,7 @@ pub mod registry;
 mod renewal;
 pub mod ring;
 mod session;
+mod sync;
 pub mod testing;
 pub mod tls;
 pub mod transaction;

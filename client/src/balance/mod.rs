@@ -49,12 +49,12 @@ use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use tokio::sync::{Notify, watch};
-use tokio::task::JoinHandle;
 
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::failover::Backoff;
 use crate::registry::{ServiceFollower, View};
+use crate::sync::OwnedTask;
 use dialer::DialOptions;
 pub use picker::{Choice, Picker};
 pub use resolver::{Pick, Resolver};
@@ -282,16 +282,6 @@ impl Balanced {
     /// them is available.
     pub fn denial(&self) -> Option<Error> {
         self.shared.denial.load().as_deref().cloned()
-    }
-}
-
-/// A task that is aborted when this value is dropped.
-#[derive(Debug)]
-struct OwnedTask(JoinHandle<()>);
-
-impl Drop for OwnedTask {
-    fn drop(&mut self) {
-        self.0.abort();
     }
 }
 

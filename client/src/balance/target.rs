@@ -19,11 +19,12 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
+use super::Picker;
 use super::dialer::{ConnectFailure, DialOptions, Dialer, Security};
 use super::selection::{Holders, Locale, Selection};
-use super::{OwnedTask, Picker};
 use crate::failover::Backoff;
 use crate::registry::{Entry, Service, View};
+use crate::sync::OwnedTask;
 
 /// The delays between attempts to connect to an instance.
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));

@@ -10,10 +10,10 @@ use bytes::Bytes;
 use quorate_core::error::ErrorKind;
 use quorate_core::id::Zxid;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
 
 use super::contender::{Contender, lost};
 use crate::error::{Error, Result};
+use crate::sync::OwnedTask;
 
 /// A guard that watches for its own loss in the background. Dropping it releases the lock or leadership.
 ///
@@ -29,8 +29,8 @@ use crate::error::{Error, Result};
 #[derive(Debug)]
 #[must_use = "dropping the guard releases the lock"]
 pub struct MonitoredGuard {
+    task: OwnedTask,
     shared: Arc<Shared>,
-    task: JoinHandle<()>,
 }
 
 #[derive(Debug)]
@@ -43,7 +43,7 @@ impl MonitoredGuard {
     pub(super) fn new(contender: Contender) -> MonitoredGuard {
         let shared = Arc::new(Shared { contender, loss: watch::Sender::new(None) });
         let task = shared.contender.client().handle.runtime().spawn(shared.clone().monitor());
-        MonitoredGuard { shared, task }
+        MonitoredGuard { task: OwnedTask(task), shared }
     }
 
     /// Returns the fencing token, which is greater than that of every earlier holder.
@@ -109,7 +109,7 @@ impl MonitoredGuard {
     pub fn release(&self) -> impl Future<Output = Result<()>> + use<> {
         let (held, token) = (self.check(), self.token());
         self.shared.record(Error::Closed);
-        self.task.abort();
+        self.task.0.abort();
         let session = self.shared.contender.client().handle.shared();
         let deletion = self.shared.contender.delete();
         async move {
@@ -123,12 +123,6 @@ impl MonitoredGuard {
                 result => result,
             }
         }
-    }
-}
-
-impl Drop for MonitoredGuard {
-    fn drop(&mut self) {
-        self.task.abort();
     }
 }
 

@@ -14,7 +14,6 @@ use quorate_core::ring::{Placement, hash_key};
 use quorate_core::tree::znode::Stat;
 use quorate_core::watches::change::{EventKind, Value};
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
 
 use super::drains::Drains;
 use super::{Liveness, OwnInstances, Service, ServiceName, ShardMap};
@@ -23,6 +22,7 @@ use crate::client::Client;
 use crate::error::{Error, Result, if_exists};
 use crate::failover::Backoff;
 use crate::session::ReadOrder;
+use crate::sync::OwnedTask;
 use crate::watch::{NodeEvent, Watch, WatchEvent};
 
 /// The capacity of a [`ServiceFollower`]'s event queue.
@@ -40,7 +40,7 @@ pub struct ServiceFollower {
     pub(crate) view: Arc<ArcSwap<View>>,
     /// The error that ended the updates.
     pub(crate) changes: watch::Receiver<Option<Error>>,
-    task: JoinHandle<()>,
+    _task: OwnedTask,
 }
 
 /// What a follower knows of a service after one transaction.
@@ -101,7 +101,7 @@ impl ServiceFollower {
             };
             sender.send_replace(Some(error));
         });
-        Ok(ServiceFollower { view, changes, task })
+        Ok(ServiceFollower { view, changes, _task: OwnedTask(task) })
     }
 
     /// Returns the newest known version of the service.
@@ -132,12 +132,6 @@ impl ServiceFollower {
             None => Ok(self.current()),
             Some(error) => Err(error),
         }
-    }
-}
-
-impl Drop for ServiceFollower {
-    fn drop(&mut self) {
-        self.task.abort();
     }
 }
 

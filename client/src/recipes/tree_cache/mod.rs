@@ -16,12 +16,12 @@ use quorate_core::id::Zxid;
 use quorate_core::tree::path::join;
 use quorate_core::tree::znode::Stat;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
 
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::failover::Backoff;
 use crate::session::SessionState;
+use crate::sync::OwnedTask;
 use contents::Contents;
 use follower::Follower;
 
@@ -74,7 +74,7 @@ pub struct CacheChange {
 #[derive(Debug)]
 pub struct TreeCache {
     contents: watch::Receiver<Contents>,
-    task: JoinHandle<()>,
+    _task: OwnedTask,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -110,7 +110,7 @@ impl TreeCache {
             let error = maintain(follower, client, &path, &sender, on_expiry).await;
             sender.send_modify(|contents| contents.error = Some(error));
         });
-        Ok(TreeCache { contents, task })
+        Ok(TreeCache { contents, _task: OwnedTask(task) })
     }
 
     /// Returns the cached node at `path`, if there is one.
@@ -191,12 +191,6 @@ impl TreeCache {
     pub async fn changed(&mut self) -> Result<Zxid> {
         self.contents.changed().await.map_err(|_| Error::Closed)?;
         Ok(self.contents.borrow_and_update().unless_stopped()?.zxid)
-    }
-}
-
-impl Drop for TreeCache {
-    fn drop(&mut self) {
-        self.task.abort();
     }
 }
 
