@@ -2,7 +2,7 @@
 //! status.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::call::InFlight;
+use crate::sync::locked;
 
 /// The maximum size of a request body that is buffered for retries.
 const REPLAY_BYTES_MAX: usize = 64 * 1024;
@@ -42,18 +43,15 @@ impl ReplayBody {
 
     /// Returns a copy that starts at the beginning of the body, or `None` if the body cannot be replayed.
     pub(super) fn replay(&self) -> Option<ReplayBody> {
-        (!self.buffer().is_unreplayable).then(|| ReplayBody { shared: self.shared.clone(), frames_read: 0 })
+        (!locked(&self.shared).is_unreplayable)
+            .then(|| ReplayBody { shared: self.shared.clone(), frames_read: 0 })
     }
 
     /// Returns whether nothing has been read from the body yet. If so, the request has not reached a server,
     /// and it is safe to retry.
     pub(super) fn is_unread(&self) -> bool {
-        let buffer = self.buffer();
+        let buffer = locked(&self.shared);
         buffer.frames.is_empty() && !buffer.is_unreplayable
-    }
-
-    fn buffer(&self) -> MutexGuard<'_, Buffer> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -66,7 +64,7 @@ impl http_body::Body for ReplayBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let frames_read = self.frames_read;
-        let mut buffer = self.buffer();
+        let mut buffer = locked(&self.shared);
         if let Some(frame) = buffer.frames.get(frames_read).cloned() {
             drop(buffer);
             self.frames_read += 1;
@@ -110,7 +108,7 @@ impl http_body::Body for ReplayBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        let buffer = self.buffer();
+        let buffer = locked(&self.shared);
         buffer.is_over && self.frames_read >= buffer.frames.len()
     }
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -23,6 +23,7 @@ use super::target::Target;
 use super::{Balanced, Key, Shared};
 use crate::failover::Backoff;
 use crate::registry::SHARD_HEADER;
+use crate::sync::locked;
 
 /// The sliding window over which the retry budget counts requests.
 const BUDGET_WINDOW: Duration = Duration::from_secs(10);
@@ -50,7 +51,7 @@ impl Budgets {
     pub(super) fn admit(&self, limit: Option<RateLimit>) -> Result<(), Status> {
         let Some(limit) = limit else { return Ok(()) };
         let now = Instant::now();
-        let mut tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tokens = locked(&self.tokens);
         let full = Tokens { limit, left: limit.burst.into(), filled: now };
         let bucket = match tokens.take() {
             Some(known) if known.limit == limit => tokens.insert(known),
@@ -83,7 +84,7 @@ impl Budgets {
     }
 
     fn of(&self, config: RetryBudget) -> Arc<TpsBudget> {
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = locked(&self.current);
         match &*current {
             Some((known, budget)) if *known == config => budget.clone(),
             _ => {

@@ -11,7 +11,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_core::registry::policy::Outlier;
@@ -24,7 +24,7 @@ use super::dialer::{ConnectFailure, DialOptions, Dialer, Security};
 use super::selection::{Holders, Locale, Selection};
 use crate::failover::Backoff;
 use crate::registry::{Entry, Service, View};
-use crate::sync::OwnedTask;
+use crate::sync::{OwnedTask, locked};
 
 /// The delays between attempts to connect to an instance.
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
@@ -82,7 +82,7 @@ struct Times {
 impl Target {
     /// Returns the connection's sequence number and its channel, or `None` if disconnected.
     pub(super) fn channel(&self) -> Option<(u64, Channel)> {
-        self.lock_channel().clone()
+        locked(&self.channel).clone()
     }
 
     /// Records the start of a request.
@@ -109,8 +109,8 @@ impl Target {
     /// it has reconnected.
     pub(super) fn mark_broken(&self, number: u64) {
         {
-            let mut channel = self.lock_channel();
-            if channel.as_ref().is_none_or(|(lock_channel, _)| *lock_channel != number) {
+            let mut channel = locked(&self.channel);
+            if channel.as_ref().is_none_or(|(current, _)| *current != number) {
                 return;
             }
             *channel = None;
@@ -127,7 +127,7 @@ impl Target {
         if after < COUNTED_TIMEOUT_MIN {
             return;
         }
-        let limit = self.outlier.lock().unwrap_or_else(PoisonError::into_inner).failures;
+        let limit = locked(&self.outlier).failures;
         if limit > 0 && self.timeouts.fetch_add(1, Ordering::Relaxed) + 1 >= limit {
             self.timeouts.store(0, Ordering::Relaxed);
             self.mark_broken(number);
@@ -154,7 +154,7 @@ impl Target {
     /// Counts a failure toward the instance's ejection, without a latency.
     pub(super) fn count_failure(&self) {
         let failures = self.failures.fetch_add(1, Ordering::Relaxed) + 1;
-        let outlier = *self.outlier.lock().unwrap_or_else(PoisonError::into_inner);
+        let outlier = *locked(&self.outlier);
         if outlier.failures == 0 || failures < outlier.failures || self.is_ejected.load(Ordering::Acquire) {
             return;
         }
@@ -165,7 +165,7 @@ impl Target {
         if took.is_err() {
             return;
         }
-        let mut times = self.times();
+        let mut times = locked(&self.times);
         let (now, once) = (Instant::now(), Duration::from_millis(outlier.ejection_ms.into()));
         if times.ejections_reset_at.is_some_and(|at| now >= at) {
             times.ejections = 0;
@@ -184,7 +184,7 @@ impl Target {
     /// Returns the peak EWMA of the latency in seconds, or `None` before the first measurement. A peak takes
     /// effect immediately and decays slowly, even without traffic.
     pub(super) fn latency(&self) -> Option<f64> {
-        let times = self.times();
+        let times = locked(&self.times);
         let since = times.measured?.elapsed();
         Some(times.latency * decay_factor(since))
     }
@@ -198,7 +198,7 @@ impl Target {
 
     fn measure(&self, latency: Duration) {
         let (now, latency) = (Instant::now(), latency.as_secs_f64());
-        let mut times = self.times();
+        let mut times = locked(&self.times);
         let kept = times.measured.map_or(0.0, |at| decay_factor(now.duration_since(at)));
         times.latency = match latency > times.latency {
             true => latency,
@@ -207,18 +207,10 @@ impl Target {
         times.measured = Some(now);
     }
 
-    fn lock_channel(&self) -> MutexGuard<'_, Option<(u64, Channel)>> {
-        self.channel.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn times(&self) -> MutexGuard<'_, Times> {
-        self.times.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Ends the instance's ejection if the ejection time has elapsed. Returns the factor (0 to 1) by which
     /// slow start currently scales the instance's weight.
     fn refresh(&self, now: Instant, slow_start: Duration) -> f64 {
-        let mut times = self.times();
+        let mut times = locked(&self.times);
         if times.ejected_until.is_some_and(|until| now >= until || self.is_sole_owner.load(Ordering::Relaxed))
         {
             (times.ejected_until, times.slow_start_since) = (None, Some(now));
@@ -234,11 +226,7 @@ impl Target {
     }
 
     pub(super) fn connect_failure(&self) -> Option<ConnectFailure> {
-        self.connect_failure.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    fn set_connect_failure(&self, failure: Option<ConnectFailure>) {
-        *self.connect_failure.lock().unwrap_or_else(PoisonError::into_inner) = failure;
+        locked(&self.connect_failure).clone()
     }
 
     /// Connects to the instance, and reconnects whenever the connection is marked as broken.
@@ -247,14 +235,14 @@ impl Target {
         let mut number = 0;
         loop {
             let connected = dialer.connect().await;
-            self.set_connect_failure(connected.as_ref().err().cloned());
+            *locked(&self.connect_failure) = connected.as_ref().err().cloned();
             match connected {
                 Ok(channel) => {
                     backoff.reset();
                     number += 1;
                     {
-                        let mut lock_channel = self.lock_channel();
-                        *lock_channel = Some((number, channel));
+                        let mut current = locked(&self.channel);
+                        *current = Some((number, channel));
                         self.is_connected.store(true, Ordering::Release);
                     }
                     self.changed.notify_one();
@@ -345,7 +333,7 @@ impl Targets {
         let mut known = Vec::with_capacity(candidates.len());
         for entry in candidates {
             let target = self.target_for(service, &entry, &policy.port);
-            *target.outlier.lock().unwrap_or_else(PoisonError::into_inner) = policy.outlier;
+            *locked(&target.outlier) = policy.outlier;
             target.is_sole_owner.store(enforces_ownership, Ordering::Relaxed);
             let part = target.refresh(now, self.slow_start);
             known.push((entry, target, part));
@@ -364,7 +352,7 @@ impl Targets {
     pub(super) fn next_change(&self) -> Option<Instant> {
         let tick = Instant::now() + SLOW_START_TICK;
         let of_target = |held: &TargetEntry| {
-            let times = held.target.times();
+            let times = locked(&held.target.times);
             times.ejected_until.or(times.slow_start_since.map(|_| tick))
         };
         self.by_id.values().filter_map(of_target).min()
@@ -499,7 +487,7 @@ mod tests {
     #[tokio::test]
     async fn consecutive_timeouts_close_the_connection() {
         let target = Target::stub(outlier(), Arc::default());
-        *target.lock_channel() = Some((7, Endpoint::from_static("http://127.0.0.1:1").connect_lazy()));
+        *locked(&target.channel) = Some((7, Endpoint::from_static("http://127.0.0.1:1").connect_lazy()));
         let record_timeout =
             |times: usize| (0..times).for_each(|_| target.record_timeout(7, COUNTED_TIMEOUT_MIN));
         record_timeout(2);

@@ -2,7 +2,7 @@
 //!
 //! The files are read for every connection, including those that tonic opens by itself after a GOAWAY.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use http::Uri;
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -24,6 +24,7 @@ use tower::ServiceExt;
 use super::dialer::{KEEPALIVE, KEEPALIVE_PROBES, Security};
 use crate::error::{Error, Result};
 use crate::registry::{PeerName, ServiceIdentity, ServiceName};
+use crate::sync::locked;
 use crate::tls::{TlsFiles, read_pem};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -95,7 +96,7 @@ impl InstanceTls {
                 .map_err(|error| invalid(crate::tls::describe(&error)))
         };
         let loaded = load();
-        let mut last = self.certificate.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = locked(&self.certificate);
         match loaded {
             Ok(pair) => *last = Some(Arc::new(pair)),
             Err(error) if last.is_none() => return Err(error),

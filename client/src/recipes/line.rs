@@ -1,13 +1,14 @@
 //! Orders the tasks of one session that wait at the same path, so that only the first few talk to the cluster.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use quorate_core::id::Zxid;
 use tokio::sync::Notify;
 
 use crate::client::Client;
 use crate::session::SharedState;
+use crate::sync::locked;
 
 /// The recipe that a task waits for. Different recipes can use the same node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -24,12 +25,6 @@ type Line = BTreeMap<u64, Arc<Notify>>;
 #[derive(Debug, Default)]
 pub(crate) struct Lines(Mutex<HashMap<Key, Line>>);
 
-impl Lines {
-    fn lock(&self) -> MutexGuard<'_, HashMap<Key, Line>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 /// A task's place in a line. Dropping it lets the next task proceed.
 pub(super) struct Place {
     session: Arc<SharedState>,
@@ -44,7 +39,7 @@ impl Place {
         let key = (recipe, client.chroot.to_server_path(path));
         let moved = Arc::new(Notify::new());
         let rank = {
-            let mut lines = session.lines.lock();
+            let mut lines = locked(&session.lines.0);
             let line = lines.entry(key.clone()).or_default();
             let end = line.last_key_value().map_or(0, |(last, _)| last + 1);
             let rank = token.map_or(end, |token| token.0);
@@ -59,7 +54,7 @@ impl Place {
     }
 
     fn may_proceed(&self) -> bool {
-        self.session.lines.lock()[&self.key].range(..self.rank).nth(self.width() - 1).is_none()
+        locked(&self.session.lines.0)[&self.key].range(..self.rank).nth(self.width() - 1).is_none()
     }
 
     /// Returns how many tasks of the line proceed at once.
@@ -75,7 +70,7 @@ impl Place {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        let mut lines = self.session.lines.lock();
+        let mut lines = locked(&self.session.lines.0);
         let Some(line) = lines.get_mut(&self.key) else { return };
         line.remove(&self.rank);
         line.values().take(self.width()).for_each(|moved| moved.notify_one());

@@ -1,6 +1,6 @@
 //! Reads what the [planner](plan) needs to register or change an instance.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use bytes::Bytes;
 use quorate_core::error::{Error as Rejection, ErrorKind};
@@ -11,6 +11,7 @@ use quorate_core::registry::registration;
 
 use super::{Entry, Instance, Mode, Registry, ServiceName};
 use crate::error::{Result, if_exists};
+use crate::sync::locked;
 
 impl Registry {
     /// Registers an instance, with an [owner marker](Plan::with_owner_marker) at the path `marker`. Returns the zxid of
@@ -95,7 +96,7 @@ impl Registry {
                 return Err(self.rejected(Rejection::new(ErrorKind::NoNode, detail)));
             }
             let mut instance = entry.instance.clone();
-            change.lock().unwrap_or_else(PoisonError::into_inner)(&mut instance);
+            locked(change)(&mut instance);
             self.plan_change(service, &entry, instance).await
         };
         self.commit(plan).await.map(drop)

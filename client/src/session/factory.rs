@@ -3,7 +3,7 @@
 //! The new session starts without ephemeral nodes, locks and watches: they ended with the old one.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 use super::{Handle, SessionState, open};
 use crate::connector::Connector;
@@ -11,6 +11,7 @@ use crate::credential::Credential;
 use crate::error::{Error, Result};
 use crate::failover::Failover;
 use crate::options::Options;
+use crate::sync::locked;
 
 /// Holds what is needed to open a replacement session. The `Debug` output omits all fields, which
 /// include credentials.
@@ -25,10 +26,6 @@ pub(crate) struct SessionFactory {
 impl SessionFactory {
     pub(super) fn new(options: Options, connector: Connector) -> SessionFactory {
         SessionFactory { options, connector, replacement: Mutex::default() }
-    }
-
-    fn replacement(&self) -> MutexGuard<'_, Weak<Handle>> {
-        self.replacement.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -51,7 +48,7 @@ impl Handle {
                 SessionState::Expired => {}
                 SessionState::Connected | SessionState::Suspended => return Ok(handle),
             }
-            let replacement = handle.factory.replacement().upgrade();
+            let replacement = locked(&handle.factory.replacement).upgrade();
             handle = match replacement {
                 Some(replacement) => replacement,
                 None => handle.open_replacement().await?,
@@ -67,7 +64,7 @@ impl Handle {
 
     /// Returns the configured credentials, and those added to the session since.
     pub(crate) fn credentials(&self) -> Vec<Credential> {
-        self.shared.credentials.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        locked(&self.shared.credentials).clone()
     }
 
     async fn open_replacement(&self) -> Result<Arc<Handle>> {
@@ -76,7 +73,7 @@ impl Handle {
         let opened = Arc::new(
             opened.inspect_err(|error| tracing::warn!(%error, "cannot replace the expired session"))?,
         );
-        let mut replacement = self.factory.replacement();
+        let mut replacement = locked(&self.factory.replacement);
         // If a concurrent caller opened a replacement first, use that one. Dropping `opened` closes its
         // session.
         if let Some(other) = replacement.upgrade() {

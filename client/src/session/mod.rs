@@ -17,7 +17,7 @@ pub(crate) mod task;
 pub(crate) mod watches;
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwapOption;
@@ -32,6 +32,7 @@ use crate::connector::Connector;
 use crate::credential::Credential;
 use crate::error::{Error, Result};
 use crate::options::Options;
+use crate::sync::locked;
 use events::Publisher;
 pub use events::SessionEvent;
 use factory::SessionFactory;
@@ -151,7 +152,7 @@ pub(crate) struct SharedState {
 
 impl SharedState {
     fn set_credentials(&self, credentials: &[Credential]) {
-        *self.credentials.lock().unwrap_or_else(PoisonError::into_inner) = credentials.to_vec();
+        *locked(&self.credentials) = credentials.to_vec();
     }
 }
 

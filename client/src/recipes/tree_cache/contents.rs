@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 use quorate_core::id::Zxid;
 use tokio::sync::watch;
@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use super::{CacheChange, CacheUpdate, CachedNode};
 use crate::error::{Error, Result};
 use crate::session::SessionState;
+use crate::sync::locked;
 
 /// Nodes by their paths. `None` stands for a node that does not exist.
 pub(super) type Overlay = BTreeMap<String, Option<CachedNode>>;
@@ -73,8 +74,4 @@ impl Contents {
 fn is_same(one: Option<&CachedNode>, other: Option<&CachedNode>) -> bool {
     let [one, other] = [one, other].map(|node| node.map(|node| (node.stat.mzxid, &node.data)));
     one == other
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
