@@ -4,6 +4,7 @@
 //! result later. The builders are in calls.rs; session/ keeps the session alive.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -275,7 +276,7 @@ impl Client {
     /// # Cancel safety
     /// The session ends even if the future is dropped.
     pub fn close(self) -> Pending<()> {
-        self.handle.shared().closing.get_or_init(|| ());
+        self.handle.shared.closing.get_or_init(|| ());
         let receiver = self.handle.submit(JobKind::Close);
         Pending::new(receiver, |response| match response {
             Ok(_) | Err(Error::Closed) => Ok(()),
@@ -285,7 +286,7 @@ impl Client {
 
     /// Returns a receiver that tracks the session's state.
     pub fn state(&self) -> watch::Receiver<SessionState> {
-        self.handle.state()
+        self.handle.state.clone()
     }
 
     /// Returns a stream of the session's current state and its changes, which ends after `Expired` or `Closed`.
@@ -298,7 +299,7 @@ impl Client {
     /// Returns a receiver that tracks the earliest time at which the cluster can expire the session. Each
     /// acknowledged heartbeat extends this deadline. Work that relies on a lock must finish before it.
     pub fn deadline(&self) -> watch::Receiver<std::time::Instant> {
-        self.handle.deadline()
+        self.handle.deadline.clone()
     }
 
     /// Waits until the session has expired or was closed, and returns the reason.
@@ -306,7 +307,7 @@ impl Client {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn ended(&self) -> Error {
-        let mut state = self.handle.state();
+        let mut state = self.state();
         // An error means that the session task has exited, so the session has ended too.
         let _ = state.wait_for(|state| state.is_over()).await;
         self.handle.ended()
@@ -331,7 +332,7 @@ impl Client {
 
     /// Returns the error with which members have rejected the session's credential since it lost its connection.
     pub fn rejection(&self) -> Option<Error> {
-        self.handle.shared().rejection.load().as_deref().cloned()
+        self.handle.shared.rejection.load().as_deref().cloned()
     }
 
     /// Like [`Client::ensure_session`], but keeps trying after every error that is not [final](Error::is_final).
@@ -364,18 +365,18 @@ impl Client {
 
     /// Returns the session timeout that the cluster granted.
     pub fn session_timeout(&self) -> Duration {
-        self.handle.timeout()
+        Duration::from_millis(self.handle.shared.timeout_ms.load(Ordering::Relaxed))
     }
 
     /// Returns the member that the session is, or was last, attached to.
     pub fn member_id(&self) -> MemberId {
-        self.handle.member_id()
+        MemberId(self.handle.shared.member.load(Ordering::Relaxed))
     }
 
     /// Returns the highest zxid that this client has seen. Another client can pass this zxid to
     /// [`Consistency::AtLeast`] to see everything that this client has seen.
     pub fn last_zxid(&self) -> Zxid {
-        self.handle.last_zxid()
+        Zxid(self.handle.shared.last_zxid.load(Ordering::Relaxed))
     }
 
     pub(crate) fn read<T: 'static>(

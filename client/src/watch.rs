@@ -306,8 +306,8 @@ fn listen(
     let listener = Listener {
         key,
         queue,
-        shared: client.handle.shared(),
-        control: client.handle.control(),
+        shared: client.handle.shared.clone(),
+        control: client.handle.control.downgrade(),
         chroot: client.chroot.clone(),
         with_value,
     };

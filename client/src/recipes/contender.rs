@@ -320,7 +320,7 @@ impl Drop for PendingCreate {
         let client = self.client.clone();
         // The spawned cleanup task cannot leak: it ends when the create's response arrives or the session
         // ends.
-        self.client.handle.runtime().spawn(async move {
+        self.client.handle.runtime.spawn(async move {
             if let Ok(created) = pending.await {
                 client.queue_delete_own(&created.path, created.stat.czxid);
             }

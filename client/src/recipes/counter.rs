@@ -61,7 +61,7 @@ impl Counter {
         // In a task of its own, a call whose future is not being polled cannot block the others.
         let counter = self.clone();
         let mut task = JoinSet::new();
-        task.spawn_on(async move { counter.add_in_turn(delta).await }, self.client.handle.runtime());
+        task.spawn_on(async move { counter.add_in_turn(delta).await }, &self.client.handle.runtime);
         task.join_next().await.and_then(|joined| joined.ok()).unwrap_or(Err(Error::Closed))
     }
 

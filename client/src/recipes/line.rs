@@ -35,7 +35,7 @@ pub(super) struct Place {
 impl Place {
     /// Joins a line, and waits until the task may proceed. Tasks are ordered by `token`, or else by their arrival.
     pub(super) async fn wait(client: &Client, recipe: Recipe, path: &str, token: Option<Zxid>) -> Place {
-        let session = client.handle.shared();
+        let session = client.handle.shared.clone();
         let key = (recipe, client.chroot.to_server_path(path));
         let moved = Arc::new(Notify::new());
         let rank = {

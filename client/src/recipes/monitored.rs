@@ -42,7 +42,7 @@ struct Shared {
 impl MonitoredGuard {
     pub(super) fn new(contender: Contender) -> MonitoredGuard {
         let shared = Arc::new(Shared { contender, loss: watch::Sender::new(None) });
-        let task = shared.contender.client().handle.runtime().spawn(shared.clone().monitor());
+        let task = shared.contender.client().handle.runtime.spawn(shared.clone().monitor());
         MonitoredGuard { task: OwnedTask(task), shared }
     }
 
@@ -63,7 +63,7 @@ impl MonitoredGuard {
     /// [`Error::SessionExpired`] once only a tenth of the session timeout was left; `GuardFailed` if another
     /// client deleted the holder's node; [`Error::Closed`] after a release; or the error that ended the session.
     pub fn check(&self) -> Result<()> {
-        let session = self.shared.contender.client().handle.shared();
+        let session = self.shared.contender.client().handle.shared.clone();
         if let Some(error) = session.ended.get() {
             self.shared.record(error.clone());
         } else if session.closing.get().is_some() {
@@ -110,7 +110,7 @@ impl MonitoredGuard {
         let (held, token) = (self.check(), self.token());
         self.shared.record(Error::Closed);
         self.task.0.abort();
-        let session = self.shared.contender.client().handle.shared();
+        let session = self.shared.contender.client().handle.shared.clone();
         let deletion = self.shared.contender.delete();
         async move {
             held?;

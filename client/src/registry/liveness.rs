@@ -24,7 +24,7 @@ impl Liveness {
         Liveness {
             state: client.state(),
             deadline: client.deadline(),
-            shared: client.handle.shared(),
+            shared: client.handle.shared.clone(),
             margin,
         }
     }

@@ -86,7 +86,7 @@ impl Registry {
         let updater = RegistrationTask::register(self.clone(), service.clone(), instance).await?;
         let (state, latest) = (updater.state.subscribe(), updater.latest.subscribe());
         let (stop, stopped) = oneshot::channel();
-        let task = self.client.handle.runtime().spawn(updater.run(stopped));
+        let task = self.client.handle.runtime.spawn(updater.run(stopped));
         Ok(ManagedRegistration { service, id, state, latest, stop, task })
     }
 }

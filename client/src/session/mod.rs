@@ -18,11 +18,11 @@ pub(crate) mod watches;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
-use quorate_core::id::{MemberId, SessionId, Zxid};
+use quorate_core::id::{SessionId, Zxid};
 use quorate_core::operations::command::Operation;
 use quorate_core::operations::reply::{ReadResult, WriteResult};
 use quorate_core::operations::request::{Consistency, ReadRequest};
@@ -160,14 +160,14 @@ impl SharedState {
 #[derive(Debug)]
 pub(crate) struct Handle {
     jobs: mpsc::Sender<Job>,
-    control: mpsc::UnboundedSender<Control>,
-    state: watch::Receiver<SessionState>,
+    pub(crate) control: mpsc::UnboundedSender<Control>,
+    pub(crate) state: watch::Receiver<SessionState>,
     events: broadcast::Receiver<SessionState>,
-    deadline: watch::Receiver<Instant>,
-    shared: Arc<SharedState>,
+    pub(crate) deadline: watch::Receiver<Instant>,
+    pub(crate) shared: Arc<SharedState>,
     factory: SessionFactory,
     /// The runtime that the session task runs on.
-    runtime: tokio::runtime::Handle,
+    pub(crate) runtime: tokio::runtime::Handle,
 }
 
 /// Opens a session and starts its task.
@@ -224,7 +224,7 @@ impl Handle {
             Ok(()) => {}
             Err(mpsc::error::TrySendError::Closed(job)) => drop(job.respond.send(Err(self.ended()))),
             Err(mpsc::error::TrySendError::Full(job)) => {
-                let (jobs, shared) = (self.jobs.clone(), self.shared());
+                let (jobs, shared) = (self.jobs.clone(), self.shared.clone());
                 // The spawned task waits at most until the session ends. The cluster then deletes the
                 // ephemeral node anyway.
                 self.runtime.spawn(async move {
@@ -237,31 +237,10 @@ impl Handle {
         receiver
     }
 
-    /// Returns the runtime that the session task runs on.
-    pub(crate) fn runtime(&self) -> &tokio::runtime::Handle {
-        &self.runtime
-    }
-
     /// Returns the reason why the session ended, or [`Error::Closed`] if the task's runtime shut down before
     /// it recorded one.
     pub(crate) fn ended(&self) -> Error {
         self.shared.ended.get().cloned().unwrap_or(Error::Closed)
-    }
-
-    pub(crate) fn control(&self) -> mpsc::WeakUnboundedSender<Control> {
-        self.control.downgrade()
-    }
-
-    pub(crate) fn shared(&self) -> Arc<SharedState> {
-        self.shared.clone()
-    }
-
-    pub(crate) fn state(&self) -> watch::Receiver<SessionState> {
-        self.state.clone()
-    }
-
-    pub(crate) fn deadline(&self) -> watch::Receiver<Instant> {
-        self.deadline.clone()
     }
 
     pub(crate) fn next_watch_key(&self) -> u64 {
@@ -270,17 +249,5 @@ impl Handle {
 
     pub(crate) fn session_id(&self) -> SessionId {
         SessionId(self.shared.session.load(Ordering::Relaxed))
-    }
-
-    pub(crate) fn member_id(&self) -> MemberId {
-        MemberId(self.shared.member.load(Ordering::Relaxed))
-    }
-
-    pub(crate) fn timeout(&self) -> Duration {
-        Duration::from_millis(self.shared.timeout_ms.load(Ordering::Relaxed))
-    }
-
-    pub(crate) fn last_zxid(&self) -> Zxid {
-        Zxid(self.shared.last_zxid.load(Ordering::Relaxed))
     }
 }

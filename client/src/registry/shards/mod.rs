@@ -269,7 +269,7 @@ async fn start(
 ) -> Result<Shards> {
     let (registry, registered) = latest.borrow_and_update().clone();
     let count = check_count(options.count).map_err(|error| registry.rejected(error))?;
-    let runtime = registry.client.handle.runtime().clone();
+    let runtime = registry.client.handle.runtime.clone();
     let mut writer =
         Writer { registry, service, id, registered, count, options, earlier_sessions: Vec::new() };
     let follower = writer.prepare().await?;
