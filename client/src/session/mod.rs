@@ -28,14 +28,12 @@ use quorate_core::operations::reply::{ReadResult, WriteResult};
 use quorate_core::operations::request::{Consistency, ReadRequest};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
-use crate::connector::Connector;
 use crate::credential::Credential;
 use crate::error::{Error, Result};
-use crate::options::Options;
 use crate::sync::locked;
-use events::Publisher;
 pub use events::SessionEvent;
 use factory::SessionFactory;
+pub(crate) use task::open;
 use watches::WatchSender;
 
 /// The state of a session, as this client knows it.
@@ -168,29 +166,6 @@ pub(crate) struct Handle {
     factory: SessionFactory,
     /// The runtime that the session task runs on.
     pub(crate) runtime: tokio::runtime::Handle,
-}
-
-/// Opens a session and starts its task.
-pub(crate) async fn open(options: Options, connector: Connector) -> Result<Handle> {
-    let (jobs, jobs_receiver) = mpsc::channel(options.outstanding_max);
-    // An unbounded channel is safe here, because the number of watches limits the number of control messages.
-    let (control, control_receiver) = mpsc::unbounded_channel();
-    let shared = Arc::new(SharedState::default());
-    let (publisher, state, events) = Publisher::channel();
-    let (deadlines, deadline) = watch::channel(Instant::now());
-    let factory = SessionFactory::new(options.clone(), connector.clone());
-    let task = task::Task::new(
-        options,
-        connector,
-        jobs_receiver,
-        control_receiver,
-        publisher,
-        deadlines,
-        shared.clone(),
-    );
-    task.start().await?;
-    let runtime = tokio::runtime::Handle::current();
-    Ok(Handle { jobs, control, state, events, deadline, shared, factory, runtime })
 }
 
 impl Handle {

@@ -28,9 +28,12 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::events::Publisher;
+use super::factory::SessionFactory;
 use super::requests::{Entry, Purpose, Requests};
 use super::watches::Watches;
-use super::{Control, Job, JobKind, OnDenial, Outcome, ReadOrder, Response, SessionState, SharedState};
+use super::{
+    Control, Handle, Job, JobKind, OnDenial, Outcome, ReadOrder, Response, SessionState, SharedState,
+};
 use crate::connector::{AttemptError, Connection, Connector, stream_error};
 use crate::credential::{Credential, RENEWAL_GRACE};
 use crate::error::{Error, Result};
@@ -60,7 +63,7 @@ struct Heartbeat {
 
 /// The state of the background task that drives a session.
 #[derive(Debug)]
-pub(crate) struct Task {
+struct Task {
     options: Options,
     connector: Connector,
     jobs: mpsc::Receiver<Job>,
@@ -104,48 +107,50 @@ enum ConnectionEnd {
     Ended(Error),
 }
 
-impl Task {
-    pub(crate) fn new(
-        options: Options,
-        connector: Connector,
-        jobs: mpsc::Receiver<Job>,
-        control: mpsc::UnboundedReceiver<Control>,
-        state: Publisher,
-        deadlines: watch::Sender<std::time::Instant>,
-        shared: Arc<SharedState>,
-    ) -> Task {
-        let timeout = options.session_timeout;
-        Task {
-            options,
-            connector,
-            jobs,
-            control,
-            state,
-            deadlines,
-            shared,
-            requests: Requests::default(),
-            rejected_cleanups: Vec::new(),
-            cleanups_due: Instant::now(),
-            cleanup_backoff: Backoff::default(),
-            watches: Watches::default(),
-            renewal: Renewal::default(),
-            session: SessionId(0),
-            password: Bytes::new(),
-            timeout,
-            last_zxid: Zxid(0),
-            deadline: Instant::now(),
-            heartbeats: VecDeque::new(),
-            heartbeat_sequence: 0,
-            heartbeat_due: None,
-            last_received: None,
-            acknowledged_sent: 0,
-            closing: false,
-            is_expiry_confirmed: false,
-        }
-    }
+/// Opens a session and starts its task.
+pub(crate) async fn open(options: Options, connector: Connector) -> Result<Handle> {
+    let (jobs, jobs_receiver) = mpsc::channel(options.outstanding_max);
+    // An unbounded channel is safe here, because the number of watches limits the number of control messages.
+    let (control, control_receiver) = mpsc::unbounded_channel();
+    let shared = Arc::new(SharedState::default());
+    let (publisher, state, events) = Publisher::channel();
+    let (deadlines, deadline) = watch::channel(std::time::Instant::now());
+    let factory = SessionFactory::new(options.clone(), connector.clone());
+    let task = Task {
+        timeout: options.session_timeout,
+        options,
+        connector,
+        jobs: jobs_receiver,
+        control: control_receiver,
+        state: publisher,
+        deadlines,
+        shared: shared.clone(),
+        requests: Requests::default(),
+        rejected_cleanups: Vec::new(),
+        cleanups_due: Instant::now(),
+        cleanup_backoff: Backoff::default(),
+        watches: Watches::default(),
+        renewal: Renewal::default(),
+        session: SessionId(0),
+        password: Bytes::new(),
+        last_zxid: Zxid(0),
+        deadline: Instant::now(),
+        heartbeats: VecDeque::new(),
+        heartbeat_sequence: 0,
+        heartbeat_due: None,
+        last_received: None,
+        acknowledged_sent: 0,
+        closing: false,
+        is_expiry_confirmed: false,
+    };
+    task.start().await?;
+    let runtime = tokio::runtime::Handle::current();
+    Ok(Handle { jobs, control, state, events, deadline, shared, factory, runtime })
+}
 
+impl Task {
     /// Opens the session, then spawns the task that drives it.
-    pub(crate) async fn start(mut self) -> Result<()> {
+    async fn start(mut self) -> Result<()> {
         let give_up = Instant::now() + self.options.connect_timeout;
         let mut last: Option<Rejection> = None;
         let connection = loop {
