@@ -169,7 +169,7 @@ impl ClientBuilder {
     /// Enables TLS with certificates from PEM files. Endpoints without a scheme then default to `https://`.
     #[cfg(feature = "tls")]
     pub fn tls_files(mut self, files: crate::tls::TlsFiles) -> ClientBuilder {
-        self.tls = Tls::files(files);
+        self.tls = Tls::Files(files);
         self
     }
 
@@ -177,7 +177,7 @@ impl ClientBuilder {
     /// certificates.
     #[cfg(feature = "tls")]
     pub fn tls(mut self, config: tonic::transport::ClientTlsConfig) -> ClientBuilder {
-        self.tls = Tls::from_config(config);
+        self.tls = Tls::Config(config);
         self
     }
 

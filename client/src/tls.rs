@@ -25,33 +25,20 @@ const REJECTIONS: [(&str, &str); 8] = [
 
 /// A client's TLS configuration, if it has one.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Tls {
+pub(crate) enum Tls {
+    #[default]
+    Unset,
     #[cfg(feature = "tls")]
-    chosen: Option<TlsSource>,
-}
-
-#[cfg(feature = "tls")]
-#[derive(Clone, Debug)]
-enum TlsSource {
     Config(tonic::transport::ClientTlsConfig),
+    #[cfg(feature = "tls")]
     Files(TlsFiles),
 }
 
 impl Tls {
-    #[cfg(feature = "tls")]
-    pub(crate) fn from_config(config: tonic::transport::ClientTlsConfig) -> Tls {
-        Tls { chosen: Some(TlsSource::Config(config)) }
-    }
-
-    #[cfg(feature = "tls")]
-    pub(crate) fn files(files: TlsFiles) -> Tls {
-        Tls { chosen: Some(TlsSource::Files(files)) }
-    }
-
     /// Returns whether certificates are read from files, which may be renewed.
     pub(crate) fn has_files(&self) -> bool {
         #[cfg(feature = "tls")]
-        if let Some(TlsSource::Files(_)) = self.chosen {
+        if let Tls::Files(_) = self {
             return true;
         }
         false
@@ -60,7 +47,7 @@ impl Tls {
     /// Returns the scheme of endpoints that are given without one.
     pub(crate) fn scheme(&self) -> &'static str {
         #[cfg(feature = "tls")]
-        if self.chosen.is_some() {
+        if !matches!(self, Tls::Unset) {
             return "https";
         }
         "http"
@@ -71,10 +58,10 @@ impl Tls {
     pub(crate) fn apply(&self, endpoint: &Endpoint) -> Result<Endpoint> {
         #[cfg(feature = "tls")]
         if endpoint.uri().scheme_str() == Some("https") {
-            let config = match &self.chosen {
-                Some(TlsSource::Config(config)) => config.clone(),
-                Some(TlsSource::Files(files)) => files.load()?,
-                None => TlsFiles::default().load()?,
+            let config = match self {
+                Tls::Config(config) => config.clone(),
+                Tls::Files(files) => files.load()?,
+                Tls::Unset => TlsFiles::default().load()?,
             };
             return endpoint
                 .clone()
