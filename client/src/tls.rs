@@ -3,7 +3,7 @@
 
 use tonic::transport::Endpoint;
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, chain, with_sources};
 
 #[cfg(feature = "tls")]
 pub use files::TlsFiles;
@@ -123,13 +123,7 @@ pub fn is_rejection(explanation: &str) -> bool {
 
 /// Formats an error as its TLS explanation if it has one, otherwise as its chain of sources.
 pub(crate) fn describe(error: &(dyn std::error::Error + 'static)) -> String {
-    explain(error).unwrap_or_else(|| chain(error).map(ToString::to_string).collect::<Vec<_>>().join(": "))
-}
-
-fn chain<'a>(
-    error: &'a (dyn std::error::Error + 'static),
-) -> impl Iterator<Item = &'a (dyn std::error::Error + 'static)> {
-    std::iter::successors(Some(error), |error| error.source())
+    explain(error).unwrap_or_else(|| with_sources(error))
 }
 
 #[cfg(feature = "tls")]

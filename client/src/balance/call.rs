@@ -21,6 +21,7 @@ use super::body::{ReplayBody, TrackedBody, code_of};
 use super::selection::Candidate;
 use super::target::Target;
 use super::{Balanced, Key, Shared};
+use crate::error::{chain, with_sources};
 use crate::failover::Backoff;
 use crate::registry::SHARD_HEADER;
 use crate::sync::locked;
@@ -364,7 +365,7 @@ async fn send(
             Ok(http::Response::from_parts(parts, body))
         }
         // The instance did not respond within the caller's `grpc-timeout`.
-        Ok(Err(error)) if is_timeout(&error) => {
+        Ok(Err(error)) if chain(&error).any(|cause| cause.is::<tonic::TimeoutExpired>()) => {
             candidate.target.record_timeout(number, in_flight.since.elapsed());
             in_flight.finish(Code::DeadlineExceeded);
             Err(Status::deadline_exceeded("no response within the request's deadline"))
@@ -373,7 +374,7 @@ async fn send(
             candidate.target.mark_broken(number);
             in_flight.finish(Code::Unavailable);
             let id = &candidate.entry.instance.id;
-            Err(Status::unavailable(format!("request to instance {id} failed: {}", chain(&error))))
+            Err(Status::unavailable(format!("request to instance {id} failed: {}", with_sources(&error))))
         }
         Err(status) => {
             candidate.target.record_timeout(number, in_flight.since.elapsed());
@@ -381,23 +382,6 @@ async fn send(
             Err(status)
         }
     }
-}
-
-/// Returns whether the error was caused by the request's own deadline (`grpc-timeout`).
-fn is_timeout(error: &(dyn std::error::Error + 'static)) -> bool {
-    let mut causes = std::iter::successors(Some(error), |error| error.source());
-    causes.any(|error| error.is::<tonic::TimeoutExpired>())
-}
-
-/// Formats an error with its chain of sources, which tonic's own message omits.
-pub(super) fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text += &format!(": {error}");
-        cause = error.source();
-    }
-    text
 }
 
 #[cfg(test)]

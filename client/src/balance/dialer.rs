@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use tonic::transport::{Channel, Endpoint};
 
-use super::call::chain;
 #[cfg(feature = "tls")]
 use super::tls::InstanceTls;
+use crate::error::with_sources;
 use crate::registry::{Instance, Service, ServiceIdentity};
 
 /// The timeout for connecting to an instance.
@@ -116,7 +116,7 @@ impl Dialer {
     }
 
     pub(super) async fn connect(&self) -> Result<Channel, ConnectFailure> {
-        let failure = |error: tonic::transport::Error| ConnectFailure::Attempt(chain(&error));
+        let failure = |error: tonic::transport::Error| ConnectFailure::Attempt(with_sources(&error));
         #[cfg(feature = "tls")]
         if let Some(connector) = self.tls.clone() {
             let connector = tower::service_fn(move |uri| connector.clone().connect(uri));
