@@ -43,11 +43,11 @@ mod tests;
 #[cfg(feature = "tls")]
 mod tls;
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use futures_util::future::{BoxFuture, OptionFuture};
 use tokio::sync::{Notify, watch};
 
 use crate::client::Client;
@@ -330,7 +330,7 @@ impl Subscription {
 }
 
 /// A pending attempt to watch the service again.
-type Rewatch = Pin<Box<dyn Future<Output = Option<(Subscription, ServiceFollower)>> + Send>>;
+type Rewatch = BoxFuture<'static, Option<(Subscription, ServiceFollower)>>;
 
 /// The background task that watches a service and keeps the channel's set of eligible instances up to date.
 struct SelectionTask {
@@ -357,33 +357,19 @@ impl SelectionTask {
                     is_followed = false;
                     rewatch = Some(Box::pin(self.subscription.clone().rewatch()));
                 },
-                renewed = wait_for(&mut rewatch) => {
+                Some(renewed) = OptionFuture::from(rewatch.as_mut()) => {
                     rewatch = None;
                     if let Some((subscription, follower)) = renewed {
                         (self.subscription, self.follower, is_followed) = (subscription, follower, true);
                     }
                 }
                 () = self.changed.notified() => {}
-                () = wait_until(wake) => {}
+                Some(()) = OptionFuture::from(wake.map(tokio::time::sleep_until)) => {}
             }
             let view = self.follower.view.load_full();
             let selection = self.targets.select(&view, &self.locale, self.picker.as_ref());
             self.current.store(Arc::new(selection));
             self.updated.send_replace(Followed { view, is_followed });
         }
-    }
-}
-
-async fn wait_for(rewatch: &mut Option<Rewatch>) -> Option<(Subscription, ServiceFollower)> {
-    match rewatch {
-        Some(rewatch) => rewatch.await,
-        None => std::future::pending().await,
-    }
-}
-
-async fn wait_until(when: Option<tokio::time::Instant>) {
-    match when {
-        Some(when) => tokio::time::sleep_until(when).await,
-        None => std::future::pending().await,
     }
 }
