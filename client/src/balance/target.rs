@@ -40,7 +40,7 @@ const COUNTED_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 const DECAY: Duration = Duration::from_secs(10);
 
 /// The state of one instance, shared with its requests in flight.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Target {
     changed: Arc<Notify>,
     /// Notified when a request completes. This wakes a request that is waiting because the instances have
@@ -279,7 +279,6 @@ pub(super) struct Targets {
     freed: Arc<Notify>,
     by_id: BTreeMap<String, TargetEntry>,
     ejection_budget: Arc<AtomicU32>,
-    slow_start: Duration,
 }
 
 #[derive(Debug)]
@@ -294,15 +293,7 @@ impl Targets {
     /// Creates an empty set of instances. `changed` is notified when an instance connects, disconnects or is
     /// ejected. `freed` is notified when a request completes.
     pub(super) fn new(connections: Connections, changed: Arc<Notify>, freed: Arc<Notify>) -> Targets {
-        let slow_start = Duration::ZERO;
-        Targets {
-            connections,
-            changed,
-            freed,
-            by_id: BTreeMap::new(),
-            ejection_budget: Arc::default(),
-            slow_start,
-        }
+        Targets { connections, changed, freed, by_id: BTreeMap::new(), ejection_budget: Arc::default() }
     }
 
     /// Connects to the new instances of `service`, disconnects from the removed ones, and returns the
@@ -315,7 +306,7 @@ impl Targets {
     ) -> Selection {
         let (service, shards) = (&view.service, view.shards.as_ref().filter(|_| picker.is_none()));
         let policy = service.policy();
-        self.slow_start = Duration::from_millis(policy.outlier.slow_start_ms.into());
+        let slow_start = Duration::from_millis(policy.outlier.slow_start_ms.into());
         // Also connect to instances of linked clusters, as a fallback: the registry may list local instances
         // as healthy even though this client cannot reach them.
         // An instance that is draining or unhealthy serves its shards until it has released them.
@@ -335,7 +326,7 @@ impl Targets {
             let target = self.target_for(service, &entry, &policy.port);
             *locked(&target.outlier) = policy.outlier;
             target.is_sole_owner.store(enforces_ownership, Ordering::Relaxed);
-            let part = target.refresh(now, self.slow_start);
+            let part = target.refresh(now, slow_start);
             known.push((entry, target, part));
         }
         let ejected = known.iter().filter(|(_, target, _)| target.is_ejected.load(Ordering::Acquire)).count();
@@ -375,18 +366,10 @@ impl Targets {
         let target = Arc::new(Target {
             changed: self.changed.clone(),
             freed: self.freed.clone(),
-            channel: Mutex::default(),
-            broken: Notify::new(),
             connect_failure: Mutex::new(failure),
             is_connected: AtomicBool::new(dialer.is_none()),
-            is_sole_owner: AtomicBool::new(false),
-            is_ejected: AtomicBool::new(false),
-            in_flight: AtomicU64::new(0),
-            failures: AtomicU32::new(0),
-            timeouts: AtomicU32::new(0),
             ejection_budget: self.ejection_budget.clone(),
-            outlier: Mutex::new(quorate_core::registry::Policy::default().outlier),
-            times: Mutex::default(),
+            ..Target::default()
         });
         let task =
             dialer.and_then(Result::ok).map(|dialer| OwnedTask(tokio::spawn(target.clone().run(dialer))));
@@ -406,20 +389,10 @@ impl Target {
     /// Returns a target that counts as connected without having a real connection.
     pub(super) fn stub(outlier: Outlier, ejection_budget: Arc<AtomicU32>) -> Arc<Target> {
         Arc::new(Target {
-            changed: Arc::default(),
-            freed: Arc::default(),
-            channel: Mutex::default(),
-            broken: Notify::new(),
-            connect_failure: Mutex::default(),
             is_connected: AtomicBool::new(true),
-            is_sole_owner: AtomicBool::new(false),
-            is_ejected: AtomicBool::new(false),
-            in_flight: AtomicU64::new(0),
-            failures: AtomicU32::new(0),
-            timeouts: AtomicU32::new(0),
             ejection_budget,
             outlier: Mutex::new(outlier),
-            times: Mutex::default(),
+            ..Target::default()
         })
     }
 }

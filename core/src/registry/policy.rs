@@ -138,6 +138,12 @@ pub struct Outlier {
     pub slow_start_ms: u32,
 }
 
+impl Default for Outlier {
+    fn default() -> Outlier {
+        Outlier { failures: 5, ejection_ms: 10_000, ejected_permille_max: 500, slow_start_ms: 10_000 }
+    }
+}
+
 impl Default for Policy {
     fn default() -> Policy {
         Policy {
@@ -153,12 +159,7 @@ impl Default for Policy {
             is_zone_aware: false,
             failover_zones: Vec::new(),
             failover_clusters: Vec::new(),
-            outlier: Outlier {
-                failures: 5,
-                ejection_ms: 10_000,
-                ejected_permille_max: 500,
-                slow_start_ms: 10_000,
-            },
+            outlier: Outlier::default(),
             panic_permille: 500,
         }
     }
