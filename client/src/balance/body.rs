@@ -73,38 +73,25 @@ impl http_body::Body for ReplayBody {
         if buffer.is_over {
             return Poll::Ready(None);
         }
-        let frame = ready!(Pin::new(&mut buffer.rest).poll_frame(context));
-        let outcome = match frame {
-            None => {
-                buffer.is_over = true;
-                None
-            }
-            Some(Err(error)) => {
-                buffer.is_unreplayable = true;
-                Some(Err(error))
-            }
-            Some(Ok(frame)) => match frame.into_data() {
-                Ok(data) => {
-                    buffer.bytes += data.len();
-                    buffer.is_unreplayable |= buffer.bytes > REPLAY_BYTES_MAX;
-                    if buffer.is_unreplayable {
-                        buffer.frames.clear();
-                    } else {
-                        buffer.frames.push(data.clone());
-                    }
-                    Some(Ok(Frame::data(data)))
-                }
-                Err(other) => {
-                    buffer.is_unreplayable = true;
-                    Some(Ok(other))
-                }
-            },
+        let Some(frame) = ready!(Pin::new(&mut buffer.rest).poll_frame(context)) else {
+            buffer.is_over = true;
+            return Poll::Ready(None);
         };
-        drop(buffer);
-        if outcome.is_some() {
-            self.frames_read += 1;
+        if let Some(data) = frame.as_ref().ok().and_then(Frame::data_ref) {
+            buffer.bytes += data.len();
+            buffer.is_unreplayable |= buffer.bytes > REPLAY_BYTES_MAX;
+            if buffer.is_unreplayable {
+                buffer.frames.clear();
+            } else {
+                buffer.frames.push(data.clone());
+            }
+        } else {
+            // An error and trailers are not buffered.
+            buffer.is_unreplayable = true;
         }
-        Poll::Ready(outcome)
+        drop(buffer);
+        self.frames_read += 1;
+        Poll::Ready(Some(frame))
     }
 
     fn is_end_stream(&self) -> bool {

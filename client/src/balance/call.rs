@@ -218,17 +218,14 @@ impl Shared {
             *request.headers_mut() = parts.headers.clone();
             *request.extensions_mut() = parts.extensions.clone();
             let failure = match send(&candidate, request, deadline).await {
-                Ok(response) => match code_of(response.headers()) {
-                    Code::Unavailable => Err(response),
-                    _ => return Ok(response),
-                },
+                Ok(response) if code_of(response.headers()) != Code::Unavailable => return Ok(response),
                 // The deadline covers all attempts and has passed, so do not retry.
                 Err(status) if status.code() == Code::DeadlineExceeded => return Err(status),
-                Err(status) => Ok(status),
+                failure => failure,
             };
             // A request that was rejected during a hand-over had no effect. Repeating it is part of the wait for
             // the holder, and so does not use the retry budget.
-            if failure.as_ref().is_err_and(|response| response.headers().contains_key(SHARD_HEADER))
+            if failure.as_ref().is_ok_and(|response| response.headers().contains_key(SHARD_HEADER))
                 && hash.is_some()
                 && self.current.load().is_sharded()
                 && body.replay().is_some()
@@ -242,14 +239,11 @@ impl Shared {
             let may_repeat = match &failure {
                 // The instance responded with `UNAVAILABLE`. Retry only if the caller declared its calls
                 // idempotent.
-                Err(_) => self.is_idempotent && body.replay().is_some(),
-                Ok(_) => body.is_unread() || self.is_idempotent && body.replay().is_some(),
+                Ok(_) => self.is_idempotent && body.replay().is_some(),
+                Err(_) => body.is_unread() || self.is_idempotent && body.replay().is_some(),
             };
             if !may_repeat || attempt >= retries.attempts_max || !budget.withdraw() {
-                return match failure {
-                    Err(response) => Ok(response),
-                    Ok(status) => Err(status),
-                };
+                return failure;
             }
             attempt += 1;
         }
@@ -352,17 +346,11 @@ async fn send(
         Ok(Ok(response)) => {
             candidate.target.record_response();
             in_flight.progress = Progress::Open;
-            let has_ended = response.headers().contains_key("grpc-status");
-            let code = code_of(response.headers());
-            let (parts, body) = response.into_parts();
-            let body = match has_ended {
-                true => {
-                    in_flight.finish(code);
-                    body
-                }
-                false => Body::new(TrackedBody::new(body, in_flight)),
-            };
-            Ok(http::Response::from_parts(parts, body))
+            if response.headers().contains_key("grpc-status") {
+                in_flight.finish(code_of(response.headers()));
+                return Ok(response);
+            }
+            Ok(response.map(|body| Body::new(TrackedBody::new(body, in_flight))))
         }
         // The instance did not respond within the caller's `grpc-timeout`.
         Ok(Err(error)) if chain(&error).any(|cause| cause.is::<tonic::TimeoutExpired>()) => {
