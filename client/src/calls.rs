@@ -394,8 +394,7 @@ pub struct ListCall<'a> {
     path: String,
     after: Option<String>,
     limit: u32,
-    with_stat: bool,
-    with_data: bool,
+    fields: ChildFields,
     consistency: Consistency,
 }
 read_call!(ListCall -> Children);
@@ -407,8 +406,7 @@ impl<'a> ListCall<'a> {
             path: client.chroot.to_server_path(path),
             after: None,
             limit: 0,
-            with_stat: false,
-            with_data: false,
+            fields: ChildFields::NAME,
             consistency: client.consistency,
         }
     }
@@ -429,19 +427,18 @@ impl<'a> ListCall<'a> {
 
     /// Includes each child's Stat in the result.
     pub fn with_stat(mut self) -> Self {
-        self.with_stat = true;
+        self.fields.with_stat = true;
         self
     }
 
     /// Includes the data of each child that this client has permission to read.
     pub fn with_data(mut self) -> Self {
-        self.with_data = true;
+        self.fields.with_data = true;
         self
     }
 
     fn request(&self) -> ReadRequest {
-        let fields = ChildFields { with_stat: self.with_stat, with_data: self.with_data };
-        ReadRequest::list_page(&self.path, fields, self.after.clone(), self.limit)
+        ReadRequest::list_page(&self.path, self.fields, self.after.clone(), self.limit)
     }
 
     fn queue(self, order: ReadOrder) -> Pending<Children> {

@@ -5,7 +5,7 @@
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use quorate_core::id::{Position, Zxid};
 use quorate_core::operations::request::{Consistency, ReadRequest, WatchId, WatchKind};
@@ -317,22 +317,17 @@ fn listen(
 impl Listener {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<WatchEvent>> {
         loop {
-            return match self.queue.poll_recv(context) {
-                Poll::Pending => Poll::Pending,
-                Poll::Ready(Some(WatchMessage::Event(body))) => {
-                    Poll::Ready(Ok(WatchEvent::Node(self.event(&body))))
-                }
-                Poll::Ready(Some(WatchMessage::Gap(position))) => Poll::Ready(Ok(WatchEvent::Gap(position))),
-                Poll::Ready(Some(WatchMessage::Failed(error))) => Poll::Ready(Err(error)),
-                Poll::Ready(Some(WatchMessage::Paused)) => {
+            return Poll::Ready(match ready!(self.queue.poll_recv(context)) {
+                Some(WatchMessage::Event(body)) => Ok(WatchEvent::Node(self.event(&body))),
+                Some(WatchMessage::Gap(position)) => Ok(WatchEvent::Gap(position)),
+                Some(WatchMessage::Failed(error)) => Err(error),
+                Some(WatchMessage::Paused) => {
                     self.send_control(Control::Resume(self.key));
                     continue;
                 }
                 // The queue was full when the session ended, so the task could not enqueue the error.
-                Poll::Ready(None) => {
-                    Poll::Ready(Err(self.shared.ended.get().cloned().unwrap_or(Error::Closed)))
-                }
-            };
+                None => Err(self.shared.ended.get().cloned().unwrap_or(Error::Closed)),
+            });
         }
     }
 

@@ -26,7 +26,7 @@ use quorate_core::tree::znode::{CreateMode, Stat};
 use quorate_core::watches::change::EventKind;
 
 use super::nearest;
-use crate::calls::{Children, Created};
+use crate::calls::Created;
 use crate::client::Client;
 use crate::error::{Error, Result, if_exists};
 use crate::failover::Backoff;
@@ -95,7 +95,12 @@ impl Contender {
         let check_own_node = self.check_own_node();
         let queue = queue.await?;
         check_own_node.await?;
-        self.before_in(queue)
+        let own = self.number()?;
+        let numbered =
+            queue.children.into_iter().filter_map(|child| Some((queue_number(&child.name)?, child)));
+        let mut before: Vec<(u32, Child)> = numbered.filter(|(number, _)| *number < own).collect();
+        before.sort_unstable_by_key(|(number, _)| *number);
+        Ok(before.into_iter().map(|(_, child)| child.name).collect())
     }
 
     /// Returns the names of the nodes directly ahead of this one in the wait queue, in queue order: at least
@@ -135,15 +140,6 @@ impl Contender {
     pub(super) async fn is_queue_deleted(&self) -> Result<bool> {
         let parent = self.client.exists(&self.parent).consistency(Consistency::Session).await?;
         Ok(parent.is_none_or(|stat| stat.czxid > self.token()))
-    }
-
-    fn before_in(&self, queue: Children) -> Result<Vec<String>> {
-        let own = self.number()?;
-        let numbered =
-            queue.children.into_iter().filter_map(|child| Some((queue_number(&child.name)?, child)));
-        let mut before: Vec<(u32, Child)> = numbered.filter(|(number, _)| *number < own).collect();
-        before.sort_unstable_by_key(|(number, _)| *number);
-        Ok(before.into_iter().map(|(_, child)| child.name).collect())
     }
 
     /// Waits until this contender is first in the wait queue, and therefore holds the lock or leadership.

@@ -167,12 +167,11 @@ impl Membership {
     /// The change is queued when the future is first polled.
     pub async fn set(&self, data: impl Into<Bytes>) -> Result<()> {
         // If the group was deleted and recreated, another member may have a node with the same path.
-        let transaction = self.contender.client().transaction().guard_created(self.path(), self.token());
-        match transaction.set(self.path(), data).await {
+        match self.contender.proclaim(data.into()).await {
             Err(Error::Refused { error, zxid }) if error.kind == ErrorKind::GuardFailed => {
                 Err(Error::Refused { error: Rejection::new(ErrorKind::NoNode, self.path()), zxid })
             }
-            result => result.map(drop),
+            result => result,
         }
     }
 

@@ -81,10 +81,7 @@ impl Lock {
     /// # Cancel safety
     /// Dropping the future removes this contender from the wait queue.
     pub async fn acquire_within(&self, limit: Duration) -> Result<Option<LockGuard>> {
-        match tokio::time::timeout(limit, self.acquire()).await {
-            Ok(guard) => guard.map(Some),
-            Err(_) => Ok(None),
-        }
+        tokio::time::timeout(limit, self.acquire()).await.ok().transpose()
     }
 }
 

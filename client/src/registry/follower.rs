@@ -273,11 +273,9 @@ impl Updater {
     }
 
     async fn handle_event(&mut self, event: Option<Result<WatchEvent>>) -> Result<()> {
-        match event {
-            Some(Ok(WatchEvent::Node(event))) => self.apply(event).await,
-            Some(Ok(WatchEvent::Gap(_))) => self.read_all().await,
-            Some(Err(error)) => Err(error),
-            None => Err(Error::Closed),
+        match event.unwrap_or(Err(Error::Closed))? {
+            WatchEvent::Node(event) => self.apply(event).await,
+            WatchEvent::Gap(_) => self.read_all().await,
         }
     }
 

@@ -67,8 +67,7 @@ pub struct Registry {
 impl Client {
     /// Returns a handle to the cluster's service registry.
     pub fn registry(&self) -> Registry {
-        let chroot = Chroot::new("/").expect("the root path is a valid chroot");
-        Registry { client: Client { chroot, ..self.clone() } }
+        Registry { client: Client { chroot: Chroot::default(), ..self.clone() } }
     }
 }
 

@@ -23,7 +23,7 @@ use tokio::time::sleep;
 
 use super::{Entry, Instance, RegistrationState, Registry, ServiceName};
 use crate::error::{Error, Result};
-use crate::failover::backoff;
+use crate::failover::Backoff;
 use crate::session::SessionState;
 use crate::watch::{NodeEvent, WatchEvent};
 
@@ -87,12 +87,12 @@ impl RegistrationTask {
 
     /// Keeps the instance registered, retrying transient errors, and returns the final state.
     async fn keep(&mut self) -> RegistrationState {
-        let mut failures = 0;
+        let mut backoff = Backoff::default();
         loop {
             let error = match self.step().await {
                 Ok(Some(last)) => return last,
                 Ok(None) => {
-                    failures = 0;
+                    backoff.reset();
                     continue;
                 }
                 Err(error) => error,
@@ -120,8 +120,7 @@ impl RegistrationTask {
                 _ => {}
             }
             tracing::debug!(service = %self.service, id = self.instance.id, %error, "failed to verify the instance's registration; retrying");
-            sleep(backoff(failures)).await;
-            failures = failures.saturating_add(1);
+            backoff.wait().await;
         }
     }
 

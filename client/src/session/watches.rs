@@ -206,7 +206,7 @@ impl Watches {
             }
             Some(error) => {
                 let watch = self.by_key.get_mut(&key).expect("keys and by_key hold the same watches");
-                if error.kind == ErrorKind::WatchGap && is_persistent(watch.sender.kind) {
+                if error.kind == ErrorKind::WatchGap && !watch.sender.kind.is_one_shot() {
                     (watch.gap, watch.position) = (true, None);
                     self.reregister(key);
                 } else {
@@ -262,7 +262,7 @@ impl Watches {
     fn deliver(&mut self, key: u64, message: WatchMessage) {
         let Some(watch) = self.by_key.get_mut(&key) else { return };
         let (reached, ends) = match &message {
-            WatchMessage::Event(body) => (Some(body.position), !is_persistent(watch.sender.kind)),
+            WatchMessage::Event(body) => (Some(body.position), watch.sender.kind.is_one_shot()),
             WatchMessage::Gap(position) => (Some(*position), false),
             WatchMessage::Paused => (None, false),
             WatchMessage::Failed(_) => (None, true),
@@ -290,7 +290,7 @@ impl Watches {
         watch.position = reached.or(watch.position);
         watch.gap = false;
         if ends {
-            if is_persistent(watch.sender.kind) && watch.is_active {
+            if !watch.sender.kind.is_one_shot() && watch.is_active {
                 self.requests.push(removal_request(watch));
             }
             self.forget(key);
@@ -321,11 +321,6 @@ impl Watches {
         }
         self.wire_ids
     }
-}
-
-/// Returns whether a watch of this kind stays registered after its first event.
-fn is_persistent(kind: WatchKind) -> bool {
-    matches!(kind, WatchKind::Persistent | WatchKind::Recursive)
 }
 
 fn removal_request(watch: &Watch) -> v1::Request {
