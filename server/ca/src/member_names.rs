@@ -125,14 +125,8 @@ fn parse_pattern(text: &str) -> Result<String, String> {
 
 /// Matches `name` against `pattern`, segment by segment.
 fn matches(pattern: &str, name: &str, between: char) -> bool {
-    let (mut patterns, mut parts) = (pattern.split(between), name.split(between));
-    loop {
-        match (patterns.next(), parts.next()) {
-            (None, None) => return true,
-            (Some(pattern), Some(part)) if part_matches(pattern, part) => {}
-            _ => return false,
-        }
-    }
+    pattern.split(between).count() == name.split(between).count()
+        && pattern.split(between).zip(name.split(between)).all(|(pattern, part)| part_matches(pattern, part))
 }
 
 fn part_matches(pattern: &str, part: &str) -> bool {

@@ -5,6 +5,7 @@
 use std::net::IpAddr;
 
 use quorate_core::access::acl::{ID_BYTES_MAX, Identity};
+use quorate_core::text::human::hex;
 use x509_parser::asn1_rs::{Any, Tag, ToDer};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
@@ -126,11 +127,7 @@ fn part(pair: &AttributeTypeAndValue<'_>) -> Option<String> {
     let (kind, value) = (pair.attr_type().to_id_string(), pair.attr_value());
     match (SHORT_NAMES.iter().find(|(oid, _)| *oid == kind).map(|(_, name)| *name), is_text(value)) {
         (Some(name), true) => Some(format!("{name}={}", escaped(&text(value)?))),
-        (name, _) => {
-            let bytes = value.to_der_vec().ok()?;
-            let bytes: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-            Some(format!("{}=#{bytes}", name.unwrap_or(&kind)))
-        }
+        (name, _) => Some(format!("{}=#{}", name.unwrap_or(&kind), hex(&value.to_der_vec().ok()?))),
     }
 }
 

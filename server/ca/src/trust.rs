@@ -146,26 +146,17 @@ impl Trust {
                 "{leaf} has X.509 version 1, which only clients may use: issue it with a subject alternative name"
             )));
         }
-        let against = |authorities: Option<&Arc<Authorities>>, usage| {
-            authorities.ok_or(webpki::Error::UnknownIssuer)?.verify(
-                &leaf,
-                others,
-                usage,
-                &self.revocations,
-                now,
-            )
+        let (authorities, usage) = match remote {
+            Remote::Client => (self.clients.as_ref(), Usage::Client),
+            Remote::Importer(link) => (self.links.get(link), Usage::Client),
+            Remote::DialingPeer => (self.peers.as_ref(), Usage::Client),
+            Remote::DialedPeer => (self.peers.as_ref(), Usage::Server),
+            Remote::Exporter { link, authorities } => match authorities.as_ref().or(self.links.get(link)) {
+                None => return self.verify_server(chain, now),
+                own => (own, Usage::Server),
+            },
         };
-        match remote {
-            Remote::Client => against(self.clients.as_ref(), Usage::Client),
-            Remote::Importer(link) => against(self.links.get(link), Usage::Client),
-            Remote::DialingPeer => against(self.peers.as_ref(), Usage::Client),
-            Remote::DialedPeer => against(self.peers.as_ref(), Usage::Server),
-            Remote::Exporter { authorities: Some(own), .. } => against(Some(own), Usage::Server),
-            Remote::Exporter { link, .. } if self.links.contains_key(link) => {
-                against(self.links.get(link), Usage::Server)
-            }
-            Remote::Exporter { .. } => self.verify_server(chain, now),
-        }
+        authorities.ok_or(webpki::Error::UnknownIssuer)?.verify(&leaf, others, usage, &self.revocations, now)
     }
 
     /// Verifies a server's chain against the CAs of both members and clients.
