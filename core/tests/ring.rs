@@ -7,7 +7,7 @@
 use std::collections::HashSet;
 
 use proptest::prelude::*;
-use quorate_core::ring::bounded::{self, Slack};
+use quorate_core::ring::bounded::Slack;
 use quorate_core::ring::movement::{movement, spread};
 use quorate_core::ring::{Algorithm, Member, Placement, Ring, RingSize, Sizing, hash_key, picture};
 use xxhash_rust::xxh64::Xxh64;
@@ -75,7 +75,6 @@ fn an_empty_ring_has_no_owner() {
         let empty = algorithm.build([], Sizing::default());
         assert_eq!(empty.owner(7), None, "{algorithm:?}");
         assert!(empty.replicas(7, 3).is_empty());
-        assert_eq!(bounded::pick(&*empty, 7, Slack::default(), 0, 0, |_| 0), None);
         let one = algorithm.build(members(&[5]), Sizing::default());
         assert_eq!(one.replicas(7, 3), [0], "{algorithm:?}");
     }
@@ -162,12 +161,10 @@ fn bounded_loads_never_exceed_the_bound() {
         for permille in [1000, 1100, 1250, 2000] {
             let placement = algorithm.build(members(&[1; 13]), Sizing::default());
             let mut held = [0u64; 13];
-            let total_weight = bounded::total_weight(&*placement);
             for (placed, hash) in (0u64..).zip(&hashes) {
-                let slack = Slack::permille(permille);
+                let capacity = Slack::permille(permille).capacity(placed + 1, 1, 13);
                 let owner =
-                    bounded::pick(&*placement, *hash, slack, total_weight, placed, |member| held[member])
-                        .expect("there are members");
+                    placement.walk(*hash).find(|member| held[*member] < capacity).expect("one has capacity");
                 held[owner] += 1;
                 let bound = (u64::from(permille) * (placed + 1)).div_ceil(1000 * 13);
                 assert!(held[owner] <= bound, "{algorithm:?}: {} > {bound}", held[owner]);

@@ -20,7 +20,6 @@ const HEAD_BYTES: usize = 1 + 8 + 16;
 #[derive(Debug)]
 pub struct BatchBuilder {
     bytes: BytesMut,
-    count: usize,
 }
 
 impl BatchBuilder {
@@ -30,7 +29,7 @@ impl BatchBuilder {
         bytes.put_u8(VERSION);
         bytes.put_i64(header.time.0);
         bytes.put_slice(&header.entropy);
-        BatchBuilder { bytes, count: 0 }
+        BatchBuilder { bytes }
     }
 
     /// Appends a command that was encoded by [`Command::encode`].
@@ -38,28 +37,12 @@ impl BatchBuilder {
         let length = u32::try_from(encoded_command.len()).expect("requests are bounded far below 4 GiB");
         self.bytes.put_u32(length);
         self.bytes.put_slice(encoded_command);
-        self.count += 1;
     }
 
     /// Appends several encoded commands, and grows the buffer only once.
     pub fn extend<'a>(&mut self, commands: impl Iterator<Item = &'a [u8]> + Clone) {
         self.bytes.reserve(commands.clone().map(|command| size_of::<u32>() + command.len()).sum());
         commands.for_each(|command| self.push(command));
-    }
-
-    /// Returns the number of commands.
-    pub fn len(&self) -> usize {
-        self.count
-    }
-
-    /// Returns whether the payload has no commands.
-    pub fn is_empty(&self) -> bool {
-        self.count == 0
-    }
-
-    /// Returns the current size of the payload in bytes.
-    pub fn bytes(&self) -> usize {
-        self.bytes.len()
     }
 
     /// Returns the encoded payload.
@@ -174,7 +157,6 @@ mod tests {
             command(path).encode(&mut encoded);
             batch.push(&encoded);
         }
-        assert_eq!((batch.len(), batch.is_empty()), (2, false));
         batch.finish()
     }
 

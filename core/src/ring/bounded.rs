@@ -4,8 +4,6 @@
 //! of weight w out of a total of W gets at most ⌈c·m·w/W⌉. If a key's owner is at capacity, the key goes to
 //! the next member in the key's failover order.
 
-use super::Placement;
-
 /// The load factor in thousandths: the maximum load of a member relative to the mean load. At least 1000.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Slack(u32);
@@ -30,33 +28,4 @@ impl Slack {
         let target = u128::from(self.0) * u128::from(placed) * u128::from(weight);
         target.div_ceil(1000 * u128::from(total_weight.max(1))) as u64
     }
-}
-
-/// Picks the member for a new key with this `hash`: the first member in the key's failover order that is
-/// below its capacity. Returns `None` only if there are no members.
-///
-/// `held` returns a member's current load, `held_by_all` is the sum of all loads, and `total_weight` is the
-/// sum of the members' weights.
-pub fn pick(
-    placement: &dyn Placement,
-    hash: u64,
-    slack: Slack,
-    total_weight: u64,
-    held_by_all: u64,
-    held: impl Fn(usize) -> u64,
-) -> Option<usize> {
-    let members = placement.members();
-    let has_capacity =
-        |member: usize| held(member) < slack.capacity(held_by_all + 1, members[member].weight, total_weight);
-    let owner = placement.owner(hash)?;
-    if has_capacity(owner) {
-        return Some(owner);
-    }
-    // Loads can change concurrently, so every member may appear full. Fall back to the owner in that case.
-    Some(placement.walk(hash).find(|member| has_capacity(*member)).unwrap_or(owner))
-}
-
-/// Returns the sum of the members' weights.
-pub fn total_weight(placement: &dyn Placement) -> u64 {
-    placement.members().iter().map(|member| u64::from(member.weight)).sum()
 }

@@ -52,11 +52,6 @@ impl Maglev {
         Maglev { members, slots }
     }
 
-    /// Returns the number of slots in the table.
-    pub fn slots(&self) -> usize {
-        self.slots.len()
-    }
-
     fn slot(&self, hash: u64) -> usize {
         (hash % self.slots.len() as u64) as usize
     }

@@ -6,7 +6,7 @@
 //! - [`size`] computes how many points each member gets on the ring.
 //! - [`reproduce`] finds the parameters from which gRPC and Envoy build a given ring.
 //! - [`Maglev`], [`Rendezvous`] and [`Jump`] are alternatives to the ring. All four implement [`Placement`].
-//! - [`bounded`] adds a limit on each member's load to any of the algorithms.
+//! - [`bounded`] computes a limit on each member's load, for any of the algorithms.
 //! - [`movement`] measures how many keys move when the members change, and [`picture`] draws a ring as SVG.
 //!
 //! Invariants:
