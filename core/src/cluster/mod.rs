@@ -26,7 +26,7 @@ pub struct Boot {
 }
 
 /// The replicated metadata of the cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterRecord {
     /// The cluster version, which determines how the state machine applies commands.
     pub cluster_version: ClusterVersion,
@@ -67,21 +67,6 @@ impl Indexes {
     /// Returns the lowest index that a list may have.
     pub fn floor(self) -> Zxid {
         self.restored.max(self.access)
-    }
-}
-
-impl Default for ClusterRecord {
-    fn default() -> ClusterRecord {
-        ClusterRecord {
-            cluster_version: ClusterVersion::FIRST,
-            id: 0,
-            unique_id: None,
-            ancestors: Vec::new(),
-            boots: BTreeMap::new(),
-            imports: BTreeSet::new(),
-            indexes: Indexes::default(),
-            backdated: BackdatedChanges::default(),
-        }
     }
 }
 

@@ -3,10 +3,9 @@
 //! Integers are LEB128 varints, signed ones in zigzag. Byte strings start with their length. Decoding never
 //! reads past the end, and never allocates more than the input holds.
 
-use std::fmt;
-
 /// Why bytes could not be decoded.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("failed to decode {what}")]
 pub struct DecodeError {
     what: &'static str,
 }
@@ -17,14 +16,6 @@ impl DecodeError {
         DecodeError { what }
     }
 }
-
-impl fmt::Display for DecodeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "failed to decode {}", self.what)
-    }
-}
-
-impl std::error::Error for DecodeError {}
 
 /// Decodes a value in postcard, which must take all of `bytes`. `what` names it in the error.
 pub(crate) fn from_postcard<'a, T: serde::Deserialize<'a>>(

@@ -41,14 +41,9 @@ impl Placement for Rendezvous {
     }
 
     fn owner(&self, hash: u64) -> Option<usize> {
-        let mut best: Option<(f64, usize)> = None;
-        for member in 0..self.members.len() {
-            let score = self.score(member, hash);
-            if best.is_none_or(|(highest, _)| score > highest) {
-                best = Some((score, member));
-            }
-        }
-        best.map(|(_, member)| member)
+        let scores = (0..self.members.len()).map(|member| (self.score(member, hash), member));
+        // Of equal scores, `min_by` returns the first, as `walk` does.
+        scores.min_by(|a, b| b.0.total_cmp(&a.0)).map(|(_, member)| member)
     }
 
     fn walk(&self, hash: u64) -> Box<dyn Iterator<Item = usize> + '_> {

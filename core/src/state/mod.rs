@@ -54,7 +54,7 @@ mod views;
 
 use self::tenant_quota::TenantTable;
 use crate::access::Access;
-use crate::access::acl::{AclEntry, Permissions};
+use crate::access::acl::AclEntry;
 use crate::access::acl_table::AclTable;
 use crate::cluster::ClusterRecord;
 use crate::cluster::settings::Settings;
@@ -148,8 +148,6 @@ impl State {
     pub fn with_index_seed(seed: u64) -> State {
         let mut state = State::empty(seed);
         state.journal.start();
-        let read_only =
-            [AclEntry { permissions: Permissions::READ, scheme: "world".into(), id: "anyone".into() }];
         for (slot, parent, name) in [
             (ROOT, crate::tree::node::NO_SLOT, ""),
             (ZOOKEEPER, ROOT, "zookeeper"),
@@ -157,7 +155,7 @@ impl State {
             (CONFIG, ZOOKEEPER, "config"),
         ] {
             let acl = match slot {
-                CONFIG => state.acquire_acl(&read_only),
+                CONFIG => state.acquire_acl(&AclEntry::readable()),
                 _ => state.acquire_acl(&AclEntry::open()),
             };
             let taken = state.tree.take_slot();

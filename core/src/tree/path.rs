@@ -158,11 +158,7 @@ fn bad(path: &str, problem: &str) -> Error {
 
 /// Truncates a path to at most 200 bytes, for use in error messages.
 pub(crate) fn excerpt(path: &str) -> &str {
-    let mut end = path.len().min(200);
-    while !path.is_char_boundary(end) {
-        end -= 1;
-    }
-    &path[..end]
+    &path[..path.floor_char_boundary(200)]
 }
 
 #[cfg(test)]
