@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh64::xxh64;
 
-use super::{Member, Placement, RingSize, Sizing, Visited, sorted};
+use super::{Member, Placement, RingSize, Sizing, sorted, walk_from};
 
 /// A consistent ring. Immutable: share it behind an `Arc`.
 #[derive(Clone, Debug)]
@@ -235,15 +235,7 @@ impl Placement for Ring {
         if self.hashes.is_empty() {
             return Box::new(std::iter::empty());
         }
-        let start = self.point_of(hash);
-        let mut points = self.owners[start..].iter().chain(&self.owners[..start]);
-        let mut visited = Visited::with_members(self.members.len());
-        Box::new(std::iter::from_fn(move || {
-            if visited.left == 0 {
-                return None;
-            }
-            points.find(|owner| visited.is_new(**owner as usize)).map(|owner| *owner as usize)
-        }))
+        walk_from(&self.owners, self.point_of(hash), self.members.len())
     }
 }
 

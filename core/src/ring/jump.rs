@@ -45,22 +45,11 @@ impl Placement for Jump {
     fn walk(&self, hash: u64) -> Box<dyn Iterator<Item = usize> + '_> {
         let count = self.members.len();
         let mut visited = Visited::with_members(count);
-        let mut hash = hash;
-        let mut tries = 0;
+        let hashes = std::iter::successors(Some(hash), |hash| Some(mix(*hash)));
         // Rehash to pick fallback members. After 4 × count attempts, yield the remaining members in index
         // order.
-        let candidates = std::iter::from_fn(move || {
-            while visited.left > 0 {
-                let member = if tries < 4 * count { jump(hash, count) } else { tries - 4 * count };
-                hash = mix(hash);
-                tries += 1;
-                if visited.is_new(member) {
-                    return Some(member);
-                }
-            }
-            None
-        });
-        Box::new(candidates)
+        let candidates = hashes.map(move |hash| jump(hash, count)).take(4 * count).chain(0..count);
+        Box::new(candidates.filter(move |member| visited.is_new(*member)).take(count))
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh64::xxh64;
 
-use super::{Member, Placement, Visited, sorted};
+use super::{Member, Placement, sorted, walk_from};
 
 /// The table size for up to about 650 members. Maglev requires the size to be prime.
 const SLOTS_SMALL: u64 = 65_537;
@@ -100,14 +100,6 @@ impl Placement for Maglev {
         if self.slots.is_empty() {
             return Box::new(std::iter::empty());
         }
-        let start = self.slot(hash);
-        let mut slots = self.slots[start..].iter().chain(&self.slots[..start]);
-        let mut visited = Visited::with_members(self.members.len());
-        Box::new(std::iter::from_fn(move || {
-            if visited.left == 0 {
-                return None;
-            }
-            slots.find(|owner| visited.is_new(**owner as usize)).map(|owner| *owner as usize)
-        }))
+        walk_from(&self.slots, self.slot(hash), self.members.len())
     }
 }

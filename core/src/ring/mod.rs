@@ -130,16 +130,22 @@ impl Algorithm {
     }
 }
 
+/// Returns each member once, in the order in which the circular table `owners` names them from index `start`.
+fn walk_from(owners: &[u32], start: usize, members: usize) -> Box<dyn Iterator<Item = usize> + '_> {
+    let mut visited = Visited::with_members(members);
+    let owners = owners[start..].iter().chain(&owners[..start]).map(|owner| *owner as usize);
+    Box::new(owners.filter(move |owner| visited.is_new(*owner)).take(members))
+}
+
 /// A bit set of the members that [`Placement::walk`] has already returned.
 #[derive(Debug)]
 struct Visited {
     words: Vec<u64>,
-    left: usize,
 }
 
 impl Visited {
     fn with_members(members: usize) -> Visited {
-        Visited { words: vec![0; members.div_ceil(64)], left: members }
+        Visited { words: vec![0; members.div_ceil(64)] }
     }
 
     /// Marks a member as visited, and returns whether this is its first visit.
@@ -147,7 +153,6 @@ impl Visited {
         let (word, bit) = (&mut self.words[member / 64], 1 << (member % 64));
         let is_new = *word & bit == 0;
         *word |= bit;
-        self.left -= usize::from(is_new);
         is_new
     }
 }
