@@ -15,9 +15,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::names::check_label;
+use super::names::{check_bytes, check_label};
 use crate::access::acl::AclEntry;
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 use crate::operations::command::{Create, MultiOperation};
 use crate::tree::znode::CreateMode;
 
@@ -38,7 +38,8 @@ const MIRROR_SETS_MAX: i32 = 5_000;
 /// Returns the path of a value's node. A name consists of DNS labels separated by dots.
 ///
 /// # Errors
-/// [`ErrorKind::BadArguments`] or [`ErrorKind::TooLarge`], naming the field.
+/// [`BadArguments`](crate::error::ErrorKind::BadArguments) or
+/// [`TooLarge`](crate::error::ErrorKind::TooLarge), naming the field.
 pub fn path(name: &str) -> Result<String, Error> {
     super::names::check_text("name", name, 253)?;
     name.split('.').try_for_each(|label| check_label("name", label))?;
@@ -74,7 +75,8 @@ pub fn version_of(revision: u32) -> Option<i32> {
 /// that znode's children, which store the retained revisions, in ascending order.
 ///
 /// # Errors
-/// Fails like [`path()`] if the name is invalid, or with [`ErrorKind::TooLarge`] if the value is too large.
+/// Fails like [`path()`] if the name is invalid, or with [`TooLarge`](crate::error::ErrorKind::TooLarge) if
+/// the value is too large.
 pub fn put<'a>(
     name: &str,
     value: Bytes,
@@ -82,11 +84,7 @@ pub fn put<'a>(
     children: impl IntoIterator<Item = &'a str>,
 ) -> Result<(u32, Vec<MultiOperation>), Error> {
     let path = path(name)?;
-    if value.len() > VALUE_BYTES_MAX {
-        let detail =
-            format!("the value has {} bytes, but at most {VALUE_BYTES_MAX} are allowed", value.len());
-        return Err(Error::new(ErrorKind::TooLarge, detail));
-    }
+    check_bytes("the value", value.len(), VALUE_BYTES_MAX)?;
     let revision = current.map_or(0, revision_of) + 1;
     let mut operations = vec![match current {
         None => create(path.clone(), value.clone(), AclEntry::open()),
@@ -197,6 +195,7 @@ fn delete(path: String) -> MultiOperation {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::error::ErrorKind;
 
     #[test]
     fn a_change_keeps_its_history_bounded() {

@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::instance::{CONSECUTIVE_RESULTS_MAX, INTERVAL_MS, TEXT_BYTES_MAX};
-use super::names::{bad, check_count, check_range, check_text};
-use super::probe::{HttpProbe, Probe, ProbeTls, VALUE_BYTES_MAX, check_length};
+use super::names::{bad, check_bytes, check_count, check_range, check_text};
+use super::probe::{HttpProbe, Probe, ProbeTls, VALUE_BYTES_MAX};
 use super::{Check, CheckKind, Health, HealthState, Instance};
 use crate::codec::attributes::{self, Attribute};
 use crate::codec::instance_state;
@@ -192,7 +192,7 @@ impl HealthCheck {
         // Consul's default check id is the instance's id with a prefix and a suffix.
         check_text("instance.checks.id", &self.id, 2 * TEXT_BYTES_MAX)?;
         check_text("instance.checks.name", &self.name, 2 * TEXT_BYTES_MAX)?;
-        check_length("instance.checks.notes", &self.notes, VALUE_BYTES_MAX)?;
+        check_bytes("instance.checks.notes", self.notes.len(), VALUE_BYTES_MAX)?;
         check_text("instance.checks.host", &self.host, TEXT_BYTES_MAX)?;
         check_text("instance.checks.reason", &self.state.reason, TEXT_BYTES_MAX)?;
         self.probe.validate()?;

@@ -6,8 +6,8 @@ use std::net::{IpAddr, SocketAddr};
 use serde::{Deserialize, Serialize};
 
 use super::InstanceState;
-use super::names::{bad, check_address, check_count, check_label, check_range, check_text};
-use crate::error::{Error, ErrorKind};
+use super::names::{bad, check_address, check_bytes, check_count, check_label, check_range, check_text};
+use crate::error::Error;
 
 /// The maximum weight of an instance.
 pub const WEIGHT_MAX: u32 = 65_535;
@@ -201,7 +201,8 @@ impl Instance {
     /// Checks that all fields are valid and within their limits.
     ///
     /// # Errors
-    /// [`ErrorKind::BadArguments`] or [`ErrorKind::TooLarge`], naming the field and the limit.
+    /// [`BadArguments`](crate::error::ErrorKind::BadArguments) or
+    /// [`TooLarge`](crate::error::ErrorKind::TooLarge), naming the field and the limit.
     pub fn validate(&self) -> Result<(), Error> {
         check_label("instance.id", &self.id)?;
         check_address("instance.address", &self.address)?;
@@ -239,11 +240,7 @@ impl Instance {
     pub(crate) fn validate_metadata(&self) -> Result<(), Error> {
         check_count("instance.metadata", self.metadata.len(), METADATA_ENTRIES_MAX)?;
         let bytes: usize = self.metadata.iter().map(|(key, value)| key.len() + value.len()).sum();
-        if bytes > METADATA_BYTES_MAX {
-            let detail =
-                format!("instance.metadata has {bytes} bytes, but at most {METADATA_BYTES_MAX} are allowed");
-            return Err(Error::new(ErrorKind::TooLarge, detail));
-        }
+        check_bytes("instance.metadata", bytes, METADATA_BYTES_MAX)?;
         for (key, value) in &self.metadata {
             if key.is_empty() {
                 return Err(bad("instance.metadata", "has an empty key"));
@@ -369,6 +366,7 @@ impl Check {
 mod tests {
     use super::super::HealthState;
     use super::*;
+    use crate::error::ErrorKind;
 
     fn rejected(change: impl FnOnce(&mut Instance)) -> Error {
         let mut instance = Instance::new("a-1", "10.0.0.1", 80);

@@ -23,7 +23,7 @@ pub fn check_label(field: &str, text: &str) -> Result<(), Error> {
     if text.is_empty() {
         return Err(bad(field, "is empty"));
     }
-    check_bytes(field, text, LABEL_BYTES_MAX)?;
+    check_bytes(field, text.len(), LABEL_BYTES_MAX)?;
     let is_inner = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     if !text.bytes().all(is_inner) || text.starts_with('-') || text.ends_with('-') {
         return Err(bad(
@@ -67,7 +67,7 @@ fn hashed_label(name: &str, hashed: &str) -> String {
 /// # Errors
 /// The same as [`check_label`].
 pub fn check_address(field: &str, text: &str) -> Result<(), Error> {
-    check_bytes(field, text, ADDRESS_BYTES_MAX)?;
+    check_bytes(field, text.len(), ADDRESS_BYTES_MAX)?;
     if text.parse::<IpAddr>().is_ok() {
         return Ok(());
     }
@@ -85,7 +85,7 @@ pub fn check_address(field: &str, text: &str) -> Result<(), Error> {
 /// # Errors
 /// The same as [`check_label`].
 pub fn check_text(field: &str, text: &str, bytes_max: usize) -> Result<(), Error> {
-    check_bytes(field, text, bytes_max)?;
+    check_bytes(field, text.len(), bytes_max)?;
     match text.chars().any(char::is_control) {
         true => Err(bad(field, "contains a control character")),
         false => Ok(()),
@@ -117,14 +117,12 @@ pub fn check_count(field: &str, count: usize, max: usize) -> Result<(), Error> {
     }
 }
 
-fn check_bytes(field: &str, text: &str, max: usize) -> Result<(), Error> {
-    match text.len() <= max {
-        true => Ok(()),
-        false => Err(Error::new(
-            ErrorKind::TooLarge,
-            format!("{field} has {} bytes, but at most {max} are allowed", text.len()),
-        )),
+/// Checks that a value of `bytes` bytes is no larger than `max`.
+pub(super) fn check_bytes(field: &str, bytes: usize, max: usize) -> Result<(), Error> {
+    if bytes <= max {
+        return Ok(());
     }
+    Err(Error::new(ErrorKind::TooLarge, format!("{field} has {bytes} bytes, but at most {max} are allowed")))
 }
 
 pub(super) fn bad(field: &str, problem: &str) -> Error {

@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::instance::TEXT_BYTES_MAX;
-use super::names::{bad, check_address, check_count, check_range, check_text};
-use crate::error::{Error, ErrorKind};
+use super::names::{bad, check_address, check_bytes, check_count, check_range, check_text};
+use crate::error::Error;
 
 /// The maximum number of request headers in an HTTP probe. The same limit applies to its list of accepted
 /// status code ranges.
@@ -133,7 +133,7 @@ impl HttpProbe {
         if !self.method.bytes().all(is_token) {
             return Err(bad("instance.checks.http.method", "must be an HTTP method, such as GET"));
         }
-        check_length("instance.checks.http.body", &self.body, VALUE_BYTES_MAX)?;
+        check_bytes("instance.checks.http.body", self.body.len(), VALUE_BYTES_MAX)?;
         let field = "instance.checks.http.headers";
         check_count(field, self.headers.len(), LIST_ENTRIES_MAX)?;
         for (name, value) in &self.headers {
@@ -161,7 +161,7 @@ impl ProbeTls {
         if !self.server_name.is_empty() {
             check_address("instance.checks.tls.server_name", &self.server_name)?;
         }
-        check_length("instance.checks.tls.ca_pem", &self.ca_pem, CA_BYTES_MAX)?;
+        check_bytes("instance.checks.tls.ca_pem", self.ca_pem.len(), CA_BYTES_MAX)?;
         let is_certificates =
             self.ca_pem.contains("BEGIN CERTIFICATE") && !self.ca_pem.contains("PRIVATE KEY");
         match self.ca_pem.is_empty() || is_certificates {
@@ -169,11 +169,4 @@ impl ProbeTls {
             false => Err(bad("instance.checks.tls.ca_pem", "must contain only certificates in PEM format")),
         }
     }
-}
-
-/// Checks that `text` is at most `max` bytes long. Unlike `check_text`, it allows control characters such as
-/// line breaks.
-pub(super) fn check_length(field: &str, text: &str, max: usize) -> Result<(), Error> {
-    let too_large = || format!("{field} has {} bytes, but at most {max} are allowed", text.len());
-    if text.len() <= max { Ok(()) } else { Err(Error::new(ErrorKind::TooLarge, too_large())) }
 }
