@@ -317,6 +317,11 @@ pub fn is_contender(name: &str) -> bool {
 const CONTENDER_MARKERS: [&str; 5] = ["lock-", "__lock__", "__rlock__", "__READ__", "__WRIT__"];
 
 impl MultiOperation {
+    /// Returns the operation that creates a node with the open ACL.
+    pub fn create(path: String, data: Option<Bytes>, mode: CreateMode) -> MultiOperation {
+        MultiOperation::Create(Create { path, data, acl: AclEntry::open(), mode })
+    }
+
     /// Returns the path of the node that the operation changes or checks.
     pub fn path_mut(&mut self) -> &mut String {
         match self {

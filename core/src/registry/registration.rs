@@ -149,12 +149,7 @@ pub fn change_mode(
     let marker = match (instance.mode, has_marker) {
         (Mode::Maintenance, true) => Some(MultiOperation::SetData { path, data, version: -1 }),
         (Mode::Maintenance, false) if existing.owner != SessionId(0) => {
-            Some(MultiOperation::Create(Create {
-                path,
-                data,
-                acl: AclEntry::open(),
-                mode: CreateMode::Persistent,
-            }))
+            Some(MultiOperation::create(path, data, CreateMode::Persistent))
         }
         (Mode::Serving, true) => Some(MultiOperation::Delete { path, version: -1 }),
         _ => None,

@@ -18,10 +18,9 @@ use super::names::{bad, check_count, check_range, check_text};
 use super::policy::{Split, validate_split};
 use super::selection::{Pool, Selection, split_pools};
 use super::{Entry, ServiceName};
-use crate::access::acl::AclEntry;
 use crate::codec::registry as record;
 use crate::error::Error;
-use crate::operations::command::{Create, MultiOperation};
+use crate::operations::command::MultiOperation;
 use crate::tree::znode::CreateMode;
 
 /// The maximum number of routes of a service.
@@ -196,12 +195,7 @@ pub fn creation(service: &ServiceName, policy: Bytes, children: &[PolicyChild]) 
 }
 
 pub(super) fn create(path: String, data: Bytes) -> MultiOperation {
-    MultiOperation::Create(Create {
-        path,
-        data: Some(data),
-        acl: AclEntry::open(),
-        mode: CreateMode::Persistent,
-    })
+    MultiOperation::create(path, Some(data), CreateMode::Persistent)
 }
 
 #[cfg(test)]

@@ -12,9 +12,8 @@ pub use self::checks::{find_check, is_state_change, with_check, with_check_state
 pub use self::instances::{Inheritance, Register, change_mode, deregister, no_instance, take_over, update};
 pub use self::policies::{Expected, PolicyParts, remove_policy, set_policy, set_policy_parts};
 
-use crate::access::acl::AclEntry;
 use crate::error::ErrorKind;
-use crate::operations::command::{Create, MultiOperation, Operation};
+use crate::operations::command::{MultiOperation, Operation};
 use crate::tree::znode::CreateMode;
 
 /// How often a change is planned before its conflict is reported to the caller.
@@ -69,7 +68,8 @@ impl Plan {
         if let Operation::Create(node) = &self.operation
             && !missing.is_empty()
         {
-            let parents = with_modes(missing).into_iter().map(|(path, mode)| create_empty(path, mode));
+            let parents =
+                with_modes(missing).into_iter().map(|(path, mode)| MultiOperation::create(path, None, mode));
             self.operation =
                 Operation::Multi(parents.chain([MultiOperation::Create(node.clone())]).collect());
         }
@@ -84,7 +84,7 @@ impl Plan {
             Operation::Multi(operations) => operations.clone(),
             _ => return self,
         };
-        operations.push(create_empty(path.into(), CreateMode::Ephemeral));
+        operations.push(MultiOperation::create(path.into(), None, CreateMode::Ephemeral));
         Plan { operation: Operation::Multi(operations), fallback: Some(self.operation), ..self }
     }
 }
@@ -93,8 +93,4 @@ impl Plan {
 pub fn with_modes(parents: &[(String, bool)]) -> Vec<(String, CreateMode)> {
     let mode = |is_container| if is_container { CreateMode::Container } else { CreateMode::Persistent };
     parents.iter().map(|(path, is_container)| (path.clone(), mode(*is_container))).collect()
-}
-
-fn create_empty(path: String, mode: CreateMode) -> MultiOperation {
-    MultiOperation::Create(Create { path, data: None, acl: AclEntry::open(), mode })
 }

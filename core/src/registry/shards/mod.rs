@@ -33,9 +33,8 @@ pub use validation::{
     check_count, check_placement, check_same_count, check_unsplit, check_write, needs_check,
 };
 
-use crate::access::acl::AclEntry;
 use crate::error::Error;
-use crate::operations::command::{Create, MultiOperation};
+use crate::operations::command::MultiOperation;
 use crate::registry::{Balancing, KeyOptions, PointsPerWeight, Policy, Service, routes};
 use crate::ring::hash_key;
 use crate::tree::znode::CreateMode;
@@ -83,12 +82,11 @@ pub fn declaration(
         let keys = KeyOptions::default().with_points_per_weight(PointsPerWeight::Current);
         operations = routes::creation(name, policy.encode(), &[(name.keys_path(), keys.encode())]);
     }
-    operations.push(MultiOperation::Create(Create {
-        path: name.shards_path(),
-        data: Some(encode_count(count)),
-        acl: AclEntry::open(),
-        mode: CreateMode::Persistent,
-    }));
+    operations.push(MultiOperation::create(
+        name.shards_path(),
+        Some(encode_count(count)),
+        CreateMode::Persistent,
+    ));
     Ok(operations)
 }
 

@@ -18,9 +18,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{Attempt, Queue, ShardMap, ShardPlacement, attempt, revocation};
-use crate::access::acl::AclEntry;
 use crate::id::{SessionId, Zxid};
-use crate::operations::command::{CONTENDER, Create, Guard, MultiOperation};
+use crate::operations::command::{CONTENDER, Guard, MultiOperation};
 use crate::registry::{Health, Instance, Status};
 use crate::tree::znode::CreateMode;
 
@@ -130,12 +129,11 @@ impl Participant<'_> {
                     Queue::Participants => self.placement.prefix().into(),
                     Queue::Shard(_) => revocation::prefix(self.revocation_timeout),
                 };
-                MultiOperation::Create(Create {
-                    path: format!("{}/{prefix}{CONTENDER}", queue.path(service)),
-                    data: Some(self.id.to_owned().into()),
-                    acl: AclEntry::open(),
-                    mode: CreateMode::EphemeralSequential,
-                })
+                MultiOperation::create(
+                    format!("{}/{prefix}{CONTENDER}", queue.path(service)),
+                    Some(self.id.to_owned().into()),
+                    CreateMode::EphemeralSequential,
+                )
             }));
         }
         operations
@@ -239,7 +237,7 @@ impl Participant<'_> {
         let data = next.map(|next| serde_json::to_vec(&next).expect("numbers are serializable").into());
         let Some((_, stat)) = stored else {
             let mode = CreateMode::Ttl { ttl_ms: attempt::TTL_MS };
-            return vec![MultiOperation::Create(Create { path, data, acl: AclEntry::open(), mode })];
+            return vec![MultiOperation::create(path, data, mode)];
         };
         let unchanged = MultiOperation::Guard(Guard::Modified { path: path.clone(), zxid: stat.mzxid });
         match next {
