@@ -20,14 +20,12 @@ use crate::codec::reason::shortage_error;
 use crate::error::Error;
 use crate::operations::bulk::BulkOperation;
 use crate::operations::command::{Command, Create, MultiOperation, Operation};
-use crate::operations::reply::ReadResult;
-use crate::operations::request::ReadRequest;
 use crate::operations::step::Effect;
 use crate::registry::Instance;
 use crate::registry::instance::TEXT_BYTES_MAX;
 use crate::registry::layout::{RegistryPath, classify};
 use crate::registry::registration::is_status_change;
-use crate::state::{Caller, State};
+use crate::state::State;
 use crate::tree::path::{is_reserved, is_within};
 use crate::tree::znode::CreateMode;
 
@@ -116,14 +114,9 @@ fn marks_imports_stale(command: &Command) -> bool {
 pub fn changes_only_health(state: &State, command: &Command) -> bool {
     let Operation::Multi(operations) = &command.operation else { return false };
     let [_, MultiOperation::SetData { path, data: Some(new), .. }] = &operations[..] else { return false };
-    let caller = Caller { identities: &[Identity::superuser()], session: None };
-    let Ok(ReadResult::Data { data: Some(old), .. }) =
-        state.read(&ReadRequest::Get { path: path.clone(), watch: None }, &caller)
-    else {
-        return false;
-    };
+    let Some((old, _)) = state.system_node(path) else { return false };
     let load = |data: &[u8]| Instance::decode(data).ok().map(|instance| instance.load);
-    changes_only_status(state, command) && old != new && load(&old) == load(new)
+    changes_only_status(state, command) && old != &new[..] && load(old) == load(new)
 }
 
 /// Returns whether the command is an authorized update of one service instance that changes only its status.
@@ -144,13 +137,10 @@ fn changes_only_status(state: &State, command: &Command) -> bool {
         }
         other => matches!(other, MultiOperation::Delete { .. }),
     };
-    let identities = [Identity::superuser()];
-    let caller = Caller { identities: &identities, session: None };
-    let stored = state.read(&ReadRequest::Get { path: path.clone(), watch: None }, &caller);
-    let Ok(ReadResult::Data { data: Some(old), .. }) = stored else { return false };
+    let Some((old, _)) = state.system_node(path) else { return false };
     further.iter().all(is_marker)
         && state.authorize_write(&command.operation, &command.identities).is_ok()
-        && is_status_change(path, &old, new)
+        && is_status_change(path, old, new)
 }
 
 #[cfg(test)]

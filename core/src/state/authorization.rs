@@ -62,7 +62,7 @@ impl State {
     }
 
     /// Returns a node's data and the zxid of its last change, without checking permissions.
-    pub(super) fn system_node(&self, path: &str) -> Option<(&[u8], Zxid)> {
+    pub(crate) fn system_node(&self, path: &str) -> Option<(&[u8], Zxid)> {
         let slot = self.tree.lookup(path)?;
         Some((self.tree.data_ref(slot).unwrap_or_default(), self.tree.node(slot).mzxid))
     }
