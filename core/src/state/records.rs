@@ -68,8 +68,8 @@ impl State {
     /// in numbered blocks. Returns 0 if the block has been evicted.
     pub(super) fn recompute_block_hash(&self, number: u64) -> u128 {
         let mut scratch = vec![ELEMENT_CHANGE];
-        let changes = self.changes.block(number).into_iter().flat_map(|block| block.encodings());
-        changes.fold(0, |sum, change| {
+        let changes = self.changes.block(number).into_iter().flat_map(|block| block.changes());
+        changes.fold(0, |sum, (_, change)| {
             scratch.truncate(1);
             scratch.extend_from_slice(change);
             sum.wrapping_add(element_hash(&scratch))

@@ -14,7 +14,7 @@ use crate::codec::primitives::{DecodeError, Reader};
 use crate::id::Position;
 use crate::injected_bugs::{InjectedBug, is_injected};
 use crate::record::PART_BYTES;
-use crate::record::change::decode;
+use crate::record::change::{Encoded, decode};
 use crate::tree::path::PATH_BYTES_MAX;
 use crate::watches::change::Change;
 
@@ -57,16 +57,16 @@ impl Block {
         &self.acls
     }
 
-    /// Returns the encoding of each change, oldest first.
-    pub fn encodings(&self) -> impl Iterator<Item = &[u8]> {
+    /// Returns each change with its encoding, oldest first.
+    pub fn changes(&self) -> impl Iterator<Item = (Encoded<'_>, &[u8])> {
         let mut reader = Reader::new(&self.bytes, "change");
         std::iter::from_fn(move || {
             let before = reader.rest();
             if before.is_empty() {
                 return None;
             }
-            decode(&mut reader).expect("the change log contains only validly encoded changes");
-            Some(&before[..before.len() - reader.rest().len()])
+            let change = decode(&mut reader).expect("the change log contains only validly encoded changes");
+            Some((change, &before[..before.len() - reader.rest().len()]))
         })
     }
 
@@ -180,11 +180,7 @@ impl ChangeLog {
         let start = self.blocks.partition_point(|block| block.last <= position && !repeats);
         self.blocks
             .range(start..)
-            .flat_map(|block| {
-                let mut reader = Reader::new(&block.bytes, "change");
-                std::iter::from_fn(move || (!reader.is_empty()).then(|| decode(&mut reader)))
-            })
-            .map(|decoded| decoded.expect("the change log contains only validly encoded changes"))
+            .flat_map(|block| block.changes().map(|(encoded, _)| encoded))
             .filter(move |encoded| encoded.position > position || (repeats && encoded.position == position))
             .skip(usize::from(is_injected(InjectedBug::ReplaySkips)))
             .map(|encoded| encoded.open(acls))
@@ -201,15 +197,9 @@ impl ChangeLog {
     ) -> Option<(Position, Vec<Change>)> {
         let behind = self.blocks.partition_point(|block| block.last < position);
         let block = self.blocks.get(behind.checked_sub(1)?)?;
-        let (mut reader, mut first, mut found) = (Reader::new(&block.bytes, "change"), None, Vec::new());
-        while !reader.is_empty() {
-            let encoded = decode(&mut reader).expect("the change log contains only validly encoded changes");
-            first.get_or_insert(encoded.position);
-            if matches_path(encoded.path) {
-                found.push(encoded.open(acls));
-            }
-        }
-        Some((first?, found))
+        let (first, _) = block.changes().next()?;
+        let found = block.changes().filter(|(encoded, _)| matches_path(encoded.path));
+        Some((first.position, found.map(|(encoded, _)| encoded.open(acls)).collect()))
     }
 
     /// Appends a stored block during loading. Fails unless the block directly follows the previous one.
