@@ -21,7 +21,7 @@ use crate::access::acl_table::AclId;
 use crate::id::SessionId;
 use crate::injected_bugs::{InjectedBug, is_injected};
 use crate::operations::command::RequestId;
-use crate::record::meta::{acl_parts, cluster_element, encode_settings};
+use crate::record::meta::acl_parts;
 use crate::record::node::encode_node;
 use crate::record::{ELEMENT_CHANGE, RecordId, element_hash, part_count};
 use crate::sessions::Session;
@@ -108,13 +108,6 @@ impl Mark {
 }
 
 impl Journal {
-    /// Resets the state's checksum (`digest`), and the cached hashes that are part of it, to zero.
-    pub fn start(&mut self) {
-        self.settings_hash = 0;
-        self.cluster_hash = 0;
-        self.digest = 0;
-    }
-
     fn add(&mut self, hash: u128) {
         self.digest = self.digest.wrapping_add(hash);
     }
@@ -214,7 +207,7 @@ impl State {
             if let Some(frozen) = &mut self.journal.frozen {
                 frozen.acls.save(id, || None);
             }
-            let hash = self.acl_element(id);
+            let hash = self.element(RecordId::Acl(id));
             self.journal.add(hash);
         }
         id
@@ -226,7 +219,7 @@ impl State {
             return;
         }
         self.preserve(RecordId::Acl(id));
-        let hash = self.acl_element(id);
+        let hash = self.element(RecordId::Acl(id));
         self.journal.subtract(hash);
         let list = self.acls.list(id);
         let parts = acl_parts(list);
@@ -382,19 +375,11 @@ impl State {
         }
         self.journal.touched = touched;
         self.journal.scratch = scratch;
-        if self.journal.settings_hash == 0 {
-            self.rehash_settings();
-            self.rehash_cluster();
-        }
     }
 
     /// Updates the settings' hash in the digest. Must be called after the settings change.
     pub(super) fn rehash_settings(&mut self) {
-        let scratch = &mut self.journal.scratch;
-        scratch.clear();
-        RecordId::Settings.put_prefix(scratch);
-        encode_settings(&self.settings, scratch);
-        let hash = element_hash(scratch);
+        let hash = self.element(RecordId::Settings);
         let old = std::mem::replace(&mut self.journal.settings_hash, hash);
         self.journal.subtract(old);
         self.journal.add(hash);
@@ -406,7 +391,7 @@ impl State {
         let value = self.cluster.encode();
         let parts = part_count(value.as_ref().map_or(0, Vec::len));
         self.journal.cluster_parts = self.journal.cluster_parts.max(parts);
-        let hash = value.map_or(0, |value| cluster_element(&value));
+        let hash = value.map_or(0, |value| RecordId::Cluster.element(&value));
         let old = std::mem::replace(&mut self.journal.cluster_hash, hash);
         self.journal.subtract(old);
         self.journal.add(hash);
@@ -418,7 +403,8 @@ impl State {
         self.journal.dirty.blocks_from = numbers.end.saturating_sub(1);
         self.journal.dirty.blocks_stored = numbers;
         self.journal.reply_bytes = self.sessions.values().map(Session::cached_bytes).sum();
-        self.journal.start();
+        self.rehash_settings();
+        self.rehash_cluster();
         self.finish_command();
         self.journal.digest = self.recompute_digest().0.wrapping_sub(self.meta_element());
     }

@@ -147,7 +147,8 @@ impl State {
     /// result. A random seed prevents hash-flooding attacks.
     pub fn with_index_seed(seed: u64) -> State {
         let mut state = State::empty(seed);
-        state.journal.start();
+        state.rehash_settings();
+        state.rehash_cluster();
         for (slot, parent, name) in [
             (ROOT, crate::tree::node::NO_SLOT, ""),
             (ZOOKEEPER, ROOT, "zookeeper"),

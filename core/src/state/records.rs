@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{Digest, State};
-use crate::record::meta::{META_BYTES, Meta, cluster_element, encode_acl, encode_settings};
+use crate::record::meta::{META_BYTES, Meta, encode_acl, encode_settings};
 use crate::record::node::encode_node;
 use crate::record::{ELEMENT_CHANGE, Record, RecordId, element_hash};
 use crate::sessions::request_table::request_element;
@@ -90,14 +90,10 @@ impl State {
         let mut scratch = Vec::new();
         let mut add = |hash: u128| digest = digest.wrapping_add(hash);
         add(self.meta_element());
-        RecordId::Settings.put_prefix(&mut scratch);
-        encode_settings(&self.settings, &mut scratch);
-        add(element_hash(&scratch));
-        if let Some(cluster) = self.cluster.encode() {
-            add(cluster_element(&cluster));
-        }
+        add(self.element(RecordId::Settings));
+        add(self.element(RecordId::Cluster));
         for id in self.acls.ids() {
-            add(self.acl_element(id));
+            add(self.element(RecordId::Acl(id)));
         }
         for slot in nodes {
             scratch.clear();
@@ -137,12 +133,9 @@ impl State {
         element_hash(&element)
     }
 
-    /// Hashes the storage record of the ACL `id`. The state digest (a checksum of the replicated state) is
-    /// the sum of such hashes.
-    pub(super) fn acl_element(&self, id: crate::access::acl_table::AclId) -> u128 {
-        let mut element = Vec::new();
-        RecordId::Acl(id).put_prefix(&mut element);
-        element.extend(encode_acl(self.acls.list(id)));
-        element_hash(&element)
+    /// Returns the hash that an ACL, the settings or the cluster record adds to the digest, or 0 if the record
+    /// does not exist.
+    pub(super) fn element(&self, id: RecordId) -> u128 {
+        self.record(&id).map_or(0, |value| id.element(&value))
     }
 }

@@ -1,6 +1,6 @@
 //! The small records that describe the whole state: its counters, its settings and its ACLs.
 
-use super::{FieldWriter, RecordId, element_hash, part_count};
+use super::{FieldWriter, part_count};
 use crate::access::acl::AclEntry;
 use crate::cluster::settings::Settings;
 use crate::codec::primitives::{DecodeError, Reader, from_postcard};
@@ -69,14 +69,6 @@ pub(crate) fn encode_settings(settings: &Settings, out: &mut Vec<u8>) {
 
 pub(crate) fn decode_settings(value: &[u8]) -> Result<Settings, DecodeError> {
     from_postcard(value, "settings record")
-}
-
-/// Hashes the record of the cluster's metadata, given its encoded `value`.
-pub(crate) fn cluster_element(value: &[u8]) -> u128 {
-    let mut element = Vec::with_capacity(1 + value.len());
-    RecordId::Cluster.put_prefix(&mut element);
-    element.extend_from_slice(value);
-    element_hash(&element)
 }
 
 /// Returns the value of an ACL's record.

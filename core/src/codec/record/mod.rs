@@ -110,6 +110,14 @@ impl RecordId {
         key.into()
     }
 
+    /// Returns the hash that this record adds to the state's digest if it holds `value`.
+    pub fn element(&self, value: &[u8]) -> u128 {
+        let mut element = Vec::with_capacity(KEY_BYTES_MAX + value.len());
+        self.put_prefix(&mut element);
+        element.extend_from_slice(value);
+        element_hash(&element)
+    }
+
     /// Parses a key into a record id and a part number.
     pub fn parse(key: &[u8]) -> Result<(RecordId, u16), DecodeError> {
         let mut reader = Reader::new(key, "record key");
