@@ -8,7 +8,7 @@
 //! cheap, and the view holds copies only of the records that change while it exists.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::{Bound, Range};
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -20,7 +20,7 @@ use crate::access::acl_table::AclId;
 use crate::id::SessionId;
 use crate::injected_bugs::{InjectedBug, is_injected};
 use crate::operations::command::RequestId;
-use crate::record::meta::{encode_acl, encode_settings};
+use crate::record::meta::encode_acl;
 use crate::record::node::encode_node;
 use crate::record::{RecordId, RecordWrite};
 use crate::sessions::Session;
@@ -39,11 +39,11 @@ pub(super) struct Frozen {
     meta: Option<Bytes>,
     settings: Option<Bytes>,
     cluster: Option<Bytes>,
-    pub acls: Unmarked<AclId, Arc<[AclEntry]>>,
+    pub acls: Records<AclId, Arc<[AclEntry]>>,
     pub nodes: Nodes,
-    pub data: Unmarked<Slot, Bytes>,
-    pub sessions: Marked<SessionId, Box<[u8]>>,
-    pub requests: Marked<RequestId, Box<[u8]>>,
+    pub data: Records<Slot, Bytes>,
+    pub sessions: Records<SessionId, Box<[u8]>>,
+    pub requests: Records<RequestId, Box<[u8]>>,
     /// The numbers of the change log blocks that the checkpoint has yet to delete from storage, because they
     /// were evicted from the log before the checkpoint started.
     blocks_deleted: Range<u64>,
@@ -67,11 +67,11 @@ pub(super) struct Frozen {
 type Saved<Value> = Option<Value>;
 type SavedNode = Saved<Bytes>;
 
-/// The sessions or cached replies that the current checkpoint has to write, with the old values of those that
-/// have changed since it started. A dirty flag ([`Mark`]) on each live record shows whether the checkpoint
-/// has yet to read it.
+/// The records of one kind that the current checkpoint has to write, with the old values of those that have
+/// changed since it started. A dirty flag ([`Mark`]) on each live session or cached reply shows whether the
+/// checkpoint has yet to read it.
 #[derive(Debug)]
-pub(super) struct Marked<Id, Value> {
+pub(super) struct Records<Id, Value> {
     /// The ids of the records to write, each with the number of storage keys that the record may currently
     /// occupy. A large record is split across several keys, and if it shrinks, the extra keys must be
     /// deleted.
@@ -80,9 +80,9 @@ pub(super) struct Marked<Id, Value> {
     saved: BTreeMap<Id, Saved<Value>>,
 }
 
-impl<Id: Ord + Clone, Value> Marked<Id, Value> {
-    fn new(ids: Vec<(Id, u16)>) -> Marked<Id, Value> {
-        Marked { ids, emitted: 0, saved: BTreeMap::new() }
+impl<Id: Ord + Clone, Value> Records<Id, Value> {
+    fn new(ids: Vec<(Id, u16)>) -> Records<Id, Value> {
+        Records { ids, emitted: 0, saved: BTreeMap::new() }
     }
 
     /// Saves the old value of a record that is about to change, so that the current checkpoint can still
@@ -90,6 +90,14 @@ impl<Id: Ord + Clone, Value> Marked<Id, Value> {
     /// read it.
     pub fn save(&mut self, id: Id, value: impl FnOnce() -> Saved<Value>) {
         self.saved.entry(id).or_insert_with(value);
+    }
+
+    /// Saves the old value of an ACL or a large node value that is about to change, if the current checkpoint
+    /// has yet to read it. These records are rare and carry no dirty flag, so this searches their sorted ids.
+    pub fn save_if_unread(&mut self, id: Id, value: impl FnOnce() -> Saved<Value>) {
+        if self.ids[self.emitted..].binary_search_by(|(unread, _)| unread.cmp(&id)).is_ok() {
+            self.save(id, value);
+        }
     }
 
     /// Returns the next record for the checkpoint to write: its id, the number of storage keys that it may
@@ -104,7 +112,7 @@ impl<Id: Ord + Clone, Value> Marked<Id, Value> {
 
 /// The nodes that the current checkpoint has to write, with the old values of those that have changed since
 /// the checkpoint started. A node's record always fits under one storage key, so this type needs none of the
-/// key counts that [`Marked`] keeps for larger records.
+/// key counts that [`Records`] keeps for larger records.
 #[derive(Debug)]
 pub(super) struct Nodes {
     ids: SlotSet,
@@ -113,7 +121,7 @@ pub(super) struct Nodes {
 }
 
 impl Nodes {
-    /// Saves the old value of a node that is about to change, like [`Marked::save`].
+    /// Saves the old value of a node that is about to change, like [`Records::save`].
     pub fn save(&mut self, slot: Slot, value: impl FnOnce() -> SavedNode) {
         self.saved.entry(slot).or_insert_with(value);
     }
@@ -127,56 +135,11 @@ impl Nodes {
     }
 }
 
-/// The ACLs or large node values that the current checkpoint has to write, with the old values of those that
-/// have changed since the checkpoint started. These records carry no dirty flag ([`Mark`]), because they are
-/// rare. To find out whether the checkpoint still needs a record, this type looks up the record's id.
-#[derive(Debug)]
-pub(super) struct Unmarked<Id, Value> {
-    /// The ids of the records to write, each with the number of storage keys that the record may currently
-    /// occupy. A large record is split across several keys, and if it shrinks, the extra keys must be
-    /// deleted.
-    ids: BTreeMap<Id, u16>,
-    emitted: Option<Id>,
-    saved: BTreeMap<Id, Saved<Value>>,
-}
-
-impl<Id: Ord + Clone, Value> Unmarked<Id, Value> {
-    fn new(ids: BTreeMap<Id, u16>) -> Unmarked<Id, Value> {
-        Unmarked { ids, emitted: None, saved: BTreeMap::new() }
-    }
-
-    /// Saves the old value of a record that is about to change, if the current checkpoint has yet to read
-    /// that record.
-    pub fn save(&mut self, id: Id, value: impl FnOnce() -> Saved<Value>) {
-        let is_emitted = self.emitted.as_ref().is_some_and(|emitted| id <= *emitted);
-        if !is_emitted && self.ids.contains_key(&id) {
-            self.saved.entry(id).or_insert_with(value);
-        }
-    }
-
-    /// Returns the next record for the checkpoint to write. As in [`Marked::next`], the result holds the
-    /// record's id, the number of storage keys that it may occupy, and its old value if the record has
-    /// changed since the checkpoint started.
-    fn next(&mut self) -> Option<(Id, u16, Option<Saved<Value>>)> {
-        let (id, parts) = match &self.emitted {
-            None => self.ids.first_key_value()?,
-            Some(emitted) => self.ids.range((Bound::Excluded(emitted), Bound::Unbounded)).next()?,
-        };
-        let (id, parts) = (id.clone(), *parts);
-        self.emitted = Some(id.clone());
-        let saved = self.saved.remove(&id);
-        Some((id, parts, saved))
-    }
-}
-
 impl State {
     /// Freezes a point-in-time view of all records that changed since the previous freeze. An earlier view
     /// that was not fully read is abandoned, and its records are included in the new one.
     pub fn freeze(&mut self) {
         self.abandon_frozen();
-        let (mut meta, mut settings) = (Vec::new(), Vec::new());
-        self.encode_meta(&mut meta);
-        encode_settings(&self.settings, &mut settings);
         let numbers = self.changes.numbers();
         let next = Dirty {
             blocks_from: numbers.end.saturating_sub(1),
@@ -191,14 +154,14 @@ impl State {
         self.journal.frozen = Some(Box::new(Frozen {
             digest: self.digest().0,
             keeps_values: true,
-            meta: Some(meta.into()),
-            settings: Some(settings.into()),
-            cluster: self.cluster.encode().map(Bytes::from),
-            acls: Unmarked::new(dirty.acls),
+            meta: self.record(&RecordId::Meta),
+            settings: self.record(&RecordId::Settings),
+            cluster: self.record(&RecordId::Cluster),
+            acls: Records::new(Vec::from_iter(dirty.acls)),
             nodes: Nodes { ids: dirty.nodes, next: 0, saved: BTreeMap::new() },
-            data: Unmarked::new(dirty.data),
-            sessions: Marked::new(dirty.sessions),
-            requests: Marked::new(dirty.requests),
+            data: Records::new(Vec::from_iter(dirty.data)),
+            sessions: Records::new(dirty.sessions),
+            requests: Records::new(dirty.requests),
             blocks_deleted: stored.start..numbers.start.clamp(stored.start, stored.end.max(stored.start)),
             blocks: dirty.blocks_from.max(numbers.start)..numbers.end,
             tail_length: last.map_or(0, |block| block.bytes().len()),

@@ -192,7 +192,7 @@ impl State {
         if let Some(frozen) = &mut self.journal.frozen
             && frozen.keeps_values
         {
-            frozen.data.save(slot, || old.map(|old| old.data.clone()));
+            frozen.data.save_if_unread(slot, || old.map(|old| old.data.clone()));
         }
     }
 
@@ -205,7 +205,7 @@ impl State {
             }
             self.journal.dirty.acls.entry(id).or_insert(0);
             if let Some(frozen) = &mut self.journal.frozen {
-                frozen.acls.save(id, || None);
+                frozen.acls.save_if_unread(id, || None);
             }
             let hash = self.element(RecordId::Acl(id));
             self.journal.add(hash);
@@ -225,7 +225,7 @@ impl State {
         let parts = acl_parts(list);
         self.journal.dirty.acls.entry(id).or_insert(parts);
         if let Some(frozen) = &mut self.journal.frozen {
-            frozen.acls.save(id, || Some(list.clone()));
+            frozen.acls.save_if_unread(id, || Some(list.clone()));
         }
         self.acls.remove(id);
     }
