@@ -294,7 +294,7 @@ proptest! {
         limit in 1u32..4,
     ) {
         let (mut state, mut harness) = (State::new(), Harness::new());
-        let (mut watches, mut naive) = (Watches::new(), NaiveWatches::default());
+        let (mut watches, mut naive) = (Watches::default(), NaiveWatches::default());
         for (step, watch_step) in steps.iter().zip(&watch_steps) {
             watch(watch_step, &mut watches, &mut naive);
             let Some((applied, command)) = harness.apply(step, &mut state) else { continue };

@@ -115,7 +115,7 @@ impl Harness {
     fn new() -> Harness {
         Harness {
             state: State::new(),
-            watches: Watches::new(),
+            watches: Watches::default(),
             model: Model::new(),
             clock: 1000,
             count: 0,

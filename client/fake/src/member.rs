@@ -96,7 +96,7 @@ impl Fake {
         let member = Arc::new(Member {
             inner: Mutex::new(Inner {
                 state: State::new(),
-                watches: Watches::new(),
+                watches: Watches::default(),
                 connections: HashMap::new(),
                 connection_last: 0,
                 clock: 0,

@@ -154,20 +154,6 @@ impl State {
         }
     }
 
-    /// Returns whether a close command is an outdated expiry: the session has already ended, or has
-    /// reconnected since the leader decided to expire it.
-    pub(super) fn is_outdated_close(&self, id: SessionId, reason: CloseReason) -> bool {
-        match reason {
-            CloseReason::Expired { epoch } => {
-                self.sessions.get(&id).is_none_or(|session| session.epoch != epoch)
-            }
-            CloseReason::ByOwner
-            | CloseReason::ByPassword(_)
-            | CloseReason::ByOperator
-            | CloseReason::OverBudget => false,
-        }
-    }
-
     pub(super) fn close_session(
         &mut self,
         transaction: &mut Transaction<'_>,
@@ -219,7 +205,10 @@ impl State {
     /// Returns whether the operation would change nothing, in which case it takes no zxid.
     pub(super) fn is_noop(&self, operation: &Operation) -> bool {
         match operation {
-            Operation::CloseSession { session, reason } => self.is_outdated_close(*session, *reason),
+            // The session has ended, or has attached again, since the leader decided to expire it.
+            Operation::CloseSession { session, reason: CloseReason::Expired { epoch } } => {
+                self.sessions.get(session).is_none_or(|session| session.epoch != *epoch)
+            }
             Operation::ExpireNode { path, czxid, mzxid, pzxid } => {
                 !self.is_expired(path, *czxid, *mzxid, *pzxid)
             }

@@ -129,11 +129,11 @@ impl State {
         self.record_change(transaction, ChangeKind::Deleted, slot, path, Value::Kept(None));
         let bytes = self.quota_bytes(slot);
         let removed = self.tree.remove(slot);
-        self.disown(removed.kind(), slot);
-        self.count_session(path, removed.kind(), false);
+        self.disown(removed.node.kind(), slot);
+        self.count_session(path, removed.node.kind(), false);
         let node = self.tree.node_mut(parent);
         let parent_pzxid = std::mem::replace(&mut node.pzxid, transaction.zxid);
-        transaction.released_acls.push(removed.acl());
+        transaction.released_acls.push(removed.node.acl);
         transaction.push_undo(|| Undo::Removed { removed, parent, parent_pzxid });
         self.count_quota(transaction, path, -1, -bytes);
     }
@@ -177,8 +177,8 @@ impl State {
                     let parent = self.tree.node(slot).parent;
                     self.recount_session(slot, false);
                     let removed = self.tree.remove(slot);
-                    self.disown(removed.kind(), slot);
-                    self.release_acl(removed.acl());
+                    self.disown(removed.node.kind(), slot);
+                    self.release_acl(removed.node.acl);
                     let node = self.tree.node_mut(parent);
                     node.pzxid = parent_pzxid;
                     node.creates = parent_creates;
@@ -187,7 +187,7 @@ impl State {
                     // Deleting the node only scheduled the release of its ACL for commit time, so cancel that
                     // release.
                     transaction.released_acls.pop();
-                    let (kind, slot) = (removed.kind(), removed.slot);
+                    let (kind, slot) = (removed.node.kind(), removed.slot);
                     self.tree.restore(removed);
                     self.own(kind, slot);
                     self.recount_session(slot, true);

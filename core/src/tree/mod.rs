@@ -71,20 +71,8 @@ pub(crate) struct NewNode<'a> {
 #[derive(Debug)]
 pub(crate) struct Removed {
     pub slot: Slot,
-    node: Node,
+    pub node: Node,
     large: Option<Large>,
-}
-
-impl Removed {
-    /// Returns the id of the node's ACL.
-    pub fn acl(&self) -> u32 {
-        self.node.acl
-    }
-
-    /// Returns the node's kind.
-    pub fn kind(&self) -> Kind {
-        self.node.kind()
-    }
 }
 
 /// The in-memory tree of znodes.

@@ -104,11 +104,6 @@ impl WatchKind {
 }
 
 impl Watches {
-    /// Creates an empty watch registry.
-    pub fn new() -> Watches {
-        Watches::default()
-    }
-
     /// Registers a watch, and returns whether it is new. With `with_value`, the watch's events include the
     /// node's data.
     ///

@@ -80,7 +80,7 @@ fn check(watches: &Watches) {
 
 #[test]
 fn data_and_exists_watches_share_one_list() {
-    let mut watches = Watches::new();
+    let mut watches = Watches::default();
     assert!(watches.add(ONE, id(0), "/a", WatchKind::Data, false));
     assert!(!watches.add(ONE, id(0), "/a", WatchKind::Exists, false));
     assert!(watches.add(ONE, id(4), "/a", WatchKind::Exists, false));
@@ -92,7 +92,7 @@ fn data_and_exists_watches_share_one_list() {
 
 #[test]
 fn a_delete_fires_one_event_for_a_data_and_a_child_watch() {
-    let mut watches = Watches::new();
+    let mut watches = Watches::default();
     watches.add(ONE, id(1), "/a", WatchKind::Data, false);
     watches.add(ONE, id(2), "/a", WatchKind::Child, false);
     watches.add(TWO, id(3), "/a", WatchKind::Child, false);
@@ -106,7 +106,7 @@ fn a_delete_fires_one_event_for_a_data_and_a_child_watch() {
 
 #[test]
 fn a_child_watch_fires_on_creations_and_deletions_only() {
-    let mut watches = Watches::new();
+    let mut watches = Watches::default();
     watches.add(ONE, id(1), "/a", WatchKind::Child, false);
     assert!(fire(&mut watches, ChangeKind::DataChanged, "/a").is_empty());
     assert!(fire(&mut watches, ChangeKind::DataChanged, "/a/b").is_empty());
@@ -118,7 +118,7 @@ fn a_child_watch_fires_on_creations_and_deletions_only() {
 
 #[test]
 fn a_persistent_watch_fires_repeatedly_on_all_event_types() {
-    let mut watches = Watches::new();
+    let mut watches = Watches::default();
     watches.add(ONE, id(1), "/a", WatchKind::Persistent, false);
     assert_eq!(fire(&mut watches, ChangeKind::Created, "/a"), ["1 NodeCreated /a [1]"]);
     assert_eq!(fire(&mut watches, ChangeKind::DataChanged, "/a"), ["1 NodeDataChanged /a [1]"]);
@@ -131,7 +131,7 @@ fn a_persistent_watch_fires_repeatedly_on_all_event_types() {
 #[test]
 fn a_recursive_watch_covers_the_subtree_without_children_changed() {
     for top in ["/", "/a"] {
-        let mut watches = Watches::new();
+        let mut watches = Watches::default();
         watches.add(ONE, id(1), top, WatchKind::Recursive, false);
         for path in ["/a", "/a/b", "/a/b/c"] {
             assert_eq!(fire(&mut watches, ChangeKind::Created, path), [format!("1 NodeCreated {path} [1]")]);
@@ -145,7 +145,7 @@ fn a_recursive_watch_covers_the_subtree_without_children_changed() {
 
 #[test]
 fn overlapping_watches_of_one_connection_get_each_event_once() {
-    let mut watches = Watches::new();
+    let mut watches = Watches::default();
     watches.add(ONE, id(5), "/", WatchKind::Recursive, false);
     watches.add(ONE, id(4), "/a", WatchKind::Recursive, true);
     watches.add(ONE, id(3), "/a", WatchKind::Persistent, false);
@@ -161,7 +161,7 @@ fn overlapping_watches_of_one_connection_get_each_event_once() {
 
 #[test]
 fn removing_a_persistent_watch_leaves_one_shot_ones() {
-    let mut watches = Watches::new();
+    let mut watches = Watches::default();
     watches.add(ONE, id(0), "/a", WatchKind::Data, false);
     watches.add(ONE, id(0), "/a", WatchKind::Child, false);
     watches.add(ONE, id(0), "/a", WatchKind::Persistent, false);
@@ -177,7 +177,7 @@ fn removing_a_persistent_watch_leaves_one_shot_ones() {
 
 #[test]
 fn removing_a_missing_watch_is_rejected() {
-    let mut watches = Watches::new();
+    let mut watches = Watches::default();
     watches.add(ONE, id(1), "/a", WatchKind::Data, false);
     let rejections = [
         watches.remove(TWO, None, "/a", None),
@@ -194,7 +194,7 @@ fn removing_a_missing_watch_is_rejected() {
 
 #[test]
 fn removing_a_connection_removes_its_watches() {
-    let mut watches = Watches::new();
+    let mut watches = Watches::default();
     for watcher in [ONE, TWO] {
         watches.add(watcher, id(1), "/a", WatchKind::Recursive, false);
         watches.add(watcher, id(2), "/a/b", WatchKind::Data, false);
@@ -208,7 +208,7 @@ fn removing_a_connection_removes_its_watches() {
 
 #[test]
 fn children_changed_uses_the_parent_acl_and_other_events_the_node_acl() {
-    let mut watches = Watches::new();
+    let mut watches = Watches::default();
     watches.add(ONE, id(1), "/a/b", WatchKind::Persistent, true);
     watches.add(ONE, id(2), "/a", WatchKind::Persistent, true);
     let mut events = Vec::new();
@@ -236,7 +236,7 @@ fn children_changed_uses_the_parent_acl_and_other_events_the_node_acl() {
 
 #[test]
 fn a_fan_out_shares_one_body_and_is_ordered_by_watcher() {
-    let mut watches = Watches::new();
+    let mut watches = Watches::default();
     for watcher in (0..1000).rev() {
         watches.add(WatcherId(watcher), id(0), "/a", WatchKind::Data, false);
     }
@@ -258,7 +258,7 @@ fn replay_returns_the_same_events_as_a_live_watch() {
         watched.chain([(kind, "/a", WatchKind::Persistent, "/"), (kind, "/a", WatchKind::Child, "/")])
     }) {
         let change = change(kind, path);
-        let mut watches = Watches::new();
+        let mut watches = Watches::default();
         watches.add(ONE, id(8), watch_path, watch_kind, true);
         let live: Vec<_> =
             events_of(&mut watches, &change).into_iter().map(|(_, event, acl)| (event, acl)).collect();
@@ -290,7 +290,7 @@ fn rearming_derives_the_event_from_the_stat() {
 
 #[test]
 fn listings_are_sorted_and_have_no_duplicates() {
-    let mut watches = Watches::new();
+    let mut watches = Watches::default();
     watches.add(TWO, id(1), "/b", WatchKind::Data, false);
     watches.add(TWO, id(1), "/a", WatchKind::Data, false);
     watches.add(TWO, id(2), "/a", WatchKind::Child, false);
@@ -314,7 +314,7 @@ fn listings_are_sorted_and_have_no_duplicates() {
 
 #[test]
 fn watches_are_limited_per_connection() {
-    let mut watches = Watches::new();
+    let mut watches = Watches::default();
     let (greedy, other) = (WatcherId(1), WatcherId(2));
     for number in 0..WATCHES_MAX {
         watches.check_watch_limit(greedy, 1).expect("the connection is below the limit");
@@ -329,7 +329,7 @@ fn watches_are_limited_per_connection() {
 
 #[test]
 fn removing_watches_shrinks_the_maps() {
-    let mut watches = Watches::new();
+    let mut watches = Watches::default();
     for number in 0..50_000 {
         watches.add(ONE, id(0), &format!("/{number}"), WatchKind::Data, false);
     }
@@ -348,7 +348,7 @@ fn removing_watches_shrinks_the_maps() {
 #[test]
 fn watch_memory_is_limited_per_client_and_in_total() {
     let (three, own) = (WatcherId(3), WatcherId(4));
-    let mut watches = Watches::new();
+    let mut watches = Watches::default();
     watches.limit_memory(3_000, 2_000);
     for (watcher, host) in [(ONE, 1), (TWO, 1), (three, 2)] {
         watches.set_payer(watcher, std::net::IpAddr::from([10, 0, 0, host]).into());

@@ -47,7 +47,7 @@ impl World {
     pub fn new(restarts: Restarts) -> World {
         World {
             state: State::new(),
-            watches: Watches::new(),
+            watches: Watches::default(),
             clients: BTreeMap::new(),
             scanned: BTreeMap::new(),
             expirable: BTreeMap::new(),
