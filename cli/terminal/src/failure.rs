@@ -231,7 +231,7 @@ impl From<quorate_backup::Error> for Failure {
             Cause::Conflict(message) => Failure::conflict(message),
             Cause::Unavailable(message) => Failure::unavailable(message),
             Cause::Other(message) => Failure::other(message),
-            Cause::Rejected { error, subject } => Failure::from_cluster(&error, &subject),
+            Cause::Rejected { error } => Failure::from_cluster(&error, ""),
             Cause::Client { error, subject } => Failure::from_client(&error, &subject),
             Cause::Admin(error) => error.into(),
             Cause::ClosedPipe => Failure::ClosedPipe,

@@ -53,10 +53,10 @@ impl BulkApi for LocalBulk {
 
     async fn describe(&mut self) -> Result<v1::DescribeBulkResponse> {
         let Backend { coordinator, admin, .. } = &self.backend;
-        coordinator.reads().wait_fresh(Consistency::Linearizable).await.map_err(rejected)?;
+        coordinator.reads().wait_fresh(Consistency::Linearizable).await?;
         // A new cluster settles for an older version if its members restart at once.
         if !self.with_state(State::cluster_version).supports_retirement()
-            && !admin.upgrades.upgrade(false).await.map_err(rejected)?.now.supports_retirement()
+            && !admin.upgrades.upgrade(false).await?.now.supports_retirement()
         {
             return Err(Error::unavailable("the new cluster needs all members to set its cluster version"));
         }
@@ -81,16 +81,15 @@ impl BulkApi for LocalBulk {
     async fn write(&mut self, request: v1::BulkWriteRequest) -> Result<v1::BulkWriteResponse> {
         let coordinator = &self.backend.coordinator;
         let operations = request.operations.into_iter().map(TryInto::try_into).collect::<Result<_, _>>();
-        let write =
-            BulkWrite { zxid_floor: Zxid(request.zxid_floor), operations: operations.map_err(rejected)? };
+        let write = BulkWrite {
+            zxid_floor: Zxid(request.zxid_floor),
+            operations: operations.map_err(Rejection::from)?,
+        };
         let id = RequestId { issued: coordinator.view().cluster_time(), nonce: self.environment.entropy() };
         let written =
             coordinator.writes().write(vec![Identity::superuser()], Operation::Bulk(write), Some(id));
-        let reply = written.await.map_err(rejected)?;
-        Ok(v1::BulkWriteResponse {
-            zxid: reply.zxid.0,
-            skipped: bulk::skipped(&reply.result.map_err(rejected)?),
-        })
+        let reply = written.await?;
+        Ok(v1::BulkWriteResponse { zxid: reply.zxid.0, skipped: bulk::skipped(&reply.result?) })
     }
 
     async fn list_sessions(&mut self) -> Result<v1::ListSessionsResponse> {
@@ -102,8 +101,4 @@ impl BulkApi for LocalBulk {
         });
         Ok(v1::ListSessionsResponse { sessions: sessions.collect() })
     }
-}
-
-fn rejected(error: impl Into<Rejection>) -> Error {
-    Error::from_cluster(&error.into(), "")
 }

@@ -25,5 +25,5 @@ pub fn read_error(status: &tonic::Status) -> Error {
     if error.kind == ErrorKind::OutcomeUnknown {
         error.kind = ErrorKind::Unavailable;
     }
-    Error::from_cluster(&error, "")
+    error.into()
 }

@@ -35,9 +35,9 @@ pub enum Cause {
     /// Any other failure, such as damaged data or a violation of ZooKeeper's protocol.
     #[error("{0}")]
     Other(String),
-    /// The source or the target has rejected, or would reject, a request about the path `subject`.
+    /// The source or the target has rejected, or would reject, a request.
     #[error("{}", if error.detail.is_empty() { error.to_string() } else { error.detail.clone() })]
-    Rejected { error: Rejection, subject: String },
+    Rejected { error: Rejection },
     /// A call of the SDK about the path `subject` has failed.
     #[error("{error}")]
     Client { error: quorate::Error, subject: String },
@@ -57,14 +57,14 @@ impl From<Cause> for Error {
 
 impl From<Rejection> for Error {
     fn from(error: Rejection) -> Error {
-        Error::from_cluster(&error, "")
+        Cause::Rejected { error }.into()
     }
 }
 
 impl From<admin::Error> for Error {
     fn from(error: admin::Error) -> Error {
         match error {
-            admin::Error::Rejected(error) => Error::from_cluster(&error, ""),
+            admin::Error::Rejected(error) => error.into(),
             other => Cause::Admin(other).into(),
         }
     }
@@ -97,11 +97,7 @@ impl Error {
     }
 
     pub fn rejected(kind: ErrorKind, detail: impl Into<String>) -> Error {
-        Error::from_cluster(&Rejection::new(kind, detail), "")
-    }
-
-    pub fn from_cluster(error: &Rejection, subject: &str) -> Error {
-        Cause::Rejected { error: error.clone(), subject: subject.into() }.into()
+        Rejection::new(kind, detail).into()
     }
 
     pub fn from_client(error: &quorate::Error, subject: &str) -> Error {
@@ -136,7 +132,7 @@ impl Error {
     pub fn kind(&self) -> Option<ErrorKind> {
         match &*self.cause {
             Cause::Unavailable(_) => Some(ErrorKind::Unavailable),
-            Cause::Rejected { error, .. } => Some(error.kind),
+            Cause::Rejected { error } => Some(error.kind),
             Cause::Client { error, .. } => Some(error.kind()),
             Cause::Admin(error) => Some(error.kind()),
             _ => None,

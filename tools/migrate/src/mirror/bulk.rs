@@ -87,7 +87,7 @@ impl Writer<Error> for Bulk {
             match self.loader.lock().await.write(write.operations).await {
                 Ok(skipped) => Ok(Outcome::Applied { skipped: skipped as u64 }),
                 Err(failure) => match &*failure.cause {
-                    Cause::Rejected { error, .. } => Ok(Outcome::Rejected(error.clone())),
+                    Cause::Rejected { error } => Ok(Outcome::Rejected(error.clone())),
                     _ => Err(failure),
                 },
             }

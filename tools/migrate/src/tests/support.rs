@@ -126,8 +126,7 @@ impl Memory {
         let lost = || Error::unavailable("the connection is lost");
         self.requests_left = self.requests_left.checked_sub(1).ok_or_else(lost)?;
         let operations: Vec<_> = self.guard.iter().cloned().chain(self.queued.drain(..)).collect();
-        let result = self.apply(Operation::Bulk(BulkWrite { zxid_floor, operations: operations.clone() }));
-        let result = result.map_err(|error| Error::from_cluster(&error, ""))?;
+        let result = self.apply(Operation::Bulk(BulkWrite { zxid_floor, operations: operations.clone() }))?;
         self.skipped
             .extend(bulk::skipped(&result).into_iter().map(|index| operations[index as usize].path().into()));
         Ok(())
