@@ -1,11 +1,11 @@
 //! The `Bulk` service for the importing member itself, whose client ports are still closed.
 
-use std::time::Duration;
+use std::collections::BTreeMap;
 
 use quorate_coordination::limits::Limits;
 use quorate_core::access::acl::Identity;
 use quorate_core::cluster::version::NEWEST_VERSION;
-use quorate_core::error::{Error as Rejection, ErrorKind};
+use quorate_core::error::Error as Rejection;
 use quorate_core::id::Zxid;
 use quorate_core::operations::bulk::{self, BulkWrite};
 use quorate_core::operations::command::{Operation, RequestId};
@@ -20,7 +20,7 @@ use quorate_runtime::environment::Environment;
 const PAGE_NODES: usize = 2_000;
 const PAGE_BYTES: usize = 1 << 20;
 
-/// Reads are local: `describe` brings the member up to date, and it is the only writer afterwards.
+/// Reads are local: `open` brings the member up to date, and it is the only writer afterwards.
 #[derive(Clone)]
 pub struct LocalBulk {
     pub backend: Backend,
@@ -48,10 +48,7 @@ impl LocalBulk {
 }
 
 impl BulkApi for LocalBulk {
-    /// The caller retries without a deadline.
-    fn extend_timeout(&mut self, _: Duration) {}
-
-    async fn describe(&mut self) -> Result<v1::DescribeBulkResponse> {
+    async fn open(&mut self) -> Result<v1::DescribeBulkResponse> {
         let Backend { coordinator, admin, .. } = &self.backend;
         coordinator.reads().wait_fresh(Consistency::Linearizable).await?;
         // A new cluster settles for an older version if its members restart at once.
@@ -74,10 +71,6 @@ impl BulkApi for LocalBulk {
         Ok(v1::BulkReadResponse { nodes: nodes.into_iter().map(Into::into).collect(), more })
     }
 
-    async fn list_deletions(&mut self, _: &v1::ListDeletionsRequest) -> Result<v1::ListDeletionsResponse> {
-        Err(Error::rejected(ErrorKind::Unimplemented, "only a restore lists deletions"))
-    }
-
     async fn write(&mut self, request: v1::BulkWriteRequest) -> Result<v1::BulkWriteResponse> {
         let coordinator = &self.backend.coordinator;
         let operations = request.operations.into_iter().map(TryInto::try_into).collect::<Result<_, _>>();
@@ -92,13 +85,7 @@ impl BulkApi for LocalBulk {
         Ok(v1::BulkWriteResponse { zxid: reply.zxid.0, skipped: bulk::skipped(&reply.result?) })
     }
 
-    async fn list_sessions(&mut self) -> Result<v1::ListSessionsResponse> {
-        let views = self.with_state(|state| Vec::from_iter(state.sessions())).into_iter();
-        let sessions = views.map(|view| v1::SessionInfo {
-            session_id: view.session.0,
-            timeout_ms: view.timeout_ms,
-            ..Default::default()
-        });
-        Ok(v1::ListSessionsResponse { sessions: sessions.collect() })
+    async fn session_timeouts(&mut self) -> Result<BTreeMap<u64, u32>> {
+        Ok(self.with_state(|state| state.sessions().map(|view| (view.session.0, view.timeout_ms)).collect()))
     }
 }

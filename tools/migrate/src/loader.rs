@@ -34,45 +34,33 @@ const TIMEOUT_MIN: Duration = Duration::from_secs(30);
 /// The RPCs that a [`Loader`] needs. Each must fail over between members.
 #[expect(async_fn_in_trait, reason = "a copy runs on one thread")]
 pub trait BulkApi {
-    /// Lets later calls try for at least `timeout`.
-    fn extend_timeout(&mut self, timeout: Duration);
-    async fn describe(&mut self) -> Result<v1::DescribeBulkResponse>;
+    /// Prepares for the other calls, and returns the cluster's limits and imports.
+    async fn open(&mut self) -> Result<v1::DescribeBulkResponse>;
     async fn read(&mut self, request: &v1::BulkReadRequest) -> Result<v1::BulkReadResponse>;
-    async fn list_deletions(
-        &mut self,
-        request: &v1::ListDeletionsRequest,
-    ) -> Result<v1::ListDeletionsResponse>;
     /// Must add a request id, so that retries take effect once.
     async fn write(&mut self, request: v1::BulkWriteRequest) -> Result<v1::BulkWriteResponse>;
-    async fn list_sessions(&mut self) -> Result<v1::ListSessionsResponse>;
+    /// Returns the timeout in milliseconds of each session.
+    async fn session_timeouts(&mut self) -> Result<BTreeMap<u64, u32>>;
 }
 
 impl BulkApi for Admin {
-    fn extend_timeout(&mut self, timeout: Duration) {
-        Admin::extend_timeout(self, timeout);
-    }
-
-    async fn describe(&mut self) -> Result<v1::DescribeBulkResponse> {
-        Ok(self.describe_bulk().await?)
+    async fn open(&mut self) -> Result<v1::DescribeBulkResponse> {
+        let cluster = self.describe_bulk().await?;
+        self.extend_timeout(TIMEOUT_MIN);
+        Ok(cluster)
     }
 
     async fn read(&mut self, request: &v1::BulkReadRequest) -> Result<v1::BulkReadResponse> {
         Ok(self.bulk_read(request.clone()).await?)
     }
 
-    async fn list_deletions(
-        &mut self,
-        request: &v1::ListDeletionsRequest,
-    ) -> Result<v1::ListDeletionsResponse> {
-        Ok(Admin::list_deletions(self, request.clone()).await?)
-    }
-
     async fn write(&mut self, request: v1::BulkWriteRequest) -> Result<v1::BulkWriteResponse> {
         Ok(self.bulk_write(request).await?)
     }
 
-    async fn list_sessions(&mut self) -> Result<v1::ListSessionsResponse> {
-        Ok(Admin::list_sessions(self).await?)
+    async fn session_timeouts(&mut self) -> Result<BTreeMap<u64, u32>> {
+        let sessions = self.list_sessions().await?.sessions;
+        Ok(sessions.iter().map(|session| (session.session_id, session.timeout_ms)).collect())
     }
 }
 
@@ -129,8 +117,7 @@ impl<A: BulkApi> Loader<A> {
 
     /// Like [`Loader::connect`], but also succeeds during a migration.
     pub async fn connect_for_migration(mut api: A) -> Result<Self> {
-        let cluster = api.describe().await?;
-        api.extend_timeout(TIMEOUT_MIN);
+        let cluster = api.open().await?;
         Ok(Loader {
             api,
             cluster,
@@ -244,7 +231,9 @@ impl<A: BulkApi> Loader<A> {
         }
         scan.next_in_memory()
     }
+}
 
+impl Loader<Admin> {
     /// Lists the node deletions in the subtree at `top` after the transaction `since`, newest first. The
     /// returned flag is true if the list may be incomplete, because the cluster no longer retains all
     /// deletion records.
@@ -252,7 +241,7 @@ impl<A: BulkApi> Loader<A> {
         let mut request = v1::ListDeletionsRequest { path: top.to_owned(), since: since.0, before: None };
         let mut deletions = Vec::new();
         loop {
-            let page = self.api.list_deletions(&request).await?;
+            let page = self.api.list_deletions(request.clone()).await?;
             deletions.extend(page.deletions);
             if page.next.is_none() {
                 return Ok((deletions, page.incomplete));
@@ -296,8 +285,7 @@ impl<A: BulkApi> Cluster for Loader<A> {
     }
 
     async fn sessions(&mut self) -> Result<BTreeMap<u64, u32>> {
-        let sessions = self.api.list_sessions().await?.sessions;
-        Ok(sessions.iter().map(|session| (session.session_id, session.timeout_ms)).collect())
+        self.api.session_timeouts().await
     }
 }
 
