@@ -15,11 +15,11 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::Cluster;
 use crate::ensemble::Ensemble;
 use crate::files::{ServerFiles, read_number};
 use crate::import::{Summary, complete, status};
 use crate::in_place::RETIRED_ID_FILE;
+use crate::loader::{BulkApi, Loader};
 use crate::record::{Phase, Record};
 use crate::replica::{Replica, is_transaction};
 use crate::target::{Target, check_nodes, no_migration};
@@ -50,8 +50,8 @@ pub struct CutoverOptions {
 /// Fails without changing the cluster if a ZooKeeper server is running or can restart, or if the files may
 /// lack a committed transaction. Also fails if a request to the cluster fails. Calling this function again
 /// then resumes the cutover.
-pub async fn cut_over<C: Cluster>(
-    cluster: &mut C,
+pub async fn cut_over(
+    cluster: &mut Loader<impl BulkApi>,
     servers: &[ServerFiles],
     options: CutoverOptions,
     report: &dyn Report,

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::Cluster;
+use crate::loader::{BulkApi, Loader};
 use crate::observer::{Event, Observer};
 use crate::record::Phase;
 use crate::replica::Replica;
@@ -46,8 +46,8 @@ pub struct FollowOptions {
 /// # Cancel safety
 /// If the future is dropped, the cluster keeps the partial copy and serves no clients. A later call resumes
 /// the copy.
-pub async fn follow<C: Cluster>(
-    cluster: &mut C,
+pub async fn follow(
+    cluster: &mut Loader<impl BulkApi>,
     options: FollowOptions,
     report: Arc<dyn Report>,
 ) -> Result<(), Error> {
@@ -66,15 +66,19 @@ pub async fn follow<C: Cluster>(
     follower.run().await
 }
 
-fn check_replica(cluster: &impl Cluster, replica: &Replica, ignore_digest: bool) -> Result<(), Error> {
+fn check_replica(
+    cluster: &Loader<impl BulkApi>,
+    replica: &Replica,
+    ignore_digest: bool,
+) -> Result<(), Error> {
     if !ignore_digest {
         replica.check_digest()?;
     }
     check_nodes(cluster, replica.tree.entries())
 }
 
-struct Follower<'a, C> {
-    target: Target<'a, C>,
+struct Follower<'a, A> {
+    target: Target<'a, A>,
     observer: Observer,
     /// An in-memory copy of the ZooKeeper leader's state, or `None` while disconnected from that leader.
     replica: Option<Box<Replica>>,
@@ -82,7 +86,7 @@ struct Follower<'a, C> {
     report: &'a dyn Report,
 }
 
-impl<C: Cluster> Follower<'_, C> {
+impl<A: BulkApi> Follower<'_, A> {
     async fn run(mut self) -> Result<(), Error> {
         loop {
             let is_stopped = self.target.record.phase == Phase::Stopped;

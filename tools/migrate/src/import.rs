@@ -5,8 +5,8 @@ use quorate_core::id::Zxid;
 use quorate_core::operations::bulk::EPOCH_GAP;
 use serde::Serialize;
 
-use crate::cluster::Cluster;
 use crate::files::ServerFiles;
+use crate::loader::{BulkApi, Loader};
 use crate::record::{Phase, Record};
 use crate::replica::{DigestCheck, Replica, epoch_of};
 use crate::target::{Target, check_available, check_nodes, read_record};
@@ -43,8 +43,8 @@ pub struct Summary {
 /// Fails without writing anything if the files are incomplete or corrupt, a node exceeds one of the cluster's
 /// limits, or the cluster is not empty. If it fails after it has started writing, the cluster serves no
 /// clients until the import is run again or [`abort`] is called.
-pub async fn import_files<C: Cluster>(
-    cluster: &mut C,
+pub async fn import_files(
+    cluster: &mut Loader<impl BulkApi>,
     files: &ServerFiles,
     options: ImportOptions,
     report: &dyn Report,
@@ -75,8 +75,8 @@ pub async fn import_files<C: Cluster>(
 
 /// Finishes the migration and opens the cluster to clients. The cluster's zxids continue [`EPOCH_GAP`] epochs
 /// above ZooKeeper's.
-pub(crate) async fn complete<C: Cluster>(
-    mut target: Target<'_, C>,
+pub(crate) async fn complete(
+    mut target: Target<'_, impl BulkApi>,
     replica: &Replica,
     epoch: u64,
     enforces_quota: bool,
@@ -104,7 +104,7 @@ pub(crate) async fn complete<C: Cluster>(
 ///
 /// # Errors
 /// Fails if the cluster cannot be read.
-pub async fn status<C: Cluster>(cluster: &mut C) -> Result<Option<Record>, Error> {
+pub async fn status(cluster: &mut Loader<impl BulkApi>) -> Result<Option<Record>, Error> {
     Ok(read_record(cluster).await?.map(|(record, _)| record))
 }
 
@@ -112,7 +112,7 @@ pub async fn status<C: Cluster>(cluster: &mut C) -> Result<Option<Record>, Error
 ///
 /// # Errors
 /// Fails if no migration is in progress.
-pub async fn abort<C: Cluster>(cluster: &mut C, report: &dyn Report) -> Result<(), Error> {
+pub async fn abort(cluster: &mut Loader<impl BulkApi>, report: &dyn Report) -> Result<(), Error> {
     let mut target = Target::take_over(cluster, report).await?;
     let record = &mut target.record;
     (record.phase, record.complete, record.ensemble) = (Phase::Aborting, None, None);

@@ -33,7 +33,6 @@ mod ensemble;
 mod files;
 mod observer;
 
-mod cluster;
 mod loader;
 mod record;
 mod target;
@@ -54,7 +53,6 @@ pub mod parsers;
 #[cfg(test)]
 mod tests;
 
-pub use cluster::Cluster;
 pub use cutover::{CutoverOptions, cut_over};
 pub use files::ServerFiles;
 pub use finding::Finding;

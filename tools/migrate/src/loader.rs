@@ -14,7 +14,6 @@ use quorate_core::id::Zxid;
 use quorate_core::operations::bulk::{BulkOperation, NodeImage};
 use quorate_proto::v1;
 
-use crate::cluster::Cluster;
 use crate::record::RECORD_PATH;
 use crate::{Error, Result};
 
@@ -31,7 +30,7 @@ const ENVELOPE_BYTES: usize = 2 << 10;
 /// or import.
 const TIMEOUT_MIN: Duration = Duration::from_secs(30);
 
-/// The RPCs that a [`Loader`] needs. Each must fail over between members.
+/// The RPCs that a [`Loader`] needs. Each must fail over between members, and reads must be linearizable.
 #[expect(async_fn_in_trait, reason = "a copy runs on one thread")]
 pub trait BulkApi {
     /// Prepares for the other calls, and returns the cluster's limits and imports.
@@ -146,6 +145,13 @@ impl<A: BulkApi> Loader<A> {
         &self.cluster
     }
 
+    /// Makes `guard` a precondition of all later write requests. The guard is sent as the first operation of
+    /// each request, and if the guard fails, the whole request fails. Also discards the operations that
+    /// `push` has queued but not yet sent.
+    pub(crate) fn set_guard(&mut self, guard: BulkOperation) {
+        (self.guard, self.batch, self.batch_bytes) = (Some(guard), Vec::new(), 0);
+    }
+
     /// Queues an operation. Sends the earlier operations first if they fill a request.
     pub async fn push(&mut self, operation: BulkOperation) -> Result {
         let bytes = match &operation {
@@ -215,6 +221,11 @@ impl<A: BulkApi> Loader<A> {
         std::mem::take(&mut self.skipped)
     }
 
+    /// Returns the cluster's client sessions, as a map from session id to timeout in milliseconds.
+    pub(crate) async fn sessions(&mut self) -> Result<BTreeMap<u64, u32>> {
+        self.api.session_timeouts().await
+    }
+
     /// Reads one node.
     pub async fn node(&mut self, path: &str) -> Result<Option<NodeImage>> {
         let mut scan = Scan::new(path);
@@ -248,44 +259,6 @@ impl Loader<Admin> {
             }
             request.before = page.next;
         }
-    }
-}
-
-impl<A: BulkApi> Cluster for Loader<A> {
-    type Cursor = Option<Scan>;
-
-    fn imports(&self) -> &[String] {
-        Loader::imports(self)
-    }
-
-    fn rejection(&self, node: &NodeImage) -> Option<String> {
-        self.check(node).err().map(|error| error.detail)
-    }
-
-    fn set_guard(&mut self, guard: BulkOperation) {
-        (self.guard, self.batch, self.batch_bytes) = (Some(guard), Vec::new(), 0);
-    }
-
-    async fn push(&mut self, operation: BulkOperation) -> Result {
-        Loader::push(self, operation).await
-    }
-
-    async fn flush(&mut self, zxid_floor: Zxid) -> Result<Vec<String>> {
-        self.raise_zxid(zxid_floor);
-        Loader::flush(self).await?;
-        Ok(self.take_skipped())
-    }
-
-    async fn node(&mut self, path: &str) -> Result<Option<NodeImage>> {
-        Loader::node(self, path).await
-    }
-
-    async fn next_node(&mut self, cursor: &mut Option<Scan>) -> Result<Option<NodeImage>> {
-        Loader::next_node(self, cursor.get_or_insert_with(|| Scan::new("/"))).await
-    }
-
-    async fn sessions(&mut self) -> Result<BTreeMap<u64, u32>> {
-        self.api.session_timeouts().await
     }
 }
 

@@ -14,7 +14,7 @@ use quorate_core::id::{SessionId, Zxid};
 use quorate_core::operations::bulk::{BulkOperation, NodeImage};
 use quorate_core::tree::path::{CONFIG_PATH, is_reserved, is_within};
 
-use crate::cluster::Cluster;
+use crate::loader::{BulkApi, Loader, Scan};
 use crate::password::password_of;
 use crate::record::{RECORD_PATH, Record};
 use crate::tree::{Dirty, Entry, Tree};
@@ -30,8 +30,8 @@ const PROGRESS_NODES: u64 = 1024;
 
 /// A handle for writing to the destination cluster. Its writes succeed only while this command owns the
 /// migration.
-pub struct Target<'a, C> {
-    cluster: &'a mut C,
+pub struct Target<'a, A> {
+    cluster: &'a mut Loader<A>,
     report: &'a dyn Report,
     /// The local copy of the migration record, which the next `save` writes to the cluster.
     pub record: Record,
@@ -51,7 +51,7 @@ struct Difference<'a> {
 }
 
 /// Returns the record of the unfinished migration and the version of its node, if there is one.
-pub async fn read_record<C: Cluster>(cluster: &mut C) -> Result<Option<(Record, i32)>, Error> {
+pub async fn read_record(cluster: &mut Loader<impl BulkApi>) -> Result<Option<(Record, i32)>, Error> {
     // Without the mark, a node at this path is a client's.
     if !cluster.imports().iter().any(|root| root == "/") {
         return Ok(None);
@@ -64,7 +64,7 @@ pub async fn read_record<C: Cluster>(cluster: &mut C) -> Result<Option<(Record, 
 }
 
 /// Fails unless the cluster is empty or has an unfinished migration. Returns that migration's record.
-pub async fn check_available<C: Cluster>(cluster: &mut C) -> Result<Option<Record>, Error> {
+pub async fn check_available(cluster: &mut Loader<impl BulkApi>) -> Result<Option<Record>, Error> {
     if let Some((record, _)) = read_record(cluster).await? {
         return Ok(Some(record));
     }
@@ -80,9 +80,12 @@ pub async fn check_available<C: Cluster>(cluster: &mut C) -> Result<Option<Recor
 
 /// Returns a description of the first node or session that makes the cluster non-empty, or `None` if it is
 /// empty. Built-in nodes and the `ignored` paths do not count.
-async fn first_content<C: Cluster>(cluster: &mut C, ignored: &[&str]) -> Result<Option<String>, Error> {
-    let mut cursor = C::Cursor::default();
-    while let Some(NodeImage { path, data, .. }) = cluster.next_node(&mut cursor).await? {
+async fn first_content(
+    cluster: &mut Loader<impl BulkApi>,
+    ignored: &[&str],
+) -> Result<Option<String>, Error> {
+    let mut scan = Scan::new("/");
+    while let Some(NodeImage { path, data, .. }) = cluster.next_node(&mut scan).await? {
         let is_own = is_within(&path, "/quorate") || path == CONFIG_PATH || ignored.contains(&&*path);
         if !is_own && (!is_reserved(&path) || data.is_some_and(|data| !data.is_empty())) {
             return Ok(Some(format!("the node {path}")));
@@ -97,10 +100,13 @@ fn not_empty(content: &str) -> Error {
 }
 
 /// Checks that the cluster can store all of `nodes`. If it cannot, the error lists the rejected nodes.
-pub fn check_nodes<'a>(cluster: &impl Cluster, nodes: impl Iterator<Item = Entry<'a>>) -> Result<(), Error> {
+pub fn check_nodes<'a>(
+    cluster: &Loader<impl BulkApi>,
+    nodes: impl Iterator<Item = Entry<'a>>,
+) -> Result<(), Error> {
     let rejection = |node: NodeImage| match is_clusters_own(&node.path) {
         true => Some(format!("{}: Quorate reserves this path", node.path)),
-        false => cluster.rejection(&node),
+        false => cluster.check(&node).err().map(|error| error.detail),
     };
     list_rejections(nodes.map(Entry::image).filter_map(rejection))
 }
@@ -123,9 +129,9 @@ fn is_clusters_own(path: &str) -> bool {
     is_within(path, "/quorate") || is_within(path, RECORD_PATH) || path == CONFIG_PATH
 }
 
-impl<'a, C: Cluster> Target<'a, C> {
+impl<'a, A: BulkApi> Target<'a, A> {
     /// Takes over the unfinished migration, or starts one if the cluster is empty.
-    pub async fn begin(cluster: &'a mut C, report: &'a dyn Report) -> Result<Target<'a, C>, Error> {
+    pub async fn begin(cluster: &'a mut Loader<A>, report: &'a dyn Report) -> Result<Target<'a, A>, Error> {
         if check_available(cluster).await?.is_some() {
             report.note("resuming the unfinished migration");
             return Target::take_over(cluster, report).await;
@@ -151,7 +157,10 @@ impl<'a, C: Cluster> Target<'a, C> {
     }
 
     /// Takes over the unfinished migration from the command that owns it.
-    pub async fn take_over(cluster: &'a mut C, report: &'a dyn Report) -> Result<Target<'a, C>, Error> {
+    pub async fn take_over(
+        cluster: &'a mut Loader<A>,
+        report: &'a dyn Report,
+    ) -> Result<Target<'a, A>, Error> {
         let mut target =
             Target { cluster, report, record: Record::default(), version: 0, unknown_password: None };
         for _ in 0..TAKEOVER_ATTEMPTS {
@@ -166,7 +175,7 @@ impl<'a, C: Cluster> Target<'a, C> {
             .with_hint("stop the other command first"))
     }
 
-    pub fn cluster(&self) -> &C {
+    pub fn cluster(&self) -> &Loader<A> {
         self.cluster
     }
 
@@ -243,7 +252,8 @@ impl<'a, C: Cluster> Target<'a, C> {
     pub async fn finish(self, zxid_floor: Zxid) -> Result<(), Error> {
         self.cluster.push(BulkOperation::Delete { path: RECORD_PATH.into(), updates_parent: false }).await?;
         self.cluster.push(BulkOperation::EndImport { path: "/".into() }).await?;
-        self.cluster.flush(zxid_floor).await.map(drop).map_err(explain)
+        self.cluster.raise_zxid(zxid_floor);
+        self.cluster.flush().await.map_err(explain)
     }
 
     /// Queues the writes and deletes in `difference`, which make the cluster equal to `tree`. Parents are
@@ -278,8 +288,8 @@ impl<'a, C: Cluster> Target<'a, C> {
         // The entries are almost in this order already, so a stable sort takes about one pass.
         entries.sort_by(|first, second| depth_first(first.path, second.path));
         let (mut entries, mut difference) = (entries.into_iter().peekable(), Difference::default());
-        let (mut cursor, mut count) = (C::Cursor::default(), 0_u64);
-        while let Some(node) = self.cluster.next_node(&mut cursor).await? {
+        let (mut scan, mut count) = (Scan::new("/"), 0_u64);
+        while let Some(node) = self.cluster.next_node(&mut scan).await? {
             count += 1;
             if count.is_multiple_of(PROGRESS_NODES) {
                 self.report.set_status(&format!("compared {count} nodes"));
@@ -307,7 +317,8 @@ impl<'a, C: Cluster> Target<'a, C> {
         let (path, acl) = (RECORD_PATH.into(), AclEntry::open());
         let node = NodeImage { path, data: Some(data.into()), acl, version, ..NodeImage::default() };
         self.cluster.push(BulkOperation::Replace { node }).await?;
-        let skipped = self.cluster.flush(Zxid(0)).await?;
+        self.cluster.flush().await?;
+        let skipped = self.cluster.take_skipped();
         self.version = version;
         self.guard();
         let Some(path) = skipped.first() else { return Ok(()) };
@@ -327,7 +338,7 @@ impl<'a, C: Cluster> Target<'a, C> {
     }
 }
 
-/// Compares two paths in the order of [`Cluster::next_node`]. Unlike in the order of strings, `/a/b` precedes
+/// Compares two paths in the order of [`Loader::next_node`]. Unlike in the order of strings, `/a/b` precedes
 /// `/a-b`.
 fn depth_first(first: &str, second: &str) -> Ordering {
     let rank = |byte: u8| if byte == b'/' { 0 } else { byte };

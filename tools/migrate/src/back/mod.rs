@@ -24,7 +24,7 @@ use self::installation::Receipt;
 use self::output::Output;
 use crate::in_place::{Directory, Host, member_dir};
 use crate::replica::epoch_of;
-use crate::{Cluster, Error, Finding, Loader, Report, Result};
+use crate::{BulkApi, Error, Finding, Loader, Report, Result};
 
 /// How often the remaining wait is shown.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
@@ -164,12 +164,12 @@ pub async fn from_backup(
     write(&contents, &output, options, report).await
 }
 
-pub(crate) async fn retire(cluster: &mut impl Cluster) -> Result {
+pub(crate) async fn retire(cluster: &mut Loader<impl BulkApi>) -> Result {
     // The mark on the root also ends reads, and the opening and expiry of sessions.
     for path in ["/", RETIREMENT_MARK] {
         cluster.push(BulkOperation::BeginImport { path: path.into() }).await?;
     }
-    cluster.flush(Zxid(0)).await.map(drop)
+    cluster.flush().await
 }
 
 /// Resolves once the cluster is retired. A retired cluster rejects a write as unavailable, so a host that comes second

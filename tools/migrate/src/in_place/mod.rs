@@ -34,11 +34,11 @@ pub use self::record::{CopiedFile, Destination, MemberRecord};
 pub use crate::files::History;
 use crate::finding::Tally;
 use crate::import::complete;
-use crate::loader::check_sizes;
+use crate::loader::{BulkApi, Loader, check_sizes};
 use crate::replica::{Replica, epoch_of};
 use crate::target::{Target, list_rejections};
 use crate::tree::Entry;
-use crate::{Cluster, Error, Finding, RECORD_PATH, Report, Result, Summary, differences};
+use crate::{Error, Finding, RECORD_PATH, Report, Result, Summary, differences};
 
 /// The approximate size of a stored node without its path and data.
 const NODE_BYTES: usize = 64;
@@ -156,7 +156,7 @@ impl Loaded {
     /// Fails if the cluster has other data, or a request fails.
     pub async fn import(
         &self,
-        cluster: &mut impl Cluster,
+        cluster: &mut Loader<impl BulkApi>,
         plan: Plan,
         is_repeated: bool,
         report: &dyn Report,

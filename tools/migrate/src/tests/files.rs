@@ -20,7 +20,7 @@ async fn import_with(
     options: ImportOptions,
 ) -> Result<(Summary, String), Error> {
     let (files, warnings) = (ServerFiles::open(fixture.data_dir(), None)?, Warnings::default());
-    let summary = import_files(cluster, &files, options, &warnings).await?;
+    let summary = import_files(&mut cluster.loader().await, &files, options, &warnings).await?;
     Ok((summary, warnings.0.into_inner()))
 }
 
@@ -58,7 +58,8 @@ async fn every_format_yields_what_a_client_saw() {
 async fn a_copy_is_exact_if_names_sort_before_the_slash() {
     let (mut cluster, warnings) = (Memory::new(), Warnings::default());
     let state = cluster.state.clone();
-    let mut target = Target::begin(&mut cluster, &warnings).await.expect("the cluster is empty");
+    let mut loader = cluster.loader().await;
+    let mut target = Target::begin(&mut loader, &warnings).await.expect("the cluster is empty");
     for paths in [["/a", "/a/b", "/a-b", "/a-b/c", "/a.b"], ["/a", "/a/b", "/a/c", "/a b", "/a.b"]] {
         let mut tree = Tree::initial();
         for path in paths {
@@ -221,7 +222,9 @@ async fn a_cluster_with_content_or_lower_limits_is_left_alone() {
     with_session.apply(OPEN_SESSION).expect("a session");
     check_rejected(with_session, &fixture, "not empty: it has the session 0x1").await;
     limited.data_bytes_max = 19;
-    check_rejected(limited, &fixture, "2 of the nodes:\n  /app: too large\n  /app/owned: too large").await;
+    let expected = "2 of the nodes:\n  /app: the data size in bytes is 26, but the limit is 19\n  \
+                    /app/owned: the data size in bytes is 20, but the limit is 19";
+    check_rejected(limited, &fixture, expected).await;
 }
 
 #[tokio::test]
@@ -243,7 +246,9 @@ async fn an_interrupted_import_serves_no_client_and_can_be_resumed_or_aborted() 
                 if requests == 1 {
                     import(&mut low, &fixture).await.expect_err("an import needs disk space");
                 }
-                abort(&mut low, &Warnings::default()).await.expect("the abort needs no disk space");
+                abort(&mut low.loader().await, &Warnings::default())
+                    .await
+                    .expect("the abort needs no disk space");
                 assert_eq!((cluster.dump(), cluster.state.borrow().counts().sessions), (empty, 0));
             }
             import(&mut cluster.connect(), &fixture).await.expect("the import succeeds");

@@ -40,11 +40,13 @@ fn files_are_ranked_as_in_an_election() {
 async fn a_retired_state_never_changes_and_its_files_hold_every_node() {
     let (fixture, mut cluster) = (Fixture::copy("3.9"), Memory::new());
     let files = ServerFiles::open(fixture.data_dir(), None).expect("the files exist");
-    import_files(&mut cluster, &files, ImportOptions::default(), &Silent).await.expect("an import");
+    import_files(&mut cluster.loader().await, &files, ImportOptions::default(), &Silent)
+        .await
+        .expect("an import");
     cluster
         .apply(Operation::Upgrade { cluster_version: 4, release: String::new(), cluster: 7 })
         .expect("an upgrade");
-    back::retire(&mut cluster.connect()).await.expect("the retirement");
+    back::retire(&mut cluster.connect().loader().await).await.expect("the retirement");
     cluster.restart();
     let digest = cluster.state.borrow().digest();
     let create =
@@ -68,7 +70,7 @@ async fn a_retired_state_never_changes_and_its_files_hold_every_node() {
     );
     let files = ServerFiles::open(target.path(), None).expect("the files exist");
     let options = ImportOptions { snapshot_only: true, ..ImportOptions::default() };
-    let summary = import_files(&mut copy, &files, options, &Silent).await.expect("an import");
+    let summary = import_files(&mut copy.loader().await, &files, options, &Silent).await.expect("an import");
     assert_eq!((summary.digest, summary.zxid), (DigestCheck::Verified, 10_001 << 32));
     assert!(copy.state.borrow().scan("/", None).eq(state.scan("/", None)));
 
@@ -80,7 +82,9 @@ async fn a_retired_state_never_changes_and_its_files_hold_every_node() {
 async fn sessions_that_cannot_resume_are_waited_out_and_lose_their_nodes() {
     let (fixture, mut cluster) = (Fixture::copy("3.9"), Memory::new());
     let files = ServerFiles::open(fixture.data_dir(), None).expect("the files exist");
-    import_files(&mut cluster, &files, ImportOptions::default(), &Silent).await.expect("an import");
+    import_files(&mut cluster.loader().await, &files, ImportOptions::default(), &Silent)
+        .await
+        .expect("an import");
     let (state, target) = (cluster.state.take(), TempDir::new().expect("a directory"));
     let timeout_ms = state.sessions().map(|view| view.timeout_ms).max().expect("the fixture has a session");
     let directory = Directory { data_dir: target.path().into(), log_dir: None };
@@ -98,7 +102,7 @@ async fn sessions_that_cannot_resume_are_waited_out_and_lose_their_nodes() {
     }
     let (files, mut copy) = (ServerFiles::open(target.path(), None).expect("the files exist"), Memory::new());
     let options = ImportOptions { snapshot_only: true, ..ImportOptions::default() };
-    let summary = import_files(&mut copy, &files, options, &Silent).await.expect("an import");
+    let summary = import_files(&mut copy.loader().await, &files, options, &Silent).await.expect("an import");
     let node = |path| copy.state.borrow().node_image(path);
     assert_eq!((summary.digest, summary.sessions, node("/app/owned")), (DigestCheck::Verified, 0, None));
     assert_eq!(node("/app").map(|parent| parent.pzxid.0), Some(20_000 << 32), "watches on the children fire");

@@ -10,33 +10,32 @@ use std::rc::Rc;
 use parking_lot::Mutex;
 use quorate_core::error::Error as CoreError;
 use quorate_core::id::{MemberId, Zxid};
-use quorate_core::operations::bulk::{self, BulkOperation, BulkWrite, NodeImage, NodeKind};
+use quorate_core::operations::bulk::{self, BulkWrite, NodeImage, NodeKind};
 use quorate_core::operations::command::{Command, EntryHeader, Operation, Origin};
 use quorate_core::operations::reply::WriteResult;
 use quorate_core::operations::reserve::{self, Shortage, Source};
 use quorate_core::state::{CommandOutcome, State, StateLoader};
+use quorate_proto::v1;
 use tempfile::TempDir;
 
-use crate::{Cluster, Error, Report};
+use crate::{BulkApi, Error, Loader, Report};
 
-/// The maximum number of operations per request. It is small, so that even the small fixtures need several
-/// requests.
-const REQUEST_OPERATIONS: usize = 4;
+/// The maximum number of operations per request, including its guard. It is small, so that even the small
+/// fixtures need several requests.
+const REQUEST_OPERATIONS: u64 = 5;
+/// The number of nodes in one page of a scan, which is small for the same reason.
+const PAGE_NODES: usize = 3;
 
 /// A connection to a fake cluster that consists of one in-memory state machine.
 pub struct Memory {
     pub state: Rc<RefCell<State>>,
-    /// The connection fails after this many more requests.
+    /// The connection fails after this many more write requests.
     pub requests_left: usize,
-    pub data_bytes_max: usize,
+    pub data_bytes_max: u64,
     /// Whether writes that grow the tree are rejected, as they are when a member is low on disk space.
     pub is_low_on_disk: bool,
-    /// The number of `next_node` calls on this connection, which shows how much of the tree was scanned.
+    /// The number of pages that scans have read on this connection.
     pub scanned: usize,
-    imports: Vec<String>,
-    guard: Option<BulkOperation>,
-    queued: Vec<BulkOperation>,
-    skipped: Vec<String>,
 }
 
 impl Memory {
@@ -53,20 +52,17 @@ impl Memory {
     }
 
     fn of(state: Rc<RefCell<State>>) -> Memory {
-        let imports = state.borrow().cluster().imports.iter().cloned().collect();
-        let (requests_left, data_bytes_max) = (usize::MAX, usize::MAX);
-        let (queued, skipped) = (Vec::new(), Vec::new());
         Memory {
             state,
-            requests_left,
-            data_bytes_max,
+            requests_left: usize::MAX,
+            data_bytes_max: u64::MAX,
             is_low_on_disk: false,
             scanned: 0,
-            imports,
-            guard: None,
-            queued,
-            skipped,
         }
+    }
+
+    pub async fn loader(&mut self) -> Loader<&mut Memory> {
+        Loader::connect_for_migration(self).await.expect("the fake cluster responds")
     }
 
     pub fn apply(&self, operation: Operation) -> Result<WriteResult, CoreError> {
@@ -121,59 +117,47 @@ impl Memory {
         lines.sort();
         lines.concat()
     }
-
-    fn send(&mut self, zxid_floor: Zxid) -> Result<(), Error> {
-        let lost = || Error::unavailable("the connection is lost");
-        self.requests_left = self.requests_left.checked_sub(1).ok_or_else(lost)?;
-        let operations: Vec<_> = self.guard.iter().cloned().chain(self.queued.drain(..)).collect();
-        let result = self.apply(Operation::Bulk(BulkWrite { zxid_floor, operations: operations.clone() }))?;
-        self.skipped
-            .extend(bulk::skipped(&result).into_iter().map(|index| operations[index as usize].path().into()));
-        Ok(())
-    }
 }
 
-impl Cluster for Memory {
-    type Cursor = Option<String>;
-
-    fn imports(&self) -> &[String] {
-        &self.imports
+impl BulkApi for &mut Memory {
+    async fn open(&mut self) -> Result<v1::DescribeBulkResponse, Error> {
+        let state = self.state.borrow();
+        Ok(v1::DescribeBulkResponse {
+            cluster_version: state.cluster_version().0,
+            zxid: state.zxid().0,
+            imports: state.cluster().imports.iter().cloned().collect(),
+            request_bytes: u64::MAX,
+            operations: REQUEST_OPERATIONS,
+            znode_bytes: self.data_bytes_max,
+            path_bytes: u64::MAX,
+            path_depth: u64::MAX,
+            acl_entries: u64::MAX,
+            may_write_roles: true,
+        })
     }
 
-    fn rejection(&self, node: &NodeImage) -> Option<String> {
-        let is_too_large = node.data.as_ref().is_some_and(|data| data.len() > self.data_bytes_max);
-        is_too_large.then(|| format!("{}: too large", node.path))
+    async fn read(&mut self, request: &v1::BulkReadRequest) -> Result<v1::BulkReadResponse, Error> {
+        let is_scan = request.limit == 0;
+        self.scanned += usize::from(is_scan);
+        let limit = if is_scan { PAGE_NODES } else { request.limit as usize };
+        let (nodes, more) =
+            self.state.borrow().scan_page(&request.path, request.after.as_deref(), limit, usize::MAX);
+        Ok(v1::BulkReadResponse { nodes: nodes.into_iter().map(Into::into).collect(), more })
     }
 
-    fn set_guard(&mut self, guard: BulkOperation) {
-        (self.guard, self.queued) = (Some(guard), Vec::new());
+    async fn write(&mut self, request: v1::BulkWriteRequest) -> Result<v1::BulkWriteResponse, Error> {
+        let lost = || Error::unavailable("the connection is lost");
+        self.requests_left = self.requests_left.checked_sub(1).ok_or_else(lost)?;
+        let operations = request.operations.into_iter().map(TryInto::try_into).collect::<Result<_, _>>();
+        let write = BulkWrite {
+            zxid_floor: Zxid(request.zxid_floor),
+            operations: operations.expect("valid operations"),
+        };
+        let skipped = bulk::skipped(&self.apply(Operation::Bulk(write))?);
+        Ok(v1::BulkWriteResponse { zxid: self.state.borrow().zxid().0, skipped })
     }
 
-    async fn push(&mut self, operation: BulkOperation) -> Result<(), Error> {
-        if self.queued.len() == REQUEST_OPERATIONS {
-            self.send(Zxid(0))?;
-        }
-        self.queued.push(operation);
-        Ok(())
-    }
-
-    async fn flush(&mut self, zxid_floor: Zxid) -> Result<Vec<String>, Error> {
-        self.send(zxid_floor)?;
-        Ok(std::mem::take(&mut self.skipped))
-    }
-
-    async fn node(&mut self, path: &str) -> Result<Option<NodeImage>, Error> {
-        Ok(self.state.borrow().node_image(path))
-    }
-
-    async fn next_node(&mut self, cursor: &mut Option<String>) -> Result<Option<NodeImage>, Error> {
-        let node = self.state.borrow().scan("/", cursor.as_deref()).next();
-        *cursor = node.as_ref().map(|node| node.path.clone());
-        self.scanned += 1;
-        Ok(node)
-    }
-
-    async fn sessions(&mut self) -> Result<BTreeMap<u64, u32>, Error> {
+    async fn session_timeouts(&mut self) -> Result<BTreeMap<u64, u32>, Error> {
         Ok(self.state.borrow().sessions().map(|session| (session.session.0, session.timeout_ms)).collect())
     }
 }

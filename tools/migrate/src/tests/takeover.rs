@@ -124,7 +124,7 @@ fn retired(id: u64) -> Fixture {
 
 async fn wait_for(cluster: &Memory, condition: impl Fn(&Record) -> bool) {
     let reached = async {
-        while !status(&mut cluster.connect())
+        while !status(&mut cluster.connect().loader().await)
             .await
             .expect("a status")
             .is_some_and(|record| condition(&record))
@@ -142,7 +142,7 @@ async fn try_cutover(
 ) -> Result<(), Error> {
     let open = |fixture: &&Fixture| ServerFiles::open(fixture.data_dir(), None).expect("there are files");
     let servers: Vec<_> = servers.iter().map(open).collect();
-    cut_over(cluster, &servers, options, &Warnings::default()).await.map(drop)
+    cut_over(&mut cluster.loader().await, &servers, options, &Warnings::default()).await.map(drop)
 }
 
 async fn check_rejected(cluster: &Memory, servers: &[&Fixture], options: CutoverOptions, expected: &str) {
@@ -159,7 +159,8 @@ async fn while_following(
     script: impl Future<Output = ()>,
 ) -> Result<(), Error> {
     let mut connection = cluster.connect();
-    tokio::join!(follow(&mut connection, options, Arc::new(Warnings::default())), script).0
+    let mut loader = connection.loader().await;
+    tokio::join!(follow(&mut loader, options, Arc::new(Warnings::default())), script).0
 }
 
 #[tokio::test]
@@ -235,7 +236,7 @@ async fn an_observer_writes_nothing_after_an_abort() {
     let followed = while_following(&cluster, ensemble.options(), async {
         let mut stream = ensemble.lead(0xc, 0x10).await;
         wait_for(&cluster, |record| record.seen == 0x10).await;
-        abort(&mut cluster.connect(), &Warnings::default()).await.expect("the abort succeeds");
+        abort(&mut cluster.connect().loader().await, &Warnings::default()).await.expect("the abort succeeds");
         let mut out = BytesMut::new();
         ensemble.transactions().skip(0x10).for_each(|(zxid, body)| put_packet(&mut out, 8, zxid, &body));
         stream.write_all(&out).expect("the observer reads");
