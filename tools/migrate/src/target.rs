@@ -5,7 +5,6 @@
 //! that node still having the version that this command last wrote. Another command takes over by writing the
 //! node, after which this command's writes fail.
 
-use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use quorate_core::access::acl::AclEntry;
@@ -13,6 +12,7 @@ use quorate_core::error::ErrorKind;
 use quorate_core::id::{SessionId, Zxid};
 use quorate_core::operations::bulk::{BulkOperation, NodeImage};
 use quorate_core::tree::path::{CONFIG_PATH, is_reserved, is_within};
+use quorate_subtree::order;
 
 use crate::loader::{BulkApi, Loader, Scan};
 use crate::password::password_of;
@@ -286,7 +286,7 @@ impl<'a, A: BulkApi> Target<'a, A> {
     async fn compare<'t>(&mut self, tree: &'t Tree) -> Result<Difference<'t>, Error> {
         let mut entries: Vec<Entry<'t>> = tree.entries().collect();
         // The entries are almost in this order already, so a stable sort takes about one pass.
-        entries.sort_by(|first, second| depth_first(first.path, second.path));
+        entries.sort_by(|first, second| order(first.path, second.path));
         let (mut entries, mut difference) = (entries.into_iter().peekable(), Difference::default());
         let (mut scan, mut count) = (Scan::new("/"), 0_u64);
         while let Some(node) = self.cluster.next_node(&mut scan).await? {
@@ -294,7 +294,7 @@ impl<'a, A: BulkApi> Target<'a, A> {
             if count.is_multiple_of(PROGRESS_NODES) {
                 self.report.set_status(&format!("compared {count} nodes"));
             }
-            while let Some(missing) = entries.next_if(|entry| depth_first(entry.path, &node.path).is_lt()) {
+            while let Some(missing) = entries.next_if(|entry| order(entry.path, &node.path).is_lt()) {
                 difference.written.push(missing);
             }
             match entries.next_if(|entry| entry.path == node.path) {
@@ -336,13 +336,6 @@ impl<'a, A: BulkApi> Target<'a, A> {
         self.cluster
             .set_guard(BulkOperation::Check { path: RECORD_PATH.into(), version: Some(self.version) });
     }
-}
-
-/// Compares two paths in the order of [`Loader::next_node`]. Unlike in the order of strings, `/a/b` precedes
-/// `/a-b`.
-fn depth_first(first: &str, second: &str) -> Ordering {
-    let rank = |byte: u8| if byte == b'/' { 0 } else { byte };
-    first.bytes().map(rank).cmp(second.bytes().map(rank))
 }
 
 /// Returns whether `copy` equals `source`. Ignores the data of `zookeeper_stats` nodes under
