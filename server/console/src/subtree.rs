@@ -163,27 +163,22 @@ impl User {
     }
 }
 
-impl Reader<Error> for User {
-    fn node<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<Option<(Node, bool)>, Error>> {
-        let read = self.read(path).map(move |read| match read {
+impl Reader for User {
+    type Error = Error;
+
+    async fn node(&self, path: &str) -> Result<Option<(Node, bool)>, Error> {
+        match self.read(path).await {
             Err(error) if error.kind == ErrorKind::NoAuth => Ok(Some((Node::denied(path.into()), false))),
             read => skip_inaccessible(read),
-        });
-        read.boxed()
+        }
     }
 
-    fn children<'a>(
-        &'a self,
-        path: &'a str,
-        after: Option<&'a str>,
-    ) -> BoxFuture<'a, Result<(Vec<String>, bool), Error>> {
-        let listed =
-            self.principal.list(path, after.map(Into::into), PAGE_SIZE, false).map(|listed| match listed {
-                Ok((children, more)) => Ok((children.into_iter().map(|child| child.name).collect(), more)),
-                Err(error) if error.kind == ErrorKind::NoNode => Ok((Vec::new(), false)),
-                Err(error) => Err(error),
-            });
-        listed.boxed()
+    async fn children(&self, path: &str, after: Option<&str>) -> Result<(Vec<String>, bool), Error> {
+        match self.principal.list(path, after.map(Into::into), PAGE_SIZE, false).await {
+            Ok((children, more)) => Ok((children.into_iter().map(|child| child.name).collect(), more)),
+            Err(error) if error.kind == ErrorKind::NoNode => Ok((Vec::new(), false)),
+            Err(error) => Err(error),
+        }
     }
 }
 

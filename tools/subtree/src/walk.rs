@@ -12,18 +12,20 @@ use crate::{Failure, Node, Nodes, Tree};
 const CONCURRENCY: usize = 64;
 
 /// The reads of a client.
-pub trait Reader<E: Failure>: Send + Sync {
+pub trait Reader: Send + Sync {
+    type Error: Failure;
+
     /// Returns a node and whether it has children, or `None` if it does not exist. A node that the caller may not
     /// read must be [denied](Node::denied), without children.
-    fn node<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<Option<(Node, bool)>, E>>;
+    fn node(&self, path: &str) -> impl Future<Output = Result<Option<(Node, bool)>, Self::Error>> + Send;
 
     /// Returns the next names of children after `after`, in order, and whether more follow. A node that does not
     /// exist any more must have none.
-    fn children<'a>(
-        &'a self,
-        path: &'a str,
-        after: Option<&'a str>,
-    ) -> BoxFuture<'a, Result<(Vec<String>, bool), E>>;
+    fn children(
+        &self,
+        path: &str,
+        after: Option<&str>,
+    ) -> impl Future<Output = Result<(Vec<String>, bool), Self::Error>> + Send;
 }
 
 /// A tree that is read node by node, so a scan is not atomic.
@@ -42,38 +44,26 @@ struct Level {
     after: Option<String>,
 }
 
-impl<R> Walk<R> {
-    async fn list<E: Failure>(&self, path: String, after: Option<String>) -> Result<Level, E>
-    where
-        R: Reader<E>,
-    {
+impl<R: Reader> Walk<R> {
+    async fn list(&self, path: String, after: Option<String>) -> Result<Level, R::Error> {
         let (mut names, has_more) = self.0.children(&path, after.as_deref()).await?;
         let listed = names.iter().map(|name| join(&path, name)).collect();
         Ok(Level { path, read: VecDeque::new(), listed, after: names.pop().filter(|_| has_more) })
     }
 
-    async fn read<E: Failure>(&self, path: String) -> Result<Option<(Node, Option<Level>)>, E>
-    where
-        R: Reader<E>,
-    {
+    async fn read(&self, path: String) -> Result<Option<(Node, Option<Level>)>, R::Error> {
         let Some((node, has_children)) = self.0.node(&path).await? else { return Ok(None) };
         Ok(Some((node, if has_children { Some(self.list(path, None).await?) } else { None })))
     }
 
     /// Reads the next `count` of the listed children.
-    async fn read_listed<E: Failure>(&self, level: &mut Level, count: usize) -> Result<(), E>
-    where
-        R: Reader<E>,
-    {
+    async fn read_listed(&self, level: &mut Level, count: usize) -> Result<(), R::Error> {
         let reads = Vec::from_iter(level.listed.drain(..count).map(|path| self.read(path)));
         level.read.extend(try_join_all(reads).await?.into_iter().flatten());
         Ok(())
     }
 
-    async fn next<E: Failure>(&self, mut levels: Vec<Level>) -> Result<Option<(Node, Vec<Level>)>, E>
-    where
-        R: Reader<E>,
-    {
+    async fn next(&self, mut levels: Vec<Level>) -> Result<Option<(Node, Vec<Level>)>, R::Error> {
         while let Some(mut level) = levels.pop() {
             if let Some((node, below)) = level.read.pop_front() {
                 levels.push(level);
@@ -101,13 +91,13 @@ impl<R> Walk<R> {
     }
 }
 
-impl<E: Failure, R: Reader<E>> Tree<E> for Walk<R> {
-    fn scan(&self, top: &str) -> Nodes<'_, E> {
+impl<R: Reader> Tree<R::Error> for Walk<R> {
+    fn scan(&self, top: &str) -> Nodes<'_, R::Error> {
         let first = Level { listed: [top.to_owned()].into(), ..Level::default() };
         stream::try_unfold(vec![first], move |levels| self.next(levels)).boxed()
     }
 
-    fn node<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<Option<Node>, E>> {
+    fn node<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<Option<Node>, R::Error>> {
         async move { Ok(self.0.node(path).await?.map(|(node, _)| node)) }.boxed()
     }
 }

@@ -50,40 +50,32 @@ impl Session {
     }
 }
 
-impl Reader<Error> for Session {
-    fn node<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<Option<(Node, bool)>>> {
+impl Reader for Session {
+    type Error = Error;
+
+    async fn node(&self, path: &str) -> Result<Option<(Node, bool)>> {
         let client = self.client();
         let (node, acl) = (client.get(path).into_future(), client.acl(path).into_future());
-        async move {
-            match tokio::try_join!(node, acl) {
-                Ok((node, (acl, stat))) => {
-                    let image = NodeImage::from_stat(path.into(), node.data, acl, &node.stat);
-                    let image = NodeImage { aversion: stat.aversion, ..image };
-                    Ok(Some((Node::without_kind(image), node.stat.num_children > 0)))
-                }
-                Err(error) if error.kind() == ErrorKind::NoNode => Ok(None),
-                Err(error) if error.kind() == ErrorKind::NoAuth => {
-                    Ok(Some((Node::denied(path.into()), false)))
-                }
-                Err(error) => Err(Error::from_client(&error, path)),
+        match tokio::try_join!(node, acl) {
+            Ok((node, (acl, stat))) => {
+                let image = NodeImage::from_stat(path.into(), node.data, acl, &node.stat);
+                let image = NodeImage { aversion: stat.aversion, ..image };
+                Ok(Some((Node::without_kind(image), node.stat.num_children > 0)))
             }
+            Err(error) if error.kind() == ErrorKind::NoNode => Ok(None),
+            Err(error) if error.kind() == ErrorKind::NoAuth => Ok(Some((Node::denied(path.into()), false))),
+            Err(error) => Err(Error::from_client(&error, path)),
         }
-        .boxed()
     }
 
-    fn children<'a>(
-        &'a self,
-        path: &'a str,
-        after: Option<&'a str>,
-    ) -> BoxFuture<'a, Result<(Vec<String>, bool)>> {
+    async fn children(&self, path: &str, after: Option<&str>) -> Result<(Vec<String>, bool)> {
         let client = self.client();
         let list = after.into_iter().fold(client.list(path), |list, after| list.after(after));
-        let page = list.limit(PAGE_SIZE).into_future().map(move |page| match page {
+        match list.limit(PAGE_SIZE).await {
             Ok(page) => Ok((page.names().map(Into::into).collect(), page.more)),
             Err(error) if error.kind() == ErrorKind::NoNode => Ok((Vec::new(), false)),
             Err(error) => Err(Error::from_client(&error, path)),
-        });
-        page.boxed()
+        }
     }
 }
 

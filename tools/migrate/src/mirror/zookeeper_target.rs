@@ -19,39 +19,31 @@ use crate::{Error, Result};
 #[derive(Clone, Copy)]
 pub(super) struct Ensemble<'a>(pub &'a Client, pub &'a str);
 
-impl Reader<Error> for Ensemble<'_> {
-    fn node<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<Option<(Node, bool)>>> {
-        async move {
-            match tokio::try_join!(self.0.data(path), self.0.acl(path)) {
-                Ok(((data, stat), (acl, _))) => {
-                    let node = Node::without_kind(NodeImage::from_stat(path.into(), data, acl, &stat));
-                    Ok(Some((node, stat.num_children > 0 && is_user_path(path))))
-                }
-                Err(Rejected(ErrorKind::NoNode)) => Ok(None),
-                // The caller need not be allowed to read what the copy leaves alone.
-                Err(Rejected(ErrorKind::NoAuth)) if !is_within(path, self.1) || !is_user_path(path) => {
-                    Ok(Some((Node::denied(path.into()), false)))
-                }
-                Err(error) => Err(failure(&error, path)),
+impl Reader for Ensemble<'_> {
+    type Error = Error;
+
+    async fn node(&self, path: &str) -> Result<Option<(Node, bool)>> {
+        match tokio::try_join!(self.0.data(path), self.0.acl(path)) {
+            Ok(((data, stat), (acl, _))) => {
+                let node = Node::without_kind(NodeImage::from_stat(path.into(), data, acl, &stat));
+                Ok(Some((node, stat.num_children > 0 && is_user_path(path))))
             }
+            Err(Rejected(ErrorKind::NoNode)) => Ok(None),
+            // The caller need not be allowed to read what the copy leaves alone.
+            Err(Rejected(ErrorKind::NoAuth)) if !is_within(path, self.1) || !is_user_path(path) => {
+                Ok(Some((Node::denied(path.into()), false)))
+            }
+            Err(error) => Err(failure(&error, path)),
         }
-        .boxed()
     }
 
-    fn children<'a>(
-        &'a self,
-        path: &'a str,
-        _: Option<&'a str>,
-    ) -> BoxFuture<'a, Result<(Vec<String>, bool)>> {
-        async move {
-            let mut names = match self.0.children(path).await {
-                Err(Rejected(ErrorKind::NoNode)) => Vec::new(),
-                names => names.map_err(|error| failure(&error, path))?,
-            };
-            names.sort_unstable();
-            Ok((names, false))
-        }
-        .boxed()
+    async fn children(&self, path: &str, _: Option<&str>) -> Result<(Vec<String>, bool)> {
+        let mut names = match self.0.children(path).await {
+            Err(Rejected(ErrorKind::NoNode)) => Vec::new(),
+            names => names.map_err(|error| failure(&error, path))?,
+        };
+        names.sort_unstable();
+        Ok((names, false))
     }
 }
 

@@ -164,8 +164,10 @@ impl Client<'_> {
     }
 }
 
-impl Reader<Error> for Client<'_> {
-    fn node<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<Option<(Node, bool)>, Error>> {
+impl Reader for Client<'_> {
+    type Error = Error;
+
+    async fn node(&self, path: &str) -> Result<Option<(Node, bool)>, Error> {
         let get = self.read(ReadRequest::Get { path: path.into(), watch: None });
         let found = match (get, self.read(ReadRequest::GetAcl { path: path.into() })) {
             (Ok(ReadResult::Data { data, stat }), Ok(ReadResult::Acl { acl, .. })) => Some((
@@ -175,14 +177,10 @@ impl Reader<Error> for Client<'_> {
             (Err(error), _) if error.kind == ErrorKind::NoAuth => Some((Node::denied(path.into()), false)),
             _ => None,
         };
-        ready(Ok(found)).boxed()
+        Ok(found)
     }
 
-    fn children<'a>(
-        &'a self,
-        path: &'a str,
-        after: Option<&'a str>,
-    ) -> BoxFuture<'a, Result<(Vec<String>, bool), Error>> {
+    async fn children(&self, path: &str, after: Option<&str>) -> Result<(Vec<String>, bool), Error> {
         let list = ReadRequest::list_page(path, ChildFields::NAME, after.map(Into::into), 2);
         let page = match self.read(list) {
             Ok(ReadResult::Children { children, more, .. }) => {
@@ -190,7 +188,7 @@ impl Reader<Error> for Client<'_> {
             }
             _ => (Vec::new(), false),
         };
-        ready(Ok(page)).boxed()
+        Ok(page)
     }
 }
 
