@@ -28,8 +28,6 @@ pub struct Exported {
     pub nodes: u64,
     /// Whether the file was finished. If not, it is not valid, and cannot be imported.
     pub is_finished: bool,
-    /// Whether the file tells containers and TTL nodes from persistent ones.
-    pub has_kinds: bool,
     pub ephemerals: List,
     /// The roots of the subtrees that the caller may not read.
     pub denied: List,
@@ -77,7 +75,6 @@ pub async fn export<E: Failure>(
         Some(node) => node,
     };
     progress.begin("exporting");
-    exported.has_kinds = first.has_kind;
     let kinds = if first.has_kind { "" } else { " \"kinds\": false," };
     sink(&format!("{{\"format\": {FORMAT},{kinds} \"nodes\": ["))?;
     let (mut next, mut separator) = (Some(first), "");
