@@ -9,7 +9,8 @@ use crate::store::{Store, StoredObject};
 use crate::{Result, snapshot_file};
 
 /// A backup file that cannot be used.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{problem}")]
 pub struct Damage {
     pub object: Object,
     /// A description that names the file.
@@ -19,12 +20,6 @@ pub struct Damage {
 impl Damage {
     pub fn new(object: &Object, cause: impl fmt::Display) -> Damage {
         Damage { object: object.clone(), problem: format!("the backup file {} {cause}", object.name()) }
-    }
-}
-
-impl fmt::Display for Damage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.problem)
     }
 }
 

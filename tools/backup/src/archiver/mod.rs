@@ -14,7 +14,7 @@ mod snapshots;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::future::LocalBoxFuture;
+use futures_util::future::{LocalBoxFuture, OptionFuture};
 use quorate::admin::Admin;
 use quorate::failover::Backoff;
 use quorate::failover::Connection;
@@ -288,7 +288,7 @@ impl<'a> Archiver<'a> {
                 biased;
                 _ = &mut *stop => return Ok(FollowEnd::Done),
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => self.flush_and_report().await?,
-                taken = wait_for(&mut self.download) => {
+                Some(taken) = OptionFuture::from(self.download.as_mut()) => {
                     self.download = None;
                     self.finish_snapshot(taken?).await?;
                 }
@@ -467,16 +467,5 @@ impl<'a> Archiver<'a> {
             return Ok(());
         }
         (self.on_event)(Event::Deleted { files, bytes })
-    }
-}
-
-/// Waits for the snapshot download in progress. Never returns if there is none.
-///
-/// # Cancel safety
-/// Cancel safe: the download continues on the next call.
-async fn wait_for(snapshot: &mut Option<SnapshotDownload<'_>>) -> Result<StoredObject> {
-    match snapshot {
-        Some(snapshot) => snapshot.await,
-        None => std::future::pending().await,
     }
 }
