@@ -230,20 +230,8 @@ impl Tree {
                 if has_parent {
                     let acl = self.intern(acl);
                     let (czxid, mzxid, pzxid, ctime, mtime) = (zxid, zxid, zxid, time, time);
-                    let (version, aversion, sequence) = (0, 0, 0);
-                    let node = Node {
-                        data,
-                        acl,
-                        czxid,
-                        mzxid,
-                        pzxid,
-                        ctime,
-                        mtime,
-                        version,
-                        aversion,
-                        sequence,
-                        owner,
-                    };
+                    let node =
+                        Node { data, acl, czxid, mzxid, pzxid, ctime, mtime, owner, ..Node::default() };
                     self.insert(&path, node);
                 }
             }
