@@ -112,14 +112,13 @@ pub fn run(
     if let Some(directory) = &data_dir {
         crate::config::check_literal("--data-dir", directory)?;
     }
-    let temp_directory = match &data_dir {
-        Some(_) => None,
-        None => Some(TempDirectory::new().map_err(ServerError::TempDirectory)?),
-    };
-    let directory = match (&data_dir, &temp_directory) {
-        (Some(directory), _) => directory.clone(),
-        (None, Some(temp_directory)) => temp_directory.path.clone(),
-        (None, None) => return Err(ServerError::DevPorts { base }),
+    let temp_directory;
+    let directory = match &data_dir {
+        Some(directory) => directory,
+        None => {
+            temp_directory = TempDirectory::new().map_err(ServerError::TempDirectory)?;
+            &temp_directory.path
+        }
     };
     let mut initial_members = Vec::new();
     for index in 1..=members {
@@ -166,11 +165,7 @@ pub fn run(
         let member = thread::Builder::new()
             .name(format!("member-{index}"))
             .spawn(move || {
-                let runtime = tokio::runtime::Builder::new_current_thread()
-                    .enable_all()
-                    .build()
-                    .map_err(ServerError::Runtime)?;
-                runtime.block_on(async {
+                process::new_runtime()?.block_on(async {
                     let shutdown = async move {
                         // An error means that the main thread has exited, so stop as well.
                         let _ = stopped.wait_for(|stop| *stop).await;
@@ -182,8 +177,7 @@ pub fn run(
         threads.push(member);
         readies.push(is_ready);
     }
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(ServerError::Runtime)?;
+    let runtime = process::new_runtime()?;
     runtime.block_on(async {
         let mut stop = std::pin::pin!(async {
             tokio::select! {

@@ -36,8 +36,7 @@ pub fn run(
 ) -> Result<(), ServerError> {
     let (settings, ignored) = settings.with_file(config_path.as_deref(), zoo_cfg_path.as_deref())?;
     crate::keytab::select(&settings)?;
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(ServerError::Runtime)?;
+    let runtime = new_runtime()?;
     // Enter the runtime first, because the trace exporter spawns a task on it.
     let entered = runtime.enter();
     // With a handler, SIGHUP does not end the process, whether or not there are certificates to reload.
@@ -83,6 +82,11 @@ pub fn run(
     }
     log.drain();
     outcome
+}
+
+/// Creates a runtime that runs its tasks on the calling thread.
+pub(crate) fn new_runtime() -> Result<tokio::runtime::Runtime, ServerError> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(ServerError::Runtime)
 }
 
 /// Ends the process after [`SHUTDOWN_TIMEOUT`], which loses no acknowledged write. This takes a thread of its own,
