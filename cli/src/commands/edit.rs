@@ -1,6 +1,7 @@
 //! `quorate edit`: changes a node's data in the user's editor.
 
 use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use clap::Args;
@@ -45,10 +46,7 @@ pub async fn run(EditArguments { path }: EditArguments, context: &mut Context) -
         std::process::id(),
         quorate_backup::now_ms()
     ));
-    let mut options = std::fs::File::options();
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    options.write(true).create_new(true).open(&file)?.write_all(&old)?;
+    std::fs::File::options().write(true).create_new(true).mode(0o600).open(&file)?.write_all(&old)?;
 
     let edited = run_editor(&file).await;
     let mut new = std::fs::read(&file)?;
@@ -77,12 +75,10 @@ async fn run_editor(file: &Path) -> Outcome {
     let named = ["VISUAL", "EDITOR"]
         .into_iter()
         .find_map(|name| std::env::var(name).ok().filter(|set| !set.is_empty()));
-    let editor = named.unwrap_or_else(|| if cfg!(windows) { "notepad" } else { "vi" }.into());
-    let mut command = tokio::process::Command::new(if cfg!(windows) { &editor } else { "sh" });
-    if !cfg!(windows) {
-        // As in git, the variable may hold arguments.
-        command.args(["-c", &format!("{editor} \"$@\""), "sh"]);
-    }
+    let editor = named.unwrap_or_else(|| "vi".into());
+    let mut command = tokio::process::Command::new("sh");
+    // As in git, the variable may hold arguments.
+    command.args(["-c", &format!("{editor} \"$@\""), "sh"]);
     // Ctrl-C is meant for the editor, and must not end this process.
     let _signals = Signals::new()?;
     match command.arg(file).status().await? {

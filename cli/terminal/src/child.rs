@@ -109,7 +109,6 @@ pub fn spawn(output: &Output, command: &[String], environment: &[(&str, String)]
     let mut starting = Command::new(program);
     starting.args(arguments).kill_on_drop(true);
     starting.envs(environment.iter().map(|(name, value)| (name, value)));
-    #[cfg(unix)]
     starting.process_group(0);
     starting.spawn().map_err(|error| {
         output.warn(&format!("cannot run {program}: {error}"));
@@ -132,8 +131,8 @@ pub async fn terminate_group(child: &mut Child, job: &Job, fence: &mut Option<Fe
         return ended;
     }
     job.kill();
-    // On platforms without process groups, `job.kill()` does nothing, so kill the child directly. Ignore the
-    // error, because on Unix the child may already be dead.
+    // Also kill the child directly, in case it has left its group. Ignore the error, because the child may
+    // already be dead.
     let _ = child.start_kill();
     // Ignore a timeout: zombie processes count as group members, so the group may not become empty even
     // though all its processes have exited.
@@ -161,7 +160,6 @@ pub fn outcome(status: ExitStatus) -> Outcome {
     if status.success() {
         return Ok(());
     }
-    #[cfg(unix)]
     if let Some(signal) = std::os::unix::process::ExitStatusExt::signal(&status) {
         return Err(Failure::Silent(u8::try_from(128 + signal).unwrap_or(u8::MAX)));
     }
@@ -186,7 +184,7 @@ pub async fn stop_signal() -> Outcome {
     Ok(())
 }
 
-#[cfg(all(test, unix))]
+#[cfg(test)]
 mod tests {
     use std::io::Write;
     use std::path::Path;

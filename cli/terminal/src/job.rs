@@ -8,393 +8,324 @@
 //! such as a pager may need the terminal too. The handover is then delayed until the command tries to use the
 //! terminal.
 
-pub use platform::{Job, Signal, Signals};
+use std::io::IsTerminal;
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
 
-#[cfg(unix)]
-mod platform {
-    use std::io::IsTerminal;
-    use std::os::unix::process::ExitStatusExt;
-    use std::process::ExitStatus;
+use nix::sys::signal::{SigSet, SigmaskHow};
+use rustix::io::Errno;
+use rustix::process::{
+    Pid, Signal as Kind, WaitId, WaitIdOptions, getpgrp, getpid, getsid, kill_process, kill_process_group,
+    test_kill_process_group, waitid,
+};
+use rustix::termios::{tcgetpgrp, tcsetpgrp};
+use tokio::process::Child;
+use tokio::signal::unix::{self, SignalKind};
 
-    use nix::sys::signal::{SigSet, SigmaskHow};
-    use rustix::io::Errno;
-    use rustix::process::{
-        Pid, Signal as Kind, WaitId, WaitIdOptions, getpgrp, getpid, getsid, kill_process,
-        kill_process_group, test_kill_process_group, waitid,
-    };
-    use rustix::termios::{tcgetpgrp, tcsetpgrp};
-    use tokio::process::Child;
-    use tokio::signal::unix::{self, SignalKind};
+use crate::failure::Outcome;
 
-    use crate::failure::Outcome;
+const OTHERS: [Kind; 3] = [Kind::QUIT, Kind::USR1, Kind::USR2];
 
-    const OTHERS: [Kind; 3] = [Kind::QUIT, Kind::USR1, Kind::USR2];
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Signal {
+    Hangup,
+    Interrupt,
+    Terminate,
+    Suspend,
+    Resume,
+    /// SIGCHLD: a child process has stopped, continued or exited.
+    Child,
+    /// SIGQUIT, SIGUSR1 or SIGUSR2, whose meaning is up to the command.
+    Other(Kind),
+}
 
-    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-    pub enum Signal {
-        Hangup,
-        Interrupt,
-        Terminate,
-        Suspend,
-        Resume,
-        /// SIGCHLD: a child process has stopped, continued or exited.
-        Child,
-        /// SIGQUIT, SIGUSR1 or SIGUSR2, whose meaning is up to the command.
-        Other(Kind),
+impl Signal {
+    /// Returns whether the signal asks a process to end.
+    pub fn is_termination(self) -> bool {
+        matches!(self, Signal::Hangup | Signal::Interrupt | Signal::Terminate)
     }
 
-    impl Signal {
-        /// Returns whether the signal asks a process to end.
-        pub fn is_termination(self) -> bool {
-            matches!(self, Signal::Hangup | Signal::Interrupt | Signal::Terminate)
-        }
+    /// Returns whether the signal asks a server to shut down. SIGHUP does not: servers commonly reload on it.
+    pub fn is_shutdown(self) -> bool {
+        matches!(self, Signal::Interrupt | Signal::Terminate)
+    }
+}
 
-        /// Returns whether the signal asks a server to shut down. SIGHUP does not: servers commonly reload on it.
-        pub fn is_shutdown(self) -> bool {
-            matches!(self, Signal::Interrupt | Signal::Terminate)
-        }
+/// Listeners for the signals that this process handles.
+pub struct Signals {
+    hangup: Option<unix::Signal>,
+    interrupt: unix::Signal,
+    terminate: unix::Signal,
+    suspend: Option<unix::Signal>,
+    resume: Option<unix::Signal>,
+    child: Option<unix::Signal>,
+    /// One for each of [`OTHERS`].
+    others: [Option<unix::Signal>; 3],
+}
+
+impl Signals {
+    /// Listens for the termination signals SIGHUP, SIGINT and SIGTERM.
+    pub fn new() -> Outcome<Signals> {
+        Ok(Signals {
+            hangup: if is_hangup_ignored() { None } else { Some(unix::signal(SignalKind::hangup())?) },
+            interrupt: unix::signal(SignalKind::interrupt())?,
+            terminate: unix::signal(SignalKind::terminate())?,
+            suspend: None,
+            resume: None,
+            child: None,
+            others: [None, None, None],
+        })
     }
 
-    /// Listeners for the signals that this process handles.
-    pub struct Signals {
-        hangup: Option<unix::Signal>,
-        interrupt: unix::Signal,
-        terminate: unix::Signal,
-        suspend: Option<unix::Signal>,
-        resume: Option<unix::Signal>,
-        child: Option<unix::Signal>,
-        /// One for each of [`OTHERS`].
-        others: [Option<unix::Signal>; 3],
+    /// Listens for the termination signals and the job control signals.
+    pub fn for_job() -> Outcome<Signals> {
+        let listen = |kind: Kind| unix::signal(SignalKind::from_raw(kind.as_raw()));
+        let mut signals = Signals::new()?;
+        signals.resume = Some(listen(Kind::CONT)?);
+        signals.child = Some(unix::signal(SignalKind::child())?);
+        for (listener, kind) in signals.others.iter_mut().zip(OTHERS) {
+            *listener = Some(listen(kind)?);
+        }
+        // If the command does not get the terminal, Ctrl-Z reaches only this process, so listen for
+        // SIGTSTP in order to forward it. Also install a SIGTTIN handler, which stays installed after the
+        // listener is dropped. Without that handler, a pager in the pipeline that reads the terminal from
+        // the background would stop this process too.
+        if !lends_terminal_immediately() {
+            signals.suspend = Some(listen(Kind::TSTP)?);
+            drop(listen(Kind::TTIN)?);
+        }
+        Ok(signals)
     }
 
-    impl Signals {
-        /// Listens for the termination signals SIGHUP, SIGINT and SIGTERM.
-        pub fn new() -> Outcome<Signals> {
-            Ok(Signals {
-                hangup: if is_hangup_ignored() { None } else { Some(unix::signal(SignalKind::hangup())?) },
-                interrupt: unix::signal(SignalKind::interrupt())?,
-                terminate: unix::signal(SignalKind::terminate())?,
-                suspend: None,
-                resume: None,
-                child: None,
-                others: [None, None, None],
-            })
-        }
-
-        /// Listens for the termination signals and the job control signals.
-        pub fn for_job() -> Outcome<Signals> {
-            let listen = |kind: Kind| unix::signal(SignalKind::from_raw(kind.as_raw()));
-            let mut signals = Signals::new()?;
-            signals.resume = Some(listen(Kind::CONT)?);
-            signals.child = Some(unix::signal(SignalKind::child())?);
-            for (listener, kind) in signals.others.iter_mut().zip(OTHERS) {
-                *listener = Some(listen(kind)?);
-            }
-            // If the command does not get the terminal, Ctrl-Z reaches only this process, so listen for
-            // SIGTSTP in order to forward it. Also install a SIGTTIN handler, which stays installed after the
-            // listener is dropped. Without that handler, a pager in the pipeline that reads the terminal from
-            // the background would stop this process too.
-            if !lends_terminal_immediately() {
-                signals.suspend = Some(listen(Kind::TSTP)?);
-                drop(listen(Kind::TTIN)?);
-            }
-            Ok(signals)
-        }
-
-        /// Waits for the next signal.
-        ///
-        /// # Cancel safety
-        /// Cancel safe: no signal is lost, but signals of the same kind may be coalesced.
-        pub async fn next(&mut self) -> Signal {
-            let [first, second, third] = &mut self.others;
-            tokio::select! {
-                () = recv_optional(first) => Signal::Other(OTHERS[0]),
-                () = recv_optional(second) => Signal::Other(OTHERS[1]),
-                () = recv_optional(third) => Signal::Other(OTHERS[2]),
-                () = recv_optional(&mut self.hangup) => Signal::Hangup,
-                _ = self.interrupt.recv() => Signal::Interrupt,
-                _ = self.terminate.recv() => Signal::Terminate,
-                () = recv_optional(&mut self.suspend) => Signal::Suspend,
-                () = recv_optional(&mut self.resume) => Signal::Resume,
-                () = recv_optional(&mut self.child) => Signal::Child,
-            }
-        }
-    }
-
-    async fn recv_optional(signal: &mut Option<unix::Signal>) {
-        match signal {
-            Some(signal) => {
-                signal.recv().await;
-            }
-            None => std::future::pending().await,
-        }
-    }
-
-    /// Returns whether this process ignores SIGHUP, as under `nohup`. If so, no SIGHUP handler should be
-    /// installed, because this process and its children would stop ignoring the signal. The check reads
-    /// `/proc`, so it returns false on systems other than Linux.
-    fn is_hangup_ignored() -> bool {
-        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-        let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-        ignored.is_some_and(|mask| mask & (1 << (Kind::HUP.as_raw() - 1)) != 0)
-    }
-
-    /// A running command's process group. Dropping it reclaims the terminal but does not signal the command.
-    pub struct Job {
-        /// The command's process id, which is also its process group id.
-        group: Pid,
-        terminal: Option<Terminal>,
-    }
-
-    impl Job {
-        /// Creates the job for a command that was just spawned in its own process group. Returns `None` if
-        /// the command has already exited and been reaped.
-        pub fn of(child: &Child) -> Option<Job> {
-            let group = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw)?;
-            let mut job = Job { group, terminal: Terminal::of_stdin() };
-            if lends_terminal_immediately() {
-                job.lend_terminal();
-            }
-            Some(job)
-        }
-
-        /// Forwards a termination signal to the job, or handles a job control signal as a shell would.
-        pub fn handle_signal(&mut self, signal: Signal) {
-            match signal {
-                Signal::Hangup => self.send(Kind::HUP),
-                Signal::Interrupt => self.send(Kind::INT),
-                Signal::Terminate => self.send(Kind::TERM),
-                // Ignore SIGTSTP in an orphaned process group, as the kernel does: no shell could resume it.
-                Signal::Suspend if has_no_shell() => {}
-                Signal::Suspend => {
-                    self.send(Kind::TSTP);
-                    // This process stops here, and the call returns once it receives SIGCONT.
-                    let _ = kill_process(getpid(), Kind::STOP);
-                    self.resume();
-                }
-                Signal::Resume => self.resume(),
-                Signal::Child => self.handle_child_stop(),
-                // Only to the command, because these signals end a subprocess that does not expect them.
-                Signal::Other(kind) => _ = kill_process(self.group, kind),
-            }
-        }
-
-        /// Sends SIGTERM to the process group.
-        pub fn terminate(&self) {
-            self.send(Kind::TERM);
-            // Also send SIGCONT, because a stopped process handles SIGTERM only after it is continued.
-            self.send(Kind::CONT);
-        }
-
-        /// Sends SIGKILL to the process group.
-        pub fn kill(&self) {
-            self.send(Kind::KILL);
-        }
-
-        /// Reclaims the terminal after the command has exited. If Ctrl-C killed the command, SIGINT is also
-        /// sent to this process's group, so that a calling script is interrupted too.
-        pub fn ended(&mut self, status: ExitStatus) {
-            let Some(terminal) = &mut self.terminal else { return };
-            let was_lent = terminal.is_lent;
-            terminal.take_back();
-            if was_lent && status.signal() == Some(Kind::INT.as_raw()) {
-                // This process handles SIGINT, so it survives the signal and exits normally.
-                let _ = kill_process_group(getpgrp(), Kind::INT);
-            }
-        }
-
-        /// Returns whether the process group is empty. Zombies count as members until they are reaped.
-        pub fn is_gone(&self) -> bool {
-            test_kill_process_group(self.group) == Err(Errno::SRCH)
-        }
-
-        fn send(&self, kind: Kind) {
-            // Ignore errors: all processes of the group may have exited. The group's id cannot be reused
-            // while any of its processes exists.
-            let _ = kill_process_group(self.group, kind);
-        }
-
-        /// Moves the job to the foreground if this process owns the terminal. Returns whether the job is in
-        /// the foreground.
-        fn lend_terminal(&mut self) -> bool {
-            let group = self.group;
-            self.terminal.as_mut().is_some_and(|terminal| terminal.lend(group))
-        }
-
-        /// Sends SIGCONT to the job after this process has been resumed. First rechecks which process group
-        /// owns the terminal, because the parent shell may have changed that while this process was stopped.
-        fn resume(&mut self) {
-            if let Some(terminal) = &mut self.terminal {
-                terminal.is_lent = terminal.foreground() == Some(self.group);
-            }
-            if lends_terminal_immediately() {
-                self.lend_terminal();
-            }
-            self.send(Kind::CONT);
-        }
-
-        /// Handles SIGCHLD. If the command was stopped, for example by Ctrl-Z, this process stops too, so
-        /// that the parent shell sees a stopped job. When this process is continued, it continues the
-        /// command.
-        fn handle_child_stop(&mut self) {
-            if self.terminal.is_none() {
-                return;
-            }
-            let Some(why) = self.stopped_by() else { return };
-            let needs_terminal = why == Kind::TTIN.as_raw() || why == Kind::TTOU.as_raw();
-            if needs_terminal && self.lend_terminal() {
-                self.send(Kind::CONT);
-                return;
-            }
-            if has_no_shell() {
-                if !needs_terminal {
-                    self.send(Kind::CONT);
-                }
-                return;
-            }
-            if let Some(terminal) = &mut self.terminal {
-                terminal.take_back();
-            }
-            // Stop the whole pipeline, as the terminal would. This call returns after SIGCONT.
-            let _ = kill_process_group(getpgrp(), Kind::STOP);
-            self.resume();
-        }
-
-        /// Returns the signal that stopped the command since the last call, if any. Does not reap the
-        /// command.
-        fn stopped_by(&self) -> Option<i32> {
-            let options = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG;
-            waitid(WaitId::Pid(self.group), options).ok().flatten()?.stopping_signal()
-        }
-    }
-
-    /// Returns whether this process runs without a job control shell, which could resume it after a stop.
-    /// That is the case if this process is in the session leader's process group.
-    fn has_no_shell() -> bool {
-        getsid(None) == Ok(getpgrp())
-    }
-
-    /// Returns whether the command gets the terminal as soon as it starts. That is the case if standard input
-    /// and output are both terminals, because then no other process in a pipeline can need the terminal.
-    fn lends_terminal_immediately() -> bool {
-        std::io::stdin().is_terminal() && std::io::stdout().is_terminal()
-    }
-
-    /// The controlling terminal.
+    /// Waits for the next signal.
     ///
-    /// While this value exists, SIGTTOU is blocked on the current thread, so that the thread can use the
-    /// terminal from the background without being stopped. Create the value after spawning the command, which
-    /// would otherwise inherit the blocked signal. Drop it on the same thread, because signal masks are per
-    /// thread.
-    struct Terminal {
-        own_group: Pid,
-        is_lent: bool,
-        mask_before: SigSet,
-    }
-
-    impl Terminal {
-        fn of_stdin() -> Option<Terminal> {
-            tcgetpgrp(std::io::stdin()).ok()?;
-            let mut blocked = SigSet::empty();
-            blocked.add(nix::sys::signal::Signal::SIGTTOU);
-            let mask_before = blocked.thread_swap_mask(SigmaskHow::SIG_BLOCK).ok()?;
-            Some(Terminal { own_group: getpgrp(), is_lent: false, mask_before })
-        }
-
-        fn foreground(&self) -> Option<Pid> {
-            tcgetpgrp(std::io::stdin()).ok()
-        }
-
-        /// Makes `group` the terminal's foreground process group, if this process is currently in the
-        /// foreground. Returns whether `group` is in the foreground afterwards.
-        fn lend(&mut self, group: Pid) -> bool {
-            let foreground = self.foreground();
-            if foreground == Some(self.own_group) {
-                self.is_lent = tcsetpgrp(std::io::stdin(), group).is_ok();
-                return self.is_lent;
-            }
-            foreground == Some(group)
-        }
-
-        fn take_back(&mut self) {
-            if self.is_lent {
-                // Ignore errors: the terminal may have been closed.
-                let _ = tcsetpgrp(std::io::stdin(), self.own_group);
-                self.is_lent = false;
-            }
-        }
-    }
-
-    impl Drop for Terminal {
-        fn drop(&mut self) {
-            self.take_back();
-            // Restore the thread's previous signal mask.
-            let _ = self.mask_before.thread_set_mask();
+    /// # Cancel safety
+    /// Cancel safe: no signal is lost, but signals of the same kind may be coalesced.
+    pub async fn next(&mut self) -> Signal {
+        let [first, second, third] = &mut self.others;
+        tokio::select! {
+            () = recv_optional(first) => Signal::Other(OTHERS[0]),
+            () = recv_optional(second) => Signal::Other(OTHERS[1]),
+            () = recv_optional(third) => Signal::Other(OTHERS[2]),
+            () = recv_optional(&mut self.hangup) => Signal::Hangup,
+            _ = self.interrupt.recv() => Signal::Interrupt,
+            _ = self.terminate.recv() => Signal::Terminate,
+            () = recv_optional(&mut self.suspend) => Signal::Suspend,
+            () = recv_optional(&mut self.resume) => Signal::Resume,
+            () = recv_optional(&mut self.child) => Signal::Child,
         }
     }
 }
 
-#[cfg(not(unix))]
-mod platform {
-    //! Fallback for platforms without Unix signals. Ctrl-C reaches the command directly.
+async fn recv_optional(signal: &mut Option<unix::Signal>) {
+    match signal {
+        Some(signal) => {
+            signal.recv().await;
+        }
+        None => std::future::pending().await,
+    }
+}
 
-    use tokio::process::Child;
+/// Returns whether this process ignores SIGHUP, as under `nohup`. If so, no SIGHUP handler should be
+/// installed, because this process and its children would stop ignoring the signal. The check reads
+/// `/proc`, so it returns false on systems other than Linux.
+fn is_hangup_ignored() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+    ignored.is_some_and(|mask| mask & (1 << (Kind::HUP.as_raw() - 1)) != 0)
+}
 
-    use crate::failure::Outcome;
+/// A running command's process group. Dropping it reclaims the terminal but does not signal the command.
+pub struct Job {
+    /// The command's process id, which is also its process group id.
+    group: Pid,
+    terminal: Option<Terminal>,
+}
 
-    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-    pub enum Signal {
-        Interrupt,
+impl Job {
+    /// Creates the job for a command that was just spawned in its own process group. Returns `None` if
+    /// the command has already exited and been reaped.
+    pub fn of(child: &Child) -> Option<Job> {
+        let group = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw)?;
+        let mut job = Job { group, terminal: Terminal::of_stdin() };
+        if lends_terminal_immediately() {
+            job.lend_terminal();
+        }
+        Some(job)
     }
 
-    impl Signal {
-        pub fn is_termination(self) -> bool {
-            true
-        }
-
-        pub fn is_shutdown(self) -> bool {
-            true
-        }
-    }
-
-    pub struct Signals;
-
-    impl Signals {
-        pub fn new() -> Outcome<Signals> {
-            Ok(Signals)
-        }
-
-        pub fn for_job() -> Outcome<Signals> {
-            Ok(Signals)
-        }
-
-        pub async fn next(&mut self) -> Signal {
-            if tokio::signal::ctrl_c().await.is_err() {
-                std::future::pending::<()>().await;
+    /// Forwards a termination signal to the job, or handles a job control signal as a shell would.
+    pub fn handle_signal(&mut self, signal: Signal) {
+        match signal {
+            Signal::Hangup => self.send(Kind::HUP),
+            Signal::Interrupt => self.send(Kind::INT),
+            Signal::Terminate => self.send(Kind::TERM),
+            // Ignore SIGTSTP in an orphaned process group, as the kernel does: no shell could resume it.
+            Signal::Suspend if has_no_shell() => {}
+            Signal::Suspend => {
+                self.send(Kind::TSTP);
+                // This process stops here, and the call returns once it receives SIGCONT.
+                let _ = kill_process(getpid(), Kind::STOP);
+                self.resume();
             }
-            Signal::Interrupt
+            Signal::Resume => self.resume(),
+            Signal::Child => self.handle_child_stop(),
+            // Only to the command, because these signals end a subprocess that does not expect them.
+            Signal::Other(kind) => _ = kill_process(self.group, kind),
         }
     }
 
-    /// A no-op job. There is no graceful termination on this platform, so the caller kills the command.
-    pub struct Job;
+    /// Sends SIGTERM to the process group.
+    pub fn terminate(&self) {
+        self.send(Kind::TERM);
+        // Also send SIGCONT, because a stopped process handles SIGTERM only after it is continued.
+        self.send(Kind::CONT);
+    }
 
-    impl Job {
-        pub fn of(_child: &Child) -> Option<Job> {
-            Some(Job)
+    /// Sends SIGKILL to the process group.
+    pub fn kill(&self) {
+        self.send(Kind::KILL);
+    }
+
+    /// Reclaims the terminal after the command has exited. If Ctrl-C killed the command, SIGINT is also
+    /// sent to this process's group, so that a calling script is interrupted too.
+    pub fn ended(&mut self, status: ExitStatus) {
+        let Some(terminal) = &mut self.terminal else { return };
+        let was_lent = terminal.is_lent;
+        terminal.take_back();
+        if was_lent && status.signal() == Some(Kind::INT.as_raw()) {
+            // This process handles SIGINT, so it survives the signal and exits normally.
+            let _ = kill_process_group(getpgrp(), Kind::INT);
         }
+    }
 
-        pub fn handle_signal(&mut self, _signal: Signal) {}
+    /// Returns whether the process group is empty. Zombies count as members until they are reaped.
+    pub fn is_gone(&self) -> bool {
+        test_kill_process_group(self.group) == Err(Errno::SRCH)
+    }
 
-        pub fn ended(&mut self, _status: std::process::ExitStatus) {}
+    fn send(&self, kind: Kind) {
+        // Ignore errors: all processes of the group may have exited. The group's id cannot be reused
+        // while any of its processes exists.
+        let _ = kill_process_group(self.group, kind);
+    }
 
-        pub fn terminate(&self) {}
+    /// Moves the job to the foreground if this process owns the terminal. Returns whether the job is in
+    /// the foreground.
+    fn lend_terminal(&mut self) -> bool {
+        let group = self.group;
+        self.terminal.as_mut().is_some_and(|terminal| terminal.lend(group))
+    }
 
-        pub fn kill(&self) {}
-
-        pub fn is_gone(&self) -> bool {
-            true
+    /// Sends SIGCONT to the job after this process has been resumed. First rechecks which process group
+    /// owns the terminal, because the parent shell may have changed that while this process was stopped.
+    fn resume(&mut self) {
+        if let Some(terminal) = &mut self.terminal {
+            terminal.is_lent = terminal.foreground() == Some(self.group);
         }
+        if lends_terminal_immediately() {
+            self.lend_terminal();
+        }
+        self.send(Kind::CONT);
+    }
+
+    /// Handles SIGCHLD. If the command was stopped, for example by Ctrl-Z, this process stops too, so
+    /// that the parent shell sees a stopped job. When this process is continued, it continues the
+    /// command.
+    fn handle_child_stop(&mut self) {
+        if self.terminal.is_none() {
+            return;
+        }
+        let Some(why) = self.stopped_by() else { return };
+        let needs_terminal = why == Kind::TTIN.as_raw() || why == Kind::TTOU.as_raw();
+        if needs_terminal && self.lend_terminal() {
+            self.send(Kind::CONT);
+            return;
+        }
+        if has_no_shell() {
+            if !needs_terminal {
+                self.send(Kind::CONT);
+            }
+            return;
+        }
+        if let Some(terminal) = &mut self.terminal {
+            terminal.take_back();
+        }
+        // Stop the whole pipeline, as the terminal would. This call returns after SIGCONT.
+        let _ = kill_process_group(getpgrp(), Kind::STOP);
+        self.resume();
+    }
+
+    /// Returns the signal that stopped the command since the last call, if any. Does not reap the
+    /// command.
+    fn stopped_by(&self) -> Option<i32> {
+        let options = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG;
+        waitid(WaitId::Pid(self.group), options).ok().flatten()?.stopping_signal()
+    }
+}
+
+/// Returns whether this process runs without a job control shell, which could resume it after a stop.
+/// That is the case if this process is in the session leader's process group.
+fn has_no_shell() -> bool {
+    getsid(None) == Ok(getpgrp())
+}
+
+/// Returns whether the command gets the terminal as soon as it starts. That is the case if standard input
+/// and output are both terminals, because then no other process in a pipeline can need the terminal.
+fn lends_terminal_immediately() -> bool {
+    std::io::stdin().is_terminal() && std::io::stdout().is_terminal()
+}
+
+/// The controlling terminal.
+///
+/// While this value exists, SIGTTOU is blocked on the current thread, so that the thread can use the
+/// terminal from the background without being stopped. Create the value after spawning the command, which
+/// would otherwise inherit the blocked signal. Drop it on the same thread, because signal masks are per
+/// thread.
+struct Terminal {
+    own_group: Pid,
+    is_lent: bool,
+    mask_before: SigSet,
+}
+
+impl Terminal {
+    fn of_stdin() -> Option<Terminal> {
+        tcgetpgrp(std::io::stdin()).ok()?;
+        let mut blocked = SigSet::empty();
+        blocked.add(nix::sys::signal::Signal::SIGTTOU);
+        let mask_before = blocked.thread_swap_mask(SigmaskHow::SIG_BLOCK).ok()?;
+        Some(Terminal { own_group: getpgrp(), is_lent: false, mask_before })
+    }
+
+    fn foreground(&self) -> Option<Pid> {
+        tcgetpgrp(std::io::stdin()).ok()
+    }
+
+    /// Makes `group` the terminal's foreground process group, if this process is currently in the
+    /// foreground. Returns whether `group` is in the foreground afterwards.
+    fn lend(&mut self, group: Pid) -> bool {
+        let foreground = self.foreground();
+        if foreground == Some(self.own_group) {
+            self.is_lent = tcsetpgrp(std::io::stdin(), group).is_ok();
+            return self.is_lent;
+        }
+        foreground == Some(group)
+    }
+
+    fn take_back(&mut self) {
+        if self.is_lent {
+            // Ignore errors: the terminal may have been closed.
+            let _ = tcsetpgrp(std::io::stdin(), self.own_group);
+            self.is_lent = false;
+        }
+    }
+}
+
+impl Drop for Terminal {
+    fn drop(&mut self) {
+        self.take_back();
+        // Restore the thread's previous signal mask.
+        let _ = self.mask_before.thread_set_mask();
     }
 }
