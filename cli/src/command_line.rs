@@ -50,36 +50,57 @@ pub enum Command {
     Txn(commands::txn::TxnArguments),
     Sync(commands::sync::SyncArguments),
     Audit(commands::audit::AuditArguments),
-    Acl(commands::acl::AclArguments),
+    #[command(subcommand)]
+    Acl(commands::acl::AclCommand),
     Auth(commands::auth::AuthArguments),
     Lock(commands::lock::LockArguments),
     Elect(commands::elect::ElectArguments),
     Locks(commands::locks::LocksArguments),
-    Service(commands::service::ServiceArguments),
-    Link(commands::link::LinkArguments),
-    Kubernetes(commands::kubernetes::KubernetesArguments),
-    Ring(commands::ring::RingArguments),
-    Xds(commands::xds::XdsArguments),
-    Config(commands::config::ConfigArguments),
-    Session(commands::session::SessionArguments),
+    #[command(subcommand)]
+    Service(commands::service::ServiceCommand),
+    #[command(subcommand)]
+    Link(commands::link::LinkCommand),
+    #[command(subcommand)]
+    Kubernetes(commands::kubernetes::KubernetesCommand),
+    #[command(subcommand)]
+    Ring(commands::ring::RingCommand),
+    #[command(subcommand)]
+    Xds(commands::xds::XdsCommand),
+    #[command(subcommand)]
+    Config(commands::config::ConfigCommand),
+    #[command(subcommand)]
+    Session(commands::session::SessionCommand),
     Members(commands::cluster::status::StatusArguments),
-    Cluster(commands::cluster::ClusterArguments),
+    #[command(subcommand)]
+    Cluster(commands::cluster::ClusterCommand),
     Top(commands::top::TopArguments),
-    Snapshot(commands::snapshot::SnapshotArguments),
-    Backup(commands::backup::BackupArguments),
+    #[command(subcommand)]
+    Snapshot(commands::snapshot::SnapshotCommand),
+    #[command(subcommand)]
+    Backup(commands::backup::BackupCommand),
     Bench(commands::bench::BenchArguments),
-    Import(commands::mirror::ImportArguments),
-    Export(commands::mirror::ExportArguments),
-    Migrate(commands::migrate::MigrateArguments),
+    #[command(subcommand)]
+    Import(commands::mirror::ImportCommand),
+    #[command(subcommand)]
+    Export(commands::mirror::ExportCommand),
+    #[command(subcommand)]
+    Migrate(commands::migrate::MigrateCommand),
     /// Start an interactive shell with history and tab completion.
     Shell,
-    Policy(commands::policy::PolicyArguments),
-    Team(commands::team::TeamArguments),
-    Role(commands::role::RoleArguments),
-    User(commands::user::UserArguments),
-    Token(commands::token::TokenArguments),
-    Quota(commands::quota::QuotaArguments),
-    Tls(commands::tls::TlsCommandArguments),
+    #[command(subcommand)]
+    Policy(commands::policy::PolicyCommand),
+    #[command(subcommand)]
+    Team(commands::team::TeamCommand),
+    #[command(subcommand)]
+    Role(commands::role::RoleCommand),
+    #[command(subcommand)]
+    User(commands::user::UserCommand),
+    #[command(subcommand)]
+    Token(commands::token::TokenCommand),
+    #[command(subcommand)]
+    Quota(commands::quota::QuotaCommand),
+    #[command(subcommand)]
+    Tls(commands::tls::TlsCommand),
     Completions(commands::completions::CompletionsArguments),
 }
 

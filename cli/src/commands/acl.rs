@@ -1,6 +1,6 @@
 //! `quorate acl`: shows or sets a node's ACL.
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use quorate_core::access::acl::AclEntry;
 use quorate_core::tree::znode::Stat;
 use quorate_proto::v1;
@@ -14,14 +14,8 @@ use crate::output::table::{Cell, Table};
 use crate::values::{AclArgument, parse_node_path};
 
 /// Get or set a node's access control list (ACL).
-#[derive(Args, Debug)]
-pub struct AclArguments {
-    #[command(subcommand)]
-    command: AclCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum AclCommand {
+pub enum AclCommand {
     /// Print a node's ACL. Password digests are hidden unless you have the admin permission on the node.
     Get {
         /// Path of the node.
@@ -53,8 +47,8 @@ struct AclJson {
     acl: Option<Vec<AclEntryJson>>,
 }
 
-pub async fn run(arguments: AclArguments, context: &mut Context) -> Outcome {
-    match arguments.command {
+pub async fn run(command: AclCommand, context: &mut Context) -> Outcome {
+    match command {
         AclCommand::Get { path } => get(context, path).await,
         AclCommand::Set { path, entries, version } => {
             set(context, path, AclArgument::join(entries), version).await

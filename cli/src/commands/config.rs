@@ -1,7 +1,7 @@
 //! `quorate config`: manages named configuration values and their revision history.
 
 use bytes::Bytes;
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use quorate_core::error::Error;
 use quorate_core::registry::configuration::{self, ROOT};
 use quorate_proto::v1;
@@ -20,14 +20,8 @@ use crate::values::ValueArguments;
 /// Manage versioned configuration values.
 ///
 /// NAME is a dot-separated list of DNS labels, for example orders.timeouts. The last 32 revisions are kept.
-#[derive(Args, Debug)]
-pub struct ConfigArguments {
-    #[command(subcommand)]
-    command: ConfigCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum ConfigCommand {
+pub enum ConfigCommand {
     /// Set a value.
     #[command(alias = "set")] // the alias mirrors `quorate set`, which writes a node
     #[command(mut_arg("data", |data| data.value_name("VALUE")))]
@@ -107,8 +101,8 @@ struct RevisionJson {
     changes: Vec<String>,
 }
 
-pub async fn run(arguments: ConfigArguments, context: &mut Context) -> Outcome {
-    match arguments.command {
+pub async fn run(command: ConfigCommand, context: &mut Context) -> Outcome {
+    match command {
         ConfigCommand::Put { name, value, revision } => {
             let value = value.required()?.read()?;
             put(context, &name, value, revision).await

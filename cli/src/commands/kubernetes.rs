@@ -20,14 +20,8 @@ use crate::reporter::Reporter;
 use crate::values::parse_duration;
 
 /// Keep the pods of Kubernetes Services in the registry.
-#[derive(Args, Debug)]
-pub struct KubernetesArguments {
-    #[command(subcommand)]
-    command: KubernetesCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum KubernetesCommand {
+pub enum KubernetesCommand {
     /// Follow a Kubernetes cluster's Services, until Ctrl-C. Their instances stay when the command ends.
     ///
     /// The API server is the one in KUBECONFIG or ~/.kube/config, or else that of this pod. Of several replicas
@@ -50,7 +44,7 @@ enum KubernetesCommand {
 }
 
 #[derive(Args, Debug)]
-struct SyncArguments {
+pub struct SyncArguments {
     /// Name that marks this Kubernetes cluster's instances. Each cluster needs its own.
     #[arg(long, value_name = "NAME", value_parser = label)]
     source: String,
@@ -95,8 +89,8 @@ struct RemovedJson<'a> {
     removed: &'a str,
 }
 
-pub async fn run(arguments: KubernetesArguments, context: &mut Context) -> Outcome {
-    match arguments.command {
+pub async fn run(command: KubernetesCommand, context: &mut Context) -> Outcome {
+    match command {
         KubernetesCommand::Sync(arguments) => sync(arguments, context).await,
         KubernetesCommand::List => {
             let sources = list(&context.session().await?).await;

@@ -22,14 +22,8 @@ use crate::values::read_text;
 /// A link is one-way: this cluster imports from the remote one. The remote cluster's operator chooses what
 /// can be imported, by running `quorate service export SERVICE --to NAME`. NAME is the name that this cluster
 /// gave itself with `link create --as`.
-#[derive(Args, Debug)]
-pub struct LinkArguments {
-    #[command(subcommand)]
-    command: LinkCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum LinkCommand {
+pub enum LinkCommand {
     /// Create a link to a remote cluster.
     ///
     /// After `create`, the options --endpoints, --tls-ca and --tls-server-name refer to the remote cluster.
@@ -50,7 +44,7 @@ enum LinkCommand {
 }
 
 #[derive(Args, Debug)]
-struct CreateArguments {
+pub struct CreateArguments {
     /// Local name for the remote cluster, as used in `service policy --failover-clusters`.
     name: String,
     /// Client addresses of the remote members. Also accepted as --endpoints.
@@ -143,8 +137,8 @@ struct ChangedJson {
     link: String,
 }
 
-pub async fn run(arguments: LinkArguments, context: &mut Context) -> Outcome {
-    match arguments.command {
+pub async fn run(command: LinkCommand, context: &mut Context) -> Outcome {
+    match command {
         LinkCommand::Create(arguments) => create(arguments, context).await,
         LinkCommand::List => list(context).await,
         LinkCommand::Show { name } => show(context, &name).await,

@@ -16,14 +16,8 @@ use crate::output::table::{Cell, Table};
 /// Show or change the access policy, which applies to all members.
 ///
 /// Each member enforces the stricter of the policy and its own configuration.
-#[derive(Args, Debug)]
-pub struct PolicyArguments {
-    #[command(subcommand)]
-    command: PolicyCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum PolicyCommand {
+pub enum PolicyCommand {
     /// Show the policy.
     Show,
     /// Change the policy. Omitted keys are unchanged.
@@ -32,7 +26,7 @@ enum PolicyCommand {
 
 #[derive(Args, Debug)]
 #[group(required = true, multiple = true)]
-struct Changes {
+pub struct Changes {
     /// Who may administer the cluster: any client, or only clients with a role.
     #[arg(long, value_parser = ["anyone", "roles"])]
     admin_access: Option<String>,
@@ -50,8 +44,8 @@ struct PolicyJson {
     policy: BTreeMap<String, String>,
 }
 
-pub async fn run(arguments: PolicyArguments, context: &mut Context) -> Outcome {
-    let response = match arguments.command {
+pub async fn run(command: PolicyCommand, context: &mut Context) -> Outcome {
+    let response = match command {
         PolicyCommand::Show => {
             let request = v1::GetAccessPolicyRequest {};
             context.api.access(Call::Read, async |client| client.get_access_policy(request).await).await?

@@ -24,14 +24,8 @@ const ZOOKEEPER_STATS: &str = "zookeeper_stats";
 /// Manage resource quotas for subtrees.
 ///
 /// A subtree with a quota also gets a fair share of write throughput when the cluster is busy.
-#[derive(Args, Debug)]
-pub struct QuotaArguments {
-    #[command(subcommand)]
-    command: QuotaCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum QuotaCommand {
+pub enum QuotaCommand {
     /// List the quotas and the teams' budgets, with their usage.
     List,
     /// Set limits for a subtree. Omitted limits are unchanged; `none` removes a limit.
@@ -44,7 +38,7 @@ enum QuotaCommand {
 }
 
 #[derive(Args, Debug)]
-pub(super) struct SetArguments {
+pub struct SetArguments {
     /// Path of the subtree that the quota limits.
     pub path: String,
     /// Maximum number of nodes.
@@ -66,7 +60,7 @@ pub(super) struct SetArguments {
 
 /// A limit given on the command line. `None` removes the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Amount(pub Option<u64>);
+pub struct Amount(pub Option<u64>);
 
 pub(super) fn amount(text: &str) -> Result<Amount, String> {
     if text == "none" {
@@ -102,8 +96,8 @@ struct QuotaJson {
     most: Option<u64>,
 }
 
-pub async fn run(arguments: QuotaArguments, context: &mut Context) -> Outcome {
-    match arguments.command {
+pub async fn run(command: QuotaCommand, context: &mut Context) -> Outcome {
+    match command {
         QuotaCommand::List => {}
         QuotaCommand::Set(limits) => {
             limit(context, &limits).await?;

@@ -22,14 +22,8 @@ use crate::values::read_text;
 use shards::{ShardJson, ShardsJson};
 
 /// Inspect a service's consistent hash ring and locate keys.
-#[derive(Args, Debug)]
-pub struct RingArguments {
-    #[command(subcommand)]
-    command: RingCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum RingCommand {
+pub enum RingCommand {
     /// Show a service's ring, and the holders of its shards.
     Show {
         /// Service, as NAME or NAMESPACE/NAME.
@@ -67,7 +61,7 @@ enum RingCommand {
 /// Nothing is changed. For ring hashing, which is the algorithm that the cluster uses, the output also shows
 /// how many keys would move between each pair of instances.
 #[derive(Args, Debug)]
-struct SimulateArguments {
+pub struct SimulateArguments {
     /// Service, as NAME or NAMESPACE/NAME.
     #[arg(value_parser = parse_service)]
     service: ServiceName,
@@ -92,8 +86,8 @@ fn parse_member(text: &str) -> Result<Member, String> {
     Ok(Member::new(id, key, weight.parse().map_err(|_| usage())?))
 }
 
-pub async fn run(arguments: RingArguments, context: &mut Context) -> Outcome {
-    match arguments.command {
+pub async fn run(command: RingCommand, context: &mut Context) -> Outcome {
+    match command {
         RingCommand::Show { service, version, svg } => show(context, service, version, svg).await,
         RingCommand::Locate { service, keys, replicas, version } => {
             locate(context, service, keys, replicas, version).await

@@ -35,14 +35,8 @@ const PERMISSION_HINT: &str = "listing roles requires the operator role, and cha
 /// If the members are configured with admin_access = "roles", the built-in roles reader, operator and admin
 /// also control cluster administration; each includes the rights of the previous one. A user with access to a
 /// member's data directory can always grant a role: quorate --endpoints unix:DATA_DIR/admin.sock role grant …
-#[derive(Args, Debug)]
-pub struct RoleArguments {
-    #[command(subcommand)]
-    command: RoleCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum RoleCommand {
+pub enum RoleCommand {
     /// List the roles with their identities and permissions.
     List,
     /// Grant a role to an identity.
@@ -80,7 +74,7 @@ enum RoleCommand {
 }
 
 #[derive(Args, Debug)]
-struct Holder {
+pub struct Holder {
     /// Name of the role: reader, operator, admin or a custom name.
     #[arg(value_parser = role_name)]
     role: String,
@@ -94,7 +88,7 @@ struct Holder {
 }
 
 #[derive(Args, Debug)]
-struct Scope {
+pub struct Scope {
     /// A path, such as /apps/*/settings, or a service, as service:NAMESPACE/SERVICE. In both, `*` matches any
     /// name, and `shop.*` matches any name that starts with `shop.`.
     #[arg(value_name = "PATH", value_parser = scope)]
@@ -165,8 +159,8 @@ struct AllowsJson {
     path: String,
 }
 
-pub async fn run(arguments: RoleArguments, context: &mut Context) -> Outcome {
-    match arguments.command {
+pub async fn run(command: RoleCommand, context: &mut Context) -> Outcome {
+    match command {
         RoleCommand::List => return list(context).await.map_err(with_permission_hint),
         RoleCommand::Check { identity, scope } => return check(context, identity, &scope.path).await,
         RoleCommand::Grant(holder) => {

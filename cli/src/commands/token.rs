@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use quorate_core::access::accounts::Token;
 use quorate_core::id::Timestamp;
 use quorate_proto::v1;
@@ -21,14 +21,8 @@ use crate::values::{Secret, parse_duration};
 ///
 /// A client authenticates with --auth token:TOKEN or the header `authorization: Bearer TOKEN`. Roles and ACLs
 /// refer to that client as token:NAME, where NAME is the token's name.
-#[derive(Args, Debug)]
-pub struct TokenArguments {
-    #[command(subcommand)]
-    command: TokenCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum TokenCommand {
+pub enum TokenCommand {
     /// List the tokens that have not expired.
     List,
     /// Create a token and print it. It cannot be shown again.
@@ -69,8 +63,8 @@ impl From<v1::TokenInfo> for TokenJson {
     }
 }
 
-pub async fn run(arguments: TokenArguments, context: &mut Context) -> Outcome {
-    match arguments.command {
+pub async fn run(command: TokenCommand, context: &mut Context) -> Outcome {
+    match command {
         TokenCommand::List => {
             let document = TokensJson { tokens: list(context).await? };
             context.output.show(&document, |style| table(style, &document.tokens))

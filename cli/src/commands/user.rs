@@ -21,14 +21,8 @@ use crate::values::Secret;
 ///
 /// A user authenticates with --auth user:NAME:PASSWORD. Roles and ACLs refer to the user as user:NAME.
 /// Passwords are read from the terminal, or from the first line of standard input.
-#[derive(Args, Debug)]
-pub struct UserArguments {
-    #[command(subcommand)]
-    command: UserCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum UserCommand {
+pub enum UserCommand {
     /// List the users.
     List,
     /// Add a user.
@@ -40,7 +34,7 @@ enum UserCommand {
 }
 
 #[derive(Args, Debug)]
-struct Name {
+pub struct Name {
     /// Name of the user.
     #[arg(value_parser = Secret(account_name))]
     name: String,
@@ -67,8 +61,8 @@ struct UserJson {
     changed_ms: i64,
 }
 
-pub async fn run(arguments: UserArguments, context: &mut Context) -> Outcome {
-    let (user, verb, response) = match arguments.command {
+pub async fn run(command: UserCommand, context: &mut Context) -> Outcome {
+    let (user, verb, response) = match command {
         UserCommand::List => return list(context).await,
         UserCommand::Add(Name { name }) => {
             let request = v1::UserPasswordRequest { name: name.clone(), password: read_password()?.into() };

@@ -7,20 +7,14 @@ mod retire;
 mod run;
 mod verify;
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 
 use crate::context::Context;
 use crate::failure::Outcome;
 
 /// Manage continuous backups with point-in-time restore.
-#[derive(Args, Debug)]
-pub struct BackupArguments {
-    #[command(subcommand)]
-    command: BackupCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum BackupCommand {
+pub enum BackupCommand {
     Run(run::RunArguments),
     List(list::ListArguments),
     Verify(verify::VerifyArguments),
@@ -28,8 +22,8 @@ enum BackupCommand {
     Retire(retire::RetireArguments),
 }
 
-pub async fn run(arguments: BackupArguments, context: &mut Context) -> Outcome {
-    match arguments.command {
+pub async fn run(command: BackupCommand, context: &mut Context) -> Outcome {
+    match command {
         BackupCommand::Run(arguments) => run::run(arguments, context).await,
         BackupCommand::List(arguments) => list::run(&arguments, context).await,
         BackupCommand::Verify(arguments) => verify::run(&arguments, context).await,

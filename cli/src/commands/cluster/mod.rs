@@ -28,14 +28,8 @@ use crate::output::table::{Cell, Table};
 use crate::values::parse_address;
 
 /// Show cluster status and manage membership.
-#[derive(Args, Debug)]
-pub struct ClusterArguments {
-    #[command(subcommand)]
-    command: ClusterCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum ClusterCommand {
+pub enum ClusterCommand {
     Status(status::StatusArguments),
     Check(check::CheckArguments),
     Events(events::EventsArguments),
@@ -50,8 +44,8 @@ enum ClusterCommand {
     Upgrade(upgrade::UpgradeArguments),
 }
 
-pub async fn run(arguments: ClusterArguments, context: &mut Context) -> Outcome {
-    match arguments.command {
+pub async fn run(command: ClusterCommand, context: &mut Context) -> Outcome {
+    match command {
         ClusterCommand::Status(arguments) => status::run(arguments, context).await,
         ClusterCommand::Check(arguments) => check::run(arguments, context).await,
         ClusterCommand::Events(arguments) => events::run(arguments, context).await,

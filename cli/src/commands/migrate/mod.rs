@@ -8,7 +8,7 @@ mod host;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use quorate_backup::Report;
 use quorate_core::id::Timestamp;
 use quorate_migrate::{
@@ -27,14 +27,8 @@ use crate::values::parse_address;
 ///
 /// The cluster serves no clients until the migration is complete or aborted. Rerun an interrupted command to
 /// resume.
-#[derive(Args, Debug)]
-pub struct MigrateArguments {
-    #[command(subcommand)]
-    command: MigrateCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum MigrateCommand {
+pub enum MigrateCommand {
     Check(check::CheckArguments),
     Finish(finish::FinishArguments),
     Back(back::BackArguments),
@@ -112,9 +106,9 @@ struct MigrationJson {
     updated_ms: i64,
 }
 
-pub async fn run(arguments: MigrateArguments, context: &mut Context) -> Outcome {
+pub async fn run(command: MigrateCommand, context: &mut Context) -> Outcome {
     let progress = Arc::new(Reporter::new(context.output, "{spinner} {elapsed}  {msg}").ticking());
-    let outcome = execute(arguments.command, context, &progress).await;
+    let outcome = execute(command, context, &progress).await;
     progress.finish();
     outcome
 }

@@ -30,14 +30,8 @@ use security::SecurityArguments;
 const PROGRESS_TEMPLATE: &str = "{spinner} {prefix}  {pos} nodes  {per_sec}  {elapsed}  {msg}";
 
 /// Import a tree from a file or from ZooKeeper.
-#[derive(Args, Debug)]
-pub struct ImportArguments {
-    #[command(subcommand)]
-    command: ImportCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum ImportCommand {
+pub enum ImportCommand {
     /// Import a file from `export file` or the console. Only differences are written, so rerun it to resume.
     ///
     /// The whole file and every permission are checked first. Ephemeral nodes and held locks are left alone.
@@ -77,14 +71,8 @@ enum ImportCommand {
 }
 
 /// Export a tree to a file or to ZooKeeper.
-#[derive(Args, Debug)]
-pub struct ExportArguments {
-    #[command(subcommand)]
-    command: ExportCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum ExportCommand {
+pub enum ExportCommand {
     /// Export a subtree as a JSON file with one node on each line, without ephemeral nodes.
     ///
     /// The tree is read in pages, so the result is not atomic.
@@ -121,7 +109,7 @@ enum ExportCommand {
 }
 
 #[derive(Args, Debug)]
-struct MirrorArguments {
+pub struct MirrorArguments {
     /// Copy only this node and its descendants.
     #[arg(long, default_value = "/")]
     path: String,
@@ -135,15 +123,15 @@ struct MirrorArguments {
     security: SecurityArguments,
 }
 
-impl ImportArguments {
+impl ImportCommand {
     /// Returns whether the import runs until it is interrupted (`--follow`).
     pub fn follows(&self) -> bool {
-        matches!(self.command, ImportCommand::Zookeeper { follow: true, .. })
+        matches!(self, ImportCommand::Zookeeper { follow: true, .. })
     }
 }
 
-pub async fn import(arguments: ImportArguments, context: &mut Context) -> Outcome {
-    let (from, follow, arguments) = match arguments.command {
+pub async fn import(command: ImportCommand, context: &mut Context) -> Outcome {
+    let (from, follow, arguments) = match command {
         ImportCommand::Zookeeper { from, follow, arguments } => (from, follow, arguments),
         ImportCommand::File { file, path, delete, parents, dry_run } => {
             let options = CopyOptions { parents, ..options("--path", path, delete, dry_run)? };
@@ -174,8 +162,8 @@ pub async fn import(arguments: ImportArguments, context: &mut Context) -> Outcom
     outcome
 }
 
-pub async fn export(arguments: ExportArguments, context: &mut Context) -> Outcome {
-    let (to, follow, arguments) = match arguments.command {
+pub async fn export(command: ExportCommand, context: &mut Context) -> Outcome {
+    let (to, follow, arguments) = match command {
         ExportCommand::Zookeeper { to, follow, arguments } => (to, follow, arguments),
         ExportCommand::File { file, path, no_counters, partial, force } => {
             let mut contents = ExportOptions::default();

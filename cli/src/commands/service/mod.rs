@@ -20,7 +20,7 @@ mod watch;
 
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use quorate_core::registry::ServiceName;
 use quorate_core::registry::names::to_label;
 use quorate_proto::v1;
@@ -38,14 +38,8 @@ use crate::values::parse_duration;
 /// Register, discover and watch service instances.
 ///
 /// SERVICE is a name, or NAMESPACE/NAME.
-#[derive(Args, Debug)]
-pub struct ServiceArguments {
-    #[command(subcommand)]
-    command: ServiceCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum ServiceCommand {
+pub enum ServiceCommand {
     Register(Box<register::RegisterArguments>),
     /// List the services.
     List {
@@ -197,8 +191,8 @@ pub fn paint_status(status: &str) -> fn(&Style, &str) -> String {
     }
 }
 
-pub async fn run(arguments: ServiceArguments, context: &mut Context) -> Outcome {
-    match arguments.command {
+pub async fn run(command: ServiceCommand, context: &mut Context) -> Outcome {
+    match command {
         ServiceCommand::Register(arguments) => register::run(*arguments, context).await,
         ServiceCommand::List { namespace } => list(context, namespace).await,
         ServiceCommand::Show(arguments) => show::run(arguments, context).await,

@@ -2,7 +2,7 @@
 
 mod show;
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use quorate_core::error::ErrorKind;
 use quorate_core::id::SessionId;
 use quorate_proto::v1;
@@ -15,14 +15,8 @@ use crate::output::table::{Cell, Table};
 use crate::values::parse_session_id;
 
 /// List, show or close client sessions.
-#[derive(Args, Debug)]
-pub struct SessionArguments {
-    #[command(subcommand)]
-    command: SessionCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum SessionCommand {
+pub enum SessionCommand {
     /// List the sessions. A team's member sees the team's own.
     List {
         /// List only the sessions of this team.
@@ -57,7 +51,7 @@ const PAGE_SIZE: usize = 2_000;
 
 /// The sessions that an id may name. Without `0x` it is decimal, but the audit log's `session` is hexadecimal.
 #[derive(Clone, Copy, Debug)]
-struct Readings {
+pub struct Readings {
     id: SessionId,
     hexadecimal: Option<SessionId>,
 }
@@ -128,8 +122,8 @@ struct ClosedJson {
     zxid: u64,
 }
 
-pub async fn run(arguments: SessionArguments, context: &mut Context) -> Outcome {
-    match arguments.command {
+pub async fn run(command: SessionCommand, context: &mut Context) -> Outcome {
+    match command {
         SessionCommand::List { team } => list(context, team).await,
         SessionCommand::Show { id } => show::run(context, id).await,
         SessionCommand::Close { id: Some(id), .. } => close(context, id).await,

@@ -5,27 +5,21 @@ mod inspect;
 pub mod restore;
 pub mod save;
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 
 use crate::context::Context;
 use crate::failure::Outcome;
 
 /// Save, inspect or restore snapshot files.
-#[derive(Args, Debug)]
-pub struct SnapshotArguments {
-    #[command(subcommand)]
-    command: SnapshotCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum SnapshotCommand {
+pub enum SnapshotCommand {
     Save(save::SaveArguments),
     Inspect(inspect::InspectArguments),
     Restore(restore::RestoreArguments),
 }
 
-pub async fn run(arguments: SnapshotArguments, context: &mut Context) -> Outcome {
-    match arguments.command {
+pub async fn run(command: SnapshotCommand, context: &mut Context) -> Outcome {
+    match command {
         SnapshotCommand::Save(arguments) => save::run(arguments, context).await,
         SnapshotCommand::Inspect(arguments) => inspect::run(arguments, context),
         SnapshotCommand::Restore(arguments) => restore::run(arguments, context),

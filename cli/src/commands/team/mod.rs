@@ -29,14 +29,8 @@ use crate::values::Secret;
 const DEMAND: &str = "/quorate/demand";
 
 /// Set up the teams of a shared cluster.
-#[derive(Args, Debug)]
-pub struct TeamArguments {
-    #[command(subcommand)]
-    command: TeamCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum TeamCommand {
+pub enum TeamCommand {
     /// Give a team its own role, subtree, service namespace, prefix for Consul's keys, and budget.
     ///
     /// The team also gets a name prefix for its `quorate config` values. If the team already exists, the
@@ -51,7 +45,7 @@ enum TeamCommand {
 }
 
 #[derive(Args, Debug)]
-struct SetArguments {
+pub struct SetArguments {
     /// Name of the team.
     #[arg(value_parser = team_name)]
     name: String,
@@ -66,7 +60,7 @@ struct SetArguments {
 }
 
 #[derive(Args, Debug)]
-struct CreateArguments {
+pub struct CreateArguments {
     /// Name of the team, which also names its role and its service namespace. The team gets access to the
     /// `quorate config` values whose names match `NAME.*`.
     #[arg(value_parser = team_name)]
@@ -182,8 +176,8 @@ struct TeamJson {
     kv_prefix: String,
 }
 
-pub async fn run(arguments: TeamArguments, context: &mut Context) -> Outcome {
-    match arguments.command {
+pub async fn run(command: TeamCommand, context: &mut Context) -> Outcome {
+    match command {
         TeamCommand::Create(arguments) => return create_team(arguments, context).await,
         TeamCommand::Set(arguments) => set(arguments, context).await?,
         TeamCommand::List => {}

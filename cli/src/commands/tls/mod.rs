@@ -18,14 +18,8 @@ use crate::output::table::{Cell, Table};
 use crate::values::{parse_member_id, read_text};
 
 /// Create a CA, and create, renew, revoke and check TLS certificates.
-#[derive(Args, Debug)]
-pub struct TlsCommandArguments {
-    #[command(subcommand)]
-    command: TlsCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum TlsCommand {
+pub enum TlsCommand {
     CreateCa(CreateCaArguments),
     CreateCert(CreateCertArguments),
     Renew(renew::RenewArguments),
@@ -37,7 +31,7 @@ enum TlsCommand {
 ///
 /// Anyone who has ca-key.pem can impersonate any member or client. Do not store it on the members.
 #[derive(Args, Debug)]
-struct CreateCaArguments {
+pub struct CreateCaArguments {
     /// Name in the CA certificate.
     #[arg(long, default_value = "Quorate authority")]
     name: String,
@@ -51,7 +45,7 @@ struct CreateCaArguments {
 
 /// Create a certificate and private key, signed by the CA in --dir.
 #[derive(Args, Debug)]
-struct CreateCertArguments {
+pub struct CreateCertArguments {
     #[command(subcommand)]
     owner: OwnerArguments,
     /// Validity period in days.
@@ -67,7 +61,7 @@ struct CreateCertArguments {
 /// Afterwards, copy crl.pem to each member, to the path in the member's tls_crl setting. If no certificates
 /// are given, the command creates an empty list or renews the existing one.
 #[derive(Args, Debug)]
-struct RevokeArguments {
+pub struct RevokeArguments {
     /// Certificates to revoke (PEM files).
     certificates: Vec<PathBuf>,
     /// Days until the revocation list should be renewed. An overdue list stays in force.
@@ -125,8 +119,8 @@ struct RevokedJson {
     revoked: Vec<PathBuf>,
 }
 
-pub fn run(arguments: TlsCommandArguments, tls: &TlsArguments, output: &Output) -> Outcome {
-    let (created, pair) = match arguments.command {
+pub fn run(command: TlsCommand, tls: &TlsArguments, output: &Output) -> Outcome {
+    let (created, pair) = match command {
         TlsCommand::Revoke(arguments) => return revoke(arguments, output),
         TlsCommand::Renew(arguments) => return renew::run(arguments, output),
         TlsCommand::Check(arguments) => return check::run(arguments, tls, output),
