@@ -14,43 +14,30 @@ use crate::values::{AuthArgument, parse_duration};
 
 /// Options shared by all commands.
 #[derive(Args, Clone, Debug)]
+#[command(next_help_heading = "Global options")]
 pub struct GlobalArguments {
     /// Use the endpoints and certificates of a cluster defined in ~/.config/quorate/config.toml. Must precede
     /// the command.
     // Not a clap global, because `service register` has its own `--cluster` option.
-    #[arg(
-        id = "named_cluster",
-        long = "cluster",
-        env = "QUORATE_CLUSTER",
-        value_name = "NAME",
-        help_heading = "Global options"
-    )]
+    #[arg(id = "named_cluster", long = "cluster", env = "QUORATE_CLUSTER", value_name = "NAME")]
     pub cluster: Option<String>,
 
     /// Client addresses of the members, as comma-separated HOST:PORT. List all, so that the command works
     /// while one is down. A final /PATH is a chroot, as in ZooKeeper.
     #[arg(
         long, global = true, env = "QUORATE_ENDPOINTS", value_delimiter = ',', value_name = "H:P,…",
-        default_value = DEFAULT_ENDPOINTS, help_heading = "Global options"
+        default_value = DEFAULT_ENDPOINTS
     )]
     pub endpoints: Vec<String>,
 
     /// Output format. JSON output is one document, or one line per event for watches.
-    #[arg(
-        long,
-        short = 'o',
-        global = true,
-        env = "QUORATE_OUTPUT",
-        value_enum,
-        default_value = "table",
-        help_heading = "Global options"
-    )]
+    #[arg(long, short = 'o', global = true, env = "QUORATE_OUTPUT", value_enum, default_value = "table")]
     pub output: Format,
 
     /// How long to retry before giving up.
     #[arg(
         long, global = true, env = "QUORATE_TIMEOUT", value_name = "DURATION", default_value = "10s",
-        value_parser = parse_duration, help_heading = "Global options"
+        value_parser = parse_duration
     )]
     pub timeout: Duration,
 
@@ -61,8 +48,7 @@ pub struct GlobalArguments {
         global = true,
         env = "QUORATE_AUTH",
         hide_env_values = true,
-        value_name = "SCHEME:CREDENTIAL",
-        help_heading = "Global options"
+        value_name = "SCHEME:CREDENTIAL"
     )]
     pub auth: Vec<AuthArgument>,
 
@@ -70,23 +56,16 @@ pub struct GlobalArguments {
     pub tls: TlsArguments,
 
     /// Compress requests and responses with gzip, for slow links.
-    #[arg(long, global = true, env = "QUORATE_GZIP", value_parser = FalseyValueParser::new(), help_heading = "Global options")]
+    #[arg(long, global = true, env = "QUORATE_GZIP", value_parser = FalseyValueParser::new())]
     pub gzip: bool,
 
     /// Compress requests and responses with Zstandard, which uses less CPU. Overrides --gzip.
-    #[arg(long, global = true, env = "QUORATE_ZSTD", value_parser = FalseyValueParser::new(), help_heading = "Global options")]
+    #[arg(long, global = true, env = "QUORATE_ZSTD", value_parser = FalseyValueParser::new())]
     pub zstd: bool,
 
     /// Read consistency. Linearizable reads see every acknowledged write; session reads use the member's
     /// local state and need no quorum.
-    #[arg(
-        long,
-        global = true,
-        env = "QUORATE_CONSISTENCY",
-        value_enum,
-        default_value = "linearizable",
-        help_heading = "Global options"
-    )]
+    #[arg(long, global = true, env = "QUORATE_CONSISTENCY", value_enum, default_value = "linearizable")]
     pub consistency: ConsistencyArgument,
 
     /// Environment variables to set for commands that the CLI spawns, for example in `quorate lock`, so that
@@ -99,37 +78,19 @@ pub struct GlobalArguments {
 #[derive(Args, Clone, Debug, Default)]
 pub struct TlsArguments {
     /// Verify the members' certificates with this CA (PEM file). Defaults to the system trust store.
-    #[arg(long, global = true, env = "QUORATE_TLS_CA", value_name = "FILE", help_heading = "Global options")]
+    #[arg(long, global = true, env = "QUORATE_TLS_CA", value_name = "FILE")]
     pub tls_ca: Option<PathBuf>,
 
     /// Authenticate with this client certificate (PEM file).
-    #[arg(
-        long,
-        global = true,
-        env = "QUORATE_TLS_CERT",
-        value_name = "FILE",
-        help_heading = "Global options"
-    )]
+    #[arg(long, global = true, env = "QUORATE_TLS_CERT", value_name = "FILE")]
     pub tls_cert: Option<PathBuf>,
 
     /// Private key of the client certificate (PEM file). Defaults to the certificate file.
-    #[arg(
-        long,
-        global = true,
-        env = "QUORATE_TLS_KEY",
-        value_name = "FILE",
-        help_heading = "Global options"
-    )]
+    #[arg(long, global = true, env = "QUORATE_TLS_KEY", value_name = "FILE")]
     pub tls_key: Option<PathBuf>,
 
     /// Server name to expect in the members' certificates, if it differs from the endpoint's host.
-    #[arg(
-        long,
-        global = true,
-        env = "QUORATE_TLS_SERVER_NAME",
-        value_name = "NAME",
-        help_heading = "Global options"
-    )]
+    #[arg(long, global = true, env = "QUORATE_TLS_SERVER_NAME", value_name = "NAME")]
     pub tls_server_name: Option<String>,
 }
 
