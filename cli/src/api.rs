@@ -12,20 +12,39 @@ use quorate::{ClientBuilder, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::operations::command::MultiOperation;
 use quorate_core::operations::request::Consistency;
-use quorate_proto::keda::external_scaler_client::ExternalScalerClient;
+pub use quorate_proto::keda::external_scaler_client::ExternalScalerClient;
 use quorate_proto::rpc::client::Client;
 use quorate_proto::v1;
-use quorate_proto::v1::access_client::AccessClient;
-use quorate_proto::v1::links_client::LinksClient;
-use quorate_proto::v1::registry_client::RegistryClient;
-use quorate_proto::v1::ring_client::RingClient;
-use quorate_proto::v1::znodes_client::ZnodesClient;
+pub use quorate_proto::v1::access_client::AccessClient;
+pub use quorate_proto::v1::links_client::LinksClient;
+pub use quorate_proto::v1::registry_client::RegistryClient;
+pub use quorate_proto::v1::ring_client::RingClient;
+pub use quorate_proto::v1::znodes_client::ZnodesClient;
 use tonic::transport::Endpoint;
-use tonic::{Status, Streaming};
+use tonic::{Response, Status, Streaming};
 
 use crate::arguments::{ConsistencyArgument, GlobalArguments};
 use crate::failure::{Failure, Outcome};
 use crate::values::AuthArgument;
+
+/// The client of a gRPC service that commands call.
+pub trait Service {
+    /// The credentials to send as headers. Most services take the others in their requests.
+    const HEADERS: Headers = Headers::Accounts;
+}
+
+impl Service for LinksClient<Authorized> {}
+impl Service for RegistryClient<Authorized> {}
+impl Service for RingClient<Authorized> {}
+impl Service for ZnodesClient<Authorized> {}
+
+impl Service for AccessClient<Authorized> {
+    const HEADERS: Headers = Headers::All;
+}
+
+impl Service for ExternalScalerClient<Authorized> {
+    const HEADERS: Headers = Headers::All;
+}
 
 /// A sessionless gRPC client that fails over between the configured endpoints.
 #[derive(Debug)]
@@ -140,16 +159,6 @@ impl Api {
         Ok(Some(self.admin.request_id().await?))
     }
 
-    /// Calls the `Znodes` service. `subject` is the path to name in error messages.
-    pub async fn znodes<T>(
-        &mut self,
-        call: Call,
-        subject: &str,
-        send: impl AsyncFnMut(&mut ZnodesClient<Authorized>) -> Result<T, Status>,
-    ) -> Outcome<T> {
-        self.call(call, subject, Headers::Accounts, send).await
-    }
-
     /// Runs `operations` as one transaction, and records its zxid. `subject` is the path to name in error messages.
     pub async fn multi(
         &mut self,
@@ -164,65 +173,39 @@ impl Api {
             request_id: self.request_id().await?,
             credentials: self.credentials(),
         };
-        let response =
-            self.znodes(Call::IdempotentWrite, subject, async |client| client.multi(request.clone()).await);
-        let response = response.await?.into_inner();
+        let response = self.call_on(subject, Call::IdempotentWrite, ZnodesClient::multi, &request).await?;
         self.observe_zxid(response.zxid);
         Ok(response)
     }
 
-    /// Calls the `Access` service.
-    pub async fn access<T>(
+    /// Sends `request` with `method`, such as `RegistryClient::discover`, and returns the response's message.
+    pub async fn call<K, Q: Clone, T>(
         &mut self,
         call: Call,
-        send: impl AsyncFnMut(&mut AccessClient<Authorized>) -> Result<T, Status>,
-    ) -> Outcome<T> {
-        self.call(call, "", Headers::All, send).await
+        method: impl AsyncFn(&mut Client<K, Authorized>, Q) -> Result<Response<T>, Status>,
+        request: &Q,
+    ) -> Outcome<T>
+    where
+        Client<K, Authorized>: Service,
+    {
+        self.call_on("", call, method, request).await
     }
 
-    /// Calls the `Registry` service.
-    pub async fn registry<T>(
+    /// Like [`Api::call`], for a request about a node. `subject` is the path to name in error messages.
+    pub async fn call_on<K, Q: Clone, T>(
         &mut self,
-        call: Call,
-        send: impl AsyncFnMut(&mut RegistryClient<Authorized>) -> Result<T, Status>,
-    ) -> Outcome<T> {
-        self.call(call, "", Headers::Accounts, send).await
-    }
-
-    /// Calls the `Links` service.
-    pub async fn links<T>(
-        &mut self,
-        call: Call,
-        send: impl AsyncFnMut(&mut LinksClient<Authorized>) -> Result<T, Status>,
-    ) -> Outcome<T> {
-        self.call(call, "", Headers::Accounts, send).await
-    }
-
-    /// Calls the KEDA `ExternalScaler` service.
-    pub async fn scaler<T>(
-        &mut self,
-        send: impl AsyncFnMut(&mut ExternalScalerClient<Authorized>) -> Result<T, Status>,
-    ) -> Outcome<T> {
-        self.call(Call::Read, "", Headers::All, send).await
-    }
-
-    /// Calls the `Ring` service.
-    pub async fn ring<T>(
-        &mut self,
-        send: impl AsyncFnMut(&mut RingClient<Authorized>) -> Result<T, Status>,
-    ) -> Outcome<T> {
-        self.call(Call::Read, "", Headers::Accounts, send).await
-    }
-
-    async fn call<K, T>(
-        &mut self,
-        call: Call,
         subject: &str,
-        headers: Headers,
-        mut send: impl AsyncFnMut(&mut Client<K, Authorized>) -> Result<T, Status>,
-    ) -> Outcome<T> {
-        let response = self.admin.call(call, headers, async |_, mut client| send(&mut client).await);
-        response.await.map_err(|error| about(subject, error))
+        call: Call,
+        method: impl AsyncFn(&mut Client<K, Authorized>, Q) -> Result<Response<T>, Status>,
+        request: &Q,
+    ) -> Outcome<T>
+    where
+        Client<K, Authorized>: Service,
+    {
+        let headers = <Client<K, Authorized> as Service>::HEADERS;
+        let response =
+            self.admin.call(call, headers, async |_, mut client| method(&mut client, request.clone()).await);
+        response.await.map(Response::into_inner).map_err(|error| about(subject, error))
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_proto::v1;
 
-use crate::api::Call;
+use crate::api::{AccessClient, Call};
 use crate::context::Context;
 use crate::failure::Failure;
 
@@ -12,8 +12,8 @@ use crate::failure::Failure;
 pub async fn explain(failure: Failure, context: &mut Context) -> Failure {
     let Failure::Message { denied: Some(path), .. } = &failure else { return failure };
     let request = v1::CheckAccessRequest { identity: None, path: path.to_string(), caller: true };
-    let checked = context.api.access(Call::Read, async |client| client.check_access(request.clone()).await);
-    let decisions = checked.await.map(|response| response.into_inner().decisions).unwrap_or_default();
+    let checked = context.api.call(Call::Read, AccessClient::check_access, &request);
+    let decisions = checked.await.map(|response| response.decisions).unwrap_or_default();
     let mut lacking = BTreeMap::<String, Vec<String>>::new();
     for decision in decisions.into_iter().filter(|decision| !decision.allowed) {
         lacking.entry(decision.reason).or_default().push(decision.permission);

@@ -9,16 +9,14 @@ use quorate_core::tree::path::last_name;
 use quorate_core::tree::znode::Stat;
 use quorate_proto::v1;
 use quorate_subtree::{Children, Cursor, Lister, Visit};
-use tonic::Status;
+use tonic::{Response, Status};
 
-use crate::api::Call;
+use crate::api::{Call, ZnodesClient};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 
 /// The number of children in one read. A page with data also ends after 1 MiB.
 const PAGE_SIZE: u32 = 10_000;
-
-type Client = v1::znodes_client::ZnodesClient<Authorized>;
 
 /// Some children of a node, from one consistent read.
 #[derive(Debug, Default)]
@@ -49,22 +47,22 @@ impl Page {
             consistency,
             credentials,
         };
-        let page = context
-            .api
-            .znodes(Call::Read, path, async |client| Page::list(client, request.clone()).await)
-            .await?;
+        let page = context.api.call_on(path, Call::Read, Page::list, &request).await?;
         context.api.observe_zxid(page.zxid);
         Ok(page)
     }
 
-    async fn list(client: &mut Client, request: v1::ListRequest) -> Result<Page, Status> {
+    async fn list(
+        client: &mut ZnodesClient<Authorized>,
+        request: v1::ListRequest,
+    ) -> Result<Response<Page>, Status> {
         let (mut parts, mut page) = (client.list(request).await?.into_inner(), Page::default());
         while let Some(part) = parts.message().await? {
             page.children.extend(part.children.into_iter().map(Child::from));
             page.next = page.children.back().filter(|_| part.more).map(|last| last.name.clone());
             (page.stat, page.zxid) = (part.stat.map(Stat::from).unwrap_or_default(), part.zxid);
         }
-        Ok(page)
+        Ok(Response::new(page))
     }
 }
 
@@ -158,18 +156,14 @@ impl Walk {
             consistency: context.api.consistency(),
             credentials: context.api.credentials(),
         };
-        let page = match context
-            .api
-            .znodes(Call::Read, &self.top, async |client| client.scan(request.clone()).await)
-            .await
-        {
+        let page = match context.api.call_on(&self.top, Call::Read, ZnodesClient::scan, &request).await {
             Err(failure) if failure.is(ErrorKind::NoNode) => return Ok(Rest::Nothing),
             // The member runs release 0.5.0 or an older one.
             Err(failure) if failure.is(ErrorKind::Unimplemented) => {
                 let after = request.after.map(|path| context.api.chroot.to_client_path(path));
                 return Ok(Rest::Lists(Cursor::new(&self.top, after.as_deref(), self.depth_max)));
             }
-            page => page?.into_inner(),
+            page => page?,
         };
         context.api.observe_zxid(page.zxid);
         self.scanned = page.nodes.into();

@@ -6,7 +6,7 @@ use quorate_core::tree::znode::Stat;
 use quorate_proto::v1;
 use serde::Serialize;
 
-use crate::api::Call;
+use crate::api::{Call, ZnodesClient};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::json::AclEntryJson;
@@ -62,11 +62,7 @@ async fn get(context: &mut Context, path: String) -> Outcome {
         consistency: context.api.consistency(),
         credentials: context.api.credentials(),
     };
-    let response = context
-        .api
-        .znodes(Call::Read, &path, async |client| client.get_acl(request.clone()).await)
-        .await?
-        .into_inner();
+    let response = context.api.call_on(&path, Call::Read, ZnodesClient::get_acl, &request).await?;
     context.api.observe_zxid(response.zxid);
     let stat = response.stat.map(Stat::from).unwrap_or_default();
     let entries: Vec<AclEntry> =
@@ -90,11 +86,7 @@ async fn set(context: &mut Context, path: String, entries: Vec<AclEntry>, versio
         request_id: context.api.request_id().await?,
         credentials: context.api.credentials(),
     };
-    let response = context
-        .api
-        .znodes(Call::IdempotentWrite, &path, async |client| client.set_acl(request.clone()).await)
-        .await?
-        .into_inner();
+    let response = context.api.call_on(&path, Call::IdempotentWrite, ZnodesClient::set_acl, &request).await?;
     context.api.observe_zxid(response.zxid);
     let stat = response.stat.map(Stat::from).unwrap_or_default();
     let document = AclJson { path, zxid: response.zxid, version: stat.aversion, acl: None };

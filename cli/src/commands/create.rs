@@ -11,7 +11,7 @@ use quorate_proto::v1;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::stat;
-use crate::api::Call;
+use crate::api::{Call, ZnodesClient};
 use crate::arguments::Format;
 use crate::context::Context;
 use crate::failure::{Failure, NOT_FOUND, Outcome};
@@ -124,11 +124,7 @@ pub(super) async fn create(
         request_id: context.api.request_id().await?,
         credentials: context.api.credentials(),
     };
-    let response = context
-        .api
-        .znodes(Call::IdempotentWrite, path, async |client| client.create(request.clone()).await)
-        .await?
-        .into_inner();
+    let response = context.api.call_on(path, Call::IdempotentWrite, ZnodesClient::create, &request).await?;
     context.api.observe_zxid(response.zxid);
     let stat = response.stat.map(Stat::from).unwrap_or_default();
     Ok((context.api.chroot.to_client_path(response.path), stat, response.zxid))

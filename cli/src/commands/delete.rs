@@ -7,7 +7,7 @@ use quorate_core::error::{Error, ErrorKind};
 use quorate_core::operations::command::MultiOperation;
 use quorate_proto::v1;
 
-use crate::api::Call;
+use crate::api::{Call, ZnodesClient};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::human::line;
@@ -129,11 +129,7 @@ async fn preview(context: &mut Context, request: v1::DeleteRequest, may_batch: b
 async fn delete(context: &mut Context, mut request: v1::DeleteRequest) -> Outcome<(u32, u64)> {
     let path = request.path.clone();
     request.path = context.api.path(&path);
-    let response = context
-        .api
-        .znodes(Call::IdempotentWrite, &path, async |client| client.delete(request.clone()).await)
-        .await?
-        .into_inner();
+    let response = context.api.call_on(&path, Call::IdempotentWrite, ZnodesClient::delete, &request).await?;
     context.api.observe_zxid(response.zxid);
     Ok((response.count, response.zxid))
 }

@@ -10,7 +10,7 @@ use quorate_core::operations::command::{Guard, MultiOperation};
 use quorate_core::tree::path::last_name;
 use quorate_proto::v1;
 
-use crate::api::Call;
+use crate::api::{Call, ZnodesClient};
 use crate::context::Context;
 use crate::failure::{CONFLICT, Failure, Outcome};
 use crate::job::Signals;
@@ -33,9 +33,8 @@ pub async fn run(EditArguments { path }: EditArguments, context: &mut Context) -
         consistency: None,
         credentials: context.api.credentials(),
     };
-    let node =
-        context.api.znodes(Call::Read, &path, async |client| client.get(request.clone()).await).await?;
-    let v1::GetResponse { data, stat, .. } = node.into_inner();
+    let v1::GetResponse { data, stat, .. } =
+        context.api.call_on(&path, Call::Read, ZnodesClient::get, &request).await?;
     let (old, read_at) = (data.unwrap_or_default(), Zxid(stat.unwrap_or_default().mzxid));
     // The name keeps its extension, which selects the editor's syntax.
     let name = String::from_iter(

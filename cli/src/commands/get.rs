@@ -7,7 +7,7 @@ use quorate_core::tree::znode::Stat;
 use quorate_proto::v1;
 
 use super::stat::facts;
-use crate::api::Call;
+use crate::api::{Call, ZnodesClient};
 use crate::arguments::Format;
 use crate::context::Context;
 use crate::failure::Outcome;
@@ -65,11 +65,7 @@ pub(super) async fn read(context: &mut Context, path: &str) -> Outcome<v1::GetRe
         consistency: context.api.consistency(),
         credentials: context.api.credentials(),
     };
-    let response = context
-        .api
-        .znodes(Call::Read, path, async |client| client.get(request.clone()).await)
-        .await?
-        .into_inner();
+    let response = context.api.call_on(path, Call::Read, ZnodesClient::get, &request).await?;
     context.api.observe_zxid(response.zxid);
     Ok(response)
 }

@@ -9,7 +9,7 @@ use quorate_core::text::escape;
 use quorate_proto::v1;
 use serde::Serialize;
 
-use crate::api::Call;
+use crate::api::{Call, LinksClient};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::human::{duration, instant};
@@ -145,7 +145,7 @@ pub async fn run(command: LinkCommand, context: &mut Context) -> Outcome {
         LinkCommand::Remove { name } => {
             let credentials = context.api.credentials();
             let request = v1::RemoveLinkRequest { name: name.clone(), credentials };
-            context.api.links(Call::Write, async |client| client.remove(request.clone()).await).await?;
+            context.api.call(Call::Write, LinksClient::remove, &request).await?;
             let document = ChangedJson { link: name };
             context.output.show(&document, |_| {
                 format!(
@@ -169,7 +169,7 @@ async fn create(arguments: CreateArguments, context: &mut Context) -> Outcome {
     };
     let credentials = context.api.credentials();
     let request = v1::CreateLinkRequest { link: Some(link), replace: arguments.replace, credentials };
-    context.api.links(Call::Write, async |client| client.create(request.clone()).await).await?;
+    context.api.call(Call::Write, LinksClient::create, &request).await?;
     let document = ChangedJson { link: arguments.name };
     context.output.show(&document, |_| {
         format!("created link {}; check its state with `quorate link show {}`", document.link, document.link)
@@ -187,7 +187,7 @@ struct ExportJson {
 pub(super) async fn export(context: &mut Context, request: v1::ExportRequest) -> Outcome {
     let request = v1::ExportRequest { credentials: context.api.credentials(), ..request };
     // The request is idempotent, so it is safe to retry.
-    context.api.links(Call::IdempotentWrite, async |client| client.export(request.clone()).await).await?;
+    context.api.call(Call::IdempotentWrite, LinksClient::export, &request).await?;
     let what = if request.service.is_empty() { request.configuration } else { request.service };
     let document = ExportJson { what, to: request.to, exported: !request.stop };
     context.output.show(&document, |_| match document.exported {
@@ -198,8 +198,7 @@ pub(super) async fn export(context: &mut Context, request: v1::ExportRequest) ->
 
 async fn read(context: &mut Context) -> Outcome<LinksJson> {
     let request = v1::ListLinksRequest { credentials: context.api.credentials() };
-    let response = context.api.links(Call::Read, async |client| client.list(request.clone()).await);
-    let response = response.await?.into_inner();
+    let response = context.api.call(Call::Read, LinksClient::list, &request).await?;
     let links = response.links.into_iter().map(|status| {
         let link = status.link.clone().unwrap_or_default();
         LinkJson {

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
+use quorate::admin::Authorized;
 use quorate_proto::v1;
 use serde::Serialize;
-use tonic::Code;
+use tonic::{Code, Response};
 
-use crate::api::Call;
+use crate::api::{AccessClient, Call};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::human::line;
@@ -48,7 +49,7 @@ pub async fn run(command: PolicyCommand, context: &mut Context) -> Outcome {
     let response = match command {
         PolicyCommand::Show => {
             let request = v1::GetAccessPolicyRequest {};
-            context.api.access(Call::Read, async |client| client.get_access_policy(request).await).await?
+            context.api.call(Call::Read, AccessClient::get_access_policy, &request).await?
         }
         PolicyCommand::Set(Changes { admin_access, default_access, connections }) => {
             let changes = [
@@ -58,13 +59,10 @@ pub async fn run(command: PolicyCommand, context: &mut Context) -> Outcome {
             ];
             let changes = changes.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?)));
             let request = v1::SetAccessPolicyRequest { changes: changes.collect() };
-            context
-                .api
-                .access(Call::IdempotentWrite, async |client| client.set_access_policy(request.clone()).await)
-                .await?
+            context.api.call(Call::IdempotentWrite, AccessClient::set_access_policy, &request).await?
         }
     };
-    let document = PolicyJson { policy: response.into_inner().policy.into_iter().collect() };
+    let document = PolicyJson { policy: response.policy.into_iter().collect() };
     context.output.show(&document, |style| {
         let facts: Vec<_> =
             document.policy.iter().map(|(key, value)| (key.as_str(), Cell::text(value))).collect();
@@ -94,11 +92,12 @@ pub(super) async fn security_settings(context: &mut Context) -> Outcome<String> 
 /// Fetches the cluster's access policy. Returns an empty response if the member runs a release before 0.3.0,
 /// which does not implement the RPC.
 async fn fetch(context: &mut Context) -> Outcome<v1::AccessPolicyResponse> {
-    let fetched = context.api.access(Call::Read, async |client| {
-        match client.get_access_policy(v1::GetAccessPolicyRequest {}).await {
-            Err(status) if status.code() == Code::Unimplemented => Ok(v1::AccessPolicyResponse::default()),
-            response => response.map(tonic::Response::into_inner),
-        }
-    });
-    fetched.await
+    let get = async |client: &mut AccessClient<Authorized>, request: v1::GetAccessPolicyRequest| match client
+        .get_access_policy(request)
+        .await
+    {
+        Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(Default::default())),
+        response => response,
+    };
+    context.api.call(Call::Read, get, &v1::GetAccessPolicyRequest {}).await
 }

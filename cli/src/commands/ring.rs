@@ -14,6 +14,7 @@ use serde::Serialize;
 
 use super::service::parse_service;
 use super::service::warnings::{WarningJson, report};
+use crate::api::{Call, RingClient};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::style::Style;
@@ -103,8 +104,7 @@ async fn read(context: &mut Context, service: &ServiceName, version: u64) -> Out
         version,
         credentials: context.api.credentials(),
     };
-    let ring = context.api.ring(async |client| client.get_ring(request.clone()).await).await?;
-    Ok(ring.into_inner())
+    context.api.call(Call::Read, RingClient::get_ring, &request).await
 }
 
 /// Estimates the percentage of a service's keys that get another owner if its ring hashes `ring_key`.
@@ -268,8 +268,7 @@ async fn locate(
             consistency: context.api.consistency(),
             credentials: context.api.credentials(),
         };
-        let response = context.api.ring(async |client| client.locate(request.clone()).await).await?;
-        let response = response.into_inner();
+        let response = context.api.call(Call::Read, RingClient::locate, &request).await?;
         if response.owners.is_empty() && response.shard.as_ref().is_none_or(|shard| shard.token == 0) {
             return Err(Failure::not_found(format!(
                 "{service} has no instance on its hash ring that can own the key {key}"

@@ -15,7 +15,7 @@ use super::config::read;
 use super::create::{create, create_parents};
 use super::ls::children;
 use super::set::set;
-use crate::api::Call;
+use crate::api::{AccessClient, Call};
 use crate::commands::ATTEMPTS_MAX;
 use crate::context::Context;
 use crate::failure::{CONFLICT, Failure, NOT_FOUND, Outcome};
@@ -318,9 +318,8 @@ struct DecisionJson {
 async fn check(context: &mut Context, identity: Identity, path: &str) -> Outcome {
     let request =
         v1::CheckAccessRequest { identity: Some(identity.into()), path: path.into(), caller: false };
-    let response =
-        context.api.access(Call::Read, async |client| client.check_access(request.clone()).await).await?;
-    let decisions = response.into_inner().decisions.into_iter();
+    let response = context.api.call(Call::Read, AccessClient::check_access, &request).await?;
+    let decisions = response.decisions.into_iter();
     let decisions = decisions.map(|v1::AccessDecision { permission, allowed, reason }| DecisionJson {
         permission,
         allowed,

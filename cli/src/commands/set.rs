@@ -7,7 +7,7 @@ use quorate_core::tree::znode::Stat;
 use quorate_proto::v1;
 
 use super::create::{create, create_parents};
-use crate::api::Call;
+use crate::api::{Call, ZnodesClient};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::json::{DataJson, NodeJson};
@@ -77,11 +77,7 @@ pub(super) async fn set(
         request_id: context.api.request_id().await?,
         credentials: context.api.credentials(),
     };
-    let response = context
-        .api
-        .znodes(Call::IdempotentWrite, path, async |client| client.set(request.clone()).await)
-        .await?
-        .into_inner();
+    let response = context.api.call_on(path, Call::IdempotentWrite, ZnodesClient::set, &request).await?;
     context.api.observe_zxid(response.zxid);
     Ok((response.stat.map(Stat::from).unwrap_or_default(), response.zxid))
 }

@@ -4,7 +4,7 @@ use clap::Args;
 use quorate_core::tree::znode::Stat;
 use quorate_proto::v1;
 
-use crate::api::Call;
+use crate::api::{Call, ZnodesClient};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::human::{now_ms, size, time};
@@ -37,8 +37,7 @@ pub(super) async fn read_stat(context: &mut Context, path: &str) -> Outcome<(Opt
         consistency: context.api.consistency(),
         credentials: context.api.credentials(),
     };
-    let response = context.api.znodes(Call::Read, path, async |client| client.exists(request.clone()).await);
-    let response = response.await?.into_inner();
+    let response = context.api.call_on(path, Call::Read, ZnodesClient::exists, &request).await?;
     context.api.observe_zxid(response.zxid);
     Ok((response.stat.map(Stat::from), response.zxid))
 }

@@ -3,7 +3,7 @@
 use clap::Args;
 use quorate_proto::v1;
 
-use crate::api::Call;
+use crate::api::{Call, ZnodesClient};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::json::DoneJson;
@@ -21,11 +21,7 @@ pub struct SyncArguments {
 
 pub async fn run(arguments: SyncArguments, context: &mut Context) -> Outcome {
     let request = v1::SyncRequest { path: arguments.path };
-    let response = context
-        .api
-        .znodes(Call::Read, "", async |client| client.sync(request.clone()).await)
-        .await?
-        .into_inner();
+    let response = context.api.call(Call::Read, ZnodesClient::sync, &request).await?;
     context.api.observe_zxid(response.zxid);
     let document = DoneJson { path: response.path, zxid: response.zxid, count: None };
     context.output.show(&document, |_| format!("synced to zxid {}", document.zxid))

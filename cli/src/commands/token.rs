@@ -9,7 +9,7 @@ use quorate_proto::v1;
 use serde::Serialize;
 
 use super::user::account_name;
-use crate::api::Call;
+use crate::api::{AccessClient, Call};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::human::instant;
@@ -72,11 +72,8 @@ pub async fn run(command: TokenCommand, context: &mut Context) -> Outcome {
         TokenCommand::Create { name, ttl } => {
             let request =
                 v1::CreateTokenRequest { name, ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX) };
-            let created = context
-                .api
-                .access(Call::Write, async |client| client.create_token(request.clone()).await)
-                .await?;
-            let v1::CreateTokenResponse { info, token } = created.into_inner();
+            let v1::CreateTokenResponse { info, token } =
+                context.api.call(Call::Write, AccessClient::create_token, &request).await?;
             let document = TokenJson { token: Some(token.clone()), ..info.unwrap_or_default().into() };
             let TokenJson { id, name, expires_ms, .. } = &document;
             context
@@ -94,10 +91,7 @@ pub async fn run(command: TokenCommand, context: &mut Context) -> Outcome {
             }
             for known in &tokens {
                 let request = v1::RevokeTokenRequest { id: known.id.clone() };
-                context
-                    .api
-                    .access(Call::Write, async |client| client.revoke_token(request.clone()).await)
-                    .await?;
+                context.api.call(Call::Write, AccessClient::revoke_token, &request).await?;
             }
             let document = TokensJson { tokens };
             context.output.show(&document, |style| format!("revoked:\n{}", table(style, &document.tokens)))
@@ -106,11 +100,8 @@ pub async fn run(command: TokenCommand, context: &mut Context) -> Outcome {
 }
 
 async fn list(context: &mut Context) -> Outcome<Vec<TokenJson>> {
-    let response = context
-        .api
-        .access(Call::Read, async |client| client.list_tokens(v1::ListTokensRequest {}).await)
-        .await?;
-    let mut tokens: Vec<TokenJson> = response.into_inner().tokens.into_iter().map(Into::into).collect();
+    let response = context.api.call(Call::Read, AccessClient::list_tokens, &v1::ListTokensRequest {}).await?;
+    let mut tokens: Vec<TokenJson> = response.tokens.into_iter().map(Into::into).collect();
     tokens.sort_by(|one, other| (&one.name, one.expires_ms).cmp(&(&other.name, other.expires_ms)));
     Ok(tokens)
 }

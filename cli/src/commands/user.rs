@@ -10,7 +10,7 @@ use quorate_proto::v1;
 use serde::Serialize;
 
 use super::role::warn_if_granted;
-use crate::api::Call;
+use crate::api::{AccessClient, Call};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::human::{now_ms, time};
@@ -66,36 +66,28 @@ pub async fn run(command: UserCommand, context: &mut Context) -> Outcome {
         UserCommand::List => return list(context).await,
         UserCommand::Add(Name { name }) => {
             let request = v1::UserPasswordRequest { name: name.clone(), password: read_password()?.into() };
-            let added =
-                context.api.access(Call::Write, async |client| client.add_user(request.clone()).await);
+            let added = context.api.call(Call::Write, AccessClient::add_user, &request);
             (name, "added", added.await?)
         }
         UserCommand::Passwd(Name { name }) => {
             let request = v1::UserPasswordRequest { name: name.clone(), password: read_password()?.into() };
-            let changed =
-                context.api.access(Call::Write, async |client| client.change_password(request.clone()).await);
+            let changed = context.api.call(Call::Write, AccessClient::change_password, &request);
             (name, "changed the password of", changed.await?)
         }
         UserCommand::Remove(Name { name }) => {
             let request = v1::RemoveUserRequest { name: name.clone() };
-            let removed = context
-                .api
-                .access(Call::Write, async |client| client.remove_user(request.clone()).await)
-                .await?;
+            let removed = context.api.call(Call::Write, AccessClient::remove_user, &request).await?;
             warn_if_granted(context, &Identity { scheme: USER.into(), id: name.clone() }).await;
             (name, "removed", removed)
         }
     };
-    let document = ChangedJson { user, zxid: response.into_inner().zxid };
+    let document = ChangedJson { user, zxid: response.zxid };
     context.output.show(&document, |_| format!("{verb} user:{}", document.user))
 }
 
 async fn list(context: &mut Context) -> Outcome {
-    let response = context
-        .api
-        .access(Call::Read, async |client| client.list_users(v1::ListUsersRequest {}).await)
-        .await?;
-    let users = response.into_inner().users.into_iter();
+    let response = context.api.call(Call::Read, AccessClient::list_users, &v1::ListUsersRequest {}).await?;
+    let users = response.users.into_iter();
     let document = UsersJson {
         users: users.map(|v1::UserInfo { name, changed_ms }| UserJson { name, changed_ms }).collect(),
     };

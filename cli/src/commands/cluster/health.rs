@@ -20,7 +20,7 @@ use quorate_proto::v1::cluster_client::ClusterClient;
 use tokio::time::timeout;
 use tonic::Code;
 
-use crate::api::{Api, Call};
+use crate::api::{Api, Call, LinksClient};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::human::now_ms;
@@ -222,8 +222,8 @@ async fn probe_from_here(context: &mut Context, health: &mut v1::HealthResponse)
 /// does not support links, or if the caller may not list them.
 async fn links(context: &mut Context) -> Vec<v1::LinkHealth> {
     let request = v1::ListLinksRequest { credentials: context.api.credentials() };
-    let response = context.api.links(Call::Read, async |client| client.list(request.clone()).await).await;
-    let links = response.map(|response| response.into_inner().links).unwrap_or_default();
+    let response = context.api.call(Call::Read, LinksClient::list, &request).await;
+    let links = response.map(|response| response.links).unwrap_or_default();
     let link = |status: v1::LinkStatus| v1::LinkHealth {
         name: status.link.unwrap_or_default().name,
         problem: status.problem,

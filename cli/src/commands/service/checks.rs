@@ -7,7 +7,7 @@ use quorate_proto::v1;
 use serde::Serialize;
 
 use super::{ChangedJson, find_id, paint_status, parse_service, resolve_id, show};
-use crate::api::Call;
+use crate::api::{Call, RegistryClient};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::table::{Cell, Table};
@@ -169,10 +169,7 @@ pub async fn heartbeat(arguments: HeartbeatArguments, context: &mut Context) -> 
         output: note.unwrap_or_default(),
         credentials: context.api.credentials(),
     };
-    let response = context
-        .api
-        .registry(Call::IdempotentWrite, async |client| client.report_check(request.clone()).await);
-    let zxid = response.await?.into_inner().zxid;
+    let zxid = context.api.call(Call::IdempotentWrite, RegistryClient::report_check, &request).await?.zxid;
     context.api.observe_zxid(zxid);
     let document = ChangedJson { service: service.to_string(), id, zxid };
     context.output.show(&document, |_| {

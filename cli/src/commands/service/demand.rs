@@ -5,7 +5,7 @@ use quorate_core::registry::ServiceName;
 use quorate_proto::v1;
 
 use super::{ChangedJson, parse_service};
-use crate::api::Call;
+use crate::api::{Call, RegistryClient};
 use crate::context::Context;
 use crate::failure::Outcome;
 
@@ -34,10 +34,7 @@ pub async fn run(arguments: DemandArguments, context: &mut Context) -> Outcome {
         credentials: context.api.credentials(),
     };
     // The request is idempotent, so it is safe to retry.
-    context
-        .api
-        .registry(Call::IdempotentWrite, async |client| client.report_demand(request.clone()).await)
-        .await?;
+    context.api.call(Call::IdempotentWrite, RegistryClient::report_demand, &request).await?;
     let document = ChangedJson { service: service.to_string(), id: caller, zxid: 0 };
     context.output.show(&document, |_| {
         format!("{waiting} requests from {} are waiting for {}", document.id, document.service)

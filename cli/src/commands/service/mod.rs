@@ -21,6 +21,7 @@ mod watch;
 use std::time::Duration;
 
 use clap::Subcommand;
+use quorate::admin::Authorized;
 use quorate_core::registry::ServiceName;
 use quorate_core::registry::names::to_label;
 use quorate_proto::v1;
@@ -28,7 +29,7 @@ use serde::Serialize;
 
 pub use self::show::{InstanceJson, instance};
 
-use crate::api::Call;
+use crate::api::{Call, RegistryClient};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::style::Style;
@@ -149,15 +150,16 @@ async fn resolve_id(context: &mut Context, service: &ServiceName, given: String)
         credentials: context.api.credentials(),
         ..Default::default()
     };
-    let response =
-        context.api.registry(Call::Read, async |client| match client.discover(request.clone()).await {
+    let discover = async |client: &mut RegistryClient<Authorized>, request: v1::DiscoverRequest| {
+        match client.discover(request).await {
             // A caller may be allowed to change an instance without listing the service.
             Err(status) if status.code() == tonic::Code::PermissionDenied => {
                 Ok(tonic::Response::new(v1::DiscoverResponse::default()))
             }
             response => response,
-        });
-    find_id(&response.await?.into_inner().instances, given)
+        }
+    };
+    find_id(&context.api.call(Call::Read, discover, &request).await?.instances, given)
 }
 
 fn parse_pair(text: &str) -> Result<(String, String), String> {
@@ -231,9 +233,7 @@ async fn list(context: &mut Context, namespace: Option<String>) -> Outcome {
         consistency: context.api.consistency(),
         credentials: context.api.credentials(),
     };
-    let response =
-        context.api.registry(Call::Read, async |client| client.list_services(request.clone()).await);
-    let response = response.await?.into_inner();
+    let response = context.api.call(Call::Read, RegistryClient::list_services, &request).await?;
     context.api.observe_zxid(response.zxid);
     let summary = |service: v1::ServiceSummary| SummaryJson {
         namespace: service.namespace,
@@ -300,9 +300,7 @@ async fn set_mode(
         request_id: context.api.request_id().await?,
         credentials: context.api.credentials(),
     };
-    let response =
-        context.api.registry(Call::IdempotentWrite, async |client| client.set_mode(request.clone()).await);
-    let zxid = response.await?.into_inner().zxid;
+    let zxid = context.api.call(Call::IdempotentWrite, RegistryClient::set_mode, &request).await?.zxid;
     context.api.observe_zxid(zxid);
     let document = ChangedJson { service: service.to_string(), id, zxid };
     let new_state = match mode {
@@ -323,9 +321,7 @@ async fn deregister(context: &mut Context, service: ServiceName, id: String) -> 
         request_id: context.api.request_id().await?,
         credentials: context.api.credentials(),
     };
-    let response =
-        context.api.registry(Call::IdempotentWrite, async |client| client.deregister(request.clone()).await);
-    let zxid = response.await?.into_inner().zxid;
+    let zxid = context.api.call(Call::IdempotentWrite, RegistryClient::deregister, &request).await?.zxid;
     if zxid == 0 {
         return Err(Failure::not_found(format!("{service} has no instance {id}")));
     }

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::check_options::CheckOptions;
 use super::{ChangedJson, command, own_address, parse_new_service, parse_pair};
-use crate::api::Call;
+use crate::api::{Call, RegistryClient};
 use crate::child;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
@@ -225,20 +225,16 @@ async fn register_persistent(
 ) -> Outcome<u64> {
     // A member of an older release would silently ignore the fields that it does not know.
     if instance.has_extensions() {
-        let features = context
-            .api
-            .registry(Call::Read, async |client| client.get_features(v1::GetFeaturesRequest {}).await);
+        let features = context.api.call(Call::Read, RegistryClient::get_features, &v1::GetFeaturesRequest {});
         let supports_tags_and_checks = match features.await {
             Err(failure) if failure.is(ErrorKind::Unimplemented) => false,
-            features => features?.into_inner().extended,
+            features => features?.extended,
         };
         registration::check_supported(instance, supports_tags_and_checks)
             .map_err(|error| Failure::from_cluster(&error, ""))?;
     }
     request.request_id = context.api.request_id().await?;
-    let response =
-        context.api.registry(Call::IdempotentWrite, async |client| client.register(request.clone()).await);
-    let response = response.await?.into_inner();
+    let response = context.api.call(Call::IdempotentWrite, RegistryClient::register, &request).await?;
     response.warnings.iter().for_each(|warning| context.output.warn(warning));
     Ok(response.zxid)
 }
@@ -252,7 +248,7 @@ async fn register_persistent(
 async fn validate_check(context: &mut Context, mut request: v1::RegisterRequest) -> Outcome {
     request.lease =
         Some(v1::Lease { session_id: u64::MAX, password: vec![0; 16].into(), ..Default::default() });
-    match context.api.registry(Call::Read, async |client| client.register(request.clone()).await).await {
+    match context.api.call(Call::Read, RegistryClient::register, &request).await {
         Err(failure) if !failure.is(ErrorKind::SessionExpired) => Err(failure),
         _ => Ok(()),
     }

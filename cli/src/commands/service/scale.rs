@@ -8,6 +8,7 @@ use quorate_proto::keda;
 use serde::Serialize;
 
 use super::parse_service;
+use crate::api::{Call, ExternalScalerClient};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::table::{Cell, Table};
@@ -85,17 +86,16 @@ pub async fn run(arguments: ScaleArguments, context: &mut Context) -> Outcome {
         .chain([("service".to_owned(), format!("{}/{}", service.namespace(), service.service()))])
         .collect();
     let trigger = keda::ScaledObjectRef { scaler_metadata, ..Default::default() };
-    let specs = context.api.scaler(async |client| client.get_metric_spec(trigger.clone()).await).await?;
-    let active = context.api.scaler(async |client| client.is_active(trigger.clone()).await).await?;
-    let active = active.into_inner().result;
+    let specs = context.api.call(Call::Read, ExternalScalerClient::get_metric_spec, &trigger).await?;
+    let active = context.api.call(Call::Read, ExternalScalerClient::is_active, &trigger).await?.result;
     let mut metrics = Vec::new();
-    for spec in specs.into_inner().metric_specs {
+    for spec in specs.metric_specs {
         let request = keda::GetMetricsRequest {
             scaled_object_ref: Some(trigger.clone()),
             metric_name: spec.metric_name.clone(),
         };
-        let response = context.api.scaler(async |client| client.get_metrics(request.clone()).await).await?;
-        let value = response.into_inner().metric_values.first().map_or(0.0, |value| value.metric_value_float);
+        let response = context.api.call(Call::Read, ExternalScalerClient::get_metrics, &request).await?;
+        let value = response.metric_values.first().map_or(0.0, |value| value.metric_value_float);
         let instances = (value / spec.target_size_float).ceil() as u64;
         metrics.push(MetricJson {
             metric: spec.metric_name,

@@ -12,7 +12,7 @@ use serde::Serialize;
 use super::checks::CheckJson;
 use super::warnings::{WarningJson, of_imports, report};
 use super::{paint_status, parse_pair, parse_service};
-use crate::api::Call;
+use crate::api::{Call, RegistryClient};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::table::{Cell, Table};
@@ -180,8 +180,7 @@ pub async fn discover(
         consistency: context.api.consistency(),
         credentials: context.api.credentials(),
     };
-    let response = context.api.registry(Call::Read, async |client| client.discover(request.clone()).await);
-    let response = response.await?.into_inner();
+    let response = context.api.call(Call::Read, RegistryClient::discover, &request).await?;
     context.api.observe_zxid(response.zxid);
     Ok(response)
 }
@@ -244,9 +243,9 @@ pub async fn run(arguments: ShowArguments, context: &mut Context) -> Outcome {
 async fn suggest_namespaces(context: &mut Context, service: &ServiceName) {
     let (consistency, credentials) = (context.api.consistency(), context.api.credentials());
     let request = v1::ListServicesRequest { namespace: String::new(), consistency, credentials };
-    let listed = context.api.registry(Call::Read, async |client| client.list_services(request.clone()).await);
+    let listed = context.api.call(Call::Read, RegistryClient::list_services, &request);
     let Ok(listed) = listed.await else { return };
-    let others = listed.into_inner().services.into_iter().filter(|other| {
+    let others = listed.services.into_iter().filter(|other| {
         other.service == service.service() && other.namespace != service.namespace() && other.instances > 0
     });
     for other in others.take(5) {

@@ -14,7 +14,7 @@ use quorate_proto::v1;
 pub use self::arguments::PolicyArguments;
 use super::reachability::{self, Connection};
 use super::show;
-use crate::api::Call;
+use crate::api::{Call, RegistryClient};
 use crate::commands::ATTEMPTS_MAX;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
@@ -184,10 +184,8 @@ pub(super) async fn read(context: &mut Context, service: &ServiceName) -> Outcom
         consistency: context.api.consistency(),
         credentials: context.api.credentials(),
     };
-    let response = context.api.registry(Call::Read, async |client| client.get_policy(request.clone()).await);
-    match response.await {
+    match context.api.call(Call::Read, RegistryClient::get_policy, &request).await {
         Ok(response) => {
-            let response = response.into_inner();
             let mut policy = response.policy.unwrap_or_default();
             let routes = policy.routes.take().map(Vec::from).unwrap_or_default();
             let keys = policy.keys.map(KeyOptions::from).unwrap_or_default();
@@ -224,8 +222,7 @@ async fn write(
         credentials: context.api.credentials(),
     };
     let subject = service.to_string();
-    let response = context.api.registry(Call::Write, async |client| client.set_policy(request.clone()).await);
-    let zxid = response.await?.into_inner().zxid;
+    let zxid = context.api.call(Call::Write, RegistryClient::set_policy, &request).await?.zxid;
     context.api.observe_zxid(zxid);
     let document = serde_json::json!({ "service": subject, "zxid": zxid });
     context.output.show(&document, |_| match is_removed {
