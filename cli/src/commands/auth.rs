@@ -1,8 +1,6 @@
 //! `quorate auth`: checks a credential and prints the authenticated identities.
 
 use clap::Args;
-use quorate::Identity;
-use serde::Serialize;
 
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
@@ -20,21 +18,15 @@ pub struct AuthArguments {
     credential: Option<AuthArgument>,
 }
 
-#[derive(Debug, Serialize)]
-struct AuthJson {
-    identities: Vec<Identity>,
-}
-
 pub async fn run(arguments: AuthArguments, context: &mut Context) -> Outcome {
     let client = context.session().await?;
     if let Some(auth) = arguments.credential {
         context.add_credential(auth).await?;
     }
     let identities = client.identities().await.map_err(|error| Failure::from_client(&error, ""))?;
-    let document = AuthJson { identities };
-    context.output.show(&document, |style| {
+    context.output.show_field("identities", &identities, |style| {
         let mut table = Table::new(&["SCHEME", "ID"]);
-        for identity in &document.identities {
+        for identity in &identities {
             table.row(vec![Cell::text(&identity.scheme), Cell::text(&identity.id)]);
         }
         table.render(style)

@@ -70,11 +70,6 @@ fn label(text: &str) -> Result<String, String> {
 }
 
 #[derive(Debug, Serialize)]
-struct SourcesJson {
-    sources: Vec<SourceJson>,
-}
-
-#[derive(Debug, Serialize)]
 struct SourceJson {
     name: String,
     state: &'static str,
@@ -84,19 +79,13 @@ struct SourceJson {
     notes: Vec<String>,
 }
 
-#[derive(Debug, Serialize)]
-struct RemovedJson<'a> {
-    removed: &'a str,
-}
-
 pub async fn run(command: KubernetesCommand, context: &mut Context) -> Outcome {
     match command {
         KubernetesCommand::Sync(arguments) => sync(arguments, context).await,
         KubernetesCommand::List => {
             let sources = list(&context.session().await?).await;
-            let document =
-                SourcesJson { sources: sources.map_err(|error| Failure::from_client(&error, source::ROOT))? };
-            context.output.show(&document, |style| render(style, &document.sources))
+            let sources = sources.map_err(|error| Failure::from_client(&error, source::ROOT))?;
+            context.output.show_field("sources", &sources, |style| render(style, &sources))
         }
         KubernetesCommand::Rebind { source } => {
             edit_stopped(&context.session().await?, &source, |record| record.cluster.clear()).await?;
@@ -191,9 +180,7 @@ async fn remove(name: &str, context: &mut Context) -> Outcome {
     if client.exists(&path).await.map_err(failed)?.is_some() {
         return Err(running(name));
     }
-    context
-        .output
-        .show(&RemovedJson { removed: name }, |_| format!("removed the source {name} and its instances"))
+    context.output.show_field("removed", &name, |_| format!("removed the source {name} and its instances"))
 }
 
 async fn replicas(client: &Client, name: &str) -> quorate::Result<Vec<String>> {

@@ -132,11 +132,6 @@ struct ExportsJson {
     configuration: Vec<String>,
 }
 
-#[derive(Debug, Serialize)]
-struct ChangedJson {
-    link: String,
-}
-
 pub async fn run(command: LinkCommand, context: &mut Context) -> Outcome {
     match command {
         LinkCommand::Create(arguments) => create(arguments, context).await,
@@ -146,11 +141,9 @@ pub async fn run(command: LinkCommand, context: &mut Context) -> Outcome {
             let credentials = context.api.credentials();
             let request = v1::RemoveLinkRequest { name: name.clone(), credentials };
             context.api.call(Call::Write, LinksClient::remove, &request).await?;
-            let document = ChangedJson { link: name };
-            context.output.show(&document, |_| {
+            context.output.show_field("link", &name, |_| {
                 format!(
-                    "removed link {} and its imported instances; mirrored configuration values remain",
-                    document.link
+                    "removed link {name} and its imported instances; mirrored configuration values remain"
                 )
             })
         }
@@ -170,9 +163,9 @@ async fn create(arguments: CreateArguments, context: &mut Context) -> Outcome {
     let credentials = context.api.credentials();
     let request = v1::CreateLinkRequest { link: Some(link), replace: arguments.replace, credentials };
     context.api.call(Call::Write, LinksClient::create, &request).await?;
-    let document = ChangedJson { link: arguments.name };
-    context.output.show(&document, |_| {
-        format!("created link {}; check its state with `quorate link show {}`", document.link, document.link)
+    let name = arguments.name;
+    context.output.show_field("link", &name, |_| {
+        format!("created link {name}; check its state with `quorate link show {name}`")
     })
 }
 

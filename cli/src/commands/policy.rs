@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use clap::{Args, Subcommand};
 use quorate::admin::Authorized;
 use quorate_proto::v1;
-use serde::Serialize;
 use tonic::{Code, Response};
 
 use crate::api::{AccessClient, Call};
@@ -40,11 +39,6 @@ pub struct Changes {
     connections: Option<String>,
 }
 
-#[derive(Debug, Serialize)]
-struct PolicyJson {
-    policy: BTreeMap<String, String>,
-}
-
 pub async fn run(command: PolicyCommand, context: &mut Context) -> Outcome {
     let response = match command {
         PolicyCommand::Show => {
@@ -62,10 +56,9 @@ pub async fn run(command: PolicyCommand, context: &mut Context) -> Outcome {
             context.api.call(Call::IdempotentWrite, AccessClient::set_access_policy, &request).await?
         }
     };
-    let document = PolicyJson { policy: response.policy.into_iter().collect() };
-    context.output.show(&document, |style| {
-        let facts: Vec<_> =
-            document.policy.iter().map(|(key, value)| (key.as_str(), Cell::text(value))).collect();
+    let policy = BTreeMap::from_iter(response.policy);
+    context.output.show_field("policy", &policy, |style| {
+        let facts: Vec<_> = policy.iter().map(|(key, value)| (key.as_str(), Cell::text(value))).collect();
         Table::facts(style, &facts)
     })
 }

@@ -84,11 +84,6 @@ pub(super) fn amount(text: &str) -> Result<Amount, String> {
 }
 
 #[derive(Debug, Serialize)]
-struct QuotasJson {
-    quotas: Vec<QuotaJson>,
-}
-
-#[derive(Debug, Serialize)]
 struct QuotaJson {
     path: String,
     kind: String,
@@ -203,14 +198,12 @@ async fn list(context: &mut Context) -> Outcome {
         );
     }
     let quotas = response.quotas.into_iter().filter(|quota| quota.most.is_some());
-    let document = QuotasJson {
-        quotas: quotas
-            .map(|v1::QuotaUse { path, kind, used, most, .. }| QuotaJson { path, kind, used, most })
-            .collect(),
-    };
-    context.output.show(&document, |style| {
+    let quotas: Vec<QuotaJson> = quotas
+        .map(|v1::QuotaUse { path, kind, used, most, .. }| QuotaJson { path, kind, used, most })
+        .collect();
+    context.output.show_field("quotas", &quotas, |style| {
         let mut table = Table::new(&["PATH", "QUOTA", "USED", "LIMIT"]);
-        for QuotaJson { path, kind, used, most } in &document.quotas {
+        for QuotaJson { path, kind, used, most } in &quotas {
             table.row(usage_row(path, kind, *used, *most));
         }
         table.render(style)

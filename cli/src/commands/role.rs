@@ -142,11 +142,6 @@ fn scope(text: &str) -> Result<String, String> {
 }
 
 #[derive(Debug, Serialize)]
-struct RolesJson {
-    roles: Vec<RoleJson>,
-}
-
-#[derive(Debug, Serialize)]
 struct RoleJson {
     role: String,
     identities: Vec<String>,
@@ -361,7 +356,7 @@ async fn list(context: &mut Context) -> Outcome {
         .iter()
         .map(|node| node.name.as_str())
         .filter(|name| !built_in.contains(name) && !is_reserved(name));
-    let mut document = RolesJson { roles: Vec::new() };
+    let mut roles = Vec::new();
     for name in built_in.into_iter().chain(own) {
         let data = known.iter().find(|node| node.name == name).and_then(|node| node.data.as_deref());
         let mut role = RoleJson { role: name.into(), identities: Vec::new(), allows: Vec::new() };
@@ -373,11 +368,11 @@ async fn list(context: &mut Context) -> Outcome {
                 }
             }
         }
-        document.roles.push(role);
+        roles.push(role);
     }
-    context.output.show(&document, |style| {
+    context.output.show_field("roles", &roles, |style| {
         let mut table = Table::new(&["ROLE", "IDENTITY", "PERMISSIONS", "PATH"]);
-        for RoleJson { role, identities, allows } in &document.roles {
+        for RoleJson { role, identities, allows } in &roles {
             for row in 0..identities.len().max(allows.len()) {
                 let allowed = allows.get(row);
                 table.row(vec![

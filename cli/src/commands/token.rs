@@ -44,11 +44,6 @@ pub enum TokenCommand {
 }
 
 #[derive(Debug, Serialize)]
-struct TokensJson {
-    tokens: Vec<TokenJson>,
-}
-
-#[derive(Debug, Serialize)]
 struct TokenJson {
     id: String,
     name: String,
@@ -66,8 +61,8 @@ impl From<v1::TokenInfo> for TokenJson {
 pub async fn run(command: TokenCommand, context: &mut Context) -> Outcome {
     match command {
         TokenCommand::List => {
-            let document = TokensJson { tokens: list(context).await? };
-            context.output.show(&document, |style| table(style, &document.tokens))
+            let tokens = list(context).await?;
+            context.output.show_field("tokens", &tokens, |style| table(style, &tokens))
         }
         TokenCommand::Create { name, ttl } => {
             let request =
@@ -93,8 +88,9 @@ pub async fn run(command: TokenCommand, context: &mut Context) -> Outcome {
                 let request = v1::RevokeTokenRequest { id: known.id.clone() };
                 context.api.call(Call::Write, AccessClient::revoke_token, &request).await?;
             }
-            let document = TokensJson { tokens };
-            context.output.show(&document, |style| format!("revoked:\n{}", table(style, &document.tokens)))
+            context
+                .output
+                .show_field("tokens", &tokens, |style| format!("revoked:\n{}", table(style, &tokens)))
         }
     }
 }

@@ -51,11 +51,6 @@ struct ChangedJson {
 }
 
 #[derive(Debug, Serialize)]
-struct UsersJson {
-    users: Vec<UserJson>,
-}
-
-#[derive(Debug, Serialize)]
 struct UserJson {
     name: String,
     changed_ms: i64,
@@ -88,12 +83,11 @@ pub async fn run(command: UserCommand, context: &mut Context) -> Outcome {
 async fn list(context: &mut Context) -> Outcome {
     let response = context.api.call(Call::Read, AccessClient::list_users, &v1::ListUsersRequest {}).await?;
     let users = response.users.into_iter();
-    let document = UsersJson {
-        users: users.map(|v1::UserInfo { name, changed_ms }| UserJson { name, changed_ms }).collect(),
-    };
-    context.output.show(&document, |style| {
+    let users: Vec<UserJson> =
+        users.map(|v1::UserInfo { name, changed_ms }| UserJson { name, changed_ms }).collect();
+    context.output.show_field("users", &users, |style| {
         let mut table = Table::new(&["NAME", "PASSWORD SET"]);
-        for user in &document.users {
+        for user in &users {
             table.row(vec![Cell::text(&user.name), Cell::text(time(Timestamp(user.changed_ms), now_ms()))]);
         }
         table.render(style)

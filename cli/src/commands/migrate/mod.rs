@@ -91,12 +91,6 @@ pub enum MigrateCommand {
 }
 
 #[derive(Debug, Serialize)]
-struct StatusJson {
-    /// `None` if no migration is in progress.
-    migration: Option<MigrationJson>,
-}
-
-#[derive(Debug, Serialize)]
 struct MigrationJson {
     phase: Phase,
     zxid: u64,
@@ -153,7 +147,7 @@ async fn execute(command: MigrateCommand, context: &Context, progress: &Arc<Repo
             quorate_migrate::abort(&mut connect().await?, &**progress).await?;
             progress.finish();
             let text = "the migration is aborted; the cluster is empty and serves clients";
-            context.output.show(&StatusJson { migration: None }, |_| text.into())
+            context.output.show_field("migration", &None::<MigrationJson>, |_| text.into())
         }
     }
 }
@@ -180,9 +174,8 @@ fn show_status(output: Output, record: Option<Record>) -> Outcome {
         epoch,
         updated_ms,
     });
-    let document = StatusJson { migration };
-    output.show(&document, |style| {
-        let Some(migration) = &document.migration else { return style.dim("no migration is in progress") };
+    output.show_field("migration", &migration, |style| {
+        let Some(migration) = &migration else { return style.dim("no migration is in progress") };
         let phase = match migration.phase {
             Phase::Copying => "copying the tree",
             Phase::Following => "following",

@@ -101,11 +101,6 @@ pub(super) async fn clients_of(context: &mut Context, sessions: Vec<u64>) -> Out
 }
 
 #[derive(Debug, Serialize)]
-struct SessionsJson {
-    sessions: Vec<SessionJson>,
-}
-
-#[derive(Debug, Serialize)]
 struct SessionJson {
     id: String,
     member: u64,
@@ -150,10 +145,10 @@ async fn list(context: &mut Context, team: Option<String>) -> Outcome {
         timeout_ms: session.timeout_ms,
         ephemerals: session.ephemerals,
     };
-    let mut document = SessionsJson { sessions: response.sessions.into_iter().map(session).collect() };
-    document.sessions.retain(|session| team.is_none() || session.client.team == team);
-    context.output.show(&document, |style| {
-        if document.sessions.is_empty() {
+    let mut sessions: Vec<SessionJson> = response.sessions.into_iter().map(session).collect();
+    sessions.retain(|session| team.is_none() || session.client.team == team);
+    context.output.show_field("sessions", &sessions, |style| {
+        if sessions.is_empty() {
             return style.dim(if team.is_some() {
                 "no sessions; `quorate team list` has the teams"
             } else {
@@ -162,7 +157,7 @@ async fn list(context: &mut Context, team: Option<String>) -> Outcome {
         }
         let mut table =
             Table::new(&["ID", "MEMBER", "TIMEOUT", "EPHEMERALS", "CONNECTS", "HEARTBEAT", "CLIENT"]);
-        for session in &document.sessions {
+        for session in &sessions {
             table.row(vec![
                 Cell::text(&session.id),
                 Cell::number(session.member),

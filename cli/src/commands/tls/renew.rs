@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use quorate_ca::Pair;
-use serde::Serialize;
 
 use super::{FilesJson, directory, load_ca};
 use crate::failure::{Failure, Outcome};
@@ -36,11 +35,6 @@ pub struct RenewArguments {
     dir: PathBuf,
 }
 
-#[derive(Debug, Serialize)]
-struct RenewedJson {
-    renewed: Vec<FilesJson>,
-}
-
 pub fn run(arguments: RenewArguments, output: &Output) -> Outcome {
     if arguments.key.is_some() && arguments.certificates.len() > 1 {
         return Err(Failure::usage("--key applies to a single certificate"));
@@ -66,10 +60,10 @@ pub fn run(arguments: RenewArguments, output: &Output) -> Outcome {
     for (files, old, pair) in &issued {
         install(files, old, pair)?;
     }
-    let document = RenewedJson { renewed: issued.into_iter().map(|(files, ..)| files).collect() };
-    output.show(&document, |style| {
+    let renewed: Vec<FilesJson> = issued.into_iter().map(|(files, ..)| files).collect();
+    output.show_field("renewed", &renewed, |style| {
         let mut table = Table::new(&["RENEWED", "KEY"]);
-        for FilesJson { certificate, key, .. } in &document.renewed {
+        for FilesJson { certificate, key, .. } in &renewed {
             table.row(vec![Cell::text(certificate.to_string_lossy()), Cell::text(key.to_string_lossy())]);
         }
         table.render(style)

@@ -12,6 +12,7 @@ pub mod listing;
 pub mod style;
 pub mod table;
 
+use std::collections::BTreeMap;
 use std::io::{IsTerminal, Write};
 
 use clap::ValueEnum;
@@ -48,6 +49,17 @@ impl Output {
             Format::Json => self.json_line(document),
             Format::Table => self.text(&table(&self.style)),
         }
+    }
+
+    /// Like [`show`](Self::show), for a JSON document whose only field is `name`.
+    pub fn show_field<V: Serialize>(
+        &self,
+        name: &str,
+        value: &V,
+        table: impl FnOnce(&Style) -> String,
+    ) -> Outcome {
+        // `json!` would sort the fields of `value`.
+        self.show(&BTreeMap::from([(name, value)]), table)
     }
 
     /// Like [`show`](Self::show), but prints to standard error if standard output `carries_data`.
