@@ -94,7 +94,7 @@ pub fn rewrite_remote_options(words: impl IntoIterator<Item = OsString>) -> Vec<
 #[derive(Debug, Serialize)]
 struct LinksJson {
     links: Vec<LinkJson>,
-    exports: Vec<ExportsJson>,
+    exports: Vec<v1::Exports>,
 }
 
 #[derive(Debug, Serialize)]
@@ -123,13 +123,6 @@ struct LinkJson {
     cluster_id: String,
     #[serde(skip)]
     lasts_ms: u64,
-}
-
-#[derive(Debug, Serialize)]
-struct ExportsJson {
-    to: String,
-    services: Vec<String>,
-    configuration: Vec<String>,
 }
 
 pub async fn run(command: LinkCommand, context: &mut Context) -> Outcome {
@@ -217,12 +210,7 @@ async fn read(context: &mut Context) -> Outcome<LinksJson> {
             cluster_id: status.cluster_id,
         }
     });
-    let exports = response.exports.into_iter().map(|exports| ExportsJson {
-        to: exports.to,
-        services: exports.services,
-        configuration: exports.configuration,
-    });
-    Ok(LinksJson { links: links.collect(), exports: exports.collect() })
+    Ok(LinksJson { links: links.collect(), exports: response.exports })
 }
 
 async fn list(context: &mut Context) -> Outcome {

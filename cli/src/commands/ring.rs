@@ -13,7 +13,7 @@ use quorate_proto::v1;
 use serde::Serialize;
 
 use super::service::parse_service;
-use super::service::warnings::{WarningJson, report};
+use super::service::warnings::report;
 use crate::api::{Call, RingClient};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
@@ -154,7 +154,7 @@ struct RingJson {
     draining: Vec<String>,
     members: Vec<MemberJson>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    warnings: Vec<WarningJson>,
+    warnings: Vec<v1::OwnershipWarning>,
     #[serde(skip_serializing_if = "Option::is_none")]
     shards: Option<ShardsJson>,
 }

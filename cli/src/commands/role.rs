@@ -300,30 +300,17 @@ pub(super) async fn warn_if_granted(context: &mut Context, identity: &Identity) 
 #[derive(Debug, Serialize)]
 struct CheckJson {
     path: String,
-    decisions: Vec<DecisionJson>,
-}
-
-#[derive(Debug, Serialize)]
-struct DecisionJson {
-    permission: String,
-    allowed: bool,
-    reason: String,
+    decisions: Vec<v1::AccessDecision>,
 }
 
 async fn check(context: &mut Context, identity: Identity, path: &str) -> Outcome {
     let request =
         v1::CheckAccessRequest { identity: Some(identity.into()), path: path.into(), caller: false };
     let response = context.api.call(Call::Read, AccessClient::check_access, &request).await?;
-    let decisions = response.decisions.into_iter();
-    let decisions = decisions.map(|v1::AccessDecision { permission, allowed, reason }| DecisionJson {
-        permission,
-        allowed,
-        reason,
-    });
-    let document = CheckJson { path: path.into(), decisions: decisions.collect() };
+    let document = CheckJson { path: path.into(), decisions: response.decisions };
     context.output.show(&document, |style| {
         let mut table = Table::new(&["PERMISSION", "ACCESS", "REASON"]);
-        for DecisionJson { permission, allowed, reason } in &document.decisions {
+        for v1::AccessDecision { permission, allowed, reason } in &document.decisions {
             let access = match allowed {
                 true => Cell::text("allowed").painted(Style::good),
                 false => Cell::text("denied").painted(Style::bad),

@@ -50,12 +50,6 @@ struct ChangedJson {
     zxid: u64,
 }
 
-#[derive(Debug, Serialize)]
-struct UserJson {
-    name: String,
-    changed_ms: i64,
-}
-
 pub async fn run(command: UserCommand, context: &mut Context) -> Outcome {
     let (user, verb, response) = match command {
         UserCommand::List => return list(context).await,
@@ -82,12 +76,9 @@ pub async fn run(command: UserCommand, context: &mut Context) -> Outcome {
 
 async fn list(context: &mut Context) -> Outcome {
     let response = context.api.call(Call::Read, AccessClient::list_users, &v1::ListUsersRequest {}).await?;
-    let users = response.users.into_iter();
-    let users: Vec<UserJson> =
-        users.map(|v1::UserInfo { name, changed_ms }| UserJson { name, changed_ms }).collect();
-    context.output.show_field("users", &users, |style| {
+    context.output.show_field("users", &response.users, |style| {
         let mut table = Table::new(&["NAME", "PASSWORD SET"]);
-        for user in &users {
+        for user in &response.users {
             table.row(vec![Cell::text(&user.name), Cell::text(time(Timestamp(user.changed_ms), now_ms()))]);
         }
         table.render(style)

@@ -34,6 +34,18 @@ const JOBS: [Job; 3] = [
     Job { protos: "bench/proto", generated: "bench/src/generated", style: Style::Tonic },
 ];
 
+/// The messages that the CLI prints as JSON. The names and order of their fields are part of its stable output.
+const PRINTED: [&str; 8] = [
+    ".quorate.v1.AccessDecision",
+    ".quorate.v1.Backup",
+    ".quorate.v1.Exports",
+    ".quorate.v1.ListServicesResponse",
+    ".quorate.v1.OwnershipWarning",
+    ".quorate.v1.Resources",
+    ".quorate.v1.ServiceSummary",
+    ".quorate.v1.UserInfo",
+];
+
 /// Returns the root directory of the repository.
 pub fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
@@ -59,7 +71,11 @@ pub fn generate(target: &Path) -> Result<(), Box<dyn Error>> {
                 if matches!(job.style, Style::Quorate) {
                     fs::write(out.join("descriptors.bin"), compiler.encode_file_descriptor_set())?;
                 }
-                prost_build::Config::new()
+                let mut config = prost_build::Config::new();
+                for message in PRINTED {
+                    config.message_attribute(message, "#[derive(::serde::Serialize)]");
+                }
+                config
                     .bytes(["."])
                     // A resource's version is the hash of its bytes, so the entries need a fixed order.
                     .btree_map([".envoy.service.discovery.v3.Metadata"])

@@ -67,7 +67,7 @@ struct StatusJson {
     members: Vec<MemberStatusJson>,
     counts: CountsJson,
     /// The latest restorable point of each backup.
-    backups: Vec<BackupJson>,
+    backups: Vec<v1::Backup>,
 }
 
 #[derive(Debug, Serialize)]
@@ -116,26 +116,7 @@ struct SelfReportJson {
     reaches_leader: Option<bool>,
     /// The member's disk space and file descriptor usage. Older releases do not report this.
     #[serde(skip_serializing_if = "Option::is_none")]
-    resources: Option<ResourcesJson>,
-}
-
-#[derive(Debug, Serialize)]
-struct ResourcesJson {
-    disk_free_bytes: u64,
-    disk_reserve_bytes: u64,
-    open_files: u64,
-    open_files_max: u64,
-}
-
-#[derive(Debug, Serialize)]
-struct BackupJson {
-    name: String,
-    time_ms: i64,
-    zxid: u64,
-    place: String,
-    /// Whether the backup was taken before this cluster was created by a restore. Such a backup belongs to
-    /// the original cluster, and is listed only because the restore also copied the list of backups.
-    is_inherited: bool,
+    resources: Option<v1::Resources>,
 }
 
 #[derive(Debug, Serialize)]
@@ -197,13 +178,8 @@ fn document(health: &v1::HealthResponse) -> StatusJson {
             change_log_bytes: counts.change_log_bytes,
             request_ids: counts.request_ids,
         },
-        backups: reporter.backups.iter().map(backup_json).collect(),
+        backups: reporter.backups.clone(),
     }
-}
-
-fn backup_json(backup: &v1::Backup) -> BackupJson {
-    let v1::Backup { name, time_ms, zxid, place, is_inherited } = backup.clone();
-    BackupJson { name, time_ms, zxid, place, is_inherited }
 }
 
 fn self_report_json(own: &v1::StatusResponse) -> SelfReportJson {
@@ -223,12 +199,7 @@ fn self_report_json(own: &v1::StatusResponse) -> SelfReportJson {
         administration_is_open: own.administration_is_open,
         problems: own.problems.clone(),
         reaches_leader: own.reaches_leader,
-        resources: own.resources.map(|left| ResourcesJson {
-            disk_free_bytes: left.disk_free_bytes,
-            disk_reserve_bytes: left.disk_reserve_bytes,
-            open_files: left.open_files,
-            open_files_max: left.open_files_max,
-        }),
+        resources: own.resources,
         connections: counts.connections,
         watches: counts.watches,
         sync_us: own.diagnostics.as_ref().and_then(|diagnostics| diagnostics.sync_us),
@@ -339,7 +310,7 @@ fn render(style: &Style, document: &StatusJson, health: &v1::HealthResponse, is_
         let text = format!("any client of member {} is an admin; set admin_access = \"roles\"", open.id);
         facts.push(("roles", Cell::text(text)));
     }
-    for BackupJson { name, time_ms, place, is_inherited, .. } in &document.backups {
+    for v1::Backup { name, time_ms, place, is_inherited, .. } in &document.backups {
         let coverage = match is_inherited {
             true => Cell::text(format!("{name} does not cover the restored cluster")).painted(Style::warn),
             false => Cell::text(format!("{name} is restorable up to {}", instant(Timestamp(*time_ms)))),

@@ -167,23 +167,6 @@ fn parse_pair(text: &str) -> Result<(String, String), String> {
     Ok((key.into(), value.into()))
 }
 
-#[derive(Debug, Serialize)]
-struct ServicesJson {
-    services: Vec<SummaryJson>,
-    zxid: u64,
-}
-
-#[derive(Debug, Serialize)]
-struct SummaryJson {
-    namespace: String,
-    service: String,
-    version: u64,
-    instances: u32,
-    usable: u32,
-    unreadable: u32,
-    panicking: bool,
-}
-
 /// Returns the style for an instance status.
 pub fn paint_status(status: &str) -> fn(&Style, &str) -> String {
     match status {
@@ -235,23 +218,12 @@ async fn list(context: &mut Context, namespace: Option<String>) -> Outcome {
     };
     let response = context.api.call(Call::Read, RegistryClient::list_services, &request).await?;
     context.api.observe_zxid(response.zxid);
-    let summary = |service: v1::ServiceSummary| SummaryJson {
-        namespace: service.namespace,
-        service: service.service,
-        version: service.version,
-        instances: service.instances,
-        usable: service.usable,
-        unreadable: service.unreadable,
-        panicking: service.panicking,
-    };
-    let services = response.services.into_iter().map(summary).collect();
-    let document = ServicesJson { services, zxid: response.zxid };
-    context.output.show(&document, |style| {
-        if document.services.is_empty() {
+    context.output.show(&response, |style| {
+        if response.services.is_empty() {
             return style.dim("no services");
         }
         let mut table = Table::new(&["NAMESPACE", "SERVICE", "INSTANCES", "USABLE", "VERSION"]);
-        for service in &document.services {
+        for service in &response.services {
             let is_short = service.usable < service.instances;
             table.row(vec![
                 Cell::text(&service.namespace),
@@ -262,7 +234,7 @@ async fn list(context: &mut Context, namespace: Option<String>) -> Outcome {
             ]);
         }
         let mut text = table.render(style);
-        for service in document.services.iter().filter(|service| service.panicking) {
+        for service in response.services.iter().filter(|service| service.panicking) {
             text += &style.bad(&format!(
                 "{}/{} is in panic mode: too few instances are usable, so unhealthy ones receive traffic \
                  too\n",

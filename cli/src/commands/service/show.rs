@@ -10,7 +10,7 @@ use quorate_proto::v1;
 use serde::Serialize;
 
 use super::checks::CheckJson;
-use super::warnings::{WarningJson, of_imports, report};
+use super::warnings::{of_imports, report};
 use super::{paint_status, parse_pair, parse_service};
 use crate::api::{Call, RegistryClient};
 use crate::context::Context;
@@ -51,7 +51,7 @@ struct ServiceJson {
     panicking: bool,
     instances: Vec<InstanceJson>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    warnings: Vec<WarningJson>,
+    warnings: Vec<v1::OwnershipWarning>,
 }
 
 fn candidate(instance: &InstanceJson, v1::Policy { port, split, .. }: &v1::Policy) -> Candidate {

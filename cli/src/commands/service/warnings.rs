@@ -2,26 +2,15 @@
 
 use quorate_core::registry::ownership::Cause;
 use quorate_proto::v1;
-use serde::Serialize;
 
 use crate::output::Output;
 
-/// An ownership warning in JSON output.
-#[derive(Debug, Serialize)]
-pub struct WarningJson {
-    cause: String,
-    message: String,
-}
-
 /// Prints `warnings` to standard error, where they do not disturb a table, and returns them for JSON output.
-pub fn report(output: &Output, warnings: Vec<v1::OwnershipWarning>) -> Vec<WarningJson> {
+pub fn report(output: &Output, warnings: Vec<v1::OwnershipWarning>) -> Vec<v1::OwnershipWarning> {
     // Few clusters have such clients, so only the JSON and `service policy` show that warning.
     let current = warnings.iter().filter(|warning| warning.cause != Cause::OlderReleases.name());
     current.for_each(|warning| output.note(&format!("warning: {}", warning.message)));
     warnings
-        .into_iter()
-        .map(|v1::OwnershipWarning { cause, message }| WarningJson { cause, message })
-        .collect()
 }
 
 /// Returns a warning if a service with a keyed policy has imported instances, whose cluster has its own policy.

@@ -549,6 +549,7 @@ pub struct CheckAccessResponse {
     pub decisions: ::prost::alloc::vec::Vec<AccessDecision>,
 }
 /// Whether an identity has one permission on a path.
+#[derive(::serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AccessDecision {
     /// `create`, `delete`, `read`, `write` or `admin`. The first two concern the node itself, not its children.
@@ -596,6 +597,7 @@ pub struct ListUsersResponse {
     pub users: ::prost::alloc::vec::Vec<UserInfo>,
 }
 /// A user, who authenticates as the identity user:NAME.
+#[derive(::serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UserInfo {
     /// The user's name.
@@ -2514,6 +2516,7 @@ pub struct Finding {
     pub remedy: ::prost::alloc::string::String,
 }
 /// A member's free disk space and file descriptor usage.
+#[derive(::serde::Serialize)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Resources {
     /// Free bytes on the disk that holds the data directory.
@@ -2530,6 +2533,7 @@ pub struct Resources {
     pub open_files_max: u64,
 }
 /// The latest point that a backup covers.
+#[derive(::serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Backup {
     /// The name under which the backup was reported.
@@ -5076,6 +5080,7 @@ pub struct ListServicesRequest {
     pub credentials: ::prost::alloc::vec::Vec<Credential>,
 }
 /// The response of Registry.ListServices.
+#[derive(::serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListServicesResponse {
     /// The services, sorted by name.
@@ -5086,6 +5091,7 @@ pub struct ListServicesResponse {
     pub zxid: u64,
 }
 /// A summary of a service.
+#[derive(::serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ServiceSummary {
     /// The service's namespace.
@@ -5563,6 +5569,7 @@ pub struct KeyOptions {
     pub ring_key: ::core::option::Option<i32>,
 }
 /// A reason why a request may not reach the owner that Ring.Locate names, or why keys move needlessly.
+#[derive(::serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OwnershipWarning {
     /// A stable name for the reason, such as `grpc_ring_cap`.
@@ -6340,6 +6347,7 @@ pub struct LinkStatus {
     pub lag_ms: ::core::option::Option<u64>,
 }
 /// The services and configuration exported to one cluster.
+#[derive(::serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Exports {
     /// The importing cluster's name: the `own_name` of its link.

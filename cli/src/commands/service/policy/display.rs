@@ -1,12 +1,14 @@
 //! Prints a service's policy, as JSON or as a table.
 
+use quorate_core::registry::policy::RateLimit;
 use quorate_core::registry::{PointsPerWeight, ServiceName};
+use quorate_proto::v1;
 use serde::Serialize;
 
 use super::routes::{self, RouteJson};
 use super::support::{self, NotApplied};
 use super::{Current, notes};
-use crate::commands::service::warnings::{WarningJson, report};
+use crate::commands::service::warnings::report;
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::table::{Cell, Table};
@@ -20,7 +22,7 @@ struct PolicyJson {
     split: Vec<(String, u32)>,
     timeout_ms: u32,
     port: String,
-    rate_limit: Option<RateLimitJson>,
+    rate_limit: Option<RateLimit>,
     circuit_breaker: Option<CircuitBreakerJson>,
     zone_aware: bool,
     failover_zones: Vec<String>,
@@ -44,13 +46,7 @@ struct PolicyJson {
     #[serde(skip_serializing_if = "Option::is_none")]
     identity: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    warnings: Vec<WarningJson>,
-}
-
-#[derive(Debug, Serialize)]
-struct RateLimitJson {
-    per_second: u32,
-    burst: u32,
+    warnings: Vec<v1::OwnershipWarning>,
 }
 
 #[derive(Debug, Serialize)]
@@ -72,9 +68,7 @@ pub(super) fn show(context: &Context, service: &ServiceName, current: Current) -
         split,
         timeout_ms: policy.timeout_ms,
         port: policy.port,
-        rate_limit: policy
-            .rate_limit
-            .map(|limit| RateLimitJson { per_second: limit.per_second, burst: limit.burst }),
+        rate_limit: policy.rate_limit,
         circuit_breaker: policy
             .circuit_breaker
             .map(|breaker| CircuitBreakerJson { requests: breaker.requests, waiting: breaker.pending }),
