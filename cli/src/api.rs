@@ -75,9 +75,8 @@ impl Api {
             endpoint(name, tls.as_ref())?;
         }
         let mut names: Vec<String> = names.into_iter().map(Into::into).collect();
-        let chroot = Chroot::split_off(&mut names).map_err(|error| Failure::from_client(&error, ""))?;
-        let admin = with_call_options(builder(&names, tls.as_ref()), global).admin(global.timeout);
-        let admin = admin.map_err(|error| Failure::from_client(&error, ""))?;
+        let chroot = Chroot::split_off(&mut names)?;
+        let admin = with_call_options(builder(&names, tls.as_ref()), global).admin(global.timeout)?;
         Ok(Api { admin, chroot, tls, consistency: global.consistency, seen: Zxid(0) })
     }
 
@@ -261,8 +260,7 @@ fn endpoint(name: &str, tls: Option<&TlsFiles>) -> Outcome<Endpoint> {
         return Err(bad("the port is missing, or is not a number up to 65535"));
     }
     if endpoint.uri().scheme_str() == Some("https") {
-        let loaded = tls.cloned().unwrap_or_default().load();
-        let config = loaded.map_err(|error| Failure::from_client(&error, ""))?;
+        let config = tls.cloned().unwrap_or_default().load()?;
         let to_failure = |error: tonic::transport::Error| {
             Failure::usage(explain(&error).unwrap_or_else(|| error.to_string()))
         };

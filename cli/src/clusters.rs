@@ -60,7 +60,7 @@ pub fn apply_config_file(global: &mut GlobalArguments, given: &ArgMatches) -> Ou
         cluster.auth_file.as_ref().filter(|_| !overrides(given, "auth") && !overrides(given, "endpoints"));
     let auth_file = auth_file.map(|path| expand_home(path).map(|path| directory.join(path))).transpose()?;
     if let Some(path) = &auth_file {
-        let credential = Credential::from_file(path).map_err(|error| Failure::from_client(&error, ""))?;
+        let credential = Credential::from_file(path)?;
         global.auth = vec![AuthArgument(credential)];
     }
     fill(global, cluster, &directory, given)?;

@@ -3,7 +3,7 @@
 use clap::Args;
 
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::Outcome;
 use crate::output::table::{Cell, Table};
 use crate::values::AuthArgument;
 
@@ -23,7 +23,7 @@ pub async fn run(arguments: AuthArguments, context: &mut Context) -> Outcome {
     if let Some(auth) = arguments.credential {
         context.add_credential(auth).await?;
     }
-    let identities = client.identities().await.map_err(|error| Failure::from_client(&error, ""))?;
+    let identities = client.identities().await?;
     context.output.show_field("identities", &identities, |style| {
         let mut table = Table::new(&["SCHEME", "ID"]);
         for identity in &identities {

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use clap::Subcommand;
-use quorate_core::error::Error;
 use quorate_core::registry::configuration::{self, ROOT};
 use quorate_proto::v1;
 use serde::Serialize;
@@ -110,7 +109,7 @@ pub async fn run(command: ConfigCommand, context: &mut Context) -> Outcome {
         ConfigCommand::Get { name, revision, raw } => get(context, &name, revision, raw).await,
         ConfigCommand::List => list(context).await,
         ConfigCommand::Watch { name } => {
-            let path = path(&name)?;
+            let path = configuration::path(&name)?;
             super::watch::run(super::watch::WatchArguments::of(path), context).await
         }
         ConfigCommand::History { name } => history(context, &name).await,
@@ -119,20 +118,12 @@ pub async fn run(command: ConfigCommand, context: &mut Context) -> Outcome {
             super::link::export(context, request).await
         }
         ConfigCommand::Rollback { name, to } => {
-            let (value, _, _) = read(context, &configuration::revision_path(&name, to).map_err(to_failure)?)
+            let (value, _, _) = read(context, &configuration::revision_path(&name, to)?)
                 .await?
                 .ok_or_else(|| Failure::not_found(format!("{name} has no revision {to}")))?;
             put(context, &name, value, None).await
         }
     }
-}
-
-fn to_failure(error: Error) -> Failure {
-    Failure::from_cluster(&error, "")
-}
-
-fn path(name: &str) -> Outcome<String> {
-    configuration::path(name).map_err(to_failure)
 }
 
 /// Reads a node's data and `Stat`, with the zxid of the read. Returns `None` if the node does not exist.
@@ -147,7 +138,7 @@ pub(super) async fn read(context: &mut Context, path: &str) -> Outcome<Option<(B
 }
 
 async fn put(context: &mut Context, name: &str, value: Bytes, expected: Option<u32>) -> Outcome {
-    let path = path(name)?;
+    let path = configuration::path(name)?;
     for _ in 0..ATTEMPTS_MAX {
         let current = read(context, &path).await?.map(|(_, stat, _)| stat.version);
         let current_revision = current.map_or(0, configuration::revision_of);
@@ -160,8 +151,7 @@ async fn put(context: &mut Context, name: &str, value: Bytes, expected: Option<u
         }
         let stored = below(context, &path, false).await?;
         let stored = stored.iter().map(|child| child.name.as_str());
-        let (revision, operations) =
-            configuration::put(name, value.clone(), current, stored).map_err(to_failure)?;
+        let (revision, operations) = configuration::put(name, value.clone(), current, stored)?;
         match context.api.multi(&path, operations).await {
             Ok(v1::MultiResponse { zxid, .. }) => {
                 let document = ValueJson { name: name.into(), revision, zxid, data: DataJson::default() };
@@ -182,8 +172,8 @@ async fn put(context: &mut Context, name: &str, value: Bytes, expected: Option<u
 
 async fn get(context: &mut Context, name: &str, revision: Option<u32>, raw: bool) -> Outcome {
     let path = match revision {
-        None => path(name)?,
-        Some(revision) => configuration::revision_path(name, revision).map_err(to_failure)?,
+        None => configuration::path(name)?,
+        Some(revision) => configuration::revision_path(name, revision)?,
     };
     let Some((data, stat, zxid)) = read(context, &path).await? else {
         return Err(Failure::not_found(match revision {
@@ -227,7 +217,7 @@ async fn list(context: &mut Context) -> Outcome {
 }
 
 async fn history(context: &mut Context, name: &str) -> Outcome {
-    let revisions_kept = below(context, &path(name)?, true).await?;
+    let revisions_kept = below(context, &configuration::path(name)?, true).await?;
     if revisions_kept.is_empty() {
         return Err(Failure::not_found(format!("no such configuration value: {name}")));
     }

@@ -137,12 +137,9 @@ impl Failure {
             quorate::Error::Refused { error, .. } => Failure::from_cluster(error, subject),
             quorate::Error::BadArguments(message) => Failure::usage(message.clone()),
             other => {
-                let mut failure =
+                let failure =
                     Failure::new(name_of(other.kind()), exit_code_of(other.kind()), other.to_string());
-                if let (Failure::Message { hint, .. }, Some(known)) = (&mut failure, hint_of(other.kind())) {
-                    *hint = Some(known.into());
-                }
-                failure
+                hint_of(other.kind()).into_iter().fold(failure, Failure::with_hint)
             }
         }
     }
@@ -207,6 +204,18 @@ impl From<std::io::Error> for Failure {
             std::io::ErrorKind::BrokenPipe => Failure::ClosedPipe,
             _ => Failure::other(error.to_string()),
         }
+    }
+}
+
+impl From<quorate::Error> for Failure {
+    fn from(error: quorate::Error) -> Failure {
+        Failure::from_client(&error, "")
+    }
+}
+
+impl From<quorate_core::error::Error> for Failure {
+    fn from(error: quorate_core::error::Error) -> Failure {
+        Failure::from_cluster(&error, "")
     }
 }
 

@@ -135,17 +135,12 @@ impl AuthArgument {
         let is_token = secret.starts_with(TOKEN_PREFIX.as_bytes()) && secret.iter().all(u8::is_ascii_graphic);
         let detail = match self.0.scheme() {
             // HTTP/2 would reject a very large header without saying why.
-            TOKEN if is_jwt(secret) => {
-                return check_size(secret).map_err(|error| Failure::from_cluster(&error, ""));
-            }
+            TOKEN if is_jwt(secret) => return Ok(check_size(secret)?),
             TOKEN if !is_token => "a token is one word that starts with qt_, or a JWT",
             TOKEN | "user" | "digest" | "basic" => return Ok(()),
             _ => "unsupported scheme: use token:TOKEN, user:NAME:PASSWORD or digest:NAME:PASSWORD",
         };
-        Err(Failure::from_cluster(
-            &quorate_core::error::Error::new(quorate::ErrorKind::AuthFailed, detail),
-            "",
-        ))
+        Err(quorate_core::error::Error::new(quorate::ErrorKind::AuthFailed, detail).into())
     }
 }
 

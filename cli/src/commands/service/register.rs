@@ -123,9 +123,8 @@ fn parse_weight(text: &str) -> Result<u32, String> {
 
 impl RegisterArguments {
     fn instance(&self, address: &str) -> Outcome<Instance> {
-        let invalid = |error| Failure::from_cluster(&error, "");
         if let Some((key, _)) = self.meta.iter().find(|(key, _)| is_reserved_key(key)) {
-            return Err(invalid(reserved_key_error(key)));
+            return Err(reserved_key_error(key).into());
         }
         let mut instance = Instance {
             ports: self.port.iter().cloned().collect::<BTreeMap<String, u16>>(),
@@ -143,7 +142,7 @@ impl RegisterArguments {
             generation: self.generation,
             ..Instance::new(&self.id, address, 1)
         };
-        instance.normalize_address().map_err(invalid)?;
+        instance.normalize_address()?;
         instance.set_tags(&self.tag);
         instance.set_allows_panic(!self.no_panic);
         let checks = self.checks.checks()?;
@@ -152,7 +151,7 @@ impl RegisterArguments {
             instance.init_health(None);
         }
         // Validate locally to report errors before sending anything.
-        registration::validate(&instance).map_err(invalid)?;
+        registration::validate(&instance)?;
         Ok(instance)
     }
 }
@@ -230,8 +229,7 @@ async fn register_persistent(
             Err(failure) if failure.is(ErrorKind::Unimplemented) => false,
             features => features?.extended,
         };
-        registration::check_supported(instance, supports_tags_and_checks)
-            .map_err(|error| Failure::from_cluster(&error, ""))?;
+        registration::check_supported(instance, supports_tags_and_checks)?;
     }
     request.request_id = context.api.request_id().await?;
     let response = context.api.call(Call::IdempotentWrite, RegistryClient::register, &request).await?;
@@ -265,7 +263,6 @@ async fn register(
     instance: Instance,
     ttl: Duration,
 ) -> Outcome<(Client, ManagedRegistration)> {
-    let failed = |error| Failure::from_client(&error, "");
     let mut client = context.open_session(|builder| builder.session_timeout(ttl)).await?;
     let deadline = Instant::now() + STALE_REGISTRATION_TIMEOUT;
     let mut backoff = Backoff::default();
@@ -273,7 +270,7 @@ async fn register(
     loop {
         let failure = match client.registry().keep_registered(&service.to_string(), instance.clone()).await {
             Ok(registration) => return Ok((client, registration)),
-            Err(error) => failed(error),
+            Err(error) => Failure::from(error),
         };
         let is_taken = failure.is(ErrorKind::NodeExists);
         if !(is_taken || failure.is_unavailable()) || Instant::now() >= deadline {
@@ -284,7 +281,7 @@ async fn register(
             context.output.note(&format!("{failure}; waiting for the existing registration to end"));
         }
         backoff.wait().await;
-        client = client.ensure_session().await.map_err(failed)?;
+        client = client.ensure_session().await?;
     }
 }
 

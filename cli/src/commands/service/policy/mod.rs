@@ -114,7 +114,7 @@ async fn attempt(arguments: &PolicyArguments, context: &mut Context) -> Outcome 
     if new == old && !arguments.remove {
         return display::show(context, service, old);
     }
-    new.validate().map_err(|error| Failure::from_cluster(&error, ""))?;
+    new.validate()?;
     check_reachability(arguments, context, old.connection(), new.connection()).await?;
     if new.keys.ring_key != old.keys.ring_key {
         notes::warn_of_ring_key(context, service, new.keys.ring_key).await;
