@@ -12,7 +12,6 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::stat;
 use crate::api::{Call, ZnodesClient};
-use crate::arguments::Format;
 use crate::context::Context;
 use crate::failure::{Failure, NOT_FOUND, Outcome};
 use crate::output::json::{DataJson, NodeJson};
@@ -190,10 +189,8 @@ async fn create_ephemeral(
         context.output.note("The ephemeral node exists until this shell exits.");
         return Ok(());
     }
-    if context.output.format == Format::Table {
-        let session = client.session_id();
-        context.output.note(&format!("Keeping the ephemeral node in session {session} until Ctrl-C."));
-    }
+    let session = client.session_id();
+    context.output.note(&format!("Keeping the ephemeral node in session {session} until Ctrl-C."));
     tokio::select! {
         error = client.ended() => Err(Failure::from_client(&error, &created.path)
             .with_hint(format!("the ephemeral node {} is deleted because its session ended", created.path))),

@@ -41,7 +41,7 @@ pub async fn run(arguments: GetArguments, context: &mut Context) -> Outcome {
         return context.output.raw(data.unwrap_or_default());
     }
     let stat = response.stat.map(Stat::from).unwrap_or_default();
-    if data.is_none() && context.output.format == Format::Table {
+    if data.is_none() {
         context.output.note("(no data)");
     }
     let document = NodeJson {

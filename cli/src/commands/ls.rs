@@ -99,21 +99,20 @@ pub async fn run(arguments: LsArguments, context: &mut Context) -> Outcome {
     failure.map_or(Ok(()), Err)
 }
 
-/// Lists all children of a node with their metadata. Also returns the zxid of the first read.
-pub async fn children(context: &mut Context, path: &str, with_data: bool) -> Outcome<(Vec<Child>, u64)> {
+/// Lists all children of a node with their metadata.
+pub async fn children(context: &mut Context, path: &str, with_data: bool) -> Outcome<Vec<Child>> {
     let (mut walk, mut children) = (Walk::start(context, path, 1, with_data).await?, Vec::new());
     while let Some(visit) = walk.next(context).await? {
         children.push(visit.node);
     }
-    Ok((children, walk.start.1))
+    Ok(children)
 }
 
 /// Like [`children`], but returns an empty list if the node was deleted concurrently.
 pub async fn below(context: &mut Context, path: &str, with_data: bool) -> Outcome<Vec<Child>> {
     match children(context, path, with_data).await {
-        Ok((children, _)) => Ok(children),
         Err(failure) if failure.exit_code() == NOT_FOUND => Ok(Vec::new()),
-        Err(failure) => Err(failure),
+        listed => listed,
     }
 }
 

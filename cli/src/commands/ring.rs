@@ -276,7 +276,7 @@ async fn locate(
         }
         let owner = |instance: v1::Instance| {
             let shown = super::service::instance(instance)?;
-            Ok(OwnerJson { endpoint: shown.endpoint().into(), id: shown.id })
+            Ok(OwnerJson { endpoint: shown.endpoint, id: shown.id })
         };
         documents.push(LocationJson {
             key,

@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use super::config::read;
 use super::create::{create, create_parents};
-use super::ls::children;
+use super::ls::{below, children};
 use super::set::set;
 use crate::api::{AccessClient, Call};
 use crate::commands::ATTEMPTS_MAX;
@@ -242,7 +242,7 @@ pub(super) async fn add_lines(context: &mut Context, role: &str, lines: &[Line])
 
 /// Returns the holders and rules of a role, or `None` if they cannot be read.
 async fn lines_of(context: &mut Context, role: &str) -> Option<Vec<Line>> {
-    let (known, _) = children(context, roles::ROOT, true).await.ok()?;
+    let known = children(context, roles::ROOT, true).await.ok()?;
     let data = known.into_iter().find(|known| known.name == role)?.data;
     Some(roles::lines(data.as_deref().unwrap_or_default()).flatten().collect())
 }
@@ -262,7 +262,7 @@ async fn warn_if_powerless(context: &mut Context, role: &str) {
 
 /// Warns if no rule restricts `path` any longer. Failures are ignored, because the change has succeeded.
 async fn warn_if_open(context: &mut Context, path: &str) {
-    let Ok((known, _)) = children(context, roles::ROOT, true).await else { return };
+    let Ok(known) = children(context, roles::ROOT, true).await else { return };
     let covers = |rule: &str| {
         let mut names = path.split('/').filter(|name| !name.is_empty());
         rule.split('/').filter(|pattern| !pattern.is_empty()).all(|pattern| {
@@ -284,7 +284,7 @@ async fn warn_if_open(context: &mut Context, path: &str) {
 /// Warns about the roles that are still granted to `identity` after its account was removed, because a new
 /// account with the same name would get them. Failures are ignored.
 pub(super) async fn warn_if_granted(context: &mut Context, identity: &Identity) {
-    let Ok((known, _)) = children(context, roles::ROOT, true).await else { return };
+    let Ok(known) = children(context, roles::ROOT, true).await else { return };
     let (holder, name) = (Line::Holder(identity.clone()), &identity.id);
     for role in known {
         if roles::lines(role.data.as_deref().unwrap_or_default()).flatten().any(|line| line == holder) {
@@ -333,11 +333,7 @@ fn is_rule_for(line: &Line, scope: &str) -> bool {
 }
 
 async fn list(context: &mut Context) -> Outcome {
-    let known = match children(context, roles::ROOT, true).await {
-        Ok((known, _)) => known,
-        Err(failure) if failure.exit_code() == NOT_FOUND => Vec::new(),
-        Err(failure) => return Err(failure),
-    };
+    let known = below(context, roles::ROOT, true).await?;
     let built_in = Role::ALL.map(Role::name);
     let own = known
         .iter()

@@ -13,7 +13,7 @@ use crate::failure::Outcome;
 use crate::output::human::size;
 use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
-use crate::values::parse_duration;
+use crate::values::{milliseconds, parse_duration};
 
 /// Show the busiest clients and paths.
 ///
@@ -64,7 +64,7 @@ pub async fn run(
     TopArguments { duration, depth, sort, limit, sessions }: TopArguments,
     context: &mut Context,
 ) -> Outcome {
-    let duration_ms = u32::try_from(duration.as_millis()).unwrap_or(u32::MAX).max(1);
+    let duration_ms = milliseconds(duration).max(1);
     // One attempt gets half of this.
     context.api.admin.extend_timeout(context.timeout().saturating_add(duration).saturating_mul(2));
     let mut document = TopJson::from(context.api.admin.top(v1::TopRequest { duration_ms, depth }).await?);

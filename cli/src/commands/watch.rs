@@ -34,7 +34,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(4);
 ///
 /// The watch resumes after an outage of any length without losing or repeating events. If events are no
 /// longer available, it prints "gap".
-#[derive(Args, Debug)]
+#[derive(Args, Debug, Default)]
 pub struct WatchArguments {
     /// Path of the node, which does not have to exist yet.
     #[arg(value_parser = parse_node_path)]
@@ -60,19 +60,12 @@ pub struct WatchArguments {
 impl WatchArguments {
     /// Returns the arguments for watching the node at `path`, ignoring changes to its children.
     pub fn of(path: String) -> WatchArguments {
-        WatchArguments {
-            path,
-            recursive: false,
-            since: None,
-            count: None,
-            command: Vec::new(),
-            without_children: true,
-        }
+        WatchArguments { path, without_children: true, ..WatchArguments::default() }
     }
 }
 
 /// One event in JSON output.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 struct EventJson {
     event: &'static str,
     path: String,
@@ -187,15 +180,7 @@ pub async fn run(arguments: WatchArguments, context: &mut Context) -> Outcome {
 
 async fn gap(context: &mut Context, path: &str, position: Option<Position>, command: &[String]) -> Outcome {
     let Position { zxid, ordinal } = position.unwrap_or_default();
-    let line = EventJson {
-        event: "gap",
-        path: path.into(),
-        zxid: zxid.0,
-        ordinal,
-        data: DataJson::default(),
-        data_not_kept: false,
-        stat: None,
-    };
+    let line = EventJson { event: "gap", path: path.into(), zxid: zxid.0, ordinal, ..EventJson::default() };
     if !command.is_empty() {
         return handle(context, command, &line, None).await;
     }

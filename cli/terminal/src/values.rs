@@ -40,6 +40,11 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     number.checked_mul(unit_ms).map(Duration::from_millis).ok_or_else(|| "the duration is too large".into())
 }
 
+/// Converts a duration to the milliseconds of a request's field, saturating at the maximum.
+pub fn milliseconds(duration: Duration) -> u32 {
+    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
+}
+
 /// A data argument: literal text, `@FILE`, or `-` for standard input.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DataArgument {

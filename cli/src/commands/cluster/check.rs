@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use clap::Args;
 use quorate_proto::v1;
 use serde::Serialize;
 
@@ -11,10 +10,6 @@ use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::human::line;
 use crate::output::style::Style;
-
-/// Check the cluster's health and suggest remedies. Exits with 1 if the cluster is unhealthy.
-#[derive(Args, Debug)]
-pub struct CheckArguments {}
 
 #[derive(Debug, Serialize)]
 struct CheckJson<'a> {
@@ -32,7 +27,7 @@ struct FindingJson<'a> {
     remedy: &'a str,
 }
 
-pub async fn run(_arguments: CheckArguments, context: &mut Context) -> Outcome {
+pub async fn run(context: &mut Context) -> Outcome {
     let mut health = health::examine(context, Depth::Probes).await?;
     name_unknown_hosts(&mut health).await;
     let findings = health.findings.iter().map(|finding| FindingJson {

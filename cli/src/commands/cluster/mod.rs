@@ -31,7 +31,8 @@ use crate::values::parse_address;
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
     Status(status::StatusArguments),
-    Check(check::CheckArguments),
+    /// Check the cluster's health and suggest remedies. Exits with 1 if the cluster is unhealthy.
+    Check,
     Events(events::EventsArguments),
     CanStop(can_stop::CanStopArguments),
     Reconcile(reconcile::ReconcileArguments),
@@ -47,7 +48,7 @@ pub enum ClusterCommand {
 pub async fn run(command: ClusterCommand, context: &mut Context) -> Outcome {
     match command {
         ClusterCommand::Status(arguments) => status::run(arguments, context).await,
-        ClusterCommand::Check(arguments) => check::run(arguments, context).await,
+        ClusterCommand::Check => check::run(context).await,
         ClusterCommand::Events(arguments) => events::run(arguments, context).await,
         ClusterCommand::CanStop(arguments) => can_stop::run(arguments, context).await,
         ClusterCommand::Reconcile(arguments) => reconcile::run(arguments, context).await,

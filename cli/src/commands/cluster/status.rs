@@ -219,7 +219,6 @@ fn render(style: &Style, document: &StatusJson, health: &v1::HealthResponse, is_
             Cell::text(role).painted(if member.is_leader { Style::bold } else { |_, text| text.into() });
         let state = match member.state {
             "up" => Cell::text("up").painted(Style::good),
-            "unreachable" => Cell::text("unreachable").painted(Style::bad),
             state => Cell::text(state).painted(Style::bad),
         };
         let own = |value: &dyn Fn(&SelfReportJson) -> Option<String>| {

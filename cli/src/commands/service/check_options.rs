@@ -8,7 +8,7 @@ use quorate_core::registry::health_check::MAIN_CHECK;
 use quorate_core::registry::{HealthCheck, HttpProbe, Probe, ProbeTls};
 
 use crate::failure::{Failure, Outcome};
-use crate::values::{parse_duration, read_text};
+use crate::values::{milliseconds, parse_duration, read_text};
 
 const SYNTAX: &str =
     "expected tcp, tls, http:/PATH, https:/PATH, grpc[:SERVICE], grpcs[:SERVICE] or ttl:DURATION";
@@ -118,10 +118,6 @@ impl CheckOptions {
         }
         Ok(())
     }
-}
-
-fn milliseconds(time: Duration) -> u32 {
-    u32::try_from(time.as_millis()).unwrap_or(u32::MAX)
 }
 
 /// Parses `[ID=]KIND[@PORT][:ARGUMENT]`.

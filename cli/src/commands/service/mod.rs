@@ -34,7 +34,7 @@ use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
-use crate::values::parse_duration;
+use crate::values::{milliseconds, parse_duration};
 
 /// Register, discover and watch service instances.
 ///
@@ -185,8 +185,7 @@ pub async fn run(command: ServiceCommand, context: &mut Context) -> Outcome {
         ServiceCommand::Heartbeat(arguments) => checks::heartbeat(arguments, context).await,
         ServiceCommand::Watch(arguments) => watch::run(arguments, context).await,
         ServiceCommand::Drain { service, id, window } => {
-            let window_ms = window.unwrap_or_default().as_millis();
-            let window_ms = u32::try_from(window_ms).unwrap_or(u32::MAX);
+            let window_ms = window.map_or(0, milliseconds);
             set_mode(context, service, id, v1::Mode::Draining, window_ms, None).await
         }
         ServiceCommand::Maintenance { service, id, reason } => {

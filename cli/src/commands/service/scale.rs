@@ -63,22 +63,12 @@ struct MetricJson {
 }
 
 pub async fn run(arguments: ScaleArguments, context: &mut Context) -> Outcome {
-    let ScaleArguments {
-        service,
-        target_load,
-        target_waiting,
-        metric,
-        activation_load,
-        activation_waiting,
-        min,
-        max,
-        ..
-    } = arguments;
+    let ScaleArguments { service, metric, min, max, .. } = arguments;
     let given = [
-        ("targetLoad", target_load),
-        ("targetWaiting", target_waiting),
-        ("activationLoad", activation_load),
-        ("activationWaiting", activation_waiting),
+        ("targetLoad", arguments.target_load),
+        ("targetWaiting", arguments.target_waiting),
+        ("activationLoad", arguments.activation_load),
+        ("activationWaiting", arguments.activation_waiting),
     ];
     let given = given.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?.to_string())));
     let scaler_metadata: HashMap<String, String> = given

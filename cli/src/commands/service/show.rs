@@ -111,16 +111,12 @@ pub struct InstanceJson {
     session: String,
     #[serde(skip)]
     state: InstanceState,
+    /// The address and main port.
     #[serde(skip)]
-    endpoint: String,
+    pub endpoint: String,
 }
 
 impl InstanceJson {
-    /// Returns the address and main port.
-    pub fn endpoint(&self) -> &str {
-        &self.endpoint
-    }
-
     fn is_usable(&self) -> bool {
         self.state.status().is_usable()
     }

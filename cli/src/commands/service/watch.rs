@@ -120,12 +120,7 @@ fn show(context: &Context, update: EventJson) -> Outcome {
         match &update.instance {
             Some(instance) => {
                 let status = paint_status(instance.status)(style, &format!("{:<11}", instance.status));
-                format!(
-                    "{version:>10}  {:<8} {status}  {}  {}",
-                    update.event,
-                    instance.id,
-                    instance.endpoint()
-                )
+                format!("{version:>10}  {:<8} {status}  {}  {}", update.event, instance.id, instance.endpoint)
             }
             None if update.event == "removed" => {
                 format!("{version:>10}  {} {:<11}  {}", style.bad("removed "), "", update.id)

@@ -126,7 +126,7 @@ pub fn run(command: TlsCommand, tls: &TlsArguments, output: &Output) -> Outcome 
         TlsCommand::Check(arguments) => return check::run(arguments, tls, output),
         TlsCommand::CreateCa(arguments) => {
             let (_, own) = CertificateAuthority::create(&arguments.name, arguments.days).map_err(failure)?;
-            (FilesJson { identity: None, ..files(&arguments.dir, "ca") }, own)
+            (files(&arguments.dir, "ca"), own)
         }
         TlsCommand::CreateCert(arguments) => {
             let (name, owner) = match arguments.owner {

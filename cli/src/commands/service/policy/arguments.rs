@@ -12,7 +12,7 @@ use quorate_proto::v1;
 use super::{Current, routes};
 use crate::commands::service::parse_service;
 use crate::failure::{Failure, Outcome};
-use crate::values::parse_duration;
+use crate::values::{milliseconds, parse_duration};
 
 /// Show or change a service's load balancing and resilience policy.
 ///
@@ -180,10 +180,6 @@ fn parse_identity(text: &str) -> Outcome<Option<Vec<String>>> {
     let identity =
         identity.map_err(|error| Failure::usage(format!("invalid --identity: {}", error.detail)))?;
     Ok(Some(v1::ServiceIdentity::from(&identity).names))
-}
-
-fn milliseconds(duration: Duration) -> u32 {
-    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
 }
 
 fn parse_balancing(text: &str) -> Result<Balancing, String> {
