@@ -10,7 +10,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::body::Bytes;
 use axum::http::{HeaderMap, HeaderName, StatusCode, header};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_runtime::environment::Environment;
@@ -50,7 +50,7 @@ impl Logins {
     /// Returns the identities of the login in the request's cookie, if any, and resets its idle timeout.
     pub fn of(&self, headers: &HeaderMap) -> Vec<Identity> {
         let now = Instant::now();
-        let mut by_key = self.lock();
+        let mut by_key = self.by_key.lock();
         let login = key_in(headers).and_then(|key| by_key.get_mut(key));
         let Some(login) = login.filter(|login| now.duration_since(login.used) < IDLE_TIMEOUT) else {
             return Vec::new();
@@ -61,7 +61,7 @@ impl Logins {
 
     fn add(&self, identities: Vec<Identity>) -> String {
         let now = Instant::now();
-        let mut by_key = self.lock();
+        let mut by_key = self.by_key.lock();
         by_key.retain(|_, login| now.duration_since(login.used) < IDLE_TIMEOUT);
         if by_key.len() >= LOGINS_MAX
             && let Some(oldest) =
@@ -76,12 +76,8 @@ impl Logins {
 
     fn remove(&self, headers: &HeaderMap) {
         if let Some(key) = key_in(headers) {
-            self.lock().remove(key);
+            self.by_key.lock().remove(key);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, Login>> {
-        self.by_key.lock()
     }
 }
 
@@ -171,7 +167,7 @@ mod tests {
         tokio::time::advance(Duration::from_secs(1)).await;
         logins.of(&cookies);
         logins.add(Vec::new());
-        assert_eq!(logins.lock().len(), LOGINS_MAX);
+        assert_eq!(logins.by_key.lock().len(), LOGINS_MAX);
         assert_eq!(logins.of(&cookies).len(), 1, "a recently used login is not evicted");
         tokio::time::advance(IDLE_TIMEOUT).await;
         assert_eq!(logins.of(&cookies), []);

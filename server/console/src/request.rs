@@ -349,15 +349,3 @@ pub type JsonResult<T> = Result<Json<T>, ApiError>;
 pub fn unexpected(result: &ReadResult) -> Error {
     Error::new(ErrorKind::Internal, format!("a read returned a result of the wrong type: {result:?}"))
 }
-
-/// Converts `NoNode` and `NoAuth` errors to `None`, so that deleted and unreadable nodes can be skipped.
-///
-/// # Errors
-/// Passes on every other error.
-pub fn skip_inaccessible<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
-    match read {
-        Ok(found) => Ok(Some(found)),
-        Err(error) if matches!(error.kind, ErrorKind::NoNode | ErrorKind::NoAuth) => Ok(None),
-        Err(error) => Err(error),
-    }
-}

@@ -19,6 +19,7 @@ use quorate_runtime::threads::long_work;
 use serde::{Deserialize, Serialize};
 
 use crate::request::{ApiError, JsonResult, Principal};
+use crate::services::NameQuery;
 
 /// The number of hashes sampled to estimate how many keys a weight change would move. The hashes are evenly
 /// spaced around the hash ring, not random, so the estimate matches the shares that the console displays.
@@ -27,13 +28,6 @@ const SAMPLE_HASHES: u64 = 10_000;
 const FALLBACKS: usize = 2;
 /// The number of moving shards that are listed.
 const MOVES_MAX: usize = 20;
-
-/// The query of `GET /api/ring`.
-#[derive(Debug, Deserialize)]
-pub struct RingQuery {
-    namespace: String,
-    service: String,
-}
 
 /// The query of `GET /api/owner`.
 #[derive(Debug, Deserialize)]
@@ -119,18 +113,16 @@ pub struct MovesJson {
 /// Renders the ring as an SVG image.
 pub async fn picture(
     principal: Principal,
-    query: RingQuery,
+    query: NameQuery,
 ) -> Result<([(HeaderName, &'static str); 1], String), ApiError> {
-    let service = readable_service(&principal, &query.namespace, &query.service).await?;
-    principal.directory().build_rings(&service).await?;
+    let service = service_with_rings(&principal, &query.namespace, &query.service).await?;
     let picture = long_work(|| svg(&service.ring().ring, &service.name().to_string())).await;
     Ok(([(header::CONTENT_TYPE, "image/svg+xml")], picture))
 }
 
 /// Returns a key's owner and fallbacks. For a sharded service, adds the key's shard and a summary of all shards.
 pub async fn owner(principal: Principal, query: OwnerQuery) -> JsonResult<OwnerJson> {
-    let service = readable_service(&principal, &query.namespace, &query.service).await?;
-    principal.directory().build_rings(&service).await?;
+    let service = service_with_rings(&principal, &query.namespace, &query.service).await?;
     let (ring, handing_over) = (service.ring(), service.handing_over(hash_key(&query.key)));
     let owners = ring.locate(query.key.as_bytes(), 1 + FALLBACKS);
     let (directory, identities) = (principal.directory(), &principal.identities);
@@ -145,8 +137,7 @@ pub async fn owner(principal: Principal, query: OwnerQuery) -> JsonResult<OwnerJ
 
 /// Estimates which keys move if an instance's weight changes or the instance is removed.
 pub async fn moves(principal: Principal, query: MovesQuery) -> JsonResult<MovesJson> {
-    let service = readable_service(&principal, &query.namespace, &query.service).await?;
-    principal.directory().build_rings(&service).await?;
+    let service = service_with_rings(&principal, &query.namespace, &query.service).await?;
     Ok(Json(long_work(|| estimate_moves(&service, &query)).await))
 }
 
@@ -172,7 +163,7 @@ fn estimate_moves(service: &Service, query: &MovesQuery) -> MovesJson {
     }
 }
 
-async fn readable_service(
+async fn service_with_rings(
     principal: &Principal,
     namespace: &str,
     service: &str,
@@ -188,5 +179,6 @@ async fn readable_service(
             format!("viewing the ring of {name} requires read permission on all its instances"),
         )
     })?;
+    directory.build_rings(&service).await?;
     Ok(service)
 }

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Json;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prometheus::Histogram;
 use prometheus::core::Collector;
 use quorate_core::access::roles::Role;
@@ -89,7 +89,7 @@ impl Samples {
             if let Some(components) = components.get() {
                 let now = Totals::now(components);
                 if let Some(before) = before.replace(now) {
-                    let mut samples = self.lock();
+                    let mut samples = self.0.lock();
                     samples.push_back(
                         now.since(&before, components.backend.coordinator.view().cluster_time().0),
                     );
@@ -100,15 +100,11 @@ impl Samples {
             sleep(INTERVAL).await;
         }
     }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Sample>> {
-        self.0.lock()
-    }
 }
 
 /// Returns the retained samples. Requires the reader role.
 pub async fn samples(principal: Principal, samples: Samples) -> JsonResult<Vec<Sample>> {
     principal.require_role("status", Role::Reader).await?;
-    let samples = samples.lock().iter().copied().collect();
+    let samples = samples.0.lock().iter().copied().collect();
     Ok(Json(samples))
 }

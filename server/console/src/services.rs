@@ -206,16 +206,16 @@ pub async fn set_weight(principal: Principal, query: InstanceQuery) -> JsonResul
     Ok(Json(WriteJson { zxid: changed.0 }))
 }
 
-/// The query of `PUT /api/policy`.
+/// The query of `PUT /api/policy` and `GET /api/ring`.
 #[derive(Debug, Deserialize)]
-pub struct PolicyQuery {
-    namespace: String,
-    service: String,
+pub struct NameQuery {
+    pub(crate) namespace: String,
+    pub(crate) service: String,
 }
 
 /// Updates a service's policy from a [`PolicyJson`] body. Policy fields that `PolicyJson` does not define
 /// keep their values.
-pub async fn set_policy(principal: Principal, query: PolicyQuery, changed: Bytes) -> JsonResult<WriteJson> {
+pub async fn set_policy(principal: Principal, query: NameQuery, changed: Bytes) -> JsonResult<WriteJson> {
     let name = find_name(&principal, &query.namespace, &query.service)?;
     principal.directory().check_readable(&name, &principal.identities)?;
     let changed: PolicyJson = serde_json::from_slice(&changed)

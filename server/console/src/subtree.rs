@@ -24,7 +24,7 @@ use quorate_subtree::{
 use serde::{Deserialize, Serialize};
 
 use crate::BODY_BYTES_MAX;
-use crate::request::{ApiError, JsonResult, Principal, skip_inaccessible, unexpected};
+use crate::request::{ApiError, JsonResult, Principal, unexpected};
 
 /// The maximum number of nodes in an exported or imported file. An import is one transaction, so this equals
 /// the default limit on operations per transaction.
@@ -169,7 +169,8 @@ impl Reader for User {
     async fn node(&self, path: &str) -> Result<Option<(Node, bool)>, Error> {
         match self.read(path).await {
             Err(error) if error.kind == ErrorKind::NoAuth => Ok(Some((Node::denied(path.into()), false))),
-            read => skip_inaccessible(read),
+            Err(error) if error.kind == ErrorKind::NoNode => Ok(None),
+            read => read.map(Some),
         }
     }
 
