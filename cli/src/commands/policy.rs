@@ -85,12 +85,12 @@ pub(super) async fn security_settings(context: &mut Context) -> Outcome<String> 
 /// Fetches the cluster's access policy. Returns an empty response if the member runs a release before 0.3.0,
 /// which does not implement the RPC.
 async fn fetch(context: &mut Context) -> Outcome<v1::AccessPolicyResponse> {
-    let get = async |client: &mut AccessClient<Authorized>, request: v1::GetAccessPolicyRequest| match client
-        .get_access_policy(request)
-        .await
-    {
-        Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(Default::default())),
-        response => response,
+    let get = async |client: &mut AccessClient<Authorized>, request: v1::GetAccessPolicyRequest| {
+        let response = client.get_access_policy(request).await;
+        match response {
+            Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(Default::default())),
+            response => response,
+        }
     };
     context.api.call(Call::Read, get, &v1::GetAccessPolicyRequest {}).await
 }
