@@ -145,7 +145,8 @@ async fn run(
         stop(member).await;
         return access.map(drop);
     };
-    let administration = Administration { access, audit, xds };
+    let administration =
+        Administration { coordinator: member.backend.coordinator.clone(), access, audit, xds };
     workers.enter(|| {
         member.tasks.extend(frontends.serve_clients(&config, &member.backend, administration, &environment));
         if !is_repairing {

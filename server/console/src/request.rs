@@ -68,9 +68,7 @@ impl Principal {
         operation: &'static str,
         role: Role,
     ) -> Result<&ConsoleComponents, Error> {
-        let ConsoleComponents { backend, administration, .. } = &self.components;
-        let admitted =
-            administration.authorise(&backend.coordinator, operation, &self.identities, role).await;
+        let admitted = self.components.administration.authorise(operation, &self.identities, role).await;
         admitted.map_err(|error| self.name_in_denial(error))?;
         Ok(&self.components)
     }
@@ -80,10 +78,8 @@ impl Principal {
     /// # Errors
     /// The same as [`Principal::require_role`].
     pub async fn scope(&self, operation: &'static str) -> Result<(Scope, &Backend), Error> {
-        let ConsoleComponents { backend, administration, .. } = &self.components;
-        let scope =
-            administration.scope(&backend.coordinator, operation, &self.identities, Role::Operator).await;
-        Ok((scope.map_err(|error| self.name_in_denial(error))?, backend))
+        let scope = self.components.administration.scope(operation, &self.identities, Role::Operator).await;
+        Ok((scope.map_err(|error| self.name_in_denial(error))?, &self.components.backend))
     }
 
     fn name_in_denial(&self, error: Error) -> Error {

@@ -53,10 +53,7 @@ pub fn describe(call: &Call<'_>) -> Result<Response, Failure> {
 
 /// Handles `agent/members`: lists the cluster's members as Consul's servers. Nothing monitors nodes, so all are alive.
 pub async fn members(call: &Call<'_>) -> Result<Response, Failure> {
-    call.components
-        .administration
-        .authorise(call.coordinator(), "status", &call.identities, Role::Reader)
-        .await?;
+    call.components.administration.authorise("status", &call.identities, Role::Reader).await?;
     let suffix =
         if call.flag("wan")? == Some(true) { format!(".{}", call.datacenter()) } else { String::new() };
     let members = call.components.backend.admin.membership.members().into_iter().map(|member| {
@@ -214,8 +211,7 @@ pub fn leader(call: &Call<'_>) -> Response {
 
 /// Handles `status/peers`: the peer addresses of the voters.
 pub async fn peers(call: &Call<'_>) -> Result<Response, Failure> {
-    let administration = &call.components.administration;
-    administration.authorise(call.coordinator(), "status", &call.identities, Role::Reader).await?;
+    call.components.administration.authorise("status", &call.identities, Role::Reader).await?;
     let voters =
         call.components.backend.admin.membership.members().into_iter().filter(|member| member.is_voter);
     Ok(Json(voters.map(|member| member.address.peer).collect::<Vec<_>>()).into_response())

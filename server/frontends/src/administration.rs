@@ -15,6 +15,8 @@ use crate::xds_clients::Clients;
 /// The authorisation settings and shared state that administrative requests need.
 #[derive(Clone, Debug)]
 pub struct Administration {
+    /// Provides the roles and the access policy.
+    pub coordinator: Coordinator,
     /// Manages the access policy, users and tokens.
     pub access: AccessAdmin,
     /// The audit log, if one is configured.
@@ -31,12 +33,11 @@ impl Administration {
     /// Returns `NoAuth` if the caller lacks `role`. The message names the role.
     pub async fn authorise(
         &self,
-        coordinator: &Coordinator,
         operation: &'static str,
         identities: &[Identity],
         role: Role,
     ) -> Result<(), Error> {
-        let checked = self.check_role(coordinator, identities, role).await;
+        let checked = self.check_role(identities, role).await;
         if let Some(audit) = &self.audit
             && (role > Role::Reader || checked.is_err())
         {
@@ -51,18 +52,17 @@ impl Administration {
     /// `NoAuth` if the caller has neither `role` nor a team.
     pub async fn scope(
         &self,
-        coordinator: &Coordinator,
         operation: &'static str,
         identities: &[Identity],
         role: Role,
     ) -> Result<Scope, Error> {
-        let authorizer = coordinator.authorizer();
+        let authorizer = self.coordinator.authorizer();
         if !authorizer.acts_as(role, identities)
             && let Some(team) = authorizer.access().team_of(identities)
         {
             return Ok(Scope::Team(team.clone()));
         }
-        self.authorise(coordinator, operation, identities, role).await.map(|()| Scope::All)
+        self.authorise(operation, identities, role).await.map(|()| Scope::All)
     }
 
     /// Runs a membership change if the caller is an admin, and writes the outcome and the affected `members`
@@ -72,13 +72,12 @@ impl Administration {
     /// `NoAuth` if the caller is not an admin, or the error that `change` returns.
     pub async fn change_members<T>(
         &self,
-        coordinator: &Coordinator,
         operation: &'static str,
         identities: &[Identity],
         members: Vec<u64>,
         change: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        self.authorise(coordinator, operation, identities, Role::Admin).await?;
+        self.authorise(operation, identities, Role::Admin).await?;
         let changed = change.await;
         if let Some(audit) = &self.audit {
             audit.record_membership_change(operation, identities, members, changed.as_ref().err());
@@ -86,24 +85,19 @@ impl Administration {
         changed
     }
 
-    async fn check_role(
-        &self,
-        coordinator: &Coordinator,
-        identities: &[Identity],
-        role: Role,
-    ) -> Result<(), Error> {
+    async fn check_role(&self, identities: &[Identity], role: Role) -> Result<(), Error> {
         if !identities.contains(&Identity::superuser()) {
-            coordinator.authorizer().wait_policy_known().await?;
+            self.coordinator.authorizer().wait_policy_known().await?;
         }
-        if !coordinator.authorizer().requires_roles() {
+        if !self.coordinator.authorizer().requires_roles() {
             return Ok(());
         }
         if role == Role::Admin {
             // Catch up with the leader first, so that a role that was just revoked is not honoured. Catching
             // up needs a quorum, which admin operations need anyway.
-            coordinator.reads().wait_fresh(Consistency::Linearizable).await?;
+            self.coordinator.reads().wait_fresh(Consistency::Linearizable).await?;
         }
-        if coordinator.view().with_state(|state| state.has_role(identities, role)) {
+        if self.coordinator.view().with_state(|state| state.has_role(identities, role)) {
             return Ok(());
         }
         let detail = format!(

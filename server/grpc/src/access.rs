@@ -1,5 +1,6 @@
 //! The `Access` service: the access policy, users and tokens.
 
+use quorate_admin::access::AccessAdmin;
 use quorate_coordination::access::check_connection;
 use quorate_core::access::accounts::{Token, USER};
 use quorate_core::access::acl::{Identity, Permissions};
@@ -8,7 +9,6 @@ use quorate_core::access::roles::{self, Role};
 use quorate_core::error::Error;
 use quorate_core::id::Zxid;
 use quorate_core::operations::request::Consistency;
-use quorate_frontends::administration::Administration;
 use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 
@@ -29,32 +29,22 @@ type Changed = Result<Response<v1::AccountChangeResponse>, Status>;
 #[derive(Debug)]
 pub struct AccessService {
     context: ServiceContext,
-    administration: Administration,
 }
 
 impl AccessService {
     /// Creates the service.
-    pub fn new(context: ServiceContext, administration: Administration) -> AccessService {
-        AccessService { context, administration }
+    pub fn new(context: ServiceContext) -> AccessService {
+        AccessService { context }
     }
 
-    /// Checks that the caller has `role`. Returns the request's message and the caller's identities.
-    async fn authorise<M>(
-        &self,
-        operation: &'static str,
-        request: Request<M>,
-        role: Role,
-    ) -> Result<(M, Vec<Identity>), Status> {
-        let (message, identities) = self.context.open(request, |_| &[])?;
-        let coordinator = &self.context.coordinator;
-        self.administration.authorise(coordinator, operation, &identities, role).await.map_err(to_status)?;
-        Ok((message, identities))
+    fn admin(&self) -> &AccessAdmin {
+        &self.context.administration.access
     }
 
     fn describe(&self, policy: Policy) -> Response<v1::AccessPolicyResponse> {
         Response::new(v1::AccessPolicyResponse {
             policy: policy.entries().into_iter().map(|(key, value)| (key.into(), value.into())).collect(),
-            member_settings: self.administration.access.member_settings.to_vec(),
+            member_settings: self.admin().member_settings.to_vec(),
         })
     }
 }
@@ -65,7 +55,7 @@ impl v1::access_server::Access for AccessService {
         &self,
         request: Request<v1::GetAccessPolicyRequest>,
     ) -> Result<Response<v1::AccessPolicyResponse>, Status> {
-        self.authorise("get_access_policy", request, Role::Reader).await?;
+        self.context.authorise("get_access_policy", request, Role::Reader).await?;
         let coordinator = &self.context.coordinator;
         coordinator.reads().wait_fresh(Consistency::Linearizable).await.map_err(to_status)?;
         Ok(self.describe(coordinator.authorizer().access().policy()))
@@ -76,7 +66,7 @@ impl v1::access_server::Access for AccessService {
         request: Request<v1::SetAccessPolicyRequest>,
     ) -> Result<Response<v1::AccessPolicyResponse>, Status> {
         let connection = caller_of(&request);
-        let (message, caller) = self.authorise("set_access_policy", request, Role::Admin).await?;
+        let (message, caller) = self.context.authorise("set_access_policy", request, Role::Admin).await?;
         let edit = |policy: &mut Policy| {
             message.changes.iter().try_for_each(|(key, value)| policy.set(key, value))?;
             check_connection(policy.connections, &connection).map_err(|_| {
@@ -86,7 +76,7 @@ impl v1::access_server::Access for AccessService {
                 Error::bad_arguments(detail)
             })
         };
-        Ok(self.describe(self.administration.access.set_policy(&caller, edit).await.map_err(to_status)?))
+        Ok(self.describe(self.admin().set_policy(&caller, edit).await.map_err(to_status)?))
     }
 
     async fn check_access(
@@ -95,7 +85,7 @@ impl v1::access_server::Access for AccessService {
     ) -> Result<Response<v1::CheckAccessResponse>, Status> {
         let (message, mut identities) = match request.get_ref().caller {
             true => self.context.open(request, |_| &[])?,
-            false => self.authorise("check_access", request, Role::Operator).await?,
+            false => self.context.authorise("check_access", request, Role::Operator).await?,
         };
         let (coordinator, path) = (&self.context.coordinator, message.path);
         coordinator
@@ -120,8 +110,8 @@ impl v1::access_server::Access for AccessService {
     }
 
     async fn add_user(&self, request: Request<v1::UserPasswordRequest>) -> Changed {
-        let (message, caller) = self.authorise("add_user", request, Role::Admin).await?;
-        changed(self.administration.access.add_user(&caller, &message.name, &message.password).await)
+        let (message, caller) = self.context.authorise("add_user", request, Role::Admin).await?;
+        changed(self.admin().add_user(&caller, &message.name, &message.password).await)
     }
 
     async fn change_password(&self, request: Request<v1::UserPasswordRequest>) -> Changed {
@@ -132,22 +122,22 @@ impl v1::access_server::Access for AccessService {
             caller.push(Identity::superuser());
             request.into_inner()
         } else {
-            self.authorise("change_password", request, Role::Admin).await?.0
+            self.context.authorise("change_password", request, Role::Admin).await?.0
         };
-        changed(self.administration.access.change_password(&caller, &message.name, &message.password).await)
+        changed(self.admin().change_password(&caller, &message.name, &message.password).await)
     }
 
     async fn remove_user(&self, request: Request<v1::RemoveUserRequest>) -> Changed {
-        let (message, caller) = self.authorise("remove_user", request, Role::Admin).await?;
-        changed(self.administration.access.remove_user(&caller, &message.name).await)
+        let (message, caller) = self.context.authorise("remove_user", request, Role::Admin).await?;
+        changed(self.admin().remove_user(&caller, &message.name).await)
     }
 
     async fn list_users(
         &self,
         request: Request<v1::ListUsersRequest>,
     ) -> Result<Response<v1::ListUsersResponse>, Status> {
-        self.authorise("list_users", request, Role::Operator).await?;
-        let users = self.administration.access.users().await.map_err(to_status)?;
+        self.context.authorise("list_users", request, Role::Operator).await?;
+        let users = self.admin().users().await.map_err(to_status)?;
         let users = users.into_iter().map(|(name, changed)| v1::UserInfo { name, changed_ms: changed.0 });
         Ok(Response::new(v1::ListUsersResponse { users: users.collect() }))
     }
@@ -156,23 +146,23 @@ impl v1::access_server::Access for AccessService {
         &self,
         request: Request<v1::CreateTokenRequest>,
     ) -> Result<Response<v1::CreateTokenResponse>, Status> {
-        let (message, caller) = self.authorise("create_token", request, Role::Admin).await?;
-        let created = self.administration.access.create_token(&caller, &message.name, message.ttl_ms).await;
+        let (message, caller) = self.context.authorise("create_token", request, Role::Admin).await?;
+        let created = self.admin().create_token(&caller, &message.name, message.ttl_ms).await;
         let (id, token, record) = created.map_err(to_status)?;
         Ok(Response::new(v1::CreateTokenResponse { info: Some(token_info((id, record))), token }))
     }
 
     async fn revoke_token(&self, request: Request<v1::RevokeTokenRequest>) -> Changed {
-        let (message, caller) = self.authorise("revoke_token", request, Role::Admin).await?;
-        changed(self.administration.access.revoke_token(&caller, &message.id).await)
+        let (message, caller) = self.context.authorise("revoke_token", request, Role::Admin).await?;
+        changed(self.admin().revoke_token(&caller, &message.id).await)
     }
 
     async fn list_tokens(
         &self,
         request: Request<v1::ListTokensRequest>,
     ) -> Result<Response<v1::ListTokensResponse>, Status> {
-        self.authorise("list_tokens", request, Role::Operator).await?;
-        let tokens = self.administration.access.tokens().await.map_err(to_status)?;
+        self.context.authorise("list_tokens", request, Role::Operator).await?;
+        let tokens = self.admin().tokens().await.map_err(to_status)?;
         Ok(Response::new(v1::ListTokensResponse { tokens: tokens.into_iter().map(token_info).collect() }))
     }
 }

@@ -10,7 +10,6 @@ use quorate_core::operations::request::Consistency;
 use quorate_core::state::State;
 use quorate_core::tree::path::{self, is_within};
 use quorate_core::watches::change::ChangeKind;
-use quorate_frontends::administration::Administration;
 use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 
@@ -28,12 +27,11 @@ const PAGE_BLOCKS: usize = 16;
 #[derive(Debug)]
 pub struct BulkService {
     context: ServiceContext,
-    administration: Administration,
 }
 
 impl BulkService {
-    pub fn new(context: ServiceContext, administration: Administration) -> BulkService {
-        BulkService { context, administration }
+    pub fn new(context: ServiceContext) -> BulkService {
+        BulkService { context }
     }
 
     /// Checks that the caller may make bulk writes, and waits until this member has applied all committed
@@ -43,12 +41,8 @@ impl BulkService {
         operation: &'static str,
         request: Request<M>,
     ) -> Result<(M, Vec<Identity>), Status> {
-        let (message, identities) = self.context.open(request, |_| &[])?;
+        let (message, identities) = self.context.authorise(operation, request, Role::Admin).await?;
         let coordinator = &self.context.coordinator;
-        self.administration
-            .authorise(coordinator, operation, &identities, Role::Admin)
-            .await
-            .map_err(to_status)?;
         coordinator.reads().wait_fresh(Consistency::Linearizable).await.map_err(to_status)?;
         if coordinator.availability().awaits_first_upgrade() {
             let detail = "the new cluster has not set its cluster version yet; try again";

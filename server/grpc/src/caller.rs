@@ -4,8 +4,10 @@ use quorate_coordination::Coordinator;
 use quorate_coordination::auth::{self, Authenticator};
 use quorate_core::access::accounts::USER;
 use quorate_core::access::acl::Identity;
+use quorate_core::access::roles::Role;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_discovery::Discovery;
+use quorate_frontends::administration::Administration;
 use quorate_proto::convert::{status_from_error, status_with_code};
 use quorate_proto::v1;
 use quorate_transport::security::socket::Caller;
@@ -21,13 +23,24 @@ pub struct ServiceContext {
     pub coordinator: Coordinator,
     /// The service registry.
     pub discovery: Discovery,
+    /// Authorises and audits administrative calls.
+    pub administration: Administration,
     authenticator: Authenticator,
 }
 
 impl ServiceContext {
-    /// Bundles the registry, its coordinator and the authenticator.
-    pub fn new(discovery: Discovery, authenticator: Authenticator) -> ServiceContext {
-        ServiceContext { coordinator: discovery.coordinator().clone(), discovery, authenticator }
+    /// Bundles the registry, its coordinator and the components that check callers.
+    pub fn new(
+        discovery: Discovery,
+        administration: Administration,
+        authenticator: Authenticator,
+    ) -> ServiceContext {
+        ServiceContext {
+            coordinator: discovery.coordinator().clone(),
+            discovery,
+            administration,
+            authenticator,
+        }
     }
 
     /// Verifies a credential that a session presents, and returns the identities that the credential
@@ -94,6 +107,28 @@ impl ServiceContext {
             call.complete(&identities);
         }
         Ok((request.into_inner(), identities))
+    }
+
+    /// Like [`ServiceContext::open`] for a message without credentials, but also checks that the caller has `role`.
+    pub async fn authorise<M>(
+        &self,
+        operation: &'static str,
+        request: Request<M>,
+        role: Role,
+    ) -> Result<(M, Vec<Identity>), Status> {
+        let (message, identities) = self.open(request, |_| &[])?;
+        self.require_role(operation, &identities, role).await?;
+        Ok((message, identities))
+    }
+
+    /// Checks that `identities` have `role`, and audits the call as [`Administration::authorise`] does.
+    pub async fn require_role(
+        &self,
+        operation: &'static str,
+        identities: &[Identity],
+        role: Role,
+    ) -> Result<(), Status> {
+        self.administration.authorise(operation, identities, role).await.map_err(to_status)
     }
 
     fn add_credentials(

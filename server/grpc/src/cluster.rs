@@ -19,7 +19,6 @@ use quorate_core::id::{MemberId, SessionId};
 use quorate_core::operations::request::Consistency;
 use quorate_core::text::HostPort;
 use quorate_frontends::Backend;
-use quorate_frontends::administration::Administration;
 use quorate_proto::convert::consistency_or_default;
 use quorate_proto::v1;
 use tonic::{Request, Response, Status};
@@ -39,12 +38,11 @@ const LOCKS_PAGE_SIZE: usize = 500;
 pub struct ClusterService {
     context: ServiceContext,
     backend: Backend,
-    administration: Administration,
 }
 
 impl ClusterService {
-    pub fn new(context: ServiceContext, backend: Backend, administration: Administration) -> ClusterService {
-        ClusterService { context, backend, administration }
+    pub fn new(context: ServiceContext, backend: Backend) -> ClusterService {
+        ClusterService { context, backend }
     }
 
     /// Checks that the caller has `role`, and returns the request's message.
@@ -54,20 +52,7 @@ impl ClusterService {
         request: Request<M>,
         role: Role,
     ) -> Result<M, Status> {
-        Ok(self.authorise_caller(operation, request, role).await?.0)
-    }
-
-    /// Like [`ClusterService::authorise`], and also returns the caller's identities.
-    async fn authorise_caller<M>(
-        &self,
-        operation: &'static str,
-        request: Request<M>,
-        role: Role,
-    ) -> Result<(M, Vec<Identity>), Status> {
-        let (request, identities) = self.context.open(request, |_| &[])?;
-        let coordinator = &self.context.coordinator;
-        self.administration.authorise(coordinator, operation, &identities, role).await.map_err(to_status)?;
-        Ok((request, identities))
+        Ok(self.context.authorise(operation, request, role).await?.0)
     }
 
     /// Returns the request's message, and whose data the caller may see: everyone's with `role`, or else its team's.
@@ -78,7 +63,7 @@ impl ClusterService {
         role: Role,
     ) -> Result<(M, Scope), Status> {
         let (message, identities) = self.context.open(request, |_| &[])?;
-        let scope = self.administration.scope(&self.context.coordinator, operation, &identities, role).await;
+        let scope = self.context.administration.scope(operation, &identities, role).await;
         Ok((message, scope.map_err(to_status)?))
     }
 
@@ -90,11 +75,9 @@ impl ClusterService {
         members: Vec<u64>,
         change: impl Future<Output = Result<(), Error>>,
     ) -> Result<Response<v1::MembershipResponse>, Status> {
-        let coordinator = &self.context.coordinator;
-        self.administration
-            .change_members(coordinator, operation, identities, members, change)
-            .await
-            .map_err(to_status)?;
+        let changed =
+            self.context.administration.change_members(operation, identities, members, change).await;
+        changed.map_err(to_status)?;
         Ok(Response::new(v1::MembershipResponse { members: self.backend.monitor.member_list() }))
     }
 }
@@ -114,7 +97,7 @@ impl v1::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<v1::HealthRequest>,
     ) -> Result<Response<v1::HealthResponse>, Status> {
-        let (message, identities) = self.authorise_caller("health", request, Role::Reader).await?;
+        let (message, identities) = self.context.authorise("health", request, Role::Reader).await?;
         let mut response = self.backend.monitor.check_health(message.probe).await;
         if message.probe && self.context.coordinator.authorizer().acts_as(Role::Operator, &identities) {
             self.backend.monitor.check_contents(self.context.discovery.directory(), &mut response).await;
@@ -190,15 +173,13 @@ impl v1::cluster_server::Cluster for ClusterService {
     ) -> Result<Response<v1::ReconcileResponse>, Status> {
         let (message, identities) = self.context.open(request, |_| &[])?;
         let reconciled = async {
-            self.administration
-                .authorise(&self.context.coordinator, "reconcile", &identities, Role::Admin)
-                .await?;
+            self.context.administration.authorise("reconcile", &identities, Role::Admin).await?;
             message.voters.iter().try_for_each(|peer| check_address("voters", peer))?;
             message.observers.iter().try_for_each(|peer| check_address("observers", peer))?;
             self.backend.admin.membership.reconcile(&message).await
         };
         let response = reconciled.await.map_err(to_status)?;
-        if let (Some(audit), Some(step)) = (&self.administration.audit, &response.taken) {
+        if let (Some(audit), Some(step)) = (&self.context.administration.audit, &response.taken) {
             let members = step.replaces.into_iter().chain([step.id]).collect();
             audit.record_membership_change("reconcile", &identities, members, None);
         }
@@ -404,7 +385,7 @@ impl v1::cluster_server::Cluster for ClusterService {
         if !(1..=1000).contains(&limit) {
             return Err(to_status(Error::bad_arguments("limit: must be from 1 to 1000")));
         }
-        let Some(audit) = &self.administration.audit else {
+        let Some(audit) = &self.context.administration.audit else {
             return Err(to_status(Error::bad_arguments(
                 "the audit log is off on this member; set audit_log to record who changes nodes",
             )));
@@ -443,7 +424,7 @@ impl v1::cluster_server::Cluster for ClusterService {
         request: Request<v1::ListXdsClientsRequest>,
     ) -> Result<Response<v1::ListXdsClientsResponse>, Status> {
         self.authorise("list_xds_clients", request, Role::Reader).await?;
-        Ok(Response::new(v1::ListXdsClientsResponse { clients: self.administration.xds.all() }))
+        Ok(Response::new(v1::ListXdsClientsResponse { clients: self.context.administration.xds.all() }))
     }
 
     async fn list_quotas(

@@ -128,7 +128,7 @@ pub async fn serve(
         TaskGuard::spawn("grpc health", run_health(health, coordinator.availability().readiness()));
     let counting = RequestMetricsLayer::new(coordinator.metrics());
     let authorize = authorization::Authorize::new(coordinator.clone(), authenticator.clone());
-    let context = ServiceContext::new(backend.discovery.clone(), authenticator);
+    let context = ServiceContext::new(backend.discovery.clone(), administration, authenticator);
     let reflection = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(quorate_proto::FILE_DESCRIPTOR_SET)
@@ -145,7 +145,7 @@ pub async fn serve(
     let routes = hosted(context.clone())
         .add_service(limited!(
             v1::session_server::SessionServer,
-            session::SessionService::new(context.clone(), administration.clone())
+            session::SessionService::new(context.clone())
         ))
         .add_service(limited!(v1::znodes_server::ZnodesServer, znodes::ZnodesService::new(context.clone())))
         .add_service(limited!(v1::locks_server::LocksServer, locks::LocksService::new(context.clone())))
@@ -159,24 +159,18 @@ pub async fn serve(
         ))
         .add_service(limited!(v1::ring_server::RingServer, ring::RingService::new(context.clone())))
         .add_service(limited!(v1::shards_server::ShardsServer, shards::ShardsService::new(context.clone())))
-        .add_service(limited!(
-            v1::bulk_server::BulkServer,
-            bulk::BulkService::new(context.clone(), administration.clone())
-        ))
+        .add_service(limited!(v1::bulk_server::BulkServer, bulk::BulkService::new(context.clone())))
         .add_service(DestinationServer::new(linkerd.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(OutboundPoliciesServer::new(linkerd).max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(limited!(ExternalScalerServer, ScalerService::new(context.clone())))
-        .add_service(limited!(
-            v1::access_server::AccessServer,
-            access::AccessService::new(context.clone(), administration.clone())
-        ))
+        .add_service(limited!(v1::access_server::AccessServer, access::AccessService::new(context.clone())))
         .add_service(limited!(
             v1::links_server::LinksServer,
-            links::LinksService::new(context.clone(), backend.clone(), administration.clone())
+            links::LinksService::new(context.clone(), backend.clone())
         ))
         .add_service(limited!(
             v1::cluster_server::ClusterServer,
-            cluster::ClusterService::new(context, backend, administration)
+            cluster::ClusterService::new(context, backend)
         ))
         .add_service(health_service)
         .add_service(reflection_v1)

@@ -11,7 +11,6 @@ use quorate_core::registry::names::check_label;
 use quorate_discovery::links::exports::ExportStream;
 use quorate_discovery::links::record::{Link, State, StoredStatus};
 use quorate_frontends::Backend;
-use quorate_frontends::administration::Administration;
 use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 
@@ -23,25 +22,11 @@ use super::large_responses::{Streamed, streaming};
 pub struct LinksService {
     context: ServiceContext,
     backend: Backend,
-    administration: Administration,
 }
 
 impl LinksService {
-    pub fn new(context: ServiceContext, backend: Backend, administration: Administration) -> LinksService {
-        LinksService { context, backend, administration }
-    }
-
-    async fn authorise<M>(
-        &self,
-        operation: &'static str,
-        request: Request<M>,
-        credentials: impl FnOnce(&M) -> &[v1::Credential],
-        role: Role,
-    ) -> Result<M, Status> {
-        let (message, identities) = self.context.open(request, credentials)?;
-        let coordinator = &self.context.coordinator;
-        self.administration.authorise(coordinator, operation, &identities, role).await.map_err(to_status)?;
-        Ok(message)
+    pub fn new(context: ServiceContext, backend: Backend) -> LinksService {
+        LinksService { context, backend }
     }
 
     fn status(
@@ -87,8 +72,8 @@ impl v1::links_server::Links for LinksService {
         &self,
         request: Request<v1::CreateLinkRequest>,
     ) -> Result<Response<v1::CreateLinkResponse>, Status> {
-        let message =
-            self.authorise("create_link", request, |message| &message.credentials, Role::Admin).await?;
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
+        self.context.require_role("create_link", &identities, Role::Admin).await?;
         let link = message.link.unwrap_or_default();
         let link = Link {
             name: link.name,
@@ -107,8 +92,8 @@ impl v1::links_server::Links for LinksService {
         &self,
         request: Request<v1::RemoveLinkRequest>,
     ) -> Result<Response<v1::RemoveLinkResponse>, Status> {
-        let message =
-            self.authorise("remove_link", request, |message| &message.credentials, Role::Admin).await?;
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
+        self.context.require_role("remove_link", &identities, Role::Admin).await?;
         check_label("name", &message.name).map_err(to_status)?;
         self.backend.links.remove_link(&message.name).await.map_err(to_status)?;
         Ok(Response::new(v1::RemoveLinkResponse {}))
@@ -118,7 +103,8 @@ impl v1::links_server::Links for LinksService {
         &self,
         request: Request<v1::ListLinksRequest>,
     ) -> Result<Response<v1::ListLinksResponse>, Status> {
-        self.authorise("list_links", request, |message| &message.credentials, Role::Reader).await?;
+        let (_, identities) = self.context.open(request, |message| &message.credentials)?;
+        self.context.require_role("list_links", &identities, Role::Reader).await?;
         let coordinator = &self.context.coordinator;
         let links = self.backend.links.links().await.map_err(to_status)?;
         let lags = self.backend.links.fetch_lags().await;

@@ -22,7 +22,6 @@ use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, SessionId, WriteNumber, Zxid};
 use quorate_core::operations::command::Operation;
 use quorate_core::operations::request::ReadRequest;
-use quorate_frontends::administration::Administration;
 use quorate_frontends::requests::ResponseCounters;
 use quorate_proto::convert::results::connected;
 use quorate_proto::convert::{SessionRequest, bytes16, reply_to_read, reply_to_write};
@@ -48,15 +47,14 @@ const READ_FIELD: u32 = 5;
 #[derive(Debug)]
 pub struct SessionService {
     context: ServiceContext,
-    administration: Administration,
     responses: ResponseCounters,
 }
 
 impl SessionService {
     /// Creates the service and its request counters.
-    pub fn new(context: ServiceContext, administration: Administration) -> SessionService {
+    pub fn new(context: ServiceContext) -> SessionService {
         let responses = ResponseCounters::new(context.coordinator.metrics(), "session");
-        SessionService { context, administration, responses }
+        SessionService { context, responses }
     }
 }
 
@@ -127,7 +125,6 @@ impl v1::session_server::Session for SessionService {
         let accepted = connected(connection.attachment, self.context.coordinator.member(), connection.zxid);
         let reader = Reader {
             context: self.context.clone(),
-            administration: self.administration.clone(),
             identities,
             session: connection.attachment.session,
             epoch: connection.attachment.epoch,
@@ -160,7 +157,6 @@ impl v1::session_server::Session for SessionService {
 /// Reads the client's frames and forwards their requests to the session's inbox.
 struct Reader {
     context: ServiceContext,
-    administration: Administration,
     /// The identities that the client has authenticated as so far.
     identities: Vec<Identity>,
     session: SessionId,
@@ -222,9 +218,7 @@ impl Reader {
     /// Checks that the client has the operator role. Listing sessions requires that role on a session stream,
     /// as it does in `Cluster.ListSessions`.
     async fn authorise_operator(&self) -> Result<(), Error> {
-        self.administration
-            .authorise(&self.context.coordinator, "list_sessions", &self.identities, Role::Operator)
-            .await
+        self.context.administration.authorise("list_sessions", &self.identities, Role::Operator).await
     }
 
     async fn decode(&mut self, request: Result<v1::Request, Undecoded>) -> Option<Incoming> {

@@ -47,8 +47,7 @@ async fn response(frontend: &ZooKeeperFrontend, word: &str, identities: &[Identi
         return Some(format!("{word} is not executed because it is not in the whitelist.\n"));
     }
     if let Some(what) = OPERATOR_COMMANDS.into_iter().find(|known| *known == word)
-        && let Err(error) =
-            frontend.administration.authorise(&frontend.coordinator, what, identities, Role::Operator).await
+        && let Err(error) = frontend.administration.authorise(what, identities, Role::Operator).await
     {
         return Some(format!("{}\n", error.detail));
     }

@@ -82,7 +82,7 @@ pub async fn change(
         check_permission(frontend, identities)?;
         apply_change(frontend, &members, joining, leaving).await
     };
-    frontend.administration.change_members(&frontend.coordinator, "reconfig", identities, ids, change).await
+    frontend.administration.change_members("reconfig", identities, ids, change).await
 }
 
 async fn apply_change(
