@@ -28,15 +28,10 @@ type Changed = Result<Response<v1::AccountChangeResponse>, Status>;
 /// The `Access` service.
 #[derive(Debug)]
 pub struct AccessService {
-    context: ServiceContext,
+    pub(crate) context: ServiceContext,
 }
 
 impl AccessService {
-    /// Creates the service.
-    pub fn new(context: ServiceContext) -> AccessService {
-        AccessService { context }
-    }
-
     fn admin(&self) -> &AccessAdmin {
         &self.context.administration.access
     }

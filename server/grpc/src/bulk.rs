@@ -26,14 +26,10 @@ const PAGE_BLOCKS: usize = 16;
 /// The `Bulk` service.
 #[derive(Debug)]
 pub struct BulkService {
-    context: ServiceContext,
+    pub(crate) context: ServiceContext,
 }
 
 impl BulkService {
-    pub fn new(context: ServiceContext) -> BulkService {
-        BulkService { context }
-    }
-
     /// Checks that the caller may make bulk writes, and waits until this member has applied all committed
     /// writes. Returns the request's message and the caller's identities.
     async fn authorise<M>(

@@ -36,15 +36,11 @@ const LOCKS_PAGE_SIZE: usize = 500;
 /// The `Cluster` service.
 #[derive(Debug)]
 pub struct ClusterService {
-    context: ServiceContext,
-    backend: Backend,
+    pub(crate) context: ServiceContext,
+    pub(crate) backend: Backend,
 }
 
 impl ClusterService {
-    pub fn new(context: ServiceContext, backend: Backend) -> ClusterService {
-        ClusterService { context, backend }
-    }
-
     /// Checks that the caller has `role`, and returns the request's message.
     async fn authorise<M>(
         &self,

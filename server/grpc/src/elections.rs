@@ -14,13 +14,7 @@ use super::observe::{Observed, observe};
 /// The `Elections` service.
 #[derive(Debug)]
 pub struct ElectionsService {
-    context: ServiceContext,
-}
-
-impl ElectionsService {
-    pub fn new(context: ServiceContext) -> ElectionsService {
-        ElectionsService { context }
-    }
+    pub(crate) context: ServiceContext,
 }
 
 #[tonic::async_trait]

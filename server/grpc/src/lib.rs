@@ -73,10 +73,21 @@ use tonic::transport::Server;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
+use self::access::AccessService;
+use self::bulk::BulkService;
 use self::caller::ServiceContext;
+use self::cluster::ClusterService;
+use self::elections::ElectionsService;
+use self::links::LinksService;
+use self::locks::LocksService;
+use self::registry::RegistryService;
 use self::reject::reject_plaintext;
 use self::request_metrics::RequestMetricsLayer;
+use self::ring::RingService;
+use self::session::SessionService;
+use self::shards::ShardsService;
 use self::stale_streams::EndStaleStreams;
+use self::znodes::ZnodesService;
 use crate::linkerd::LinkerdService;
 use crate::scaler::ScalerService;
 
@@ -141,37 +152,28 @@ pub async fn serve(
             return;
         }
     };
-    let linkerd = LinkerdService::new(context.clone());
+    let linkerd = LinkerdService { context: context.clone() };
     let routes = hosted(context.clone())
-        .add_service(limited!(
-            v1::session_server::SessionServer,
-            session::SessionService::new(context.clone())
-        ))
-        .add_service(limited!(v1::znodes_server::ZnodesServer, znodes::ZnodesService::new(context.clone())))
-        .add_service(limited!(v1::locks_server::LocksServer, locks::LocksService::new(context.clone())))
+        .add_service(limited!(v1::session_server::SessionServer, SessionService::new(context.clone())))
+        .add_service(limited!(v1::znodes_server::ZnodesServer, ZnodesService { context: context.clone() }))
+        .add_service(limited!(v1::locks_server::LocksServer, LocksService { context: context.clone() }))
         .add_service(limited!(
             v1::elections_server::ElectionsServer,
-            elections::ElectionsService::new(context.clone())
+            ElectionsService { context: context.clone() }
         ))
-        .add_service(limited!(
-            v1::registry_server::RegistryServer,
-            registry::RegistryService::new(context.clone())
-        ))
-        .add_service(limited!(v1::ring_server::RingServer, ring::RingService::new(context.clone())))
-        .add_service(limited!(v1::shards_server::ShardsServer, shards::ShardsService::new(context.clone())))
-        .add_service(limited!(v1::bulk_server::BulkServer, bulk::BulkService::new(context.clone())))
+        .add_service(limited!(v1::registry_server::RegistryServer, RegistryService::new(context.clone())))
+        .add_service(limited!(v1::ring_server::RingServer, RingService::new(context.clone())))
+        .add_service(limited!(v1::shards_server::ShardsServer, ShardsService { context: context.clone() }))
+        .add_service(limited!(v1::bulk_server::BulkServer, BulkService { context: context.clone() }))
         .add_service(DestinationServer::new(linkerd.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(OutboundPoliciesServer::new(linkerd).max_decoding_message_size(MESSAGE_BYTES_MAX))
-        .add_service(limited!(ExternalScalerServer, ScalerService::new(context.clone())))
-        .add_service(limited!(v1::access_server::AccessServer, access::AccessService::new(context.clone())))
+        .add_service(limited!(ExternalScalerServer, ScalerService { context: context.clone() }))
+        .add_service(limited!(v1::access_server::AccessServer, AccessService { context: context.clone() }))
         .add_service(limited!(
             v1::links_server::LinksServer,
-            links::LinksService::new(context.clone(), backend.clone())
+            LinksService { context: context.clone(), backend: backend.clone() }
         ))
-        .add_service(limited!(
-            v1::cluster_server::ClusterServer,
-            cluster::ClusterService::new(context, backend)
-        ))
+        .add_service(limited!(v1::cluster_server::ClusterServer, ClusterService { context, backend }))
         .add_service(health_service)
         .add_service(reflection_v1)
         .add_service(reflection_v1alpha);

@@ -20,15 +20,11 @@ use super::large_responses::{Streamed, streaming};
 /// The `Links` service.
 #[derive(Debug)]
 pub struct LinksService {
-    context: ServiceContext,
-    backend: Backend,
+    pub(crate) context: ServiceContext,
+    pub(crate) backend: Backend,
 }
 
 impl LinksService {
-    pub fn new(context: ServiceContext, backend: Backend) -> LinksService {
-        LinksService { context, backend }
-    }
-
     fn status(
         &self,
         link: Link,

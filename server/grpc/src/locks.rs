@@ -13,13 +13,7 @@ use super::observe::{Observed, observe};
 /// The `Locks` service.
 #[derive(Debug)]
 pub struct LocksService {
-    context: ServiceContext,
-}
-
-impl LocksService {
-    pub fn new(context: ServiceContext) -> LocksService {
-        LocksService { context }
-    }
+    pub(crate) context: ServiceContext,
 }
 
 #[tonic::async_trait]

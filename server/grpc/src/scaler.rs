@@ -60,7 +60,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The `ExternalScaler` gRPC service. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct ScalerService {
-    context: ServiceContext,
+    pub(crate) context: ServiceContext,
 }
 
 /// The current load of a service and its number of waiting requests.
@@ -72,10 +72,6 @@ struct Usage {
 }
 
 impl ScalerService {
-    pub fn new(context: ServiceContext) -> ScalerService {
-        ScalerService { context }
-    }
-
     async fn usage(
         &self,
         metadata: &HashMap<String, String>,

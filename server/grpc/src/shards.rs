@@ -19,13 +19,7 @@ use super::leases::lease;
 /// The `Shards` service.
 #[derive(Debug)]
 pub struct ShardsService {
-    context: ServiceContext,
-}
-
-impl ShardsService {
-    pub fn new(context: ServiceContext) -> ShardsService {
-        ShardsService { context }
-    }
+    pub(crate) context: ServiceContext,
 }
 
 #[tonic::async_trait]

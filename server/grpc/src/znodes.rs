@@ -47,14 +47,10 @@ const EVENT_BATCH_MAX: usize = 256;
 /// The `Znodes` service.
 #[derive(Debug)]
 pub struct ZnodesService {
-    context: ServiceContext,
+    pub(crate) context: ServiceContext,
 }
 
 impl ZnodesService {
-    pub fn new(context: ServiceContext) -> ZnodesService {
-        ZnodesService { context }
-    }
-
     async fn write(
         &self,
         identities: Vec<Identity>,

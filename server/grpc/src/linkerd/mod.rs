@@ -40,7 +40,7 @@ use crate::caller::{ServiceContext, to_status};
 /// Implements the `Destination` and `OutboundPolicies` gRPC services. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct LinkerdService {
-    context: ServiceContext,
+    pub(crate) context: ServiceContext,
 }
 
 /// One proxy's subscription to a service.
@@ -59,10 +59,6 @@ struct PolicyWatch {
 }
 
 impl LinkerdService {
-    pub fn new(context: ServiceContext) -> LinkerdService {
-        LinkerdService { context }
-    }
-
     /// Waits until this member's registry is up to date. A lagging member could report a service as having no
     /// instances, and the proxy would then stop sending traffic to it.
     async fn wait_current(&self) -> Result<(), Status> {
