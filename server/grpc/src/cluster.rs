@@ -1,10 +1,9 @@
 //! The `Cluster` service: members, digests, snapshots and sessions, for operators.
 
-use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt};
+use futures_util::StreamExt;
 use quorate_admin::backup::{BackupProgress, ClusterIds, ExportError, LogPart};
 use quorate_admin::diagnostics::Scope;
 use quorate_admin::digests::{self, MemberDigest};
@@ -24,6 +23,7 @@ use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 
 use super::caller::{ServiceContext, to_status};
+use super::large_responses::Streamed;
 
 /// How long `Reconcile` waits for a new voter to serve. Clients retry a call that takes a few seconds, and would
 /// never learn of its step.
@@ -216,7 +216,7 @@ impl v1::cluster_server::Cluster for ClusterService {
         Ok(Response::new(v1::TransferLeaderResponse { leader_id, term }))
     }
 
-    type SnapshotStream = Pin<Box<dyn Stream<Item = Result<v1::SnapshotChunk, Status>> + Send>>;
+    type SnapshotStream = Streamed<v1::SnapshotChunk>;
 
     async fn snapshot(
         &self,
@@ -243,19 +243,14 @@ impl v1::cluster_server::Cluster for ClusterService {
         Ok(Response::new(Box::pin(parts.chain(futures_util::stream::once(async move { Ok(last) })))))
     }
 
-    type LogStream = Pin<Box<dyn Stream<Item = Result<v1::LogPart, Status>> + Send>>;
+    type LogStream = Streamed<v1::LogPart>;
 
     async fn log(&self, request: Request<v1::LogRequest>) -> Result<Response<Self::LogStream>, Status> {
         let first = self.authorise("log", request, Role::Operator).await?.from_index;
         let backups = self.backend.backups.clone();
-        let parts = futures_util::stream::unfold(Some(first), move |next| {
-            let backups = backups.clone();
-            async move {
-                match backups.log_part(next?).await {
-                    Ok(part) => Some((Ok(log_part(&part)), Some(part.through + 1))),
-                    Err(error) => Some((Err(to_status(error)), None)),
-                }
-            }
+        let parts = futures_util::stream::try_unfold((backups, first), |(backups, next)| async move {
+            let part = backups.log_part(next).await.map_err(to_status)?;
+            Ok::<_, Status>(Some((log_part(&part), (backups, part.through + 1))))
         });
         Ok(Response::new(Box::pin(parts)))
     }

@@ -8,8 +8,9 @@ use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 
 use super::caller::{ServiceContext, acquire_error_to_status, to_status};
+use super::large_responses::Streamed;
 use super::leases;
-use super::observe::{Observed, observe};
+use super::observe::observe;
 
 /// The `Elections` service.
 #[derive(Debug)]
@@ -75,7 +76,7 @@ impl v1::elections_server::Elections for ElectionsService {
         Ok(Response::new(v1::LeaderResponse { leader, zxid: zxid.0 }))
     }
 
-    type ObserveStream = Observed<v1::LeaderResponse>;
+    type ObserveStream = Streamed<v1::LeaderResponse>;
 
     async fn observe(
         &self,

@@ -7,8 +7,9 @@ use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 
 use super::caller::{ServiceContext, acquire_error_to_status, to_status};
+use super::large_responses::Streamed;
 use super::leases::{self, lease};
-use super::observe::{Observed, observe};
+use super::observe::observe;
 
 /// The `Locks` service.
 #[derive(Debug)]
@@ -70,7 +71,7 @@ impl v1::locks_server::Locks for LocksService {
         Ok(Response::new(v1::DequeueResponse { zxid: zxid.0 }))
     }
 
-    type ObserveStream = Observed<v1::ObserveResponse>;
+    type ObserveStream = Streamed<v1::ObserveResponse>;
 
     async fn observe(
         &self,

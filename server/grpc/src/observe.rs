@@ -1,9 +1,6 @@
 //! Streams the holder of a lock or the leader of an election: first the current one, then every change. Used
 //! by the `Locks` and `Elections` services.
 
-use std::pin::Pin;
-
-use futures_util::Stream;
 use quorate_coordination::Coordinator;
 use quorate_coordination::watcher::Watcher;
 use quorate_core::access::acl::Identity;
@@ -14,10 +11,8 @@ use quorate_proto::v1;
 use tonic::Status;
 
 use super::caller::to_status;
+use super::large_responses::Streamed;
 use super::leases::holder;
-
-/// A boxed stream of responses.
-pub type Observed<M> = Pin<Box<dyn Stream<Item = Result<M, Status>> + Send>>;
 
 /// Maximum number of watch events per batch. The holder is read once per batch.
 const EVENT_BATCH_MAX: usize = 1024;
@@ -29,7 +24,7 @@ pub async fn observe<M: Send + 'static>(
     path: String,
     identities: Vec<Identity>,
     show: fn(Option<v1::Holder>, Zxid) -> M,
-) -> Result<Observed<M>, Error> {
+) -> Result<Streamed<M>, Error> {
     coordinator.limits().check_path(&path)?;
     let watcher = Watcher::new(&coordinator, identities.clone());
     let observer = Observer { coordinator, path, identities, watcher, last: None };
@@ -42,12 +37,9 @@ pub async fn observe<M: Send + 'static>(
     };
     // Register the watch before the first read, so that no change is missed.
     observer.watcher.add(&add)?;
-    Ok(Box::pin(futures_util::stream::unfold(Some(observer), move |observer| async move {
-        let mut observer = observer?;
-        match observer.next().await {
-            Ok((holder, zxid)) => Some((Ok(show(holder, zxid)), Some(observer))),
-            Err(error) => Some((Err(to_status(error)), None)),
-        }
+    Ok(Box::pin(futures_util::stream::try_unfold(observer, move |mut observer| async move {
+        let (holder, zxid) = observer.next().await.map_err(to_status)?;
+        Ok::<_, Status>(Some((show(holder, zxid), observer)))
     })))
 }
 

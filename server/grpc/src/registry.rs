@@ -136,12 +136,9 @@ impl v1::registry_server::Registry for RegistryService {
         let registered = self.register_one(request, true).await?;
         let first = v1::KeepResponse { lease: registered.lease, zxid: registered.zxid };
         let renewer = LeaseRenewer::new(self.context.discovery.clone(), first).map_err(to_status)?;
-        Ok(Response::new(Box::pin(futures_util::stream::unfold(Some(renewer), |renewer| async move {
-            let mut renewer = renewer?;
-            match renewer.next().await {
-                Ok(update) => Some((Ok(update), Some(renewer))),
-                Err(error) => Some((Err(to_status(error)), None)),
-            }
+        Ok(Response::new(Box::pin(futures_util::stream::try_unfold(renewer, |mut renewer| async move {
+            let update = renewer.next().await.map_err(to_status)?;
+            Ok::<_, Status>(Some((update, renewer)))
         }))))
     }
 

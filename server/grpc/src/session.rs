@@ -4,10 +4,7 @@
 //! (the inbox). When the inbox is full, reading pauses, and HTTP/2 flow control slows the client down. A
 //! `Writer` drains the session's queue of outgoing messages (the outbox), and batches them into frames.
 
-use std::pin::Pin;
-
 use bytes::Bytes;
-use futures_util::Stream;
 use prometheus::Histogram;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
@@ -32,7 +29,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::authorization::CallIdentities;
 use super::caller::{ServiceContext, caller_of, to_status};
 use super::decoding::{SessionFrame, SessionFrames, Undecoded};
-use super::large_responses::{Reply, streaming_replies};
+use super::large_responses::{Reply, Streamed, streaming_replies};
 
 /// Maximum number of messages in one frame.
 const FRAME_MESSAGES: usize = 256;
@@ -58,13 +55,14 @@ impl SessionService {
     }
 }
 
-type Frames = Pin<Box<dyn Stream<Item = Result<v1::ServerFrame, Status>> + Send>>;
-
 #[tonic::async_trait]
 impl v1::session_server::Session for SessionService {
-    type OpenStream = Frames;
+    type OpenStream = Streamed<v1::ServerFrame>;
 
-    async fn open(&self, request: Request<Streaming<v1::ClientFrame>>) -> Result<Response<Frames>, Status> {
+    async fn open(
+        &self,
+        request: Request<Streaming<v1::ClientFrame>>,
+    ) -> Result<Response<Self::OpenStream>, Status> {
         let known = self.context.identities_of(&request);
         // The session checks its own credentials, among which a renewed token replaces the one in the headers.
         if let Some(call) = request.extensions().get::<CallIdentities>() {
@@ -72,16 +70,11 @@ impl v1::session_server::Session for SessionService {
         }
         let mut caller = caller_of(&request);
         let mut incoming = SessionFrames::of(&request)?;
-        let Some(mut first) = incoming.next().await? else {
-            return Err(Status::invalid_argument(
-                "connect: this field is required in the first frame of a session stream",
-            ));
+        let no_connect = || {
+            Status::invalid_argument("connect: this field is required in the first frame of a session stream")
         };
-        let Some(connect_request) = first.head.connect.take() else {
-            return Err(Status::invalid_argument(
-                "connect: this field is required in the first frame of a session stream",
-            ));
-        };
+        let mut first = incoming.next().await?.ok_or_else(no_connect)?;
+        let connect_request = first.head.connect.take().ok_or_else(no_connect)?;
         caller.is_upkeep = connect_request.resume.is_some();
         let attached = async {
             let identities = self.context.log_in(known, &connect_request.credentials).await?;
