@@ -179,7 +179,7 @@ pub async fn serve(
         .add_service(reflection_v1alpha);
     let mut server = server()
         .layer(counting)
-        .layer(link_guard::ConfineLinks)
+        .layer(tower::layer::layer_fn(link_guard::Confined))
         .layer(EndStaleStreams::new(coordinator.clone()))
         .layer(authorize)
         .layer(decoding::LimitRequests::new(&coordinator));

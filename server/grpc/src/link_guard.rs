@@ -10,27 +10,15 @@ use futures_util::future::Either;
 use http::{Request, Response};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_transport::security::socket::Caller;
-use tower::{Layer, Service};
+use tower::Service;
 
 use super::caller::to_status;
 
 const FOLLOW: &str = "/quorate.v1.Links/Follow";
 
-/// The layer that rejects every call from a linked cluster, except `Links.Follow`.
-#[derive(Clone, Copy)]
-pub(super) struct ConfineLinks;
-
-impl<S> Layer<S> for ConfineLinks {
-    type Service = Confined<S>;
-
-    fn layer(&self, inner: S) -> Confined<S> {
-        Confined(inner)
-    }
-}
-
 /// Wraps a gRPC service and rejects all calls from linked clusters, except calls to `Links.Follow`.
 #[derive(Clone)]
-pub(super) struct Confined<S>(S);
+pub(super) struct Confined<S>(pub S);
 
 impl<S, In, Out> Service<Request<In>> for Confined<S>
 where
