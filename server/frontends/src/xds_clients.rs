@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prometheus::{IntCounter, IntGauge};
 use quorate_core::registry::ServiceName;
 use quorate_core::text::escape;
@@ -63,7 +63,7 @@ impl Clients {
             connected_ms: self.environment.wall_clock().0,
             ..Default::default()
         };
-        let mut table = self.lock();
+        let mut table = self.table.lock();
         table.last += 1;
         let number = table.last;
         table.clients.insert(number, client);
@@ -73,7 +73,7 @@ impl Clients {
 
     /// Returns all clients, oldest connection first.
     pub fn all(&self) -> Vec<v1::XdsClient> {
-        let table = self.lock();
+        let table = self.table.lock();
         let with_warnings = |(number, client): (&u64, &v1::XdsClient)| {
             let services = table.warnings.get(number).into_iter().flatten();
             let listed = services.clone().filter(|_| table.without_id_hashing.contains(number));
@@ -87,15 +87,11 @@ impl Clients {
         };
         table.clients.iter().map(with_warnings).collect()
     }
-
-    fn lock(&self) -> MutexGuard<'_, ClientTable> {
-        self.table.lock()
-    }
 }
 
 impl ClientHandle {
     fn update(&self, change: impl FnOnce(&mut v1::XdsClient)) {
-        let mut table = self.clients.lock();
+        let mut table = self.clients.table.lock();
         if let Some(client) = table.clients.get_mut(&self.number) {
             change(client);
         }
@@ -104,7 +100,7 @@ impl ClientHandle {
     /// Records the client's node id and user agent, and whether it can follow a ring of ids.
     pub fn name(&self, node: &str, program: &str, hashes_ids: bool) {
         if !hashes_ids {
-            self.clients.lock().without_id_hashing.insert(self.number);
+            self.clients.table.lock().without_id_hashing.insert(self.number);
         }
         self.update(|client| (client.node, client.program) = (shortened(node), shortened(program)));
     }
@@ -126,7 +122,7 @@ impl ClientHandle {
 
     /// Replaces the warnings about the client's use of `service`.
     pub fn record_warnings(&self, service: ServiceName, texts: Arc<[String]>) {
-        let mut table = self.clients.lock();
+        let mut table = self.clients.table.lock();
         let is_listed = table.without_id_hashing.contains(&self.number);
         let warnings = table.warnings.entry(self.number).or_default();
         match texts.is_empty() && !is_listed {
@@ -137,12 +133,8 @@ impl ClientHandle {
 
     /// Drops the warnings about all but these services.
     pub fn retain_warnings(&self, services: &BTreeSet<ServiceName>) {
-        self.clients
-            .lock()
-            .warnings
-            .entry(self.number)
-            .or_default()
-            .retain(|name, _| services.contains(name));
+        let mut table = self.clients.table.lock();
+        table.warnings.entry(self.number).or_default().retain(|name, _| services.contains(name));
     }
 
     /// Records an ACK, and clears any earlier NACK for this resource type.
@@ -180,7 +172,7 @@ fn shortened(text: &str) -> String {
 
 impl Drop for ClientHandle {
     fn drop(&mut self) {
-        let mut table = self.clients.lock();
+        let mut table = self.clients.table.lock();
         table.clients.remove(&self.number);
         table.warnings.remove(&self.number);
         table.without_id_hashing.remove(&self.number);

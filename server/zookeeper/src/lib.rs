@@ -36,7 +36,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_admin::ClusterAdmin;
 use quorate_coordination::Coordinator;
 use quorate_coordination::auth::{Authenticator, merge_identities};
@@ -267,7 +267,7 @@ impl Connections {
         timeout_ms: u32,
         traffic: Arc<Traffic>,
     ) -> ListingGuard {
-        let mut known = self.lock();
+        let mut known = self.shared.lock();
         known.last += 1;
         let key = known.last;
         known
@@ -278,16 +278,12 @@ impl Connections {
 
     /// Returns all connections that have a session, oldest first.
     pub fn all(&self) -> Vec<ConnectionInfo> {
-        self.lock().listed.values().cloned().collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ConnectionTable> {
-        self.shared.lock()
+        self.shared.lock().listed.values().cloned().collect()
     }
 }
 
 impl Drop for ListingGuard {
     fn drop(&mut self) {
-        self.connections.lock().listed.remove(&self.key);
+        self.connections.shared.lock().listed.remove(&self.key);
     }
 }
