@@ -3,7 +3,7 @@
 use quorate_core::access::acl::Identity;
 use quorate_core::error::Error;
 use quorate_core::id::{Position, Zxid};
-use quorate_core::operations::request::ReadRequest;
+use quorate_core::operations::request::{ReadRequest, WatchId, WatchKind};
 use quorate_core::watches::WatcherId;
 use quorate_state::sessions::outbox::{OutboxReader, Outgoing, client_outbox};
 
@@ -33,6 +33,12 @@ impl Watcher {
     /// The same as an `AddWatch` request.
     pub fn add(&self, request: &ReadRequest) -> Result<Zxid, Error> {
         self.coordinator.local().watch(self.id, request)
+    }
+
+    /// Like [`Watcher::add`], for all later changes at or below `path`, without their values.
+    pub fn add_subtree(&self, id: WatchId, path: &str) -> Result<Zxid, Error> {
+        let kind = WatchKind::Recursive;
+        self.add(&ReadRequest::AddWatch { id, path: path.into(), kind, since: None, with_value: false })
     }
 
     /// Waits for events, and returns up to `limit` of them.

@@ -6,7 +6,7 @@ use quorate_coordination::watcher::Watcher;
 use quorate_core::access::acl::Identity;
 use quorate_core::error::Error;
 use quorate_core::id::Zxid;
-use quorate_core::operations::request::{ReadRequest, WatchId, WatchKind};
+use quorate_core::operations::request::WatchId;
 use quorate_proto::v1;
 use tonic::Status;
 
@@ -28,15 +28,8 @@ pub async fn observe<M: Send + 'static>(
     coordinator.limits().check_path(&path)?;
     let watcher = Watcher::new(&coordinator, identities.clone());
     let observer = Observer { coordinator, path, identities, watcher, last: None };
-    let add = ReadRequest::AddWatch {
-        id: WatchId(0),
-        path: observer.path.clone(),
-        kind: WatchKind::Recursive,
-        since: None,
-        with_value: false,
-    };
     // Register the watch before the first read, so that no change is missed.
-    observer.watcher.add(&add)?;
+    observer.watcher.add_subtree(WatchId(0), &observer.path)?;
     Ok(Box::pin(futures_util::stream::try_unfold(observer, move |mut observer| async move {
         let (holder, zxid) = observer.next().await.map_err(to_status)?;
         Ok::<_, Status>(Some((show(holder, zxid), observer)))

@@ -26,7 +26,7 @@ use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, Zxid};
 use quorate_core::operations::command::queue_number;
-use quorate_core::operations::request::{ReadRequest, WatchId, WatchKind};
+use quorate_core::operations::request::WatchId;
 use quorate_core::registry::layout::ROOT;
 use quorate_core::ring::hash_key;
 use quorate_core::tree::path::last_name;
@@ -273,15 +273,7 @@ impl Changes {
             return Ok(());
         }
         let id = WatchId(self.paths.len() as u64);
-        let kind = WatchKind::Recursive;
-        self.watcher.add(&ReadRequest::AddWatch {
-            id,
-            path: path.into(),
-            kind,
-            since: None,
-            with_value: false,
-        })?;
-        Ok(())
+        self.watcher.add_subtree(id, path).map(drop)
     }
 
     /// Waits for a change, but skips those that leave `taker` with nothing to do.
