@@ -106,6 +106,12 @@ impl Limits {
         Ok(())
     }
 
+    /// Rejects a path that exceeds the limits or is malformed.
+    pub fn validate_path(&self, path: &str) -> Result<(), Error> {
+        self.check_path(path)?;
+        quorate_core::tree::path::validate(path)
+    }
+
     /// Rejects an encoded command that exceeds the request size limit.
     pub fn check_encoded(&self, bytes: usize) -> Result<(), Error> {
         if bytes > self.request_bytes {

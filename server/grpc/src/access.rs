@@ -83,11 +83,7 @@ impl v1::access_server::Access for AccessService {
             false => self.context.authorise("check_access", request, Role::Operator).await?,
         };
         let (coordinator, path) = (&self.context.coordinator, message.path);
-        coordinator
-            .limits()
-            .check_path(&path)
-            .and_then(|()| quorate_core::tree::path::validate(&path))
-            .map_err(to_status)?;
+        coordinator.limits().validate_path(&path).map_err(to_status)?;
         // A caller asks the member that has just denied it, which needs no quorum to explain that.
         if !message.caller {
             let v1::Identity { scheme, id } = message.identity.unwrap_or_default();

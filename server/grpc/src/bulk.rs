@@ -8,7 +8,7 @@ use quorate_core::operations::bulk::{self, BulkWrite};
 use quorate_core::operations::command::Operation;
 use quorate_core::operations::request::Consistency;
 use quorate_core::state::State;
-use quorate_core::tree::path::{self, is_within};
+use quorate_core::tree::path::is_within;
 use quorate_core::watches::change::ChangeKind;
 use quorate_proto::v1;
 use tonic::{Request, Response, Status};
@@ -46,15 +46,6 @@ impl BulkService {
         }
         coordinator.view().with_state(|state| state.authorize_bulk_write(&identities)).map_err(to_status)?;
         Ok((message, identities))
-    }
-
-    fn check_path(&self, path: &str) -> Result<(), Status> {
-        self.context
-            .coordinator
-            .limits()
-            .check_path(path)
-            .and_then(|()| path::validate(path))
-            .map_err(to_status)
     }
 }
 
@@ -106,9 +97,9 @@ impl v1::bulk_server::Bulk for BulkService {
     ) -> Result<Response<v1::BulkReadResponse>, Status> {
         let (v1::BulkReadRequest { path, after, limit }, identities) =
             self.authorise("bulk_read", request).await?;
-        self.check_path(&path)?;
+        self.context.coordinator.limits().validate_path(&path).map_err(to_status)?;
         if let Some(after) = &after {
-            self.check_path(after)?;
+            self.context.coordinator.limits().validate_path(after).map_err(to_status)?;
             if !is_within(after, &path) {
                 return Err(to_status(Error::bad_arguments(
                     "after: the cursor must be a node in the subtree that `path` names",
@@ -131,7 +122,7 @@ impl v1::bulk_server::Bulk for BulkService {
         request: Request<v1::ListDeletionsRequest>,
     ) -> Result<Response<v1::ListDeletionsResponse>, Status> {
         let (message, _) = self.authorise("bulk_list_deletions", request).await?;
-        self.check_path(&message.path)?;
+        self.context.coordinator.limits().validate_path(&message.path).map_err(to_status)?;
         Ok(Response::new(self.context.coordinator.view().with_state(|state| deletions(state, &message))))
     }
 }

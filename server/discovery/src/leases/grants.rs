@@ -12,7 +12,6 @@ use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::operations::command::{CloseReason, Create, Operation, RequestId};
-use quorate_core::tree::path::validate;
 use quorate_core::tree::znode::Stat;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -99,8 +98,7 @@ impl NewLease<'_> {
     ) -> Result<Granted, Error> {
         let limit = wait.and_then(|wait| wait.limit_ms).map(|limit| Duration::from_millis(limit.into()));
         let deadline = limit.map(|limit| Instant::now() + limit);
-        self.discovery.coordinator().limits().check_path(path)?;
-        validate(path)?;
+        self.discovery.coordinator().limits().validate_path(path)?;
         let sessions = &self.discovery.registrar().sessions;
         let resume = sessions.open_once(self.ttl_ms, self.request.as_ref(), self.identities).await?;
         let (mut connection, guard) = sessions.connect(resume, self.ttl_ms, self.identities).await?;

@@ -16,7 +16,7 @@ use quorate_core::operations::request::{ChildFields, Consistency, ReadRequest};
 use quorate_core::registry::layout::ROOT;
 use quorate_core::registry::plan::Plan;
 use quorate_core::state::Caller;
-use quorate_core::tree::path::{join, last_name, parent, validate};
+use quorate_core::tree::path::{join, last_name, parent};
 use quorate_core::tree::znode::CreateMode;
 
 use super::{Changes, Lease};
@@ -116,8 +116,7 @@ impl Lease<'_> {
     }
 
     fn check_lock_path(&self, path: &str) -> Result<(), Error> {
-        self.coordinator().limits().check_path(path)?;
-        validate(path)?;
+        self.coordinator().limits().validate_path(path)?;
         if path == "/" || path.starts_with(ROOT) {
             return Err(Error::bad_arguments(format!("path: a lock cannot be the root, or lie in {ROOT}")));
         }
