@@ -26,9 +26,7 @@ use quorate_core::operations::reply::Attachment;
 use quorate_core::operations::request::Consistency;
 use quorate_frontends::requests::ResponseCounters;
 use quorate_proto::zookeeper::jute::{Reader as Jute, take_frame};
-use quorate_proto::zookeeper::records::{
-    ConnectRequest, ConnectResponse, XID_PING, begin_frame, end_frame, put_event, put_reply_header,
-};
+use quorate_proto::zookeeper::records::{ConnectRequest, ConnectResponse, XID_PING, put_event};
 use quorate_runtime::backoff::Backoff;
 use quorate_runtime::tasks::TaskGuard;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -37,7 +35,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::ZooKeeperFrontend;
 use super::barrier::{LastPacket, ResponseBarrier};
 use super::pending::{PendingRequest, PendingRequests};
-use super::replies::{put_read, put_shared_read, put_write};
+use super::replies::{put_empty, put_read, put_shared_read, put_write};
 use super::requests::{self, DecodedRequest, ReconfigRequest, ResponseType};
 use super::traffic::{Sent, Traffic};
 use super::{four_letter, read_only, reconfig};
@@ -57,18 +55,18 @@ pub(super) const BUFFER_BYTES_MAX: usize = 16 << 10;
 /// How long a client may take to read the last responses when its connection is closing.
 pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
+pub type SocketReader = Box<dyn AsyncRead + Unpin + Send + Sync>;
+pub type SocketWriter = Box<dyn AsyncWrite + Unpin + Send>;
+
 /// Serves one connection until it closes. `identities` are those from the client's address and TLS
 /// certificate.
-pub async fn serve<R, W>(
+pub async fn serve(
     mut frontend: ZooKeeperFrontend,
-    reader: R,
-    writer: W,
+    reader: SocketReader,
+    writer: SocketWriter,
     address: SocketAddr,
     identities: Vec<Identity>,
-) where
-    R: AsyncRead + Unpin + Send + Sync + 'static,
-    W: AsyncWrite + Unpin + Send,
-{
+) {
     let frame_bytes_max = frontend.settings.frame_bytes;
     let charge =
         frontend.coordinator.request_budget().charge(frontend.coordinator.authorizer().payer_of(&identities));
@@ -106,16 +104,13 @@ pub async fn serve<R, W>(
 }
 
 /// Completes the handshake by opening or resuming a session, then serves the session.
-async fn open<R, W>(
+async fn open(
     mut frontend: ZooKeeperFrontend,
-    frames: Frames<R>,
-    mut writer: W,
+    frames: Frames,
+    mut writer: SocketWriter,
     (address, connect_request): (SocketAddr, ConnectRequest),
     identities: Vec<Identity>,
-) where
-    R: AsyncRead + Unpin + Send + Sync + 'static,
-    W: AsyncWrite + Unpin + Send,
-{
+) {
     let seen = Zxid(connect_request.last_zxid_seen.max(0).unsigned_abs());
     let is_from_elsewhere = connect_request.resume().is_some() && is_ahead_of_cluster(&frontend, seen).await;
     let connect = Connect {
@@ -233,16 +228,13 @@ async fn attach(frontend: &ZooKeeperFrontend, connect: &Connect) -> Result<Conne
     }
 }
 
-async fn serve_session<R, W>(
+async fn serve_session(
     frontend: ZooKeeperFrontend,
-    frames: Frames<R>,
-    writer: W,
+    frames: Frames,
+    writer: SocketWriter,
     (connection, barrier): (Connection, ResponseBarrier),
     (identities, traffic): (Vec<Identity>, Arc<Traffic>),
-) where
-    R: AsyncRead + Unpin + Send + Sync + 'static,
-    W: AsyncWrite + Unpin + Send,
-{
+) {
     let pending = PendingRequests::default();
     let Connection { attachment, zxid, inbox, outbox, closer, guard, .. } = connection;
     outbox.accept_shared_reads();
@@ -293,8 +285,8 @@ enum FirstInput {
 }
 
 /// Reads length-prefixed frames from a socket.
-pub(super) struct Frames<R> {
-    reader: R,
+pub(super) struct Frames {
+    reader: SocketReader,
     buffer: BytesMut,
     /// The maximum size of a frame, in bytes. A larger frame closes the connection.
     frame_bytes_max: usize,
@@ -305,7 +297,7 @@ pub(super) struct Frames<R> {
     read_at: Instant,
 }
 
-impl<R: AsyncRead + Unpin> Frames<R> {
+impl Frames {
     async fn begin(&mut self) -> Option<FirstInput> {
         while self.buffer.len() < 4 {
             self.fill().await?;
@@ -358,11 +350,11 @@ impl<R: AsyncRead + Unpin> Frames<R> {
     }
 }
 
-struct RequestReader<R> {
+struct RequestReader {
     frontend: ZooKeeperFrontend,
     /// The traffic counters to update: the totals for all ZooKeeper clients, and those of this connection.
     counters: [Arc<Traffic>; 2],
-    frames: Frames<R>,
+    frames: Frames,
     last_packet: LastPacket,
     inbox: InboxSender,
     pending: PendingRequests,
@@ -374,7 +366,7 @@ struct RequestReader<R> {
     is_over: bool,
 }
 
-impl<R: AsyncRead + Unpin> RequestReader<R> {
+impl RequestReader {
     /// Reads requests until the connection or the session ends, and returns the reason.
     async fn run(mut self) -> &'static str {
         let mut recorded = None;
@@ -534,8 +526,8 @@ async fn keep_alive_during<T>(
     }
 }
 
-struct ResponseWriter<W> {
-    writer: W,
+struct ResponseWriter {
+    writer: SocketWriter,
     is_encrypted: bool,
     outbox: OutboxReader,
     barrier: ResponseBarrier,
@@ -561,7 +553,7 @@ fn records(messages: &[u8], is_encrypted: bool) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-impl<W: AsyncWrite + Unpin> ResponseWriter<W> {
+impl ResponseWriter {
     async fn run(mut self) {
         let (mut out, mut unsent) = (BytesMut::new(), self.outbox.backlog().share(0));
         // Once the outbox has closed, allow only `CLOSE_TIMEOUT` for the remaining writes. Otherwise a client
@@ -641,9 +633,7 @@ impl<W: AsyncWrite + Unpin> ResponseWriter<W> {
                 true
             }
             Outgoing::Heartbeat { zxid, .. } => {
-                let frame = begin_frame(out);
-                put_reply_header(out, XID_PING, self.advance_zxid(zxid), 0);
-                end_frame(out, frame);
+                put_empty(out, (XID_PING, self.advance_zxid(zxid)), 0);
                 true
             }
             Outgoing::Write { reply, .. } => {

@@ -51,7 +51,6 @@ use quorate_runtime::pool::Pool;
 use quorate_transport::connection_limit::ConnectionLimit;
 use quorate_transport::security::acceptor::Acceptor;
 use quorate_transport::security::socket::Caller;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -211,8 +210,8 @@ async fn accept(
 /// separately for TLS and plaintext.
 async fn serve_connection(
     frontend: ZooKeeperFrontend,
-    reader: Box<dyn AsyncRead + Unpin + Send + Sync>,
-    writer: Box<dyn AsyncWrite + Unpin + Send>,
+    reader: connection::SocketReader,
+    writer: connection::SocketWriter,
     address: SocketAddr,
 ) {
     let identities = frontend.authenticator.connection_identities(&frontend.caller);

@@ -19,15 +19,13 @@ use quorate_core::operations::reply::ReadResult;
 use quorate_core::operations::request::{Consistency, ReadRequest};
 use quorate_core::state::Caller;
 use quorate_proto::zookeeper::jute::Reader as Jute;
-use quorate_proto::zookeeper::records::{
-    ConnectRequest, ConnectResponse, XID_PING, begin_frame, end_frame, opcode, put_reply_header,
-};
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use quorate_proto::zookeeper::records::{ConnectRequest, ConnectResponse, XID_PING, opcode};
+use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
 use super::ZooKeeperFrontend;
-use super::connection::{BUFFER_BYTES_MAX, CLOSE_TIMEOUT, Frames};
-use super::replies::put_read;
+use super::connection::{BUFFER_BYTES_MAX, CLOSE_TIMEOUT, Frames, SocketWriter};
+use super::replies::{put_empty, put_read};
 use super::requests::{self, DecodedRequest, ResponseType};
 
 /// How long to wait for this member to reach the client's last seen zxid.
@@ -39,16 +37,13 @@ const FIRST_SESSION: u64 = 0x7f00_0000_0000_0000;
 static LAST_SESSION: AtomicU64 = AtomicU64::new(FIRST_SESSION);
 
 /// Serves reads until the client disconnects or this member can reach a quorum again.
-pub(super) async fn serve<R, W>(
+pub(super) async fn serve(
     frontend: ZooKeeperFrontend,
-    mut frames: Frames<R>,
-    mut writer: W,
+    mut frames: Frames,
+    mut writer: SocketWriter,
     connect_request: ConnectRequest,
     identities: Vec<Identity>,
-) where
-    R: AsyncRead + Unpin,
-    W: AsyncWrite + Unpin + Send,
-{
+) {
     let seen = Zxid(connect_request.last_zxid_seen.max(0).unsigned_abs());
     if frontend.coordinator.reads().wait_zxid(seen, CATCH_UP_TIMEOUT).await.is_err() {
         return;
@@ -125,9 +120,7 @@ impl ReadOnlySession {
         let is_last = matches!(&decoded, DecodedRequest::Rejected(_, true)) || code == opcode::CLOSE_SESSION;
         let result = match decoded {
             DecodedRequest::Ping => {
-                let frame = begin_frame(out);
-                put_reply_header(out, XID_PING, zxid, 0);
-                end_frame(out, frame);
+                put_empty(out, (XID_PING, zxid), 0);
                 return true;
             }
             DecodedRequest::Auth { scheme, credential } => {

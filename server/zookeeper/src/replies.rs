@@ -27,7 +27,7 @@ pub fn put_write(
             put_multi_failure(out, codes.len(), error);
             end_frame(out, frame);
         }
-        (Err(error), _) => put_error(out, (xid, zxid), error),
+        (Err(error), _) => put_empty(out, (xid, zxid), error.kind.zookeeper_code()),
         (Ok(result), response_type) => {
             let frame = begin_frame(out);
             put_reply_header(out, xid, zxid, 0);
@@ -48,7 +48,7 @@ pub fn put_read(
         return reply.put(out, xid);
     }
     match result {
-        Err(error) => put_error(out, (xid, zxid), error),
+        Err(error) => put_empty(out, (xid, zxid), error.kind.zookeeper_code()),
         Ok(result) => {
             let frame = begin_frame(out);
             put_reply_header(out, xid, zxid, 0);
@@ -80,10 +80,10 @@ pub fn put_shared_read(
     body
 }
 
-/// Encodes an error response, which is a header without a body.
-pub fn put_error(out: &mut BytesMut, (xid, zxid): (i32, u64), error: &Error) {
+/// Encodes the response to a ping or a failed request, which is a header without a body.
+pub fn put_empty(out: &mut BytesMut, (xid, zxid): (i32, u64), code: i32) {
     let frame = begin_frame(out);
-    put_reply_header(out, xid, zxid, error.kind.zookeeper_code());
+    put_reply_header(out, xid, zxid, code);
     end_frame(out, frame);
 }
 
