@@ -189,7 +189,7 @@ pub async fn set_mode(principal: Principal, query: InstanceQuery) -> JsonResult<
     let changed = principal
         .discovery()
         .instances()
-        .set_mode(&name, &query.instance, mode, "", &principal.identities)
+        .set_mode(&name, &query.instance, mode, "", None, &principal.identities)
         .await?;
     Ok(Json(WriteJson { zxid: changed.0 }))
 }

@@ -2,7 +2,7 @@
 //! and never on another node. The discovery layer authorizes each change.
 
 use quorate_core::access::acl::{Identity, Permissions};
-use quorate_core::error::ErrorKind;
+use quorate_core::error::{Error, ErrorKind};
 use quorate_core::operations::request::Consistency;
 use quorate_core::registry::layout::NAMESPACE;
 use quorate_core::registry::{Alias, Entry, Health, HealthCheck, Instance, Mode, ServiceName};
@@ -41,7 +41,7 @@ pub async fn register(call: &Call<'_>, fields: Fields) -> Result<(), Failure> {
     let (lifetime, identities) = (Lifetime::Persistent, call.identities.clone());
     let registered = discovery
         .registrar()
-        .register_inheriting(&service, instance, inheritance, lifetime, None, identities)
+        .register(&service, instance, inheritance, lifetime, None, identities)
         .await
         .map_err(|error| call.explain(error, &service, "cdrw"))?;
     // An id belongs to one service, so it leaves the services in which it was registered earlier.
@@ -50,11 +50,10 @@ pub async fn register(call: &Call<'_>, fields: Fields) -> Result<(), Failure> {
     {
         if earlier != service
             && entry.registered < registered.zxid
-            && let Err(error) =
-                discovery.instances().deregister(&earlier, &entry.instance.id, &call.identities).await
+            && let Err(error) = remove_instance(call, &earlier, &entry.instance.id).await
         {
             if error.kind == ErrorKind::NoAuth {
-                discovery.instances().deregister(&service, &id, &call.identities).await?;
+                remove_instance(call, &service, &id).await?;
             }
             return Err(error.into());
         }
@@ -123,9 +122,13 @@ pub async fn deregister(call: &Call<'_>, id: &str) -> Result<(), Failure> {
         return reject_foreign(call, "service", id, call.directory().aliases().find_by_alias_anywhere(id));
     }
     for (service, entry) in found {
-        call.discovery().instances().deregister(&service, &entry.instance.id, &call.identities).await?;
+        remove_instance(call, &service, &entry.instance.id).await?;
     }
     Ok(())
+}
+
+async fn remove_instance(call: &Call<'_>, service: &ServiceName, id: &str) -> Result<(), Error> {
+    call.discovery().instances().deregister(service, id, None, None, &call.identities).await.map(drop)
 }
 
 /// Fails if `elsewhere` has instances of other nodes with the id, because success would suggest their removal.
@@ -165,7 +168,10 @@ async fn set_mode(call: &Call<'_>, service: &ServiceName, entry: &Entry, mode: M
         Mode::Maintenance => instance.maintenance_reason().to_owned(),
         _ => call.nonempty("reason").unwrap_or_default().replace(char::is_control, " "),
     };
-    call.discovery().instances().set_mode(service, &instance.id, mode, &reason, &call.identities).await?;
+    call.discovery()
+        .instances()
+        .set_mode(service, &instance.id, mode, &reason, None, &call.identities)
+        .await?;
     Ok(())
 }
 

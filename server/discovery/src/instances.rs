@@ -26,18 +26,10 @@ impl Instances {
 
     /// Removes an instance from a service. Returns the zxid of the removal, or 0 if the instance was not
     /// registered. If the same id is registered again during the call, the new registration is kept.
-    pub async fn deregister(
-        &self,
-        service: &ServiceName,
-        id: &str,
-        identities: &[Identity],
-    ) -> Result<Zxid, Error> {
-        self.deregister_once(service, id, None, None, identities).await
-    }
-
-    /// Like [`Instances::deregister`], but a retry with the same `request` changes nothing. With an `owner`, only that
+    ///
+    /// A retry with the same `request` changes nothing. With an `owner`, only that
     /// lease's registration is removed, so that a process that stops late does not remove its successor.
-    pub async fn deregister_once(
+    pub async fn deregister(
         &self,
         service: &ServiceName,
         id: &str,
@@ -92,24 +84,12 @@ impl Instances {
     /// Changes an instance's mode. `reason` is stored if the mode is [`Mode::Maintenance`].
     ///
     /// An ephemeral instance remains in maintenance after its registration has ended. Setting
-    /// [`Mode::Serving`] ends the maintenance even in that case.
+    /// [`Mode::Serving`] ends the maintenance even in that case. A retry with the same `request` changes nothing.
     ///
     /// # Errors
     /// Returns `NoNode` if the instance is not registered, except in the case described above. Returns
     /// `BadArguments` or `TooLarge` if `reason` is invalid.
     pub async fn set_mode(
-        &self,
-        service: &ServiceName,
-        id: &str,
-        mode: Mode,
-        reason: &str,
-        identities: &[Identity],
-    ) -> Result<Zxid, Error> {
-        self.set_mode_once(service, id, mode, reason, None, identities).await
-    }
-
-    /// Like [`Instances::set_mode`], but a retry with the same `request` changes nothing.
-    pub async fn set_mode_once(
         &self,
         service: &ServiceName,
         id: &str,

@@ -89,7 +89,7 @@ impl Registrar {
         Err(Error::new(ErrorKind::Throttled, detail))
     }
 
-    /// Registers an instance of a service.
+    /// Registers an instance of a service. `inheritance` selects what is kept of an existing registration.
     ///
     /// # Errors
     /// - `NodeExists` if the instance id is already registered with a higher `generation` number, or with the
@@ -101,19 +101,6 @@ impl Registrar {
     /// Dropping the future leaves the outcome unknown. A session that was opened for the instance is closed
     /// immediately, or left to expire if the call has a request id.
     pub async fn register(
-        &self,
-        service: &ServiceName,
-        instance: Instance,
-        lifetime: Lifetime,
-        request: Option<RequestId>,
-        identities: Vec<Identity>,
-    ) -> Result<Registered, Error> {
-        self.register_inheriting(service, instance, Inheritance::default(), lifetime, request, identities)
-            .await
-    }
-
-    /// Like [`Registrar::register`], but `inheritance` selects what is kept of an existing registration.
-    pub async fn register_inheriting(
         &self,
         service: &ServiceName,
         mut instance: Instance,

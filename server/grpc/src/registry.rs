@@ -13,7 +13,7 @@ use quorate_core::registry::{Filter, Instance, KeyOptions, Service, ServiceIdent
 use quorate_discovery::checks::CheckResult;
 use quorate_discovery::leases::{Granted, Lease};
 use quorate_discovery::policies::{Expected, PolicyParts};
-use quorate_discovery::registrar::{Lifetime, Registered, removed};
+use quorate_discovery::registrar::{Inheritance, Lifetime, Registered, removed};
 use quorate_discovery::reports::Report;
 use quorate_discovery::{Directory, Discovery};
 use quorate_proto::convert::consistency_or_default;
@@ -77,32 +77,27 @@ impl RegistryService {
         }
         let request = request_id(message.request_id)?;
         let path = service.instance_path(&instance.id);
-        let policy = self
-            .context
-            .discovery
-            .directory()
-            .effective_policy(&self.context.discovery.directory().service(&service), &identities);
+        let discovery = &self.context.discovery;
+        let directory = discovery.directory();
+        let policy = directory.effective_policy(&directory.service(&service), &identities);
         let warnings = Vec::from_iter(instance.limitation(&policy.port));
         if (may_resume || request.is_some())
             && let Lifetime::Shared { session, password } = lifetime
         {
-            let discovery = &self.context.discovery;
             let resumed =
                 discovery.registrar().resume(&service, &instance, (session, password), &identities).await;
             if let Some(registered) = resumed.map_err(to_status)?.filter(|_| may_resume) {
                 return Ok(register_response(registered, path, warnings));
             }
             // The lease was granted for this instance, and has outlived it.
-            let owner = discovery.directory().service(&service).entry(&instance.id).map(|entry| entry.owner);
+            let owner = directory.service(&service).entry(&instance.id).map(|entry| entry.owner);
             if owner != Some(session) && message.lease.is_some_and(|lease| lease.path == path) {
                 return Err(to_status(removed(&service, &instance.id)));
             }
         }
-        let registered = self
-            .context
-            .discovery
+        let registered = discovery
             .registrar()
-            .register(&service, instance, lifetime, request, identities)
+            .register(&service, instance, Inheritance::default(), lifetime, request, identities)
             .await;
         Ok(register_response(registered.map_err(to_status)?, path, warnings))
     }
@@ -163,9 +158,8 @@ impl v1::registry_server::Registry for RegistryService {
         let request = request_id(message.request_id)?;
         let owner = message.lease.map(|lease| SessionId(lease.session_id)).filter(|session| session.0 != 0);
         let instances = self.context.discovery.instances();
-        let zxid = instances
-            .deregister_once(&service, &message.instance_id, owner, request.as_ref(), &identities)
-            .await;
+        let zxid =
+            instances.deregister(&service, &message.instance_id, owner, request.as_ref(), &identities).await;
         Ok(Response::new(v1::DeregisterResponse { zxid: zxid.map_err(to_status)?.0 }))
     }
 
@@ -180,14 +174,7 @@ impl v1::registry_server::Registry for RegistryService {
         let discovery = &self.context.discovery;
         let zxid = discovery
             .instances()
-            .set_mode_once(
-                &service,
-                &message.instance_id,
-                mode,
-                &message.reason,
-                request.as_ref(),
-                &identities,
-            )
+            .set_mode(&service, &message.instance_id, mode, &message.reason, request.as_ref(), &identities)
             .await;
         Ok(Response::new(v1::SetModeResponse { zxid: zxid.map_err(to_status)?.0 }))
     }
