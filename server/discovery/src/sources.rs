@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_coordination::Coordinator;
-use quorate_core::access::acl::Identity;
 use quorate_core::error::Error;
 use quorate_core::operations::command::{MultiOperation, Operation};
 use quorate_core::operations::reply::{Child, ReadResult};
@@ -172,7 +171,7 @@ impl Upkeep {
     }
 
     async fn write(&self, operation: Operation) -> Result<(), Error> {
-        self.leader.writes().write(vec![Identity::superuser()], operation, None).await?.result.map(drop)
+        self.leader.writes().write_as_superuser(operation).await
     }
 }
 

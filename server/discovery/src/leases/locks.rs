@@ -20,6 +20,7 @@ use quorate_core::tree::path::{join, last_name, parent};
 use quorate_core::tree::znode::CreateMode;
 
 use super::{Changes, Lease};
+use crate::writer::create_empty;
 
 /// A lease's node in the queue of a lock.
 pub(super) struct Contender {
@@ -46,16 +47,14 @@ impl Lease<'_> {
         if let Some(contender) = self.contender(path) {
             return Ok(contender);
         }
-        let create = |path, data, mode| Create { path, data, acl: AclEntry::open(), mode };
-        let own = create(join(path, CONTENDER), data, CreateMode::EphemeralSequential);
+        let mode = CreateMode::EphemeralSequential;
+        let own = Create { path: join(path, CONTENDER), data, acl: AclEntry::open(), mode };
         let missing = || {
             let ancestors =
                 path.match_indices('/').skip(1).map(|(end, _)| (&path[..end], CreateMode::Persistent));
             let nodes = ancestors.chain([(path, CreateMode::LOCK)]);
             let missing = nodes.filter(|(node, _)| self.discovery.directory().stat(node).is_none());
-            Vec::from_iter(
-                missing.map(|(node, mode)| MultiOperation::Create(create(node.into(), None, mode))),
-            )
+            Vec::from_iter(missing.map(|(node, mode)| create_empty(node.into(), mode)))
         };
         let plan = |operation| Plan::new(operation, &[ErrorKind::NoNode, ErrorKind::NodeExists]);
         let writer = self.discovery.writer();

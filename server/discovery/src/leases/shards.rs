@@ -6,10 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_coordination::connection::Connection;
-use quorate_core::access::acl::AclEntry;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
-use quorate_core::operations::command::{Create, MultiOperation, Operation};
+use quorate_core::operations::command::{MultiOperation, Operation};
 use quorate_core::registry::layout::{RegistryPath, classify};
 use quorate_core::registry::shards::planner::{BATCH_MAX, Pacing, Participant, Plan, Stage};
 use quorate_core::registry::shards::{
@@ -21,6 +20,7 @@ use quorate_state::sessions::outbox::Outgoing;
 
 use super::locks::{deletion, exists};
 use super::{Holdings, Lease};
+use crate::writer::create_empty;
 
 /// What a caller says about its shards.
 #[derive(Debug)]
@@ -190,15 +190,9 @@ impl<'a> ShardTaker<'a> {
         plan.claim.truncate(self.batch());
         loop {
             let queues = plan.claim.iter().map(|queue| queue.path(&self.service));
-            let missing = queues.filter(|path| discovery.directory().stat(path).is_none()).map(|path| {
-                MultiOperation::Create(Create {
-                    path,
-                    data: None,
-                    acl: AclEntry::open(),
-                    mode: CreateMode::Container,
-                })
-            });
-            let operations = missing.chain(participant.transaction(&map, &plan)).collect();
+            let missing = queues.filter(|path| discovery.directory().stat(path).is_none());
+            let creates = missing.map(|path| create_empty(path, CreateMode::Container));
+            let operations = creates.chain(participant.transaction(&map, &plan)).collect();
             match self.write(Some(&mut connection), operations).await {
                 // Moves free nodes, so even one at a time gets through a tight quota.
                 Err(error) if error.kind == ErrorKind::QuotaExceeded && plan.claim.len() > 1 => {

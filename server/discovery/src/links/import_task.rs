@@ -394,9 +394,7 @@ impl ImportTask {
         let unchanged = Guard::Modified { path: self.link.path(), zxid: self.link.changed };
         for write in [set, MultiOperation::Create(create)] {
             let operation = Operation::Multi(vec![MultiOperation::Guard(unchanged.clone()), write]);
-            let written =
-                self.links.coordinator().writes().write(vec![Identity::superuser()], operation, None).await;
-            if written.is_ok_and(|reply| reply.result.is_ok()) {
+            if self.links.coordinator().writes().write_as_superuser(operation).await.is_ok() {
                 (self.status, self.status_written) = (status, Instant::now());
                 return;
             }

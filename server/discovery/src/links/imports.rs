@@ -20,6 +20,7 @@ use quorate_core::tree::znode::CreateMode;
 
 use super::services::Instances;
 use super::{Links, delete, parts};
+use crate::writer::create_empty;
 
 /// Maximum number of znodes that one transaction writes when it stores services imported from a linked
 /// cluster.
@@ -265,13 +266,15 @@ impl Links {
     }
 
     /// Returns a node's data, or `None` if the node does not exist.
-    fn data_of(&self, path: &str) -> Option<Option<Bytes>> {
-        match self
-            .coordinator()
-            .system()
-            .read_as_superuser(&ReadRequest::Get { path: path.into(), watch: None })
-        {
-            Ok(ReadResult::Data { data, .. }) => Some(data),
+    pub(super) fn data_of(&self, path: &str) -> Option<Option<Bytes>> {
+        self.node(path).map(|(data, _)| data)
+    }
+
+    /// Returns a node's data and version, or `None` if the node does not exist.
+    pub(super) fn node(&self, path: &str) -> Option<(Option<Bytes>, i32)> {
+        let get = ReadRequest::Get { path: path.into(), watch: None };
+        match self.coordinator().system().read_as_superuser(&get) {
+            Ok(ReadResult::Data { data, stat }) => Some((data, stat.version)),
             _ => None,
         }
     }
@@ -310,8 +313,4 @@ fn is_same(stored: Option<&[u8]>, import: &Import) -> bool {
         (stored.cluster, stored.version == 0, &stored.instances)
             == (import.cluster, import.version == 0, &import.instances)
     })
-}
-
-fn create_empty(path: String, mode: CreateMode) -> MultiOperation {
-    MultiOperation::Create(Create { path, data: None, acl: AclEntry::open(), mode })
 }

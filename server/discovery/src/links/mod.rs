@@ -72,8 +72,7 @@ pub struct Links {
 impl Links {
     /// Creates the handle. The caller spawns [`Links::run`].
     pub fn new(discovery: Discovery) -> Links {
-        let writer = Writer::new(discovery.coordinator().clone(), discovery.directory().clone());
-        Links { writer, lags: Arc::default() }
+        Links { writer: discovery.writer().clone(), lags: Arc::default() }
     }
 
     /// Creates a link to another cluster. With `replace`, overwrites an existing link of the same name.
@@ -167,14 +166,8 @@ impl Links {
             // Skip nodes that are not valid link records, such as manually written ones.
             let link = child.data.and_then(|data| serde_json::from_slice::<Link>(&data).ok());
             let Some(link) = link.map(|link| Link { name: child.name, changed, ..link }) else { continue };
-            let status = match self
-                .coordinator()
-                .system()
-                .read_as_superuser(&ReadRequest::Get { path: link.status_path(), watch: None })
-            {
-                Ok(ReadResult::Data { data: Some(data), .. }) => serde_json::from_slice(&data).ok(),
-                _ => None,
-            };
+            let stored = self.data_of(&link.status_path()).flatten();
+            let status = stored.and_then(|data| serde_json::from_slice(&data).ok());
             links.push((link, status));
         }
         Ok(links)

@@ -172,14 +172,7 @@ impl Links {
             return Ok(());
         }
         loop {
-            let stored = match self
-                .coordinator()
-                .system()
-                .read_as_superuser(&ReadRequest::Get { path: path.clone(), watch: None })
-            {
-                Ok(ReadResult::Data { stat, data }) => Some((stat.version, data.unwrap_or_default())),
-                _ => None,
-            };
+            let stored = self.node(&path).map(|(data, version)| (version, data.unwrap_or_default()));
             if stored.is_some() && !self.is_mirrored(link, name) {
                 let detail = format!(
                     "cannot mirror configuration value {name}: a value of that name already exists; remove it with \
@@ -260,14 +253,7 @@ impl Links {
 
     /// Returns a node's version, or `None` if the node does not exist.
     fn version(&self, path: &str) -> Option<i32> {
-        match self
-            .coordinator()
-            .system()
-            .read_as_superuser(&ReadRequest::Exists { path: path.into(), watch: None })
-        {
-            Ok(ReadResult::Exists(stat)) => Some(stat.version),
-            _ => None,
-        }
+        self.node(path).map(|(_, version)| version)
     }
 }
 
