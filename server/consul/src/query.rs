@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::registry::{Health, ParsedEntry, ServiceName};
+use quorate_core::registry::{Health, ParsedEntry, ServiceName, Status};
 use serde::Serialize;
 use serde_json::json;
 
@@ -158,7 +158,8 @@ impl Query {
         match &self.selection {
             _ if self.needs_node_meta => false,
             Selection::Service { tags, is_passing_only, .. } => {
-                tags.iter().all(|tag| entry.has_tag(tag)) && (!is_passing_only || Record::is_passing(entry))
+                tags.iter().all(|tag| entry.has_tag(tag))
+                    && (!is_passing_only || entry.instance.status() == Status::Passing)
             }
             _ => true,
         }

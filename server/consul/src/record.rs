@@ -8,9 +8,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use quorate_core::registry::{
-    Alias, CheckState, Entry, Health, HealthCheck, Mode, ParsedEntry, ServiceName, Status,
-};
+use quorate_core::registry::{Alias, CheckState, Health, HealthCheck, Mode, ParsedEntry, ServiceName};
 use serde::Serialize;
 
 use crate::node;
@@ -160,11 +158,6 @@ impl<'a> Record<'a> {
             Cow::Owned(alias)
         });
         Record { entry, alias, is_native }
-    }
-
-    /// Returns whether all of the instance's checks pass.
-    pub fn is_passing(entry: &Entry) -> bool {
-        entry.instance.status() == Status::Passing
     }
 
     pub fn node(&'a self, datacenter: &'a str) -> NodeJson<'a> {

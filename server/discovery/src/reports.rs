@@ -210,7 +210,7 @@ impl Reports {
     /// is dropped.
     pub(crate) async fn run(&self) {
         loop {
-            if self.is_empty() {
+            if self.waiting.lock().is_empty() {
                 self.arrived.notified().await;
             }
             sleep(TICK).await;
@@ -219,10 +219,6 @@ impl Reports {
                 join_all(some.iter().map(|due| self.write_report(due))).await;
             }
         }
-    }
-
-    fn is_empty(&self) -> bool {
-        self.waiting.lock().is_empty()
     }
 
     /// Returns whether a pending health or load report (`due`) may overwrite the instance's stored record

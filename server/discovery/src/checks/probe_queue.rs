@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::scheduler::{DueProbe, milliseconds};
 
 /// The probes that are due, at most one per check, and the number in flight.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct ProbeQueue {
     free: usize,
     in_flight_by_namespace: BTreeMap<String, usize>,
@@ -39,13 +39,7 @@ struct ServiceQueue {
 impl ProbeQueue {
     /// Creates a queue that lets at most `slots` probes run at once.
     pub(super) fn new(slots: usize) -> ProbeQueue {
-        ProbeQueue {
-            free: slots,
-            in_flight_by_namespace: BTreeMap::new(),
-            services: BTreeMap::new(),
-            turns: VecDeque::new(),
-            log: LogThrottle::default(),
-        }
+        ProbeQueue { free: slots, ..ProbeQueue::default() }
     }
 
     /// Queues a probe. If one of the same check is still waiting, the new one takes its place.

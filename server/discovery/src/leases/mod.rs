@@ -250,12 +250,6 @@ impl Lease<'_> {
     }
 }
 
-impl std::fmt::Debug for Lease<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Lease").field("session", &self.session).finish_non_exhaustive()
-    }
-}
-
 /// Wakes a call when one of some subtrees changes.
 struct Changes {
     watcher: Watcher,

@@ -46,7 +46,7 @@ struct Transfer {
     next: Option<(Update, Option<Instant>)>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct SendQueue {
     /// The size at which an update is split.
     chunk_bytes: usize,
@@ -59,13 +59,8 @@ pub(super) struct SendQueue {
 impl SendQueue {
     /// Creates a queue. Importers up to release 0.3.0 cannot join chunks, and need `may_split` to be false.
     pub fn new(may_split: bool) -> SendQueue {
-        let (transfers, sent, removed) = Default::default();
-        SendQueue {
-            chunk_bytes: if may_split { MESSAGE_BYTES / 2 } else { usize::MAX },
-            transfers,
-            sent,
-            removed,
-        }
+        let chunk_bytes = if may_split { MESSAGE_BYTES / 2 } else { usize::MAX };
+        SendQueue { chunk_bytes, ..SendQueue::default() }
     }
 
     /// Queues the state of an item that has changed after `current_at`.
