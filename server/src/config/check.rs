@@ -147,12 +147,7 @@ fn read(path: &Path) -> Result<Vec<Value>, ConfigError> {
             Some(nearest) if nearest != key && key != zoo_cfg_table::NAME => {
                 Err(format!("unknown key; the most similar one is {nearest}"))
             }
-            _ if key == zoo_cfg_table::NAME => {
-                Settings::from_keys(toml::Table::from_iter([(key.clone(), value)]))
-            }
-            _ => toml::Table::from_iter([(key.clone(), value)])
-                .try_into::<Settings>()
-                .map_err(|error| error.message().into()),
+            _ => Settings::from_keys(toml::Table::from_iter([(key.clone(), value)])),
         };
         Value { key, text, source, is_in_file: true, parsed }
     });

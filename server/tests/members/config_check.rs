@@ -42,6 +42,12 @@ fn an_overridden_value_and_a_client_variable_are_no_errors() {
 }
 
 #[test]
+fn a_list_may_be_an_array() {
+    let (passes, text) = check("member_id = 1\ndata_dir = 'data'\nhttp_hosts = ['a.example']", &[], &[]);
+    assert!(passes, "{text}");
+}
+
+#[test]
 fn values_that_parse_but_cannot_work_are_reported() {
     let file =
         "member_id = 1\ndata_dir = 'q.toml'\npeer_advertise = '0.0.0.0:7401'\ndisk_reserve_mb = 268435456000";
