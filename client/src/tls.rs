@@ -24,7 +24,7 @@ const REJECTIONS: [(&str, &str); 8] = [
 ];
 
 /// A client's TLS configuration, if it has one.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub(crate) enum Tls {
     #[default]
     Unset,
@@ -32,6 +32,13 @@ pub(crate) enum Tls {
     Config(tonic::transport::ClientTlsConfig),
     #[cfg(feature = "tls")]
     Files(TlsFiles),
+}
+
+/// tonic's configuration would print the private key.
+impl std::fmt::Debug for Tls {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Tls").finish_non_exhaustive()
+    }
 }
 
 impl Tls {
@@ -282,5 +289,16 @@ mod files {
             || format!("the member rejected the TLS handshake: {alert}"),
             |(_, meaning)| (*meaning).into(),
         )
+    }
+}
+
+#[cfg(all(test, feature = "tls"))]
+mod tests {
+    use tonic::transport::{ClientTlsConfig, Identity};
+
+    #[test]
+    fn debug_output_does_not_depend_on_the_private_key() {
+        let with_key = |key| super::Tls::Config(ClientTlsConfig::new().identity(Identity::from_pem("", key)));
+        assert_eq!(format!("{:?}", with_key("first")), format!("{:?}", with_key("second")));
     }
 }

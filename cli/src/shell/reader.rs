@@ -100,8 +100,10 @@ fn submit_line(requests: &mpsc::Sender<ShellRequest>, line: String) -> Option<St
 /// Returns whether to save a line in the history. Lines with credentials must not be written to disk.
 fn should_save_in_history(line: &str) -> bool {
     let line = line.trim();
-    let has_secret = ["--auth", "--zookeeper-auth"].iter().any(|option| line.contains(option));
-    !line.is_empty() && !has_secret && line.split_whitespace().all(|word| word != "auth")
+    let has_secret = ["--auth", "--zookeeper-auth", "digest:"].iter().any(|marker| line.contains(marker));
+    let has_word = |wanted| line.split_whitespace().any(|word| word == wanted);
+    let may_name_token = has_word("token") && has_word("revoke");
+    !(line.is_empty() || has_secret || has_word("auth") || may_name_token)
 }
 
 /// Returns the path of the history file, creating its directory if necessary.
@@ -167,6 +169,8 @@ mod tests {
         assert!(!should_save_in_history("auth digest:a:b"));
         assert!(!should_save_in_history(" get /a --auth digest:a:b"));
         assert!(!should_save_in_history("import zookeeper --from a:1 --zookeeper-auth digest:super:b"));
+        assert!(!should_save_in_history("role grant admin digest:a:b"));
+        assert!(!should_save_in_history("token revoke secret"));
         assert!(!should_save_in_history("  "));
     }
 }
