@@ -81,7 +81,8 @@ pub async fn run(arguments: RestoreArguments, context: &mut Context) -> Outcome 
     if let Some((file, destination)) = snapshot.zip(destination) {
         let is_stdout = destination.is_stdout();
         destination.save(&state)?;
-        let document = serde_json::json!({ "file": file, "zxid": zxid.0, "time_ms": state.time().0 });
+        let document =
+            serde_json::json!({ "file": file.to_string_lossy(), "zxid": zxid.0, "time_ms": state.time().0 });
         return context.output.show_beside(is_stdout, &document, |_| format!("wrote {}", file.display()));
     }
     let Some(data_dir) = data_dir else { return Ok(()) };
