@@ -14,7 +14,7 @@ use super::resources::Kind;
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
 
 /// The resources that one client has not accepted yet.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Rejections {
     /// The nonce of each unanswered resource's last response.
     unanswered: BTreeMap<(Kind, String), u64>,
@@ -22,19 +22,7 @@ pub struct Rejections {
     /// The secrets that were sent again an odd number of times.
     respelled: BTreeSet<String>,
     retry_at: Option<Instant>,
-    backoff: Backoff,
-}
-
-impl Default for Rejections {
-    fn default() -> Rejections {
-        Rejections {
-            unanswered: BTreeMap::new(),
-            rejected: BTreeSet::new(),
-            respelled: BTreeSet::new(),
-            retry_at: None,
-            backoff: RETRY,
-        }
-    }
+    backoff: Option<Backoff>,
 }
 
 impl Rejections {
@@ -50,11 +38,11 @@ impl Rejections {
                 self.rejected.remove(&key);
             } else {
                 self.rejected.insert(key);
-                self.retry_at.get_or_insert_with(|| now + self.backoff.next_delay());
+                self.retry_at.get_or_insert_with(|| now + self.backoff.get_or_insert(RETRY).next_delay());
             }
         }
         if self.rejected.is_empty() && self.unanswered.is_empty() {
-            self.backoff.reset();
+            self.backoff = None;
         }
     }
 

@@ -13,7 +13,7 @@ use crate::leadership::Reason;
 use crate::leadership::timeouts::Timeouts;
 
 /// The state of a member from the expiry of a lease until the next one.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Campaign {
     /// When the wait for this member's turn began.
     began_at: Time,
@@ -44,16 +44,7 @@ struct Poll {
 
 impl Campaign {
     pub fn new(began_at: Time, turn_at: Time, reason: Reason, initial_log: Option<LogPosition>) -> Campaign {
-        Campaign {
-            began_at,
-            reason,
-            turn_at,
-            has_yielded: false,
-            first_grant: None,
-            term: 0,
-            polls: BTreeMap::new(),
-            initial_log,
-        }
+        Campaign { began_at, reason, turn_at, initial_log, ..Campaign::default() }
     }
 
     /// Returns the log position that a rival must have for this member's pre-vote.

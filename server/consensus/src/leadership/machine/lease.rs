@@ -12,7 +12,7 @@ use crate::leadership::Reason;
 use crate::leadership::timeouts::Timeouts;
 
 /// What this member has seen of one leader or candidate.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Lease {
     granted_at: Time,
     /// The number of failed elections before this one.
@@ -34,17 +34,7 @@ pub(super) struct Lease {
 
 impl Lease {
     pub fn new(now: Time, failures: u32) -> Lease {
-        Lease {
-            granted_at: now,
-            failures,
-            heard_at: now,
-            confirmed_at: None,
-            heartbeats: 0,
-            is_disconnected: false,
-            receiving_at: None,
-            stalled_since: None,
-            awaits_snapshot: false,
-        }
+        Lease { granted_at: now, failures, heard_at: now, ..Lease::default() }
     }
 
     /// Records a message of the leader.

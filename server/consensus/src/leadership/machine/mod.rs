@@ -51,7 +51,7 @@ use crate::reads::serving::StaleReason;
 const COOLDOWN: Duration = Duration::from_secs(60);
 
 /// One member's leadership state.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Machine {
     member: MemberId,
     floors: Timing,
@@ -88,16 +88,18 @@ pub(crate) struct Machine {
     actions: Vec<Action>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 enum Role {
+    #[default]
     Following,
     Campaigning(Campaign),
     Leading(Leader),
 }
 
 /// Whether this member's writes reach the current leader.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 enum Forwarding {
+    #[default]
     Works,
     /// They do not, and this member stops serving at this time, unless it has taken over by then.
     FailsAt(Time),
@@ -107,30 +109,7 @@ enum Forwarding {
 impl Machine {
     /// Creates the state of a member that has just started, with its stored vote and a random `seed`.
     pub fn new(member: MemberId, floors: Timing, ballot: Ballot, seed: u64) -> Machine {
-        Machine {
-            member,
-            floors,
-            seed,
-            role: Role::Following,
-            ballot,
-            lease: None,
-            failures: 0,
-            suspects: BTreeSet::new(),
-            handover: None,
-            suspension: None,
-            cooldown_until: Time::ZERO,
-            snapshots: Vec::new(),
-            reach: None,
-            forwarding: Forwarding::Works,
-            avoids_leadership: false,
-            is_retired: false,
-            is_repairing: false,
-            is_resuming: false,
-            pending_votes: 0,
-            reason: Reason::Startup,
-            announced: Ballot::default(),
-            actions: Vec::new(),
-        }
+        Machine { member, floors, seed, ballot, reason: Reason::Startup, ..Machine::default() }
     }
 
     /// Records an event. Returns whether [`Machine::poll`] must be called before its deadline.
