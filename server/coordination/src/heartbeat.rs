@@ -64,10 +64,6 @@ impl Heartbeats {
         drop(waiting);
         self.ready.notify_one();
     }
-
-    fn take(&self) -> Batch {
-        std::mem::take(&mut *self.waiting.lock())
-    }
 }
 
 impl Sessions {
@@ -167,7 +163,7 @@ impl Sessions {
         loop {
             self.heartbeats.ready.notified().await;
             sleep(BATCH_DELAY).await;
-            let waiting = self.heartbeats.take();
+            let waiting = std::mem::take(&mut *self.heartbeats.waiting.lock());
             let mut sessions: Vec<_> = waiting.touched.into_iter().collect();
             sessions.sort_unstable();
             let sent_at = Instant::now();

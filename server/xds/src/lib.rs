@@ -62,11 +62,6 @@ pub struct XdsService {
 }
 
 impl XdsService {
-    /// Creates the service. Connected clients are recorded in `clients`.
-    pub fn new(context: ServiceContext, clients: Clients) -> XdsService {
-        XdsService { context, clients, cache: Cache::default() }
-    }
-
     async fn open<V: Variant>(
         &self,
         request: Request<Streaming<V::Request>>,
@@ -118,5 +113,6 @@ impl xds::aggregated_discovery_service_server::AggregatedDiscoveryService for Xd
 
 /// Returns the xDS service, for the gRPC frontend to host.
 pub fn routes(context: ServiceContext, clients: Clients) -> Routes {
-    Routes::new(quorate_grpc::limited!(AggregatedDiscoveryServiceServer, XdsService::new(context, clients)))
+    let service = XdsService { context, clients, cache: Cache::default() };
+    Routes::new(quorate_grpc::limited!(AggregatedDiscoveryServiceServer, service))
 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_core::id::MemberId;
 use quorate_runtime::ticker::Ticker;
 use quorate_storage::types::LogId;
@@ -56,7 +56,7 @@ impl Elector {
     }
 
     pub fn report(&self, event: Event) {
-        if self.lock().handle(self.now(), event) {
+        if self.machine.lock().handle(self.now(), event) {
             self.changed.notify_one();
         }
     }
@@ -69,12 +69,12 @@ impl Elector {
 
     /// Queries the state machine.
     pub fn read<T>(&self, query: impl FnOnce(&Machine) -> T) -> T {
-        query(&self.lock())
+        query(&self.machine.lock())
     }
 
     /// Returns whether writes should wait for the successor of the leader `member` of `term`.
     pub fn is_handing_over(&self, term: u64, member: MemberId) -> bool {
-        self.lock().is_handing_over(Ballot { term, member, is_won: true })
+        self.machine.lock().is_handing_over(Ballot { term, member, is_won: true })
     }
 
     /// Subscribes to the reason for which this member is suspended.
@@ -90,7 +90,7 @@ impl Elector {
     /// Returns why this member must not become the leader, if it must not.
     pub fn unfitness(&self) -> Option<StaleReason> {
         let is_disk_stalled = self.timing.disk_stall().is_some();
-        self.lock().unfitness(is_disk_stalled)
+        self.machine.lock().unfitness(is_disk_stalled)
     }
 
     /// Returns the round trip that this member would have to its quorum, if it could and should replace `leader`.
@@ -104,20 +104,20 @@ impl Elector {
     pub fn pre_vote(&self, node: &Node, request: VoteRequest) -> bool {
         let request = PreVote { ballot: request.vote.into(), last_log: position(request.last_log_id) };
         let view = self.view(node);
-        let is_granted = self.lock().pre_vote(self.now(), &view, request);
+        let is_granted = self.machine.lock().pre_vote(self.now(), &view, request);
         self.changed.notify_one();
         is_granted
     }
 
     pub(super) fn sample(&self, node: &Node, sample: &Sample) {
         let view = self.view(node);
-        self.lock().sample(&view, sample);
+        self.machine.lock().sample(&view, sample);
     }
 
     /// Returns the actions that are due, and the next deadline.
     pub(super) fn poll(&self, node: &Node) -> (Vec<Action>, Instant) {
         let view = self.view(node);
-        let mut machine = self.lock();
+        let mut machine = self.machine.lock();
         let (actions, deadline) = machine.poll(self.now(), &view);
         self.timing.set_leader((!machine.is_campaigning()).then_some(machine.ballot().member.0));
         let suspension = machine.suspension();
@@ -153,10 +153,6 @@ impl Elector {
             with_leader: self.timing.of_leader(leader),
             without_leader: self.timing.without(leader),
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Machine> {
-        self.machine.lock()
     }
 }
 

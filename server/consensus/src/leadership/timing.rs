@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_core::id::MemberId;
 use quorate_storage::log_store::LogReader;
 use tokio::time::Instant;
@@ -41,7 +41,7 @@ impl TimingModel {
 
     /// Returns the timeouts for an exchange with one peer.
     pub fn of_peer(&self, member: u64) -> Timeouts {
-        let Delay { round_trip, sync } = self.lock().delays.of_peer(self.origin.elapsed(), member);
+        let Delay { round_trip, sync } = self.measured.lock().delays.of_peer(self.origin.elapsed(), member);
         Timeouts { floors: self.floors, round_trip, sync }
     }
 
@@ -52,7 +52,7 @@ impl TimingModel {
 
     /// Returns the round trip to a peer, if it has responded.
     pub fn round_trip(&self, member: u64) -> Option<Duration> {
-        self.lock().delays.round_trip(member)
+        self.measured.lock().delays.round_trip(member)
     }
 
     /// Returns the usual duration of a synced write to this member's log, if it has written.
@@ -92,12 +92,12 @@ impl TimingModel {
 
     /// Returns the round trip that this member would have to its quorum if it replaced `leader`.
     pub(super) fn alternative(&self, leader: MemberId) -> Option<Duration> {
-        self.lock().delays.alternative(self.origin.elapsed(), leader.0)
+        self.measured.lock().delays.alternative(self.origin.elapsed(), leader.0)
     }
 
     /// Returns the peers that have responded to a recent handshake.
     pub(crate) fn reached(&self) -> BTreeSet<u64> {
-        self.lock().delays.reached(self.origin.elapsed())
+        self.measured.lock().delays.reached(self.origin.elapsed())
     }
 
     pub(crate) fn floors(&self) -> Timing {
@@ -131,18 +131,14 @@ impl TimingModel {
     }
 
     fn update(&self, change: impl FnOnce(&mut Measured)) {
-        let mut measured = self.lock();
+        let mut measured = self.measured.lock();
         change(&mut measured);
         measured.quorum = measured.delays.with(self.origin.elapsed(), measured.leader.unwrap_or(self.member));
     }
 
     fn with_own_disk(&self, select: impl FnOnce(&Measured) -> Delay) -> Timeouts {
-        let Delay { round_trip, sync } = select(&self.lock());
+        let Delay { round_trip, sync } = select(&self.measured.lock());
         Timeouts { floors: self.floors, round_trip, sync: sync.max(self.expected_sync()) }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Measured> {
-        self.measured.lock()
     }
 }
 

@@ -240,7 +240,7 @@ impl Membership {
             MembershipChange::AddLearner { member, address } => {
                 self.check_new(member, &known).await?;
                 self.check_address_free(&address, &known, None).await?;
-                self.add_learner(member, address).await
+                self.steps.take(Change::AddLearner { member, address }).await
             }
             MembershipChange::Promote { member } => {
                 if !known.contains_key(&member) {
@@ -251,7 +251,8 @@ impl Membership {
                 if voters.contains(&member) {
                     return Ok(());
                 }
-                self.promote(member).await
+                self.wait_caught_up(member).await?;
+                self.steps.take(Change::Members { promote: Some(member), remove: None }).await
             }
             MembershipChange::Remove { member } => {
                 if !known.contains_key(&member) {
@@ -290,7 +291,7 @@ impl Membership {
                 if !has_begun {
                     self.check_new(member, &known).await?;
                     self.check_address_free(&address, &known, Some(lost)).await?;
-                    self.add_learner(member, address).await?;
+                    self.steps.take(Change::AddLearner { member, address }).await?;
                 }
                 self.swap_members(lost, member).await
             }
@@ -371,15 +372,6 @@ impl Membership {
     /// Returns all member ids that the cluster has ever used, as listed in the `/zookeeper/config` znode.
     pub(crate) fn ids_used(&self) -> BTreeSet<u64> {
         used_ids(&self.local.with_state(|state| state.published_members()))
-    }
-
-    async fn add_learner(&self, member: u64, address: MemberAddress) -> Result<(), Error> {
-        self.steps.take(Change::AddLearner { member, address }).await
-    }
-
-    async fn promote(&self, member: u64) -> Result<(), Error> {
-        self.wait_caught_up(member).await?;
-        self.steps.take(Change::Members { promote: Some(member), remove: None }).await
     }
 
     async fn remove(&self, member: u64) -> Result<(), Error> {

@@ -42,7 +42,7 @@ use quorate_core::watches::WatcherId;
 use quorate_core::watches::change::{EventKind, Value};
 use quorate_runtime::opaque::Opaque;
 use quorate_state::local_state::LocalState;
-use quorate_state::sessions::outbox::{OutboxReader, OutboxSignal, Outgoing, outbox};
+use quorate_state::sessions::outbox::{OutboxReader, Outgoing, outbox};
 use tokio::sync::{Notify, broadcast, watch};
 
 pub use self::aliases::{AliasLookup, Found};
@@ -284,7 +284,7 @@ impl Directory {
     /// The task stays idle until a service is registered or a client queries the registry.
     pub(crate) async fn run(&self) {
         loop {
-            let signal = self.shared.inner.lock().signal();
+            let signal = self.shared.inner.lock().registry_watch.as_ref().map(|watch| watch.reader.signal());
             match signal {
                 Some(signal) => {
                     signal.ready().await;
@@ -335,10 +335,6 @@ impl Directory {
 }
 
 impl Inner {
-    fn signal(&self) -> Option<OutboxSignal> {
-        self.registry_watch.as_ref().map(|registry_watch| registry_watch.reader.signal())
-    }
-
     fn service(&self, name: &ServiceName) -> Arc<Service> {
         let known = self.catalog.service(name);
         known.cloned().unwrap_or_else(|| Arc::new(Service::empty(name.clone(), Zxid(0))))
