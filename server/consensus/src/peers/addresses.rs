@@ -87,12 +87,9 @@ impl Peers {
             .filter_map(|(member, announced)| {
                 let known = stored.membership().get_node(&member)?;
                 let has_moved = (&known.peer, &known.client) != (&announced.peer, &announced.client);
-                has_moved.then(|| {
-                    (
-                        member,
-                        MemberAddress { peer: announced.peer, client: announced.client, ..known.unshared() },
-                    )
-                })
+                let address =
+                    MemberAddress { peer: announced.peer, client: announced.client, ..known.unshared() };
+                has_moved.then_some((member, address))
             })
             .collect()
     }

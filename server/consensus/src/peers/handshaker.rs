@@ -38,15 +38,6 @@ use crate::proposals::cluster_clock::ClusterClock;
 /// The delay between a change in the peer table and the handshake that it triggers.
 const CHANGE_DELAY: Duration = Duration::from_millis(10);
 
-/// The outcome of a handshake.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum HandshakeOutcome {
-    /// The peer responded and accepted this member.
-    Accepted,
-    /// The expected peer did not respond.
-    No,
-}
-
 /// Exchanges handshakes with the other members.
 pub(crate) struct Handshaker {
     pub peers: Arc<Peers>,
@@ -170,18 +161,19 @@ impl Handshaker {
     }
 
     /// Performs a handshake with one peer, and checks this member's boot counter against the peer's record.
+    /// Returns whether the expected peer responded and accepted this member.
     async fn handshake_with(
         &self,
         member: u64,
         addresses: Vec<String>,
         timeout: Duration,
-    ) -> Result<HandshakeOutcome, BootstrapError> {
+    ) -> Result<bool, BootstrapError> {
         let Some((address, theirs)) = self.find(member, addresses, timeout).await? else {
-            return Ok(HandshakeOutcome::No);
+            return Ok(false);
         };
         self.boots.check_rollback(handshake::boot_from_wire(theirs.your_start))?;
         self.record_handshake(member, address, theirs.reached_you_at);
-        Ok(HandshakeOutcome::Accepted)
+        Ok(true)
     }
 
     /// Returns the versions of every member, including this one, from fresh handshakes.
@@ -315,7 +307,7 @@ pub(crate) async fn run(handshaker: Arc<Handshaker>, ticker: Ticker) -> Result<(
             biased;
             Some((member, is_long, outcome)) = in_flight.next() => {
                 let succeeded = match outcome {
-                    Ok(outcome) => outcome == HandshakeOutcome::Accepted,
+                    Ok(is_accepted) => is_accepted,
                     Err(error @ BootstrapError::ClusterRestored { .. }) => {
                         // This error prevents startup, but a member that is already running only logs it.
                         peers.table.warn_once(member, error.to_string());

@@ -143,11 +143,7 @@ impl PeerTable {
     }
 
     pub(super) fn set_zookeeper_address(&self, member: u64, address: &str) {
-        let mut others = self.others.lock();
-        let other = others.entry(member).or_default();
-        if other.zookeeper != address {
-            address.clone_into(&mut other.zookeeper);
-        }
+        address.clone_into(&mut self.others.lock().entry(member).or_default().zookeeper);
     }
 
     /// Returns each member's ZooKeeper client address, where known.
