@@ -24,8 +24,8 @@ impl Membership {
             return Hello::NoQuorum;
         }
         let stored = self.node.membership();
-        let voters: BTreeSet<u64> = stored.membership().voter_ids().collect();
-        let members = stored.membership().nodes().map(|(id, _)| (*id, voters.contains(id))).collect();
+        let voters: BTreeSet<u64> = stored.voter_ids().collect();
+        let members = stored.nodes().map(|(id, _)| (*id, voters.contains(id))).collect();
         Hello::Member { incarnation_ids: self.incarnation_ids.clone(), members }
     }
 
@@ -34,8 +34,8 @@ impl Membership {
     /// not restart empty.
     async fn reset_learner(&self, member: u64) -> Result<(), Error> {
         let stored = self.node.membership();
-        let is_learner = stored.membership().get_node(&member).is_some()
-            && stored.membership().voter_ids().all(|voter| voter != member);
+        let is_learner =
+            stored.get_node(&member).is_some() && stored.voter_ids().all(|voter| voter != member);
         let leader = self.node.leader();
         match leader {
             _ if !is_learner => Ok(()),
@@ -78,7 +78,7 @@ impl Membership {
             ancestors: self.local.cluster().ancestors.clone(),
             incarnation_ids: self.incarnation_ids.clone(),
             index: stored.log_id().as_ref().map_or(0, |log_id| log_id.index()),
-            members: stored.membership().nodes().map(|(id, address)| (*id, address.unshared())).collect(),
+            members: stored.nodes().map(|(id, address)| (*id, address.unshared())).collect(),
             learners: stored.membership().non_write_voter_ids().collect(),
             removed,
         };

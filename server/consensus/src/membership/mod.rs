@@ -168,8 +168,8 @@ impl Membership {
     }
 
     fn list(&self, stored: &StoredMembership) -> Vec<Member> {
-        let voters: BTreeSet<u64> = stored.membership().voter_ids().collect();
-        let members = stored.membership().nodes().map(|(id, address)| Member {
+        let voters: BTreeSet<u64> = stored.voter_ids().collect();
+        let members = stored.nodes().map(|(id, address)| Member {
             id: MemberId(*id),
             address: address.unshared(),
             is_voter: voters.contains(id),
@@ -234,8 +234,8 @@ impl Membership {
         }
         let stored = self.node.membership();
         let known: BTreeMap<u64, MemberAddress> =
-            stored.membership().nodes().map(|(id, address)| (*id, address.unshared())).collect();
-        let voters: BTreeSet<u64> = stored.membership().voter_ids().collect();
+            stored.nodes().map(|(id, address)| (*id, address.unshared())).collect();
+        let voters: BTreeSet<u64> = stored.voter_ids().collect();
         match change {
             MembershipChange::AddLearner { member, address } => {
                 self.check_new(member, &known).await?;
@@ -314,7 +314,7 @@ impl Membership {
     /// Waits for learner `member` to catch up, then gives it the role of `lost` and removes `lost` in one change.
     async fn swap_members(&self, lost: u64, member: u64) -> Result<(), Error> {
         self.wait_caught_up(member).await?;
-        let remove = self.node.membership().membership().get_node(&lost).map(|_| lost);
+        let remove = self.node.is_member(lost).then_some(lost);
         if remove.is_some() {
             self.wait_published(lost).await?;
         }
@@ -409,12 +409,8 @@ impl Membership {
                 {
                     let now = metrics.borrow_watched();
                     let last = now.last_log_index.unwrap_or(0);
-                    let matched = now
-                        .replication
-                        .as_ref()
-                        .and_then(|peers| peers.get(&member))
-                        .and_then(|matched| matched.as_ref().map(|log_id| log_id.index()));
-                    if matched.is_some_and(|matched| matched + PROMOTE_LAG_MAX >= last) {
+                    let matched = now.replication.as_ref().and_then(|peers| *peers.get(&member)?);
+                    if matched.is_some_and(|matched| matched.index + PROMOTE_LAG_MAX >= last) {
                         return Ok(());
                     }
                 }

@@ -140,7 +140,7 @@ async fn take(peers: &Peers, change: Option<Change>, expected: Option<u64>) -> R
         Some(Change::Addresses { term, mut moved }) => {
             // Skip members that have been removed meanwhile, because `SetNodes` would add them again.
             let stored = node.membership();
-            moved.retain(|member, _| stored.membership().get_node(member).is_some());
+            moved.retain(|member, _| stored.get_node(member).is_some());
             if moved.is_empty() || node.leadership.borrow().term != term {
                 return Ok(());
             }

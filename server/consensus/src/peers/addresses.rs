@@ -15,15 +15,14 @@ impl Peers {
     /// Returns the address at which to send requests to a member.
     pub(crate) fn address(&self, member: u64) -> Option<String> {
         let stored = self.node.membership();
-        Some(self.table.address_of(member, &stored.membership().get_node(&member)?.peer))
+        Some(self.table.address_of(member, &stored.get_node(&member)?.peer))
     }
 
     /// Returns the addresses that this member announces, or `None` if neither the configuration nor the
     /// membership has any.
     pub(crate) fn advertised_address(&self) -> Option<MemberAddress> {
         let announced = &self.table.own.address;
-        let stored =
-            self.node.membership().membership().get_node(&self.node.member.0).map(SharedAddress::unshared);
+        let stored = self.node.membership().get_node(&self.node.member.0).map(SharedAddress::unshared);
         match stored {
             // Prefer a host name in the membership to an IP address inferred from the listener.
             Some(stored) if announced.is_inferred && !is_ip_address(&stored.peer) => Some(stored),
@@ -54,8 +53,8 @@ impl Peers {
             add(*member, other.announced.as_ref().map_or("", |announced| &announced.peer));
         }
         let stored = self.node.membership();
-        let members: BTreeSet<u64> = stored.membership().nodes().map(|(member, _)| *member).collect();
-        for (member, address) in stored.membership().nodes() {
+        let members: BTreeSet<u64> = stored.nodes().map(|(member, _)| *member).collect();
+        for (member, address) in stored.nodes() {
             add(*member, &address.peer);
         }
         for (member, address) in &self.table.own.initial_members {
@@ -73,7 +72,7 @@ impl Peers {
         let stored = self.node.membership();
         let others = self.table.others.lock().clone();
         let own = self.advertised_address().filter(|own| {
-            let is_alone = stored.membership().nodes().count() == 1;
+            let is_alone = stored.nodes().count() == 1;
             is_alone || others.values().any(|other| other.reaches_us_at == own.peer)
         });
         let reached = others.into_iter().filter_map(|(member, other)| {
@@ -85,7 +84,7 @@ impl Peers {
         reached
             .chain(own.map(|own| (self.node.member.0, own)))
             .filter_map(|(member, announced)| {
-                let known = stored.membership().get_node(&member)?;
+                let known = stored.get_node(&member)?;
                 let has_moved = (&known.peer, &known.client) != (&announced.peer, &announced.client);
                 let address =
                     MemberAddress { peer: announced.peer, client: announced.client, ..known.unshared() };

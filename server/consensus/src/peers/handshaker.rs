@@ -179,11 +179,7 @@ impl Handshaker {
     /// Returns the versions of every member, including this one, from fresh handshakes.
     pub(crate) async fn member_versions(&self) -> Vec<MemberVersion> {
         let stored = self.peers.node.membership();
-        let others = self
-            .peers
-            .others()
-            .into_iter()
-            .filter(|(member, _)| stored.membership().get_node(member).is_some());
+        let others = self.peers.others().into_iter().filter(|(member, _)| stored.get_node(member).is_some());
         let pending = others.map(|(member, addresses)| async move {
             // A member of another cluster counts as unreachable.
             let timeout = self.peers.timing.of_peer(member).request();

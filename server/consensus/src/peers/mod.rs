@@ -130,7 +130,7 @@ impl Peers {
     /// Returns whether a majority of the voters, counting this member, have accepted its handshake.
     fn is_accepted_by_majority(&self) -> bool {
         let stored = self.node.membership();
-        let mut voters: BTreeSet<u64> = stored.membership().voter_ids().collect();
+        let mut voters: BTreeSet<u64> = stored.voter_ids().collect();
         if voters.is_empty() {
             voters = self.table.own.initial_members.keys().copied().collect();
         }
