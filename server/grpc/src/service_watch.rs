@@ -162,10 +162,7 @@ impl ServiceWatch {
 
     fn compare(&mut self, now: &Arc<Service>) -> v1::WatchServiceResponse {
         let snapshot = self.last.is_none();
-        let last = match self.last.take() {
-            Some(last) => last,
-            None => Arc::new(Service::empty(self.name.clone(), Zxid(0))),
-        };
+        let last = self.last.take().unwrap_or_else(|| Arc::new(Service::empty(self.name.clone(), Zxid(0))));
         // A snapshot would evict the delta that the other watchers share, and hold the directory's lock for long.
         let delta = if snapshot { Arc::new(now.since(&last)) } else { self.directory.delta(&last, now) };
         let mut visible = self

@@ -39,7 +39,7 @@ pub mod targets;
 pub mod variants;
 pub mod virtual_hosts;
 
-use futures_util::stream::unfold;
+use futures_util::stream::try_unfold;
 use quorate_core::operations::request::Consistency;
 use quorate_frontends::xds_clients::Clients;
 use quorate_grpc::caller::{ServiceContext, caller_of, to_status};
@@ -78,13 +78,9 @@ impl XdsService {
         let cache = ClientCache::new(self.cache.clone(), directory, identities);
         let backlog = self.context.coordinator.backlog().for_client(caller.payer());
         let stream = XdsStream::<V>::new(cache, notifications, client, backlog, grace, request.into_inner());
-        let responses = unfold(Some(stream), |stream| async move {
-            let mut stream = stream?;
-            match stream.next().await {
-                Ok(Some(response)) => Some((Ok(response), Some(stream))),
-                Ok(None) => None,
-                Err(status) => Some((Err(status), None)),
-            }
+        let responses = try_unfold(stream, |mut stream| async move {
+            let response = stream.next().await?;
+            Ok::<_, Status>(response.map(|response| (response, stream)))
         });
         Ok(streaming(responses))
     }

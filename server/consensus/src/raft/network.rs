@@ -305,19 +305,15 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
                         let is_waiting = sent.load(Ordering::Relaxed) > received;
                         is_waiting.then(|| transport.progress(&peer, StreamKind::Append).acknowledged)
                     };
-                    match next_response(&mut inbound, timing.of_peer(envelope.to).append_stream(), position)
-                        .await
-                    {
-                        None => None,
-                        Some(Ok(bytes)) => match decode_extended(&bytes) {
-                            Ok((_, result, hint)) => {
-                                let result = network.accept(result, hint.read()).await;
-                                let next = matches!(result, Ok(Ok(_))).then_some((inbound, received + 1));
-                                Some((result, next))
-                            }
-                            Err(error) => Some((Err(unreachable(error)), None)),
-                        },
-                        Some(Err(error)) => Some((Err(unreachable(error)), None)),
+                    let stall = timing.of_peer(envelope.to).append_stream();
+                    let response = next_response(&mut inbound, stall, position).await?;
+                    match response.and_then(|bytes| decode_extended(&bytes)) {
+                        Ok((_, result, hint)) => {
+                            let result = network.accept(result, hint.read()).await;
+                            let next = matches!(result, Ok(Ok(_))).then_some((inbound, received + 1));
+                            Some((result, next))
+                        }
+                        Err(error) => Some((Err(unreachable(error)), None)),
                     }
                 }
             });

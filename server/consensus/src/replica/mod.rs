@@ -315,13 +315,7 @@ impl Replica {
         let mut fatal = self.parts.fatal.subscribe();
         tokio::select! {
             reason = self.parts.node.stopped() => reason,
-            reason = async {
-                let reason = fatal.wait_for(Option::is_some).await.map(|reason| reason.clone());
-                match reason {
-                    Ok(reason) => reason.unwrap_or_default(),
-                    Err(_) => std::future::pending().await,
-                }
-            } => reason,
+            Ok(reason) = fatal.wait_for(Option::is_some) => reason.as_deref().unwrap_or_default().to_owned(),
         }
     }
 
