@@ -428,7 +428,7 @@ impl Membership {
     }
 }
 
-fn unavailable(error: impl std::fmt::Display) -> Error {
+pub(crate) fn unavailable(error: impl std::fmt::Display) -> Error {
     Error::new(ErrorKind::Unavailable, error.to_string())
 }
 

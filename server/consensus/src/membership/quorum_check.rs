@@ -12,6 +12,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use quorate_core::error::{Error, ErrorKind};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::unavailable;
 use crate::leadership::machine::PROGRESS_BYTES_MIN;
 use crate::peers::Peers;
 
@@ -51,15 +52,14 @@ pub(super) async fn check_new_voters(
     old: &BTreeSet<u64>,
     new: &BTreeSet<u64>,
 ) -> Result<(), Error> {
-    let unavailable = |detail| Error::new(ErrorKind::Unavailable, detail);
     let committed = timeout(peers.timing.of_quorum().stall(), peers.node.raft.write_blank()).await;
     let committed = committed
         .map_err(|_| {
             let detail = "the membership was not changed, because the current voters cannot commit a \
                               log entry; to find the cause, run: quorate cluster check";
-            unavailable(detail.into())
+            unavailable(detail)
         })?
-        .map_err(|error| unavailable(error.to_string()))?;
+        .map_err(unavailable)?;
     let check = |replicating: &BTreeSet<u64>| {
         if let Some(member) = new.difference(old).find(|member| !replicating.contains(member)) {
             let detail = format!(

@@ -3,11 +3,12 @@
 use std::fmt;
 use std::sync::Arc;
 
-use quorate_core::error::{Error, ErrorKind};
+use quorate_core::error::Error;
 use quorate_core::id::{AttachEpoch, MemberId, SessionId};
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
 
 use super::Reads;
+use crate::membership::unavailable;
 use crate::peers::Peers;
 use crate::peers::messages::{PeerRequest, PeerResponse, TouchResponse};
 
@@ -33,9 +34,7 @@ impl Touches {
         tokio::select! {
             biased;
             // A deposed leader may never respond, so fail as soon as the leader changes.
-            Ok(()) = leadership.changed() => {
-                Err(Error::new(ErrorKind::Unavailable, "the leader changed during the request; retry"))
-            }
+            Ok(()) = leadership.changed() => Err(unavailable("the leader changed during the request; retry")),
             touched = self.touch_at(leader, sessions) => touched,
         }
     }
@@ -47,25 +46,18 @@ impl Touches {
     ) -> Result<TouchResponse, Error> {
         let timeout = self.peers.timing.of_quorum().quorum_round();
         match leader {
-            None => {
-                Err(Error::new(ErrorKind::Unavailable, "cannot renew sessions: no leader is known; retry"))
-            }
+            None => Err(unavailable("cannot renew sessions: no leader is known; retry")),
             Some(leader) if leader == self.peers.node.member => {
                 let touched = tokio::time::timeout(timeout, self.touch_on_leader(&sessions)).await;
-                touched
-                    .map_err(|_| Error::new(ErrorKind::Unavailable, "no quorum responded in time; retry"))?
+                touched.map_err(|_| unavailable("no quorum responded in time; retry"))?
             }
-            Some(MemberId(leader)) => self
-                .peers
-                .call(leader, &PeerRequest::Touch(sessions), timeout)
-                .await
-                .map_err(|error| Error::new(ErrorKind::Unavailable, error.to_string()))
-                .and_then(|response| match response {
+            Some(MemberId(leader)) => {
+                let response = self.peers.call(leader, &PeerRequest::Touch(sessions), timeout).await;
+                match response.map_err(unavailable)? {
                     PeerResponse::Touch(touched) => Ok(touched),
-                    other => {
-                        Err(Error::new(ErrorKind::Unavailable, format!("unexpected response {other:?}")))
-                    }
-                }),
+                    other => Err(unavailable(format!("unexpected response {other:?}"))),
+                }
+            }
         }
     }
 
@@ -74,7 +66,6 @@ impl Touches {
         &self,
         sessions: &[(SessionId, AttachEpoch)],
     ) -> Result<TouchResponse, Error> {
-        let unavailable = |why| Error::new(ErrorKind::Unavailable, why);
         let leading = *self.peers.node.leadership.borrow();
         if leading.leader != Some(self.peers.node.member) {
             return Err(unavailable("this member is not the leader"));
