@@ -136,7 +136,6 @@ impl Member {
         let Storage { opened, repairs, boot_counter_file, boot_counter } = storage;
         let peer_table = Arc::new(PeerTable::new(LocalMember {
             member: config.member.0,
-            cluster: bootstrapped.cluster,
             boot_counter,
             is_verified: bootstrapped.is_verified,
             mark: environment.random_u64(),

@@ -164,7 +164,6 @@ mod tests {
         let start = |number, mark| Boot { number, mark };
         let own = |boot_counter| LocalMember {
             member: 3,
-            cluster: 1,
             boot_counter,
             is_verified: false,
             mark: 30,

@@ -19,8 +19,6 @@ const HANDSHAKE_WAIT: Duration = Duration::from_millis(50);
 pub struct LocalMember {
     /// This member's id.
     pub member: u64,
-    /// The cluster id.
-    pub cluster: u128,
     /// The boot counter found on disk.
     pub boot_counter: BootCounter,
     /// Whether a rollback of the data directory has been ruled out, for example because this process created
