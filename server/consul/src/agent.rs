@@ -113,7 +113,7 @@ pub async fn service(call: &Call<'_>, id: &str) -> Result<Response, Failure> {
             let mut versions = call.directory().subscribe(&service);
             let node = call.node()?;
             let is_same = || {
-                let found = in_namespace(call, call.directory().aliases().find_by_alias(&node.name, id));
+                let found = in_namespace(call, call.directory().find_by_alias(&node.name, id));
                 found.first().is_some_and(|found| with_hash(found).1 == hash)
             };
             while is_same() && versions.changed().await.is_ok() {}
@@ -175,8 +175,8 @@ async fn own_instances(call: &Call<'_>, id: Option<&str>) -> Result<(Vec<Found>,
         .authorizer()
         .audit_registry_read(|| format!("{}/{}", layout::ROOT, call.namespace), &call.identities);
     let found = match id {
-        Some(id) => discovery.directory().aliases().find_by_alias(&node.name, id),
-        None => discovery.directory().aliases().instances_of_node(&node.name),
+        Some(id) => discovery.directory().find_by_alias(&node.name, id),
+        None => discovery.directory().instances_of_node(&node.name),
     };
     let mut found = in_namespace(call, found);
     let count = found.len();

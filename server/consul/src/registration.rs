@@ -45,9 +45,7 @@ pub async fn register(call: &Call<'_>, fields: Fields) -> Result<(), Failure> {
         .await
         .map_err(|error| call.explain(error, &service, "cdrw"))?;
     // An id belongs to one service, so it leaves the services in which it was registered earlier.
-    for (earlier, entry) in
-        in_namespace(call, discovery.directory().aliases().find_by_alias(&node.name, &alias.id))
-    {
+    for (earlier, entry) in in_namespace(call, discovery.directory().find_by_alias(&node.name, &alias.id)) {
         if earlier != service
             && entry.registered < registered.zxid
             && let Err(error) = remove_instance(call, &earlier, &entry.instance.id).await
@@ -89,9 +87,8 @@ fn is_registered(call: &Call<'_>, service: &ServiceName, instance: &Instance) ->
             .view()
             .with_state(|state| state.permits_path(&path, Permissions::WRITE, identities).unwrap_or(false))
     };
-    let is_only = |alias: &Alias| {
-        in_namespace(call, call.directory().aliases().find_by_alias(&alias.node, &alias.id)).len() == 1
-    };
+    let is_only =
+        |alias: &Alias| in_namespace(call, call.directory().find_by_alias(&alias.node, &alias.id)).len() == 1;
     instance == *existing && may_write() && entry.alias().is_some_and(is_only)
 }
 
@@ -104,7 +101,7 @@ async fn check_ids_are_free(
     checks: &[HealthCheck],
 ) -> Result<(), Failure> {
     let is_taken = |check: &&HealthCheck| {
-        let owners = in_namespace(call, call.directory().aliases().find_by_check(&node.name, &check.id));
+        let owners = in_namespace(call, call.directory().find_by_check(&node.name, &check.id));
         owners.iter().any(|(_, entry)| entry.instance.id != instance)
     };
     if checks.iter().any(|check| is_taken(&check)) {
@@ -119,7 +116,7 @@ async fn check_ids_are_free(
 pub async fn deregister(call: &Call<'_>, id: &str) -> Result<(), Failure> {
     let found = find_instances(call, id).await?;
     if found.is_empty() {
-        return reject_foreign(call, "service", id, call.directory().aliases().find_by_alias_anywhere(id));
+        return reject_foreign(call, "service", id, call.directory().find_by_alias_anywhere(id));
     }
     for (service, entry) in found {
         remove_instance(call, &service, &entry.instance.id).await?;
@@ -210,9 +207,9 @@ pub async fn deregister_check(call: &Call<'_>, id: &str) -> Result<(), Failure> 
     }
     let (discovery, node) = (call.discovery(), call.node()?);
     discovery.directory().wait_fresh(Consistency::Linearizable).await?;
-    let found = in_namespace(call, discovery.directory().aliases().find_by_check(&node.name, id));
+    let found = in_namespace(call, discovery.directory().find_by_check(&node.name, id));
     if found.is_empty() {
-        return reject_foreign(call, "check", id, discovery.directory().aliases().find_by_check_anywhere(id));
+        return reject_foreign(call, "check", id, discovery.directory().find_by_check_anywhere(id));
     }
     for (service, entry) in found {
         discovery.instances().remove_check(&service, &entry.instance.id, id, &call.identities).await?;
@@ -233,9 +230,7 @@ pub async fn heartbeat(call: &Call<'_>, id: &str, health: Health, output: &str) 
     let (discovery, node) = (call.discovery(), call.node()?);
     let report = || async {
         let Some((service, entry)) =
-            in_namespace(call, discovery.directory().aliases().find_by_check(&node.name, id))
-                .into_iter()
-                .next()
+            in_namespace(call, discovery.directory().find_by_check(&node.name, id)).into_iter().next()
         else {
             return Ok(false);
         };
@@ -266,7 +261,7 @@ pub async fn heartbeat(call: &Call<'_>, id: &str, health: Health, output: &str) 
 async fn find_instances(call: &Call<'_>, id: &str) -> Result<Vec<Found>, Failure> {
     let node = call.node()?;
     call.directory().wait_fresh(Consistency::Linearizable).await?;
-    Ok(in_namespace(call, call.directory().aliases().find_by_alias(&node.name, id)))
+    Ok(in_namespace(call, call.directory().find_by_alias(&node.name, id)))
 }
 
 /// Keeps the instances of the request's namespace.

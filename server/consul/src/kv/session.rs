@@ -139,7 +139,7 @@ async fn bind_checks(
         directory.wait_fresh(Consistency::Linearizable).await?;
     }
     for id in ids {
-        let found = in_namespace(call, directory.aliases().find_by_check(&options.node, &id));
+        let found = in_namespace(call, directory.find_by_check(&options.node, &id));
         let (service, entry) = found
             .first()
             .ok_or_else(|| Failure::internal(format!("Missing check {} registration", quoted(&id))))?;

@@ -31,34 +31,31 @@ pub(super) struct Aliases {
 }
 
 /// Looks instances up in a directory's current index.
-#[derive(Clone, Copy, Debug)]
-pub struct AliasLookup<'a>(pub(super) &'a Directory);
-
-impl AliasLookup<'_> {
+impl Directory {
     /// Returns the instances that `node` registered as `id`, newest first. There are several only if the id was
     /// registered under different services.
     pub fn find_by_alias(&self, node: &str, id: &str) -> Vec<Found> {
-        find(&self.0.refreshed().aliases.instances, node, id)
+        find(&self.refreshed().aliases.instances, node, id)
     }
 
     /// Returns the instances of `node` that have the check `id`, newest first.
     pub fn find_by_check(&self, node: &str, id: &str) -> Vec<Found> {
-        find(&self.0.refreshed().aliases.checks, node, id)
+        find(&self.refreshed().aliases.checks, node, id)
     }
 
     /// Returns the instances that any node has registered under this id, in no particular order.
     pub fn find_by_alias_anywhere(&self, id: &str) -> Vec<Found> {
-        find_anywhere(&self.0.refreshed().aliases.instances, id)
+        find_anywhere(&self.refreshed().aliases.instances, id)
     }
 
     /// Returns the instances of any node that have a check with this id, in no particular order.
     pub fn find_by_check_anywhere(&self, id: &str) -> Vec<Found> {
-        find_anywhere(&self.0.refreshed().aliases.checks, id)
+        find_anywhere(&self.refreshed().aliases.checks, id)
     }
 
     /// Returns all instances that `node` registered, in the order of their ids.
     pub fn instances_of_node(&self, node: &str) -> Vec<Found> {
-        let directory = self.0.refreshed();
+        let directory = self.refreshed();
         let of_node = directory.aliases.instances.get(&node.to_ascii_lowercase());
         let mut by_id: Vec<_> = of_node.into_iter().flatten().collect();
         by_id.sort_unstable_by_key(|(id, _)| *id);

@@ -45,7 +45,7 @@ use quorate_state::local_state::LocalState;
 use quorate_state::sessions::outbox::{OutboxReader, Outgoing, outbox};
 use tokio::sync::{Notify, broadcast, watch};
 
-pub use self::aliases::{AliasLookup, Found};
+pub use self::aliases::Found;
 
 use self::aliases::Aliases;
 use self::pacing::Pacer;
@@ -247,11 +247,6 @@ impl Directory {
     /// Subscribes to change notifications for all services.
     pub fn subscribe_all(&self) -> broadcast::Receiver<RegistryChange> {
         self.refreshed().notifications.subscribe()
-    }
-
-    /// Returns the index of the names under which instances were registered through Consul's API.
-    pub fn aliases(&self) -> AliasLookup<'_> {
-        AliasLookup(self)
     }
 
     /// Returns the current grace period after a restore, if there is one.
