@@ -317,17 +317,11 @@ impl Snapshots {
             Ok::<_, CheckpointError>((file.meta, reader))
         });
         let (meta, reader) = built.await??;
-        let pieces = futures_util::stream::unfold(Some(reader), |reader| async move {
-            let mut reader = reader?;
+        let pieces = futures_util::stream::try_unfold(reader, |mut reader| async move {
             let (piece, reader) = blocking_io(move || (reader.next_piece(), reader)).await;
-            match piece {
-                Ok(Some(piece)) => Some((Ok(piece), Some(reader))),
-                Ok(None) => None,
-                Err(error) => {
-                    tracing::error!(%error, "failed to read a snapshot file");
-                    Some((Err(error), None))
-                }
-            }
+            let piece =
+                piece.inspect_err(|error| tracing::error!(%error, "failed to read a snapshot file"))?;
+            Ok::<_, CheckpointError>(piece.map(|piece| (piece, reader)))
         });
         Ok((meta, Box::pin(pieces)))
     }
@@ -400,21 +394,6 @@ impl Snapshots {
         }
         tracing::info!(index = received.meta.applied.index, "received a snapshot from the leader");
         Ok(Snapshot { meta, snapshot: SnapshotHandle::ReceivedSnapshot(Box::new(received)) })
-    }
-
-    /// Returns how many bytes of a snapshot have arrived, or `None` unless one is being received.
-    pub(crate) fn received_bytes(&self) -> Option<u64> {
-        self.receipts.progress()
-    }
-
-    /// Describes the lack of disk space, if the latest snapshot from the leader failed for that reason.
-    pub(crate) fn receipt_shortage(&self) -> Option<String> {
-        self.receipts.shortage()
-    }
-
-    /// Records that this member no longer needs the snapshot that did not fit.
-    pub(crate) fn forget_receipt_shortage(&self) {
-        self.receipts.forget_shortage();
     }
 }
 

@@ -14,6 +14,8 @@ use quorate_storage::checkpoint::{CheckpointError, Checkpointer, DiskBudget};
 use quorate_storage::snapshot_store::{ReceivedSnapshot, SnapshotReceiver};
 use quorate_transport::peer::Inbound;
 
+use super::Snapshots;
+
 /// The snapshots that this member is receiving. A former leader's may overlap with the current leader's.
 #[derive(Default)]
 pub(super) struct Receipts {
@@ -23,22 +25,25 @@ pub(super) struct Receipts {
     shortage: Mutex<Option<String>>,
 }
 
-impl Receipts {
-    /// Returns how many bytes of the latest snapshot have arrived, or `None` unless one is being received.
-    pub fn progress(&self) -> Option<u64> {
-        let latest = self.counters.lock().iter().rev().find_map(Weak::upgrade)?;
+impl Snapshots {
+    /// Returns how many bytes of a snapshot have arrived, or `None` unless one is being received.
+    pub(crate) fn received_bytes(&self) -> Option<u64> {
+        let latest = self.receipts.counters.lock().iter().rev().find_map(Weak::upgrade)?;
         Some(latest.load(Ordering::Relaxed))
     }
 
-    /// Describes the lack of disk space, if the latest snapshot failed for that reason.
-    pub fn shortage(&self) -> Option<String> {
-        self.shortage.lock().clone()
+    /// Describes the lack of disk space, if the latest snapshot from the leader failed for that reason.
+    pub(crate) fn receipt_shortage(&self) -> Option<String> {
+        self.receipts.shortage.lock().clone()
     }
 
-    pub fn forget_shortage(&self) {
-        *self.shortage.lock() = None;
+    /// Records that this member no longer needs the snapshot that did not fit.
+    pub(crate) fn forget_receipt_shortage(&self) {
+        *self.receipts.shortage.lock() = None;
     }
+}
 
+impl Receipts {
     /// Reads a whole snapshot from `input` into a new checkpoint. An error is the reason for the leader.
     pub async fn store(
         &self,
@@ -70,7 +75,7 @@ impl Receipts {
             receiver = taken.await.flatten().map_err(report_unstored)?;
         }
         let stored = checkpointer.run(move |_| receiver.finish()).await.flatten().map_err(report_unstored)?;
-        self.forget_shortage();
+        *self.shortage.lock() = None;
         Ok(stored)
     }
 
