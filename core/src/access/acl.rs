@@ -5,13 +5,13 @@
 
 use std::borrow::Cow;
 use std::fmt;
-use std::net::IpAddr;
 use std::str::FromStr;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
+use crate::access::network::Network;
 use crate::access::{accounts, jwt};
 use crate::cluster::version::ClusterVersion;
 use crate::error::{Error, ErrorKind};
@@ -316,7 +316,7 @@ fn is_valid(entry: &AclEntry, cluster_version: ClusterVersion) -> bool {
         }
         "auth" => true,
         "digest" => entry.id.split(':').count() == 2 && !entry.id.ends_with(':'),
-        "ip" => parse_network(&entry.id).is_some(),
+        "ip" => entry.id.parse::<Network>().is_ok(),
         "x509" => !entry.id.is_empty(),
         "link" => {
             cluster_version.authorizes_links() && crate::registry::names::check_label("id", &entry.id).is_ok()
@@ -348,38 +348,12 @@ fn prefix_matches(pattern: &str, id: &str) -> bool {
     }
 }
 
-fn parse_network(text: &str) -> Option<(IpAddr, u32)> {
-    let (address, bits) = match text.split_once('/') {
-        Some((address, bits)) => (address, Some(bits)),
-        None => (text, None),
-    };
-    let address: IpAddr = address.parse().ok()?;
-    let bits_max = if address.is_ipv4() { 32 } else { 128 };
-    let bits = match bits {
-        Some(bits) => bits.parse().ok().filter(|bits| *bits <= bits_max)?,
-        None => bits_max,
-    };
-    Some((address, bits))
-}
-
 fn ip_matches(network: &str, address: &str) -> bool {
     if network == address {
         return true;
     }
-    let (Some((network, bits)), Ok(address)) = (parse_network(network), address.parse::<IpAddr>()) else {
-        return false;
-    };
-    match (network, address) {
-        (IpAddr::V4(network), IpAddr::V4(address)) => {
-            let differing = network.to_bits() ^ address.to_bits();
-            differing.checked_shr(32 - bits).unwrap_or(0) == 0
-        }
-        (IpAddr::V6(network), IpAddr::V6(address)) => {
-            let differing = network.to_bits() ^ address.to_bits();
-            differing.checked_shr(128 - bits).unwrap_or(0) == 0
-        }
-        _ => false,
-    }
+    let (Ok(network), Ok(address)) = (network.parse::<Network>(), address.parse()) else { return false };
+    network.contains(address)
 }
 
 fn too_many() -> Error {

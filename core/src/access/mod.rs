@@ -22,6 +22,7 @@ pub mod accounts;
 pub mod acl;
 pub(crate) mod acl_table;
 pub mod jwt;
+pub mod network;
 pub mod policy;
 pub mod roles;
 pub mod teams;
