@@ -150,6 +150,16 @@ pub enum ReadResult {
     Sessions(Vec<SessionInfo>),
 }
 
+/// Returns the children in the result of a list. A missing node has none.
+pub fn children_or_empty(result: Result<ReadResult, Error>) -> Result<Vec<Child>, Error> {
+    match result {
+        Ok(ReadResult::Children { children, .. }) => Ok(children),
+        Ok(other) => Err(Error::new(ErrorKind::Internal, format!("unexpected result of a list: {other:?}"))),
+        Err(error) if error.kind == ErrorKind::NoNode => Ok(Vec::new()),
+        Err(error) => Err(error),
+    }
+}
+
 /// One child in a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Child {

@@ -15,7 +15,7 @@ use quorate_core::access::validation::require_support;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{Timestamp, Zxid};
 use quorate_core::operations::command::{Create, Operation};
-use quorate_core::operations::reply::{Child, ReadResult};
+use quorate_core::operations::reply::{Child, ReadResult, children_or_empty};
 use quorate_core::operations::request::{ChildFields, Consistency, ReadRequest};
 use quorate_core::registry::names::check_range;
 use quorate_core::tree::znode::CreateMode;
@@ -237,11 +237,7 @@ impl AccessAdmin {
     async fn list(&self, parent: &str) -> Result<Vec<Child>, Error> {
         self.coordinator.reads().wait_fresh(Consistency::Linearizable).await?;
         let list = ReadRequest::list(parent, ChildFields::ALL);
-        match self.coordinator.system().read_as_superuser(&list) {
-            Ok(ReadResult::Children { children, .. }) => Ok(children),
-            Err(error) if error.kind != ErrorKind::NoNode => Err(error),
-            _ => Ok(Vec::new()),
-        }
+        children_or_empty(self.coordinator.system().read_as_superuser(&list))
     }
 }
 

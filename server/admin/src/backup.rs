@@ -14,7 +14,7 @@ use quorate_core::cluster::version::ClusterVersion;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{Timestamp, Zxid};
 use quorate_core::operations::command::{Create, Operation};
-use quorate_core::operations::reply::ReadResult;
+use quorate_core::operations::reply::children_or_empty;
 use quorate_core::operations::request::{ChildFields, ReadRequest};
 use quorate_core::registry::names::check_label;
 use quorate_core::tree::znode::CreateMode;
@@ -219,11 +219,8 @@ impl Backups {
     pub fn list(&self) -> Vec<(String, BackupProgress)> {
         let fields = ChildFields { with_stat: false, with_data: true };
         let list = ReadRequest::list_page(ROOT, fields, None, BACKUPS_MAX as u32);
-        let Ok(ReadResult::Children { children, .. }) =
-            self.coordinator.local().read(&[Identity::superuser()], &list).result
-        else {
-            return Vec::new();
-        };
+        let reply = self.coordinator.local().read(&[Identity::superuser()], &list);
+        let children = children_or_empty(reply.result).unwrap_or_default();
         let progress = |child: quorate_core::operations::reply::Child| {
             Some((child.name, serde_json::from_slice(&child.data?).ok()?))
         };

@@ -8,7 +8,7 @@ use quorate_core::access::acl::{self, Identity, Permissions};
 use quorate_core::access::roles::Role;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::operations::command::Operation;
-use quorate_core::operations::reply::ReadResult;
+use quorate_core::operations::reply::{ReadResult, children_or_empty};
 use quorate_core::operations::request::{ChildFields, ReadRequest};
 use quorate_core::operations::step::Step;
 use quorate_core::registry::ServiceName;
@@ -120,11 +120,7 @@ impl Authorizer {
 
     fn child_paths(&self, path: &str) -> Vec<String> {
         let list = ReadRequest::list(path, ChildFields::NAME);
-        match self.view.read_as_superuser(&list) {
-            Ok(ReadResult::Children { children, .. }) => {
-                children.iter().map(|child| format!("{path}/{}", child.name)).collect()
-            }
-            _ => Vec::new(),
-        }
+        let children = children_or_empty(self.view.read_as_superuser(&list)).unwrap_or_default();
+        children.iter().map(|child| format!("{path}/{}", child.name)).collect()
     }
 }

@@ -8,7 +8,7 @@ use quorate_coordination::Coordinator;
 use quorate_core::access::acl::{AclEntry, Identity};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::operations::command::{Create, Operation};
-use quorate_core::operations::reply::ReadResult;
+use quorate_core::operations::reply::children_or_empty;
 use quorate_core::operations::request::{ChildFields, Consistency, ReadRequest};
 use quorate_core::registry::ServiceName;
 use quorate_core::registry::names::check_label;
@@ -164,17 +164,8 @@ impl Demand {
     /// Returns the reports below `parent` as (caller, waiting requests, time in milliseconds).
     fn reports_of(&self, parent: &str) -> Result<Vec<(String, u32, i64)>, Error> {
         let list = ReadRequest::list(parent, ChildFields::ALL);
-        let children = match self.coordinator.local().read(&[Identity::superuser()], &list).result {
-            Ok(ReadResult::Children { children, .. }) => children,
-            Err(error) if error.kind == ErrorKind::NoNode => Vec::new(),
-            Ok(other) => {
-                return Err(Error::new(
-                    ErrorKind::Internal,
-                    format!("listing the callers of a service returned an unexpected result: {other:?}"),
-                ));
-            }
-            Err(error) => return Err(error),
-        };
+        let children =
+            children_or_empty(self.coordinator.local().read(&[Identity::superuser()], &list).result)?;
         let report = |child: quorate_core::operations::reply::Child| {
             let waiting = str::from_utf8(&child.data?).ok()?.parse().ok()?;
             Some((child.name, waiting, child.stat?.mtime.0))

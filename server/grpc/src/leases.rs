@@ -6,7 +6,7 @@ use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, Zxid};
 use quorate_core::operations::command::queue_number;
-use quorate_core::operations::reply::ReadResult;
+use quorate_core::operations::reply::{ReadResult, children_or_empty};
 use quorate_core::operations::request::{ChildFields, Consistency, ReadRequest};
 use quorate_discovery::leases::{Granted, Lease, LeaseKey, NewLease};
 use quorate_proto::convert::bytes16;
@@ -75,17 +75,7 @@ pub async fn holder(
             .reads()
             .read(identities, &ReadRequest::list(path, ChildFields::NAME), Consistency::Linearizable)
             .await?;
-        let children = match reply.result {
-            Ok(ReadResult::Children { children, .. }) => children,
-            Err(error) if error.kind == ErrorKind::NoNode => Vec::new(),
-            Err(error) => return Err(error),
-            Ok(other) => {
-                return Err(Error::new(
-                    ErrorKind::Internal,
-                    format!("listing the lock's queue returned an unexpected result: {other:?}"),
-                ));
-            }
-        };
+        let children = children_or_empty(reply.result)?;
         let queued = || children.iter().filter_map(|child| Some((queue_number(&child.name)?, &child.name)));
         let Some((_, first)) = queued().min() else { return Ok((None, reply.zxid)) };
         let path = format!("{}/{first}", path.trim_end_matches('/'));

@@ -11,7 +11,7 @@ use quorate_core::access::acl::AclEntry;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::operations::command::{CONTENDER, Create, Guard, MultiOperation, Operation, queue_number};
-use quorate_core::operations::reply::ReadResult;
+use quorate_core::operations::reply::children_or_empty;
 use quorate_core::operations::request::{ChildFields, Consistency, ReadRequest};
 use quorate_core::registry::layout::ROOT;
 use quorate_core::registry::plan::Plan;
@@ -136,12 +136,8 @@ impl Lease<'_> {
     fn predecessor(&self, contender: &Contender) -> Result<Option<String>, Error> {
         let list = ReadRequest::list(&contender.lock, ChildFields::NAME);
         let caller = Caller { identities: self.identities, session: Some(self.session) };
-        let children = match self.coordinator().view().with_state(|state| state.read(&list, &caller)) {
-            Ok(ReadResult::Children { children, more: false, .. }) => children,
-            Ok(_) => return Err(Error::new(ErrorKind::TooLarge, contender.lock.clone())),
-            Err(error) if error.kind == ErrorKind::NoNode => Vec::new(),
-            Err(error) => return Err(error),
-        };
+        let children =
+            children_or_empty(self.coordinator().view().with_state(|state| state.read(&list, &caller)))?;
         let queued = children.iter().filter_map(|child| Some((queue_number(&child.name)?, &child.name)));
         Ok(queued
             .filter(|(number, _)| *number < contender.number)

@@ -44,7 +44,7 @@ use quorate_coordination::Coordinator;
 use quorate_core::access::acl::{AclEntry, Identity};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::operations::command::{Create, MultiOperation, Operation};
-use quorate_core::operations::reply::ReadResult;
+use quorate_core::operations::reply::children_or_empty;
 use quorate_core::operations::request::{ChildFields, Consistency, ReadRequest};
 use quorate_core::registry::layout::LINKS;
 use quorate_core::tree::znode::CreateMode;
@@ -154,12 +154,7 @@ impl Links {
     /// Returns all links with their status from this member's local state, which may be stale.
     pub fn local_links(&self) -> Result<Vec<(Link, Option<StoredStatus>)>, Error> {
         let list = ReadRequest::list(LINKS, ChildFields::ALL);
-        let children = match self.coordinator().system().read_as_superuser(&list) {
-            Ok(ReadResult::Children { children, .. }) => children,
-            Ok(other) => return Err(Error::new(ErrorKind::Internal, format!("unexpected result {other:?}"))),
-            Err(error) if error.kind == ErrorKind::NoNode => return Ok(Vec::new()),
-            Err(error) => return Err(error),
-        };
+        let children = children_or_empty(self.coordinator().system().read_as_superuser(&list))?;
         let mut links = Vec::new();
         for child in children {
             let changed = child.stat.unwrap_or_default().mzxid;

@@ -15,7 +15,7 @@ use quorate_core::access::roles::Role;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::operations::command::{MultiOperation, Operation};
-use quorate_core::operations::reply::{Child, ReadResult};
+use quorate_core::operations::reply::{Child, ReadResult, children_or_empty};
 use quorate_core::operations::request::{ChildFields, ReadRequest};
 use quorate_core::registry::configuration::{self, MirrorStep, ROOT};
 use quorate_core::registry::names::check_label;
@@ -245,10 +245,7 @@ impl Links {
 
     pub(super) fn children(&self, path: &str, with_data: bool) -> Vec<Child> {
         let list = ReadRequest::list(path, ChildFields { with_stat: true, with_data });
-        match self.coordinator().system().read_as_superuser(&list) {
-            Ok(ReadResult::Children { children, .. }) => children,
-            _ => Vec::new(),
-        }
+        children_or_empty(self.coordinator().system().read_as_superuser(&list)).unwrap_or_default()
     }
 
     /// Returns a node's version, or `None` if the node does not exist.
