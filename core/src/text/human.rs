@@ -1,4 +1,4 @@
-//! Formats sizes, durations and digests.
+//! Formats sizes, durations, digests and errors.
 
 /// Formats a size in binary units, such as "512 B", "1.5 KiB" or "3.0 MiB".
 pub fn size(bytes: u64) -> String {
@@ -32,6 +32,11 @@ pub fn duration(ms: u64) -> String {
 /// Formats bytes as lowercase hexadecimal.
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Returns the message of the innermost error, for libraries whose outer errors name only their own steps.
+pub fn root_cause(error: &dyn std::error::Error) -> String {
+    error.source().map_or_else(|| error.to_string(), root_cause)
 }
 
 #[cfg(test)]

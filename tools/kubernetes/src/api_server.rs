@@ -15,6 +15,7 @@ use kube::api::ListParams;
 use kube::runtime::watcher;
 use kube::{Api, Client, Config, Resource, ResourceExt};
 use quorate::failover::Backoff;
+use quorate_core::text::human::root_cause;
 
 use crate::Options;
 use crate::objects::{
@@ -143,7 +144,7 @@ impl Watch {
         let config = watcher::Config::default().labels(labels).timeout(WATCH_SECONDS);
         watcher(api, config)
             .try_filter_map(move |event| ready(Ok(translate(event))))
-            .map_err(|error| describe(&error))
+            .map_err(|error| root_cause(&error))
             .boxed()
     }
 }
@@ -181,13 +182,8 @@ async fn may_be_unknown(client: &Client, namespace: &str) -> Result<bool, String
 fn unless_forbidden<T>(response: kube::Result<T>) -> Result<Option<T>, String> {
     match response {
         Err(kube::Error::Api(status)) if status.code == 403 => Ok(None),
-        response => response.map(Some).map_err(|error| describe(&error)),
+        response => response.map(Some).map_err(|error| root_cause(&error)),
     }
-}
-
-/// Returns the innermost cause, such as the API server's message. The outer ones name only `kube`'s steps.
-fn describe(error: &dyn Error) -> String {
-    error.source().map_or_else(|| error.to_string(), describe)
 }
 
 fn service(object: core::v1::Service) -> Service {

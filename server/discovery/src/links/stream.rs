@@ -13,6 +13,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use http::Uri;
 use http_body::Frame;
 use hyper_util::rt::TokioIo;
+use quorate_core::text::human::root_cause;
 use quorate_proto::convert::error_from_status;
 use quorate_proto::v1;
 use quorate_proto::v1::links_client::LinksClient;
@@ -165,7 +166,7 @@ impl LinkConnector for LinkDialer {
             let channel =
                 endpoint.initial_stream_window_size(WINDOW_BYTES).connect_with_connector(connector).await;
             let channel = channel.map_err(|error| {
-                tls_rejection(&error).unwrap_or_else(|| StreamError::Unreachable(cause(&error)))
+                tls_rejection(&error).unwrap_or_else(|| StreamError::Unreachable(root_cause(&error)))
             })?;
             progress.record();
             let channel = channel.map_response(move |response: http::Response<Body>| {
@@ -216,20 +217,11 @@ impl ImportStream {
 /// Returns a `Rejected` error if `error` shows that the linked cluster aborted the TLS handshake. The error's
 /// text is matched, because the HTTP/2 library does not preserve the typed TLS error.
 fn tls_rejection(error: &dyn Error) -> Option<StreamError> {
-    let cause = cause(error);
+    let cause = root_cause(error);
     let (_, alert) = cause.split_once("received fatal alert: ")?;
     Some(StreamError::Rejected(format!(
         "the linked cluster rejected this member's certificate ({alert}): check its tls_link_cas and tls_crl"
     )))
-}
-
-/// Returns the message of the root cause, because the wrapping errors add no information.
-fn cause(error: &dyn Error) -> String {
-    let mut inner = error;
-    while let Some(source) = inner.source() {
-        inner = source;
-    }
-    inner.to_string()
 }
 
 #[cfg(test)]

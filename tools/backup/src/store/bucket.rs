@@ -20,8 +20,9 @@ use object_store::{
     ClientConfigKey, Error as StoreError, GetOptions, GetRange, ObjectStore, ObjectStoreExt, PutMode,
     RetryConfig, WriteMultipart,
 };
+use quorate_core::text::human::root_cause;
 
-use super::response::{Response, root_cause};
+use super::response::Response;
 use crate::objects::Archive;
 use crate::partial_file::PartialFile;
 use crate::{Error, Result};

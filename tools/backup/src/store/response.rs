@@ -3,6 +3,8 @@
 //! `object_store` has typed errors for only some statuses of some requests: a denied listing, for example, is a
 //! generic error. The status and S3's error code are therefore taken from the message.
 
+use quorate_core::text::human::root_cause;
+
 use crate::Error;
 
 /// What is known about a failed request.
@@ -61,13 +63,4 @@ impl Response {
     fn element(&self, name: &str) -> Option<&str> {
         self.text.split_once(&format!("<{name}>"))?.1.split('<').next()
     }
-}
-
-/// Returns the innermost error's message. The outer errors only repeat the request.
-pub fn root_cause(error: &object_store::Error) -> String {
-    let mut cause: &dyn std::error::Error = error;
-    while let Some(inner) = cause.source() {
-        cause = inner;
-    }
-    cause.to_string()
 }
