@@ -150,11 +150,30 @@ pub enum ReadResult {
     Sessions(Vec<SessionInfo>),
 }
 
+impl ReadResult {
+    /// Returns the data and the Stat in the result of a `Get`.
+    pub fn into_node(self) -> Result<(Option<Bytes>, Stat), Error> {
+        let ReadResult::Data { data, stat } = self else { return Err(self.unexpected()) };
+        Ok((data, stat))
+    }
+
+    /// Returns the entries in the result of a `GetAcl`.
+    pub fn into_acl(self) -> Result<Vec<AclEntry>, Error> {
+        let ReadResult::Acl { acl, .. } = self else { return Err(self.unexpected()) };
+        Ok(acl)
+    }
+
+    /// Returns the error for a result that does not match its request, which is a bug in the server.
+    pub fn unexpected(&self) -> Error {
+        Error::new(ErrorKind::Internal, format!("unexpected result of a read: {self:?}"))
+    }
+}
+
 /// Returns the children in the result of a list. A missing node has none.
 pub fn children_or_empty(result: Result<ReadResult, Error>) -> Result<Vec<Child>, Error> {
     match result {
         Ok(ReadResult::Children { children, .. }) => Ok(children),
-        Ok(other) => Err(Error::new(ErrorKind::Internal, format!("unexpected result of a list: {other:?}"))),
+        Ok(other) => Err(other.unexpected()),
         Err(error) if error.kind == ErrorKind::NoNode => Ok(Vec::new()),
         Err(error) => Err(error),
     }

@@ -105,10 +105,7 @@ impl Principal {
     /// # Errors
     /// Returns the state machine's error, such as `NoNode` or `NoAuth`.
     pub async fn get(&self, path: &str) -> Result<(Option<Bytes>, Stat), Error> {
-        match self.read(&ReadRequest::Get { path: path.into(), watch: None }).await? {
-            ReadResult::Data { data, stat } => Ok((data, stat)),
-            other => Err(unexpected(&other)),
-        }
+        self.read(&ReadRequest::Get { path: path.into(), watch: None }).await?.into_node()
     }
 
     /// Lists up to `limit` children of a node whose names sort after `after`. A `limit` of 0 means no limit.
@@ -126,7 +123,7 @@ impl Principal {
         let list = ReadRequest::list_page(path, ChildFields { with_stat: true, with_data }, after, limit);
         match self.read(&list).await? {
             ReadResult::Children { children, more, .. } => Ok((children, more)),
-            other => Err(unexpected(&other)),
+            other => Err(other.unexpected()),
         }
     }
 
@@ -340,8 +337,3 @@ pub struct WriteJson {
 
 /// The result of a handler that responds with JSON.
 pub type JsonResult<T> = Result<Json<T>, ApiError>;
-
-/// Returns the internal error for a read result whose type does not match the request.
-pub fn unexpected(result: &ReadResult) -> Error {
-    Error::new(ErrorKind::Internal, format!("a read returned a result of the wrong type: {result:?}"))
-}

@@ -13,7 +13,6 @@ use quorate_core::access::tenants::QUOTA_ROOT;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::operations::bulk::NodeImage;
 use quorate_core::operations::command::Operation;
-use quorate_core::operations::reply::ReadResult;
 use quorate_core::operations::request::ReadRequest;
 use quorate_core::tree::path::{self, is_within};
 use quorate_subtree::file::{self, ExportOptions, SubtreeFile};
@@ -24,7 +23,7 @@ use quorate_subtree::{
 use serde::{Deserialize, Serialize};
 
 use crate::BODY_BYTES_MAX;
-use crate::request::{ApiError, JsonResult, Principal, unexpected};
+use crate::request::{ApiError, JsonResult, Principal};
 
 /// The maximum number of nodes in an exported or imported file. An import is one transaction, so this equals
 /// the default limit on operations per transaction.
@@ -150,10 +149,7 @@ impl User {
 
     async fn read(&self, path: &str) -> Result<(Node, bool), Error> {
         let (data, stat) = self.principal.get(path).await?;
-        let acl = match self.principal.read(&ReadRequest::GetAcl { path: path.into() }).await? {
-            ReadResult::Acl { acl, .. } => acl,
-            other => return Err(unexpected(&other)),
-        };
+        let acl = self.principal.read(&ReadRequest::GetAcl { path: path.into() }).await?.into_acl()?;
         let mut image = NodeImage::from_stat(path.into(), data, acl, &stat);
         // No request shows the kind, but the user may read this node.
         let stored = self.principal.coordinator().view().with_state(|state| state.node_image(path));

@@ -11,7 +11,7 @@ use quorate_core::operations::request::ReadRequest;
 use quorate_core::tree::znode::Stat;
 use serde::{Deserialize, Serialize};
 
-use crate::request::{ApiError, JsonResult, Principal, unexpected};
+use crate::request::{ApiError, JsonResult, Principal};
 
 /// The maximum number of children in one response. The page loads more on demand.
 const PAGE_SIZE: u32 = 200;
@@ -120,18 +120,16 @@ pub async fn node(principal: Principal, query: NodeQuery) -> JsonResult<NodeJson
                 ReadResult::Exists(stat) => {
                     Ok(Json(NodeJson { stat: stat.into(), has_value: false, acl: Vec::new(), denied: true }))
                 }
-                other => Err(unexpected(&other).into()),
+                other => Err(other.unexpected().into()),
             };
         }
         read => read?,
     };
-    let acl = match principal.read(&ReadRequest::GetAcl { path: query.path }).await? {
-        ReadResult::Acl { acl, .. } => acl.into_iter().map(|entry| AclJson {
-            who: format!("{}:{}", entry.scheme, entry.id),
-            permissions: entry.permissions.to_string(),
-        }),
-        other => return Err(unexpected(&other).into()),
-    };
+    let acl = principal.read(&ReadRequest::GetAcl { path: query.path }).await?.into_acl()?;
+    let acl = acl.into_iter().map(|entry| AclJson {
+        who: format!("{}:{}", entry.scheme, entry.id),
+        permissions: entry.permissions.to_string(),
+    });
     Ok(Json(NodeJson { stat: stat.into(), has_value: data.is_some(), acl: acl.collect(), denied: false }))
 }
 

@@ -8,7 +8,7 @@ use quorate_core::access::acl::{self, Identity, Permissions};
 use quorate_core::access::roles::Role;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::operations::command::Operation;
-use quorate_core::operations::reply::{ReadResult, children_or_empty};
+use quorate_core::operations::reply::children_or_empty;
 use quorate_core::operations::request::{ChildFields, ReadRequest};
 use quorate_core::operations::step::Step;
 use quorate_core::registry::ServiceName;
@@ -112,10 +112,8 @@ impl Authorizer {
 
     /// Returns whether a node's ACL grants a permission, or `None` if the node does not exist.
     fn acl_permits(&self, path: &str, requested: Permissions, identities: &[Identity]) -> Option<bool> {
-        match self.view.read_as_superuser(&ReadRequest::GetAcl { path: path.into() }) {
-            Ok(ReadResult::Acl { acl, .. }) => Some(acl::permits(&acl, requested, identities)),
-            _ => None,
-        }
+        let result = self.view.read_as_superuser(&ReadRequest::GetAcl { path: path.into() }).ok()?;
+        Some(acl::permits(&result.into_acl().ok()?, requested, identities))
     }
 
     fn child_paths(&self, path: &str) -> Vec<String> {

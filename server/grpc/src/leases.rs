@@ -81,19 +81,13 @@ pub async fn holder(
         let path = format!("{}/{first}", path.trim_end_matches('/'));
         let get = ReadRequest::Get { path: path.clone(), watch: None };
         let node = coordinator.reads().read(identities, &get, Consistency::Session).await?;
-        let (token, data) = match node.result {
-            Ok(ReadResult::Data { data, stat, .. }) => (stat.czxid.0, data),
+        let (token, data) = match node.result.and_then(ReadResult::into_node) {
+            Ok((data, stat)) => (stat.czxid.0, data),
             // A caller that may not read the node still learns that the lock is held.
             Err(error) if error.kind == ErrorKind::NoAuth => (0, None),
             // The holder released the lock between the two reads. Retry to find the next holder.
             Err(error) if error.kind == ErrorKind::NoNode => continue,
             Err(error) => return Err(error),
-            Ok(other) => {
-                return Err(Error::new(
-                    ErrorKind::Internal,
-                    format!("reading the lock holder's node returned an unexpected result: {other:?}"),
-                ));
-            }
         };
         let waiting = u32::try_from(queued().count() - 1).unwrap_or(u32::MAX);
         return Ok((Some(v1::Holder { path, token, data, waiting }), reply.zxid));

@@ -450,10 +450,7 @@ type LoadedNode = (String, Option<Bytes>, Stat);
 fn read_node(state: &State, path: &str) -> Option<(Option<Bytes>, Stat)> {
     let identities = [Identity::superuser()];
     let caller = Caller { identities: &identities, session: None };
-    match state.read(&ReadRequest::Get { path: path.into(), watch: None }, &caller) {
-        Ok(ReadResult::Data { data, stat }) => Some((data, stat)),
-        _ => None,
-    }
+    state.read(&ReadRequest::Get { path: path.into(), watch: None }, &caller).ok()?.into_node().ok()
 }
 
 /// Returns all nodes below the registry's root, parents before children.

@@ -20,7 +20,6 @@ use quorate_coordination::exports::is_under;
 use quorate_core::access::acl::{AclEntry, Identity, Permissions};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::operations::command::Operation;
-use quorate_core::operations::reply::ReadResult;
 use quorate_core::operations::request::ReadRequest;
 use quorate_core::registry::names::check_label;
 use quorate_core::registry::{ServiceName, configuration};
@@ -310,10 +309,8 @@ impl Links {
 
     /// Returns the ACL of a node, or `None` if the node does not exist.
     pub(super) fn acl(&self, path: &str) -> Option<Vec<AclEntry>> {
-        match self.coordinator().system().read_as_superuser(&ReadRequest::GetAcl { path: path.into() }) {
-            Ok(ReadResult::Acl { acl, .. }) => Some(acl.to_vec()),
-            _ => None,
-        }
+        let request = ReadRequest::GetAcl { path: path.into() };
+        self.coordinator().system().read_as_superuser(&request).ok()?.into_acl().ok()
     }
 }
 

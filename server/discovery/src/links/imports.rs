@@ -10,7 +10,6 @@ use bytes::Bytes;
 use quorate_core::access::acl::{AclEntry, Identity};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::operations::command::{Create, MultiOperation, Operation};
-use quorate_core::operations::reply::ReadResult;
 use quorate_core::operations::request::ReadRequest;
 use quorate_core::registry::catalog::ImportState;
 use quorate_core::registry::import::{node_name, parse_node_name};
@@ -273,10 +272,8 @@ impl Links {
     /// Returns a node's data and version, or `None` if the node does not exist.
     pub(super) fn node(&self, path: &str) -> Option<(Option<Bytes>, i32)> {
         let get = ReadRequest::Get { path: path.into(), watch: None };
-        match self.coordinator().system().read_as_superuser(&get) {
-            Ok(ReadResult::Data { data, stat }) => Some((data, stat.version)),
-            _ => None,
-        }
+        let (data, stat) = self.coordinator().system().read_as_superuser(&get).ok()?.into_node().ok()?;
+        Some((data, stat.version))
     }
 
     /// Removes services imported through links that no longer exist, and services that have been stale for a
