@@ -10,17 +10,17 @@ use std::time::Duration;
 use bytes::Bytes;
 pub use quorate_consensus::snapshots::export::{Export, ExportError};
 use quorate_core::access::acl::{AclEntry, Identity, Permissions};
-use quorate_core::cluster::version::ClusterVersion;
 use quorate_core::error::{Error, ErrorKind};
-use quorate_core::id::{Timestamp, Zxid};
 use quorate_core::operations::command::{Create, Operation};
 use quorate_core::operations::reply::children_or_empty;
 use quorate_core::operations::request::{ChildFields, ReadRequest};
 use quorate_core::registry::names::check_label;
 use quorate_core::tree::znode::CreateMode;
+use quorate_proto::v1;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
+use crate::digests::digest_bytes;
 use quorate_coordination::Coordinator;
 
 const ROOT: &str = "/quorate/backups";
@@ -31,20 +31,6 @@ const LOCATION_BYTES_MAX: usize = 1024;
 /// How long to wait for further log entries, so that several are sent to the backup in one batch.
 const BATCH_DELAY: Duration = Duration::from_millis(200);
 
-/// A batch of consecutive log entries.
-#[derive(Clone, Debug)]
-pub struct LogPart {
-    /// The index and encoded commands of each entry that contains commands.
-    pub entries: Vec<(u64, Bytes)>,
-    /// The last log index that this batch covers.
-    pub through: u64,
-    /// A summary of the state after applying the entry at `through`. It is `None` if this member has already
-    /// applied later entries, because only the current state can be summarized.
-    pub mark: Option<LogMark>,
-    /// The cluster that the entries belong to.
-    pub cluster: ClusterIds,
-}
-
 /// A cluster's ids in hexadecimal. An id that is unknown or does not exist yet is empty.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterIds {
@@ -53,19 +39,6 @@ pub struct ClusterIds {
     /// A random id that distinguishes clusters with the same `id`. Release 0.1.0 derived `id` from the
     /// cluster's name, so two old clusters may share it. Empty before cluster version 3.
     pub unique_id: String,
-}
-
-/// A summary of the state at one log index.
-#[derive(Clone, Copy, Debug)]
-pub struct LogMark {
-    /// The zxid of the last transaction.
-    pub zxid: Zxid,
-    /// The time of the last transaction.
-    pub time: Timestamp,
-    /// The digest of the state.
-    pub digest: u128,
-    /// The cluster version.
-    pub cluster_version: ClusterVersion,
 }
 
 /// A backup's progress, stored as JSON in the node `/quorate/backups/NAME`.
@@ -138,21 +111,26 @@ impl Backups {
     ///
     /// # Cancel safety
     /// Cancel safe: the call consumes nothing.
-    pub async fn log_part(&self, first: u64) -> Result<LogPart, Error> {
+    pub async fn log_part(&self, first: u64) -> Result<v1::LogPart, Error> {
         if self.coordinator.local().progress_now().index < first {
             self.coordinator.local().wait_applied(first).await?;
             sleep(BATCH_DELAY).await;
         }
         let (applied, mark) = self.coordinator.local().with_applied_state(|index, state| {
-            let (zxid, time) = (state.zxid(), state.time());
-            (
-                index,
-                LogMark { zxid, time, digest: state.digest().0, cluster_version: state.cluster_version() },
-            )
+            let mark = v1::LogMark {
+                zxid: state.zxid().0,
+                time_ms: state.time().0,
+                digest: digest_bytes(state.digest().0),
+                rules_version: state.cluster_version().0,
+            };
+            (index, mark)
         });
         let (entries, through) = self.coordinator.replica().exporter().log_entries(first, applied)?;
+        let entries = entries.into_iter().map(|(index, commands)| v1::LogEntry { index, commands }).collect();
+        // Only the current state can be summarized, so a batch that ends earlier has no mark.
         let mark = (through == applied).then_some(mark);
-        Ok(LogPart { entries, through, mark, cluster: self.cluster_ids() })
+        let ClusterIds { id: cluster_id, unique_id } = self.cluster_ids();
+        Ok(v1::LogPart { entries, through_index: through, mark, cluster_id, unique_id })
     }
 
     /// Records the progress of the backup `name`.

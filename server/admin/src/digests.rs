@@ -6,11 +6,13 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use prometheus::{IntCounterVec, IntGauge, Opts};
 use quorate_coordination::Coordinator;
 use quorate_core::error::Error;
 use quorate_core::id::{MemberId, Timestamp, Zxid};
 use quorate_core::operations::command::Operation;
+use quorate_proto::v1;
 use quorate_runtime::metrics::Metrics;
 use tokio::time::sleep;
 
@@ -99,6 +101,25 @@ impl Comparison {
         let others = digests().filter(|(_, digest)| *digest != majority).map(|(member, _)| member).collect();
         Some((majority, others))
     }
+
+    /// Returns each member's digest, or the reason why it sent none, as the API reports it.
+    pub fn into_messages(self) -> Vec<v1::MemberDigest> {
+        let messages = self.members.into_iter().map(|(member, digest)| match digest {
+            Ok(MemberDigest { digest, recomputed }) => v1::MemberDigest {
+                member_id: member.0,
+                digest: digest_bytes(digest),
+                recomputed: recomputed.map_or(Bytes::new(), digest_bytes),
+                problem: String::new(),
+            },
+            Err(problem) => v1::MemberDigest { member_id: member.0, problem, ..v1::MemberDigest::default() },
+        });
+        messages.collect()
+    }
+}
+
+/// Encodes a digest for the API.
+pub fn digest_bytes(digest: u128) -> Bytes {
+    Bytes::copy_from_slice(&digest.to_be_bytes())
 }
 
 /// How often the leader compares digests.

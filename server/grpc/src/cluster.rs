@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
-use quorate_admin::backup::{BackupProgress, ClusterIds, ExportError, LogPart};
+use quorate_admin::backup::{BackupProgress, ClusterIds, ExportError};
 use quorate_admin::diagnostics::Scope;
-use quorate_admin::digests::{self, MemberDigest};
+use quorate_admin::digests::{self, digest_bytes};
 use quorate_admin::membership::MemberAddress;
 use quorate_admin::membership::MembershipChange;
 use quorate_coordination::limits::too_large;
@@ -250,7 +250,8 @@ impl v1::cluster_server::Cluster for ClusterService {
         let backups = self.backend.backups.clone();
         let parts = futures_util::stream::try_unfold((backups, first), |(backups, next)| async move {
             let part = backups.log_part(next).await.map_err(to_status)?;
-            Ok::<_, Status>(Some((log_part(&part), (backups, part.through + 1))))
+            let next = part.through_index + 1;
+            Ok::<_, Status>(Some((part, (backups, next))))
         });
         Ok(Response::new(Box::pin(parts)))
     }
@@ -288,21 +289,11 @@ impl v1::cluster_server::Cluster for ClusterService {
         self.context.coordinator.reads().wait_ready().await.map_err(to_status)?;
         let timeout = if recompute { digests::RECOMPUTE_TIMEOUT } else { digests::INTERACTIVE_TIMEOUT };
         let compared = self.backend.admin.digests.compare(recompute, timeout).await.map_err(to_status)?;
-        let agree = compared.agree();
-        let digests = compared.members.into_iter().map(|(member, digest)| match digest {
-            Ok(MemberDigest { digest, recomputed }) => v1::MemberDigest {
-                member_id: member.0,
-                digest: digest_bytes(digest),
-                recomputed: recomputed.map_or(Bytes::new(), digest_bytes),
-                problem: String::new(),
-            },
-            Err(problem) => v1::MemberDigest { member_id: member.0, problem, ..v1::MemberDigest::default() },
-        });
         Ok(Response::new(v1::DigestResponse {
             applied_index: compared.applied_index,
             zxid: compared.zxid.0,
-            digests: digests.collect(),
-            agree,
+            agree: compared.agree(),
+            digests: compared.into_messages(),
         }))
     }
 
@@ -475,23 +466,4 @@ fn lock_info(lock: Lock) -> v1::LockInfo {
         holders: lock.holders as u32,
         waiters: lock.waiting as u32,
     }
-}
-
-fn log_part(part: &LogPart) -> v1::LogPart {
-    let entries = part.entries.iter().map(|(index, commands)| {
-        let commands = commands.clone();
-        v1::LogEntry { index: *index, commands }
-    });
-    let mark = part.mark.map(|mark| v1::LogMark {
-        zxid: mark.zxid.0,
-        time_ms: mark.time.0,
-        digest: digest_bytes(mark.digest),
-        rules_version: mark.cluster_version.0,
-    });
-    let ClusterIds { id: cluster_id, unique_id } = part.cluster.clone();
-    v1::LogPart { entries: entries.collect(), through_index: part.through, mark, cluster_id, unique_id }
-}
-
-fn digest_bytes(digest: u128) -> Bytes {
-    Bytes::copy_from_slice(&digest.to_be_bytes())
 }

@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use quorate_core::access::acl::Identity;
 use quorate_core::health::STALL_MS;
@@ -61,20 +60,10 @@ impl Monitor {
         if !self.is_writable() {
             return Vec::new();
         }
-        let Ok(Ok(compared)) =
-            timeout(WRITE_TIMEOUT, self.digests.compare(false, self.timing().of_quorum().stall())).await
-        else {
-            return Vec::new();
-        };
-        let digests = compared.members.into_iter().map(|(member, digest)| v1::MemberDigest {
-            member_id: member.0,
-            digest: digest
-                .as_ref()
-                .map_or(Bytes::new(), |own| Bytes::copy_from_slice(&own.digest.to_be_bytes())),
-            problem: digest.err().unwrap_or_default(),
-            ..Default::default()
-        });
-        digests.collect()
+        match timeout(WRITE_TIMEOUT, self.digests.compare(false, self.timing().of_quorum().stall())).await {
+            Ok(Ok(compared)) => compared.into_messages(),
+            _ => Vec::new(),
+        }
     }
 
     /// Runs requested and background probes until the member stops.

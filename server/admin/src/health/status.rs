@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use quorate_consensus::peers::messages::MemberStatus;
 use quorate_consensus::reads::serving::{Serving, StaleReason};
 use quorate_core::cluster::version as cluster_version;
@@ -249,7 +248,7 @@ pub(super) fn from_partial(status: MemberStatus) -> v1::StatusResponse {
         purged_index: status.purged_index,
         log_bytes: status.log_bytes,
         zxid: status.zxid,
-        digest: Bytes::copy_from_slice(&status.digest.to_be_bytes()),
+        digest: crate::digests::digest_bytes(status.digest),
         version: status.version,
         counts: Some(v1::StateCounts {
             znodes: status.znodes,
