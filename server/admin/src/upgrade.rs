@@ -9,25 +9,13 @@ use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::MemberId;
 use quorate_core::operations::command::Operation;
 use quorate_core::operations::request::Consistency;
+use quorate_proto::v1;
 use quorate_runtime::backoff::Backoff;
 
 /// The cluster version that every member of a new cluster is assumed to support, unless the member has
 /// reported its own version. Every release after 0.1.0 supports this version, and release 0.1.0 cannot join a
 /// cluster that only later releases bootstrapped.
 const OWN_ID_SINCE: ClusterVersion = ClusterVersion(2);
-
-/// The result of an upgrade or dry run.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct UpgradeReport {
-    /// The cluster version before the call.
-    pub before: ClusterVersion,
-    /// The cluster version after the call.
-    pub now: ClusterVersion,
-    /// The newest cluster version that any member supports.
-    pub newest: ClusterVersion,
-    /// Each member in id order, with the reason why it blocks the upgrade, if it does.
-    pub members: Vec<(MemberVersion, Option<String>)>,
-}
 
 /// Raises the cluster version.
 #[derive(Clone, Debug)]
@@ -45,25 +33,26 @@ impl Upgrades {
     ///
     /// # Errors
     /// The same as [`Writes::write`](quorate_coordination::Writes::write).
-    pub async fn upgrade(&self, is_dry_run: bool) -> Result<UpgradeReport, Error> {
+    pub async fn upgrade(&self, is_dry_run: bool) -> Result<v1::UpgradeResponse, Error> {
         self.coordinator.reads().wait_fresh(Consistency::Linearizable).await?;
         let before = self.coordinator.view().cluster_version();
         let members = self.coordinator.replica().member_versions().await;
         let newest = members.iter().filter_map(|member| member.newest).max().unwrap_or(before).max(before);
         let release = members.iter().find(|member| member.newest == Some(newest));
         let release = release.map_or_else(String::new, |member| member.release.clone());
-        let members: Vec<_> =
-            members.into_iter().map(|member| (problem(&member, newest, &release), member)).collect();
-        let may_upgrade = members.iter().all(|(problem, _)| problem.is_none()) && newest > before;
+        let describe = |member: MemberVersion| v1::MemberRules {
+            member_id: member.member.0,
+            problem: problem(&member, newest, &release).unwrap_or_default(),
+            rules_newest: member.newest.map_or(0, |newest| newest.0),
+            release: member.release,
+        };
+        let members: Vec<_> = members.into_iter().map(describe).collect();
+        let may_upgrade = members.iter().all(|member| member.problem.is_empty()) && newest > before;
         if may_upgrade && !is_dry_run {
             self.set_cluster_version(newest).await?;
         }
-        Ok(UpgradeReport {
-            before,
-            now: self.coordinator.view().cluster_version(),
-            newest,
-            members: members.into_iter().map(|(problem, member)| (member, problem)).collect(),
-        })
+        let rules_now = self.coordinator.view().cluster_version().0;
+        Ok(v1::UpgradeResponse { rules_before: before.0, rules_now, rules_newest: newest.0, members })
     }
 
     /// Upgrades a new cluster to the newest version that all its members support. Acts only while this member

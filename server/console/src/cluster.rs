@@ -165,8 +165,9 @@ pub async fn upgrade(principal: Principal, _: NoQuery) -> JsonResult<UpgradeJson
 async fn upgrade_cluster_version(principal: &Principal, is_dry_run: bool) -> JsonResult<UpgradeJson> {
     let components = principal.require_role("upgrade", Role::Admin).await?;
     let upgrade = components.backend.admin.upgrades.upgrade(is_dry_run).await?;
-    let problems = upgrade.members.into_iter().filter_map(|(_, problem)| problem).collect();
-    Ok(Json(UpgradeJson { now: upgrade.now.0, newest: upgrade.newest.0, problems }))
+    let problems = upgrade.members.into_iter().map(|member| member.problem);
+    let problems = problems.filter(|problem| !problem.is_empty()).collect();
+    Ok(Json(UpgradeJson { now: upgrade.rules_now, newest: upgrade.rules_newest, problems }))
 }
 
 /// Returns the cluster's status. Requires the reader role.

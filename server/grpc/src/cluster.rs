@@ -191,19 +191,7 @@ impl v1::cluster_server::Cluster for ClusterService {
         request: Request<v1::UpgradeRequest>,
     ) -> Result<Response<v1::UpgradeResponse>, Status> {
         let is_dry_run = self.authorise("upgrade", request, Role::Admin).await?.dry_run;
-        let upgrade = self.backend.admin.upgrades.upgrade(is_dry_run).await.map_err(to_status)?;
-        let members = upgrade.members.into_iter().map(|(member, problem)| v1::MemberRules {
-            member_id: member.member.0,
-            release: member.release,
-            rules_newest: member.newest.map_or(0, |newest| newest.0),
-            problem: problem.unwrap_or_default(),
-        });
-        Ok(Response::new(v1::UpgradeResponse {
-            rules_before: upgrade.before.0,
-            rules_now: upgrade.now.0,
-            rules_newest: upgrade.newest.0,
-            members: members.collect(),
-        }))
+        self.backend.admin.upgrades.upgrade(is_dry_run).await.map(Response::new).map_err(to_status)
     }
 
     async fn transfer_leader(

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_coordination::limits::Limits;
 use quorate_core::access::acl::Identity;
+use quorate_core::cluster::version::ClusterVersion;
 use quorate_core::cluster::version::NEWEST_VERSION;
 use quorate_core::error::Error as Rejection;
 use quorate_core::id::Zxid;
@@ -53,7 +54,7 @@ impl BulkApi for LocalBulk {
         coordinator.reads().wait_fresh(Consistency::Linearizable).await?;
         // A new cluster settles for an older version if its members restart at once.
         if !self.with_state(State::cluster_version).supports_retirement()
-            && !admin.upgrades.upgrade(false).await?.now.supports_retirement()
+            && !ClusterVersion(admin.upgrades.upgrade(false).await?.rules_now).supports_retirement()
         {
             return Err(Error::unavailable("the new cluster needs all members to set its cluster version"));
         }
