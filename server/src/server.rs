@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_admin::audit::Audit;
-use quorate_admin::resource_guard::ResourceGuard;
+use quorate_admin::resource_guard;
 use quorate_consensus::bootstrap::{Bootstrapped, assignment, check_directory, predecessor};
 use quorate_consensus::snapshots::restore;
 use quorate_consensus::startup::{CHECKPOINT, Disk, LOG, StorageError};
@@ -214,7 +214,7 @@ fn spawn_monitoring(config: &Config, backend: &Backend, acceptors: &Acceptors) -
     let (data_dir, reserve_bytes) = (config.replica.data_dir.clone(), config.replica.disk_reserve_bytes);
     [
         TaskGuard::spawn("events", diagnostics.run(data_dir.clone())),
-        TaskGuard::spawn("resource guard", ResourceGuard::new(coordinator, data_dir, reserve_bytes).run()),
+        TaskGuard::spawn("resource guard", resource_guard::run(coordinator, data_dir, reserve_bytes)),
         TaskGuard::spawn("monitor", monitor.run(acceptors.certificates.clone())),
     ]
 }

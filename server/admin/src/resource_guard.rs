@@ -10,7 +10,7 @@
 //!
 //! The reserve that limits growth includes the space for a compaction, so it grows with the tree.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_consensus::Capacity;
@@ -33,93 +33,82 @@ const TRANSFER_INTERVAL: Duration = Duration::from_secs(5);
 /// by this number.
 const CRITICAL_RESERVE_DIVISOR: u64 = 4;
 
-/// Watches this member's free disk space and memory.
-#[derive(Debug)]
-pub struct ResourceGuard {
-    directory: PathBuf,
-    reserve_bytes: u64,
-    coordinator: Coordinator,
+/// Monitors free disk space and memory until the member stops. If this member is the leader and has less
+/// free disk space than its reserve, which is based on `reserve_bytes`, or is low on memory, it restricts writes
+/// and tries to transfer leadership.
+pub async fn run(coordinator: Coordinator, directory: PathBuf, reserve_bytes: u64) {
+    let shortage = Notify::new();
+    // A transfer waits until the successor has caught up, and the measurements must go on meanwhile.
+    let transfer = async {
+        loop {
+            shortage.notified().await;
+            coordinator.replica().membership().hand_over(Reason::Shortage).await;
+            sleep(TRANSFER_INTERVAL).await;
+        }
+    };
+    tokio::join!(biased; transfer, measure_resources(&coordinator, &directory, reserve_bytes, &shortage));
 }
 
-impl ResourceGuard {
-    /// Creates the guard of a data directory. The caller spawns [`ResourceGuard::run`].
-    pub fn new(coordinator: Coordinator, directory: PathBuf, reserve_bytes: u64) -> ResourceGuard {
-        ResourceGuard { directory, reserve_bytes, coordinator }
-    }
-
-    /// Monitors free disk space and memory until the member stops. If this member is the leader and has less
-    /// free disk space than its reserve, which is based on `reserve_bytes`, or is low on memory, it restricts writes
-    /// and tries to transfer leadership.
-    pub async fn run(self) {
-        let shortage = Notify::new();
-        // A transfer waits until the successor has caught up, and the measurements must go on meanwhile.
-        let transfer = async {
-            loop {
-                shortage.notified().await;
-                self.coordinator.replica().membership().hand_over(Reason::Shortage).await;
-                sleep(TRANSFER_INTERVAL).await;
-            }
+/// Keeps the member's [`Capacity`] current, and notifies `shortage` while it leads with too little.
+async fn measure_resources(
+    coordinator: &Coordinator,
+    directory: &Path,
+    reserve_bytes: u64,
+    shortage: &Notify,
+) {
+    let mut before = Capacity::Sufficient;
+    let [free_gauge, reserve_gauge] = &coordinator.metrics().gauges.disk;
+    let (mut live_peak, mut was_measured) = (0, true);
+    let mut applied = coordinator.local().progress();
+    loop {
+        applied.mark_unchanged();
+        let live = coordinator.local().summary().record_bytes;
+        live_peak = live.max(live_peak);
+        let budget = coordinator.replica().disk_budget();
+        let (reserve, disk, memory) =
+            blocking_io(move || (budget.reserve(live), budget.measure(), memory::available())).await;
+        if std::mem::replace(&mut was_measured, disk.is_ok())
+            && let Err(error) = &disk
+        {
+            tracing::error!(%error, directory = %directory.display(), "failed to read free disk space, so the disk counts as full");
+        }
+        let free = disk.unwrap_or(0);
+        free_gauge.set(i64::try_from(free).unwrap_or(i64::MAX));
+        reserve_gauge.set(i64::try_from(reserve).unwrap_or(i64::MAX));
+        let is_low_on_memory = memory.is_some_and(|memory| is_low(memory, live_peak - live));
+        let capacity = match capacity(free, reserve, reserve_bytes) {
+            Capacity::Sufficient if is_low_on_memory => Capacity::LowMemory,
+            capacity => capacity,
         };
-        tokio::join!(biased; transfer, self.measure_resources(&shortage));
-    }
-
-    /// Keeps the member's [`Capacity`] current, and notifies `shortage` while it leads with too little.
-    async fn measure_resources(&self, shortage: &Notify) {
-        let mut before = Capacity::Sufficient;
-        let [free_gauge, reserve_gauge] = &self.coordinator.metrics().gauges.disk;
-        let (mut live_peak, mut was_measured) = (0, true);
-        let mut applied = self.coordinator.local().progress();
-        loop {
-            applied.mark_unchanged();
-            let live = self.coordinator.local().summary().record_bytes;
-            live_peak = live.max(live_peak);
-            let budget = self.coordinator.replica().disk_budget();
-            let (reserve, disk, memory) =
-                blocking_io(move || (budget.reserve(live), budget.measure(), memory::available())).await;
-            if std::mem::replace(&mut was_measured, disk.is_ok())
-                && let Err(error) = &disk
-            {
-                tracing::error!(%error, directory = %self.directory.display(), "failed to read free disk space, so the disk counts as full");
+        if capacity != before {
+            match capacity {
+                Capacity::Sufficient => tracing::info!("free disk space and memory are sufficient again"),
+                Capacity::LowMemory => tracing::error!(
+                    "memory is nearly used up: writes that grow the tree are rejected while this member is the leader; \
+                     delete data or add memory"
+                ),
+                Capacity::LowDisk | Capacity::DiskFull => tracing::error!(
+                    free_mb = free >> 20,
+                    reserve_mb = reserve >> 20,
+                    directory = %directory.display(),
+                    "free disk is below the reserve (disk_reserve_mb): {} rejected while this member \
+                     is the leader; free up disk space",
+                    if capacity == Capacity::LowDisk { "writes that grow the tree are" } else { "all writes are" }
+                ),
             }
-            let free = disk.unwrap_or(0);
-            free_gauge.set(i64::try_from(free).unwrap_or(i64::MAX));
-            reserve_gauge.set(i64::try_from(reserve).unwrap_or(i64::MAX));
-            let is_low_on_memory = memory.is_some_and(|memory| is_low(memory, live_peak - live));
-            let capacity = match capacity(free, reserve, self.reserve_bytes) {
-                Capacity::Sufficient if is_low_on_memory => Capacity::LowMemory,
-                capacity => capacity,
-            };
-            if capacity != before {
-                match capacity {
-                    Capacity::Sufficient => tracing::info!("free disk space and memory are sufficient again"),
-                    Capacity::LowMemory => tracing::error!(
-                        "memory is nearly used up: writes that grow the tree are rejected while this member is the leader; \
-                         delete data or add memory"
-                    ),
-                    Capacity::LowDisk | Capacity::DiskFull => tracing::error!(
-                        free_mb = free >> 20,
-                        reserve_mb = reserve >> 20,
-                        directory = %self.directory.display(),
-                        "free disk is below the reserve (disk_reserve_mb): {} rejected while this member \
-                         is the leader; free up disk space",
-                        if capacity == Capacity::LowDisk { "writes that grow the tree are" } else { "all writes are" }
-                    ),
-                }
-            }
-            self.coordinator.replica().set_capacity(capacity);
-            // Check leadership on every pass: this member may have been elected since the last one, or an
-            // earlier transfer may have failed.
-            let leads =
-                self.coordinator.replica().leadership().borrow().leader == Some(self.coordinator.member());
-            if capacity != Capacity::Sufficient && leads {
-                shortage.notify_waiters();
-            }
-            before = capacity;
-            let ticker = self.coordinator.replica().ticker();
-            tokio::select! {
-                () = ticker.next(POLL_INTERVAL) => {}
-                Ok(()) = applied.changed() => ticker.next(BUSY_POLL_INTERVAL).await,
-            }
+        }
+        coordinator.replica().set_capacity(capacity);
+        // Check leadership on every pass: this member may have been elected since the last one, or an
+        // earlier transfer may have failed.
+        let leads = coordinator.replica().leadership().borrow().leader == Some(coordinator.member());
+        if capacity != Capacity::Sufficient && leads {
+            shortage.notify_waiters();
+        }
+        before = capacity;
+        let ticker = coordinator.replica().ticker();
+        tokio::select! {
+            () = ticker.next(POLL_INTERVAL) => {}
+            Ok(()) = applied.changed() => ticker.next(BUSY_POLL_INTERVAL).await,
         }
     }
 }
