@@ -225,7 +225,7 @@ fn spawn_tasks(
         workers.spawn("directory", discovery.clone().run_directory()),
         workers.spawn("first upgrade", admin.upgrades.clone().run_first_upgrade(peer_versions)),
         workers.spawn("reports", discovery.clone().run_reports()),
-        workers.spawn("published membership", admin.publisher.clone().run()),
+        workers.spawn("published membership", admin.membership.clone().run_publication()),
         workers.spawn("reply wakes", local.clone().run_reply_wakes()),
     ]
 }

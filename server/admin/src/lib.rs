@@ -31,7 +31,6 @@ pub use self::health::Monitor;
 
 use self::digests::Digests;
 use self::membership::Membership;
-use self::publication::Publisher;
 use self::sessions::SessionAdmin;
 use self::upgrade::Upgrades;
 
@@ -40,10 +39,8 @@ use self::upgrade::Upgrades;
 /// They check no permissions: frontends authorize the caller first.
 #[derive(Clone, Debug)]
 pub struct ClusterAdmin {
-    /// Changes the members and the leader.
+    /// Changes the members and the leader, and publishes the membership to clients.
     pub membership: Membership,
-    /// Publishes the membership to clients.
-    pub publisher: Publisher,
     /// Raises the cluster version.
     pub upgrades: Upgrades,
     /// Compares the members' states.
@@ -58,7 +55,6 @@ impl ClusterAdmin {
     pub fn new(coordinator: Coordinator) -> ClusterAdmin {
         ClusterAdmin {
             membership: Membership::new(coordinator.clone()),
-            publisher: Publisher::new(coordinator.clone()),
             upgrades: Upgrades::new(coordinator.clone()),
             digests: Digests::new(coordinator.clone()),
             sessions: SessionAdmin::new(coordinator.clone()),

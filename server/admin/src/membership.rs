@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Reads and changes the cluster's members and its leader.
 #[derive(Clone, Debug)]
 pub struct Membership {
-    coordinator: Coordinator,
+    pub(crate) coordinator: Coordinator,
 }
 
 impl Membership {

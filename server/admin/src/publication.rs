@@ -16,31 +16,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_consensus::membership::used_ids;
-use quorate_coordination::Coordinator;
 use quorate_core::error::Error;
 use quorate_core::operations::command::Operation;
 use quorate_core::state::published_version;
 use quorate_core::text::HostPort;
 
+use crate::membership::Membership;
+
 /// How often the leader checks that the published membership is up to date.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Writes the membership to `/zookeeper/config`.
-#[derive(Clone, Debug)]
-pub struct Publisher {
-    coordinator: Coordinator,
-}
-
-impl Publisher {
-    pub(crate) fn new(coordinator: Coordinator) -> Publisher {
-        Publisher { coordinator }
-    }
-
+impl Membership {
     /// Keeps the member list in the node `/zookeeper/config` up to date whenever this member is the leader.
-    pub async fn run(self) {
+    pub async fn run_publication(self) {
         self.coordinator
             .system()
-            .while_leader(|leader| Publisher::new(leader).keep_members_published())
+            .while_leader(|leader| Membership::new(leader).keep_members_published())
             .await;
     }
 

@@ -205,7 +205,7 @@ async fn check_imported_session(
 async fn ensure_config_is_published(frontend: &ZooKeeperFrontend) -> Result<(), Error> {
     if frontend.coordinator.view().with_state(|state| state.published_members().is_empty()) {
         // Boxed, so that this rare step does not enlarge the future of every connection.
-        Box::pin(frontend.admin.publisher.publish_members(&BTreeMap::new())).await?;
+        Box::pin(frontend.admin.membership.publish_members(&BTreeMap::new())).await?;
     }
     Ok(())
 }

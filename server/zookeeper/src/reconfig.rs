@@ -149,7 +149,7 @@ async fn apply_change(
     }
     let clients: BTreeMap<u64, String> =
         joining.into_iter().map(|(id, server)| (id, server.clients)).collect();
-    admin.publisher.publish_members(&clients).await
+    admin.membership.publish_members(&clients).await
 }
 
 /// Returns whether server `id` responds at its `peer` address, or begins to within [`START_TIMEOUT`].
