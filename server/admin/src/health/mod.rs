@@ -44,7 +44,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use self::metrics::{HealthMetrics, PeerMetrics};
-use self::peers::{PeerReport, request_report};
+use self::peers::request_report;
 use self::probes::ProbeRounds;
 use self::progress::ProgressTracker;
 use crate::Backups;
@@ -317,20 +317,15 @@ impl Monitor {
         let peer = observed.peers.entry(member.0).or_default();
         let previous = std::mem::take(&mut peer.health);
         peer.is_reachable = Some(response.is_ok());
-        peer.health.responds = Some(response.is_ok());
-        peer.health.round_trip_us = round_trip.map(status::micros);
-        match response {
-            Ok(PeerReport::Full(status)) => peer.health.status = Some(*status),
-            Ok(PeerReport::Partial(status)) => {
-                peer.health.status = Some(status::from_partial(*status));
-                peer.health.is_partial = true;
-            }
-            Err(error) => {
-                peer.health.timed_out = matches!(error, PeerError::Timeout(_));
-                peer.health.last_problems =
-                    previous.status.map_or(previous.last_problems, |status| status.problems);
-            }
-        }
+        peer.health = match response {
+            Ok(health) => v1::MemberHealth { round_trip_us: round_trip.map(status::micros), ..health },
+            Err(error) => v1::MemberHealth {
+                responds: Some(false),
+                timed_out: matches!(error, PeerError::Timeout(_)),
+                last_problems: previous.status.map_or(previous.last_problems, |status| status.problems),
+                ..Default::default()
+            },
+        };
         round_trip
     }
 

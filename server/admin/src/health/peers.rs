@@ -7,26 +7,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 use quorate_consensus::Replica;
-use quorate_consensus::peers::messages::{MemberStatus, PeerRequest, PeerResponse, rejected};
+use quorate_consensus::peers::messages::{PeerRequest, PeerResponse, rejected};
 use quorate_core::id::MemberId;
 use quorate_proto::quorate::peer::v1::ReportRequest;
-use quorate_proto::v1::StatusResponse;
+use quorate_proto::v1::{MemberHealth, StatusResponse};
 use quorate_runtime::backoff::Backoff;
 use quorate_transport::peer::PeerError;
 use quorate_transport::rejection::Rejection;
 
 use super::Monitor;
+use super::status::from_partial;
 
-/// Another member's response to a request for its report.
-#[derive(Clone, Debug)]
-pub(super) enum PeerReport {
-    /// The member's complete health report.
-    Full(Box<StatusResponse>),
-    /// Only the basic status, because the member runs a release before 0.3.0 or is still starting.
-    Partial(Box<MemberStatus>),
-}
-
-/// Requests a member's report.
+/// Requests a member's report. It is partial if the member runs a release before 0.3.0 or is still starting.
 ///
 /// # Errors
 /// The member did not respond within `timeout`, or its response is invalid.
@@ -35,7 +27,7 @@ pub(super) async fn request_report(
     member: MemberId,
     request: ReportRequest,
     timeout: Duration,
-) -> Result<PeerReport, PeerError> {
+) -> Result<MemberHealth, PeerError> {
     let request = PeerRequest::Report(request.encode_to_vec().into());
     let response = within(timeout, async {
         match replica.peers().call(member.0, &request, timeout).await {
@@ -45,11 +37,12 @@ pub(super) async fn request_report(
             response => response,
         }
     });
-    match response.await? {
-        PeerResponse::Report(bytes) => Ok(PeerReport::Full(Box::new(decode(bytes)?))),
-        PeerResponse::Status(status) => Ok(PeerReport::Partial(status)),
-        other => Err(PeerError::rejected(format!("unexpected response {other:?}"))),
-    }
+    let (status, is_partial) = match response.await? {
+        PeerResponse::Report(bytes) => (decode::<StatusResponse>(bytes)?, false),
+        PeerResponse::Status(status) => (from_partial(*status), true),
+        other => return Err(PeerError::rejected(format!("unexpected response {other:?}"))),
+    };
+    Ok(MemberHealth { responds: Some(true), status: Some(status), is_partial, ..Default::default() })
 }
 
 /// Sends `size` bytes to a member and waits for it to echo them. A release before 0.3.0 reads the bytes
@@ -82,7 +75,7 @@ impl Monitor {
             loop {
                 let request = self.report_request(false);
                 match request_report(self.coordinator.replica(), member, request, timeouts.request()).await {
-                    Ok(PeerReport::Full(status)) if status.reaches_leader() => return,
+                    Ok(MemberHealth { status: Some(status), .. }) if status.reaches_leader() => return,
                     // A member's report is partial until its frontends have started.
                     Ok(_) => backoff.wait().await,
                     Err(_) => return,
