@@ -41,16 +41,6 @@ pub struct ClusterService {
 }
 
 impl ClusterService {
-    /// Checks that the caller has `role`, and returns the request's message.
-    async fn authorise<M>(
-        &self,
-        operation: &'static str,
-        request: Request<M>,
-        role: Role,
-    ) -> Result<M, Status> {
-        Ok(self.context.authorise(operation, request, role).await?.0)
-    }
-
     /// Returns the request's message, and whose data the caller may see: everyone's with `role`, or else its team's.
     async fn scope<M>(
         &self,
@@ -84,7 +74,7 @@ impl v1::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<v1::StatusRequest>,
     ) -> Result<Response<v1::StatusResponse>, Status> {
-        self.authorise("status", request, Role::Reader).await?;
+        self.context.authorise("status", request, Role::Reader).await?;
         self.backend.monitor.refresh_file_gauges();
         Ok(Response::new(self.backend.monitor.status()))
     }
@@ -190,7 +180,7 @@ impl v1::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<v1::UpgradeRequest>,
     ) -> Result<Response<v1::UpgradeResponse>, Status> {
-        let is_dry_run = self.authorise("upgrade", request, Role::Admin).await?.dry_run;
+        let is_dry_run = self.context.authorise("upgrade", request, Role::Admin).await?.0.dry_run;
         self.backend.admin.upgrades.upgrade(is_dry_run).await.map(Response::new).map_err(to_status)
     }
 
@@ -198,7 +188,7 @@ impl v1::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<v1::TransferLeaderRequest>,
     ) -> Result<Response<v1::TransferLeaderResponse>, Status> {
-        let message = self.authorise("transfer_leader", request, Role::Admin).await?;
+        let (message, _) = self.context.authorise("transfer_leader", request, Role::Admin).await?;
         let (leader_id, term) =
             self.backend.admin.membership.transfer(message.to).await.map_err(to_status)?;
         Ok(Response::new(v1::TransferLeaderResponse { leader_id, term }))
@@ -210,7 +200,7 @@ impl v1::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<v1::SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        self.authorise("snapshot", request, Role::Operator).await?;
+        self.context.authorise("snapshot", request, Role::Operator).await?;
         let snapshot = self.backend.backups.snapshot().await.map_err(to_status)?;
         let (applied_index, zxid) = (snapshot.applied_index, snapshot.zxid);
         let part = move |data: Bytes, digest: Bytes| v1::SnapshotChunk {
@@ -234,7 +224,7 @@ impl v1::cluster_server::Cluster for ClusterService {
     type LogStream = Streamed<v1::LogPart>;
 
     async fn log(&self, request: Request<v1::LogRequest>) -> Result<Response<Self::LogStream>, Status> {
-        let first = self.authorise("log", request, Role::Operator).await?.from_index;
+        let first = self.context.authorise("log", request, Role::Operator).await?.0.from_index;
         let backups = self.backend.backups.clone();
         let parts = futures_util::stream::try_unfold((backups, first), |(backups, next)| async move {
             let part = backups.log_part(next).await.map_err(to_status)?;
@@ -248,7 +238,7 @@ impl v1::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<v1::ReportBackupRequest>,
     ) -> Result<Response<v1::ReportBackupResponse>, Status> {
-        let message = self.authorise("report_backup", request, Role::Operator).await?;
+        let (message, _) = self.context.authorise("report_backup", request, Role::Operator).await?;
         let backups = &self.backend.backups;
         let expected = ClusterIds { id: message.cluster_id, unique_id: message.unique_id };
         backups.check_cluster(&expected).map_err(to_status)?;
@@ -262,7 +252,7 @@ impl v1::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<v1::RetireBackupRequest>,
     ) -> Result<Response<v1::RetireBackupResponse>, Status> {
-        let name = self.authorise("retire_backup", request, Role::Operator).await?.name;
+        let name = self.context.authorise("retire_backup", request, Role::Operator).await?.0.name;
         self.backend.backups.retire(&name).await.map_err(to_status)?;
         Ok(Response::new(v1::RetireBackupResponse {}))
     }
@@ -271,7 +261,7 @@ impl v1::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<v1::DigestRequest>,
     ) -> Result<Response<v1::DigestResponse>, Status> {
-        let recompute = self.authorise("digest", request, Role::Reader).await?.verify;
+        let recompute = self.context.authorise("digest", request, Role::Reader).await?.0.verify;
         // Comparing digests writes a marker entry to the Raft log, at which every member reports its digest.
         // Wait until this member is ready to submit that entry.
         self.context.coordinator.reads().wait_ready().await.map_err(to_status)?;
@@ -308,7 +298,7 @@ impl v1::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<v1::CloseSessionsRequest>,
     ) -> Result<Response<v1::CloseSessionsResponse>, Status> {
-        let message = self.authorise("close_sessions", request, Role::Admin).await?;
+        let (message, _) = self.context.authorise("close_sessions", request, Role::Admin).await?;
         let closed = self.backend.admin.sessions.close_all(&message).await.map_err(to_status)?;
         Ok(Response::new(v1::CloseSessionsResponse {
             session_ids: closed.into_iter().map(|id| id.0).collect(),
@@ -350,7 +340,7 @@ impl v1::cluster_server::Cluster for ClusterService {
         request: Request<v1::ListChangesRequest>,
     ) -> Result<Response<v1::ListChangesResponse>, Status> {
         let v1::ListChangesRequest { path, limit } = request.get_ref().clone();
-        self.authorise("list_changes", request, Role::Admin).await?;
+        self.context.authorise("list_changes", request, Role::Admin).await?;
         quorate_core::tree::path::validate(&path).map_err(to_status)?;
         if !(1..=1000).contains(&limit) {
             return Err(to_status(Error::bad_arguments("limit: must be from 1 to 1000")));
@@ -371,7 +361,7 @@ impl v1::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<v1::ListEventsRequest>,
     ) -> Result<Response<v1::ListEventsResponse>, Status> {
-        self.authorise("list_events", request, Role::Operator).await?;
+        self.context.authorise("list_events", request, Role::Operator).await?;
         Ok(Response::new(self.backend.diagnostics.events().await))
     }
 
@@ -384,7 +374,8 @@ impl v1::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<v1::CloseSessionRequest>,
     ) -> Result<Response<v1::CloseSessionResponse>, Status> {
-        let session = SessionId(self.authorise("close_session", request, Role::Admin).await?.session_id);
+        let session =
+            SessionId(self.context.authorise("close_session", request, Role::Admin).await?.0.session_id);
         let ended = self.backend.admin.sessions.force_close(session).await.map_err(to_status)?;
         Ok(Response::new(v1::CloseSessionResponse { zxid: ended.0 }))
     }
@@ -393,7 +384,7 @@ impl v1::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<v1::ListXdsClientsRequest>,
     ) -> Result<Response<v1::ListXdsClientsResponse>, Status> {
-        self.authorise("list_xds_clients", request, Role::Reader).await?;
+        self.context.authorise("list_xds_clients", request, Role::Reader).await?;
         Ok(Response::new(v1::ListXdsClientsResponse { clients: self.context.administration.xds.all() }))
     }
 

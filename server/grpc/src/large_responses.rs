@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
 use http_body::Frame;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prost::Message;
 use quorate_coordination::client_memory::{Backlog, LARGE_MESSAGE_BYTES};
 use quorate_core::access::teams::Payer;
@@ -55,12 +55,6 @@ struct BypassSlot {
     backlog: Backlog,
 }
 
-impl BypassSlot {
-    fn lock(&self) -> MutexGuard<'_, Option<Large>> {
-        self.message.lock()
-    }
-}
-
 /// Returns the prefix of a gRPC message.
 pub(super) fn prefix(is_compressed: bool, length: usize) -> [u8; PREFIX_BYTES] {
     let [a, b, c, d] = u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes();
@@ -97,7 +91,7 @@ pub(super) fn streaming_replies<M: Message + 'static>(
                 None => return Poll::Ready(Some(Ok(message))),
             },
         };
-        *bypass.lock() = Some(large);
+        *bypass.message.lock() = Some(large);
         // Returning `Pending` without a waker is safe here: `InterleavedBody` checks the slot right after this
         // poll returns, and sends the large message.
         Poll::Pending
@@ -193,11 +187,11 @@ impl http_body::Body for InterleavedBody {
             self.large = None;
             // A large message in the slot is next in the stream. To keep the order, poll tonic's encoder for
             // small messages only while the slot is empty.
-            let is_empty = self.slot.lock().is_none();
+            let is_empty = self.slot.message.lock().is_none();
             if is_empty && let Poll::Ready(small) = Pin::new(&mut self.small).poll_frame(context) {
                 return Poll::Ready(small);
             }
-            let Some(large) = self.slot.lock().take() else { return Poll::Pending };
+            let Some(large) = self.slot.message.lock().take() else { return Poll::Pending };
             self.large = Some(large.into_frames(self.compression, &self.client, &self.slot.backlog));
         }
     }
