@@ -35,7 +35,6 @@ use quorate_core::id::MemberId;
 use quorate_core::text::escape;
 use quorate_discovery::{Directory, Links, leases, sources};
 use quorate_proto::convert::health::evaluate;
-use quorate_proto::quorate::peer::v1::ReportRequest;
 use quorate_proto::v1;
 use quorate_runtime::opaque::Opaque;
 use quorate_transport::peer::PeerError;
@@ -44,7 +43,6 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use self::metrics::{HealthMetrics, PeerMetrics};
-use self::peers::request_report;
 use self::probes::ProbeRounds;
 use self::progress::ProgressTracker;
 use crate::Backups;
@@ -294,9 +292,7 @@ impl Monitor {
         let probed = async {
             self.collect_report(member).await?;
             // Ignore this response: the caller requests a new report after all probes have finished.
-            let _ =
-                request_report(self.coordinator.replica(), member, self.report_request(true), PROBE_TIMEOUT)
-                    .await;
+            let _ = self.request_report(member, true, PROBE_TIMEOUT).await;
             Some(member)
         };
         timeout(PROBE_TIMEOUT, probed).await.unwrap_or(Some(member))
@@ -305,13 +301,7 @@ impl Monitor {
     /// Requests a member's report and stores the outcome. Returns the round-trip time if it responded.
     async fn collect_report(&self, member: MemberId) -> Option<Duration> {
         let sent = Instant::now();
-        let response = request_report(
-            self.coordinator.replica(),
-            member,
-            self.report_request(false),
-            self.report_timeout(member),
-        )
-        .await;
+        let response = self.request_report(member, false, self.report_timeout(member)).await;
         let round_trip = response.is_ok().then(|| sent.elapsed());
         let mut observed = self.observed();
         let peer = observed.peers.entry(member.0).or_default();
@@ -336,10 +326,6 @@ impl Monitor {
 
     fn timing(&self) -> &TimingModel {
         self.coordinator.replica().timing()
-    }
-
-    fn report_request(&self, probe: bool) -> ReportRequest {
-        ReportRequest { probe, membership_index: self.coordinator.replica().committed_members().1 }
     }
 
     fn other_members(&self) -> Vec<MemberId> {

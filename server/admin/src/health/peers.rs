@@ -18,33 +18,6 @@ use quorate_transport::rejection::Rejection;
 use super::Monitor;
 use super::status::from_partial;
 
-/// Requests a member's report. It is partial if the member runs a release before 0.3.0 or is still starting.
-///
-/// # Errors
-/// The member did not respond within `timeout`, or its response is invalid.
-pub(super) async fn request_report(
-    replica: &Replica,
-    member: MemberId,
-    request: ReportRequest,
-    timeout: Duration,
-) -> Result<MemberHealth, PeerError> {
-    let request = PeerRequest::Report(request.encode_to_vec().into());
-    let response = within(timeout, async {
-        match replica.peers().call(member.0, &request, timeout).await {
-            Err(error) if is_unsupported(&error) => {
-                replica.peers().call(member.0, &PeerRequest::Status, timeout).await
-            }
-            response => response,
-        }
-    });
-    let (status, is_partial) = match response.await? {
-        PeerResponse::Report(bytes) => (decode::<StatusResponse>(bytes)?, false),
-        PeerResponse::Status(status) => (from_partial(*status), true),
-        other => return Err(PeerError::rejected(format!("unexpected response {other:?}"))),
-    };
-    Ok(MemberHealth { responds: Some(true), status: Some(status), is_partial, ..Default::default() })
-}
-
 /// Sends `size` bytes to a member and waits for it to echo them. A release before 0.3.0 reads the bytes
 /// but does not echo them, which also counts as success.
 ///
@@ -64,6 +37,35 @@ pub(crate) async fn echo(
 }
 
 impl Monitor {
+    /// Requests a member's report. It is partial if the member runs a release before 0.3.0 or is still starting.
+    ///
+    /// # Errors
+    /// The member did not respond within `timeout`, or its response is invalid.
+    pub(super) async fn request_report(
+        &self,
+        member: MemberId,
+        probe: bool,
+        timeout: Duration,
+    ) -> Result<MemberHealth, PeerError> {
+        let replica = self.coordinator.replica();
+        let request = ReportRequest { probe, membership_index: replica.committed_members().1 };
+        let request = PeerRequest::Report(request.encode_to_vec().into());
+        let response = within(timeout, async {
+            match replica.peers().call(member.0, &request, timeout).await {
+                Err(error) if is_unsupported(&error) => {
+                    replica.peers().call(member.0, &PeerRequest::Status, timeout).await
+                }
+                response => response,
+            }
+        });
+        let (status, is_partial) = match response.await? {
+            PeerResponse::Report(bytes) => (decode::<StatusResponse>(bytes)?, false),
+            PeerResponse::Status(status) => (from_partial(*status), true),
+            other => return Err(PeerError::rejected(format!("unexpected response {other:?}"))),
+        };
+        Ok(MemberHealth { responds: Some(true), status: Some(status), is_partial, ..Default::default() })
+    }
+
     /// Waits until a member that was just promoted serves clients, so that the caller's next step finds it ready.
     /// A member that has the log must still apply it, complete a read index round, and start its frontends.
     ///
@@ -73,8 +75,7 @@ impl Monitor {
         let serving = async {
             let mut backoff = Backoff::default();
             loop {
-                let request = self.report_request(false);
-                match request_report(self.coordinator.replica(), member, request, timeouts.request()).await {
+                match self.request_report(member, false, timeouts.request()).await {
                     Ok(MemberHealth { status: Some(status), .. }) if status.reaches_leader() => return,
                     // A member's report is partial until its frontends have started.
                     Ok(_) => backoff.wait().await,
