@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_coordination::limits::Limits;
 use quorate_core::access::acl::Identity;
-use quorate_core::cluster::version::ClusterVersion;
-use quorate_core::cluster::version::NEWEST_VERSION;
+use quorate_core::cluster::version::{ClusterVersion, NEWEST_VERSION};
 use quorate_core::error::Error as Rejection;
 use quorate_core::id::Zxid;
 use quorate_core::operations::bulk::{self, BulkWrite};
