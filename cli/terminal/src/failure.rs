@@ -1,6 +1,6 @@
 //! Command errors, with their messages and exit codes.
 //!
-//! `--help` lists the exit codes. Only [`exit_code_of`] maps the cluster's error kinds to them.
+//! `--help` lists the exit codes. Only `classify` maps the cluster's error kinds to them.
 
 use std::fmt;
 use std::process::ExitCode;
@@ -64,12 +64,12 @@ impl Failure {
 
     /// Creates an error for a cluster that is unreachable or cannot serve the request (exit code 5).
     pub fn unavailable(message: impl Into<String>) -> Failure {
-        Failure::new(name_of(ErrorKind::Unavailable), UNAVAILABLE, message)
+        Failure::new("unavailable", UNAVAILABLE, message)
     }
 
     /// Returns whether this error has the given kind.
     pub fn is(&self, expected: ErrorKind) -> bool {
-        matches!(self, Failure::Message { kind, .. } if *kind == name_of(expected))
+        matches!(self, Failure::Message { kind, .. } if *kind == classify(expected).0)
     }
 
     /// Returns whether the error is transient, so that a retry may succeed.
@@ -86,7 +86,7 @@ impl Failure {
 
     /// Creates a not-found error (exit code 3).
     pub fn not_found(message: impl Into<String>) -> Failure {
-        Failure::new(name_of(ErrorKind::NoNode), NOT_FOUND, message)
+        Failure::new("no_node", NOT_FOUND, message)
     }
 
     /// Creates a conflict error (exit code 4).
@@ -118,9 +118,10 @@ impl Failure {
         // A `NoAuth` error for a request without a path means that the caller lacks a role. Omit the hint
         // about node ACLs in that case; the message already names the role.
         let is_about_node = error.kind != ErrorKind::NoAuth || !subject.is_empty();
+        let (kind, code) = classify(error.kind);
         Failure::Message {
-            kind: name_of(error.kind),
-            code: exit_code_of(error.kind),
+            kind,
+            code,
             message,
             hint: hint_of_path(subject)
                 .or_else(|| hint_of(error.kind).filter(|_| is_about_node))
@@ -137,8 +138,8 @@ impl Failure {
             quorate::Error::Refused { error, .. } => Failure::from_cluster(error, subject),
             quorate::Error::BadArguments(message) => Failure::usage(message.clone()),
             other => {
-                let failure =
-                    Failure::new(name_of(other.kind()), exit_code_of(other.kind()), other.to_string());
+                let (kind, code) = classify(other.kind());
+                let failure = Failure::new(kind, code, other.to_string());
                 hint_of(other.kind()).into_iter().fold(failure, Failure::with_hint)
             }
         }
@@ -249,20 +250,39 @@ impl From<quorate_backup::Error> for Failure {
     }
 }
 
-/// Returns the exit code for an error kind.
-pub fn exit_code_of(kind: ErrorKind) -> u8 {
+/// Returns the name of an error kind in JSON output, and its exit code.
+fn classify(kind: ErrorKind) -> (&'static str, u8) {
     use ErrorKind::*;
     match kind {
-        NoNode | NoWatcher => NOT_FOUND,
-        NodeExists | BadVersion | NotEmpty | NoChildrenForEphemerals | GuardFailed | ReconfigInProgress => {
-            CONFLICT
-        }
-        Unavailable | MemberBehind | Overloaded | Throttled | OutcomeUnknown | SessionExpired
-        | SessionMoved | NotReadOnly | NewConfigNoQuorum => UNAVAILABLE,
-        NoAuth | AuthFailed | ReconfigDisabled => DENIED,
-        BadArguments | InvalidAcl => USAGE,
-        QuotaExceeded | RuntimeInconsistency | MarshallingError | Unimplemented | TooLarge | WatchGap
-        | Internal => OTHER,
+        NoNode => ("no_node", NOT_FOUND),
+        NodeExists => ("node_exists", CONFLICT),
+        BadVersion => ("bad_version", CONFLICT),
+        NotEmpty => ("not_empty", CONFLICT),
+        NoChildrenForEphemerals => ("no_children_for_ephemerals", CONFLICT),
+        BadArguments => ("bad_arguments", USAGE),
+        NoAuth => ("no_auth", DENIED),
+        InvalidAcl => ("invalid_acl", USAGE),
+        AuthFailed => ("auth_failed", DENIED),
+        SessionExpired => ("session_expired", UNAVAILABLE),
+        SessionMoved => ("session_moved", UNAVAILABLE),
+        QuotaExceeded => ("quota_exceeded", OTHER),
+        NoWatcher => ("no_watcher", NOT_FOUND),
+        RuntimeInconsistency => ("runtime_inconsistency", OTHER),
+        MarshallingError => ("marshalling_error", OTHER),
+        Unimplemented => ("unimplemented", OTHER),
+        NotReadOnly => ("not_read_only", UNAVAILABLE),
+        ReconfigDisabled => ("reconfig_disabled", DENIED),
+        ReconfigInProgress => ("reconfig_in_progress", CONFLICT),
+        NewConfigNoQuorum => ("new_config_no_quorum", UNAVAILABLE),
+        Throttled => ("throttled", UNAVAILABLE),
+        GuardFailed => ("guard_failed", CONFLICT),
+        TooLarge => ("too_large", OTHER),
+        Overloaded => ("overloaded", UNAVAILABLE),
+        OutcomeUnknown => ("outcome_unknown", UNAVAILABLE),
+        WatchGap => ("watch_gap", OTHER),
+        MemberBehind => ("member_behind", UNAVAILABLE),
+        Unavailable => ("unavailable", UNAVAILABLE),
+        Internal => ("internal", OTHER),
     }
 }
 
@@ -339,42 +359,6 @@ fn hint_of_path(path: &str) -> Option<&'static str> {
         path if !path.starts_with('/') => Some("a path must begin with /"),
         path if path.ends_with('/') => Some("a path must not end with /"),
         _ => None,
-    }
-}
-
-/// Returns the name of an error kind in JSON output.
-fn name_of(kind: ErrorKind) -> &'static str {
-    use ErrorKind::*;
-    match kind {
-        NoNode => "no_node",
-        NodeExists => "node_exists",
-        BadVersion => "bad_version",
-        NotEmpty => "not_empty",
-        NoChildrenForEphemerals => "no_children_for_ephemerals",
-        BadArguments => "bad_arguments",
-        NoAuth => "no_auth",
-        InvalidAcl => "invalid_acl",
-        AuthFailed => "auth_failed",
-        SessionExpired => "session_expired",
-        SessionMoved => "session_moved",
-        QuotaExceeded => "quota_exceeded",
-        NoWatcher => "no_watcher",
-        RuntimeInconsistency => "runtime_inconsistency",
-        MarshallingError => "marshalling_error",
-        Unimplemented => "unimplemented",
-        NotReadOnly => "not_read_only",
-        ReconfigDisabled => "reconfig_disabled",
-        ReconfigInProgress => "reconfig_in_progress",
-        NewConfigNoQuorum => "new_config_no_quorum",
-        Throttled => "throttled",
-        GuardFailed => "guard_failed",
-        TooLarge => "too_large",
-        Overloaded => "overloaded",
-        OutcomeUnknown => "outcome_unknown",
-        WatchGap => "watch_gap",
-        MemberBehind => "member_behind",
-        Unavailable => "unavailable",
-        Internal => "internal",
     }
 }
 
