@@ -106,17 +106,8 @@ enum Command {
         /// Snapshot file written by `quorate snapshot save`.
         #[arg(long)]
         snapshot: PathBuf,
-        /// Print the result as JSON.
-        #[arg(long)]
-        json: bool,
-        /// Read settings from this TOML file. Flags and environment variables override it.
-        #[arg(long, env = "QUORATE_CONFIG")]
-        config: Option<PathBuf>,
-        /// Use the recorded settings of the member that starts from this zoo.cfg, instead of --config.
-        #[arg(long, conflicts_with = "config")]
-        zoo_cfg: Option<PathBuf>,
         #[command(flatten)]
-        settings: Box<Settings>,
+        options: restore::Options,
     },
     /// Create a new cluster's first member from a surviving member's data, after quorum is permanently lost.
     ///
@@ -129,17 +120,8 @@ enum Command {
         /// Only print the last term, log index and transaction in the data directory.
         #[arg(long)]
         dry_run: bool,
-        /// Print the result as JSON.
-        #[arg(long)]
-        json: bool,
-        /// Read settings from this TOML file. Flags and environment variables override it.
-        #[arg(long, env = "QUORATE_CONFIG")]
-        config: Option<PathBuf>,
-        /// Use the recorded settings of the member that starts from this zoo.cfg, instead of --config.
-        #[arg(long, conflicts_with = "config")]
-        zoo_cfg: Option<PathBuf>,
         #[command(flatten)]
-        settings: Box<Settings>,
+        options: restore::Options,
     },
     /// Read a stopped member's data directory, and report its damage and the remedy.
     ///
@@ -189,12 +171,8 @@ fn main() -> ExitCode {
         Command::FinishMigration { zoo_cfg, options, settings } => {
             in_place::finish::run(&zoo_cfg, &options, *settings)
         }
-        Command::Restore { snapshot, json, config, zoo_cfg, settings } => {
-            restore::run(&snapshot, json, config, zoo_cfg, *settings)
-        }
-        Command::Recover { from, dry_run, json, config, zoo_cfg, settings } => {
-            recovery::run(&from, dry_run, json, config, zoo_cfg, *settings)
-        }
+        Command::Restore { snapshot, options } => restore::run(&snapshot, options),
+        Command::Recover { from, dry_run, options } => recovery::run(&from, dry_run, options),
         Command::Verify { json, config, zoo_cfg, settings } => {
             match verify::run(config.as_deref(), zoo_cfg.as_deref(), *settings, json) {
                 Ok(code) => return code,

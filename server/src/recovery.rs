@@ -9,9 +9,10 @@ use quorate_core::id::MemberId;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::logging;
 
-use crate::config::{Config, Settings, check_literal};
+use crate::config::{Config, check_literal};
 use crate::error::ServerError;
 use crate::in_place::recorded;
+use crate::restore::Options;
 use crate::stdout::print_output;
 
 /// Prints the last log position in the data directory `from`. Unless this is a dry run, also creates the data
@@ -20,15 +21,9 @@ use crate::stdout::print_output;
 /// # Errors
 /// Fails if the old directory is in use, corrupt or not a member's data directory, or if the new directory is
 /// not empty. The old directory is never written to.
-pub fn run(
-    from: &Path,
-    is_dry_run: bool,
-    json: bool,
-    config_path: Option<PathBuf>,
-    zoo_cfg: Option<PathBuf>,
-    settings: Settings,
-) -> Result<(), ServerError> {
-    let settings = recorded::for_restore(settings, config_path.as_deref(), zoo_cfg.as_deref(), Some(from))?;
+pub fn run(from: &Path, is_dry_run: bool, options: Options) -> Result<(), ServerError> {
+    let Options { json, config, zoo_cfg, settings } = options;
+    let settings = recorded::for_restore(*settings, config.as_deref(), zoo_cfg.as_deref(), Some(from))?;
     logging::install(settings.log_json.unwrap_or(false), "warn");
     check_literal("--from", from)?;
     let new = if is_dry_run { None } else { Some(recorded::into_config(settings)?) };

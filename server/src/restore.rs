@@ -10,15 +10,26 @@ use crate::error::ServerError;
 use crate::in_place::recorded;
 use crate::stdout::print_output;
 
+/// The options that `restore` and `recover` share.
+#[derive(clap::Args, Debug)]
+pub struct Options {
+    /// Print the result as JSON.
+    #[arg(long)]
+    pub(crate) json: bool,
+    /// Read settings from this TOML file. Flags and environment variables override it.
+    #[arg(long, env = "QUORATE_CONFIG")]
+    pub(crate) config: Option<PathBuf>,
+    /// Use the recorded settings of the member that starts from this zoo.cfg, instead of --config.
+    #[arg(long, conflicts_with = "config")]
+    pub(crate) zoo_cfg: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) settings: Box<Settings>,
+}
+
 /// Creates a data directory from a snapshot file, and prints the result as text or JSON.
-pub fn run(
-    snapshot: &Path,
-    json: bool,
-    config_path: Option<PathBuf>,
-    zoo_cfg: Option<PathBuf>,
-    settings: Settings,
-) -> Result<(), ServerError> {
-    let settings = recorded::for_restore(settings, config_path.as_deref(), zoo_cfg.as_deref(), None)?;
+pub fn run(snapshot: &Path, options: Options) -> Result<(), ServerError> {
+    let Options { json, config, zoo_cfg, settings } = options;
+    let settings = recorded::for_restore(*settings, config.as_deref(), zoo_cfg.as_deref(), None)?;
     logging::install(settings.log_json.unwrap_or(false), "warn");
     let config = recorded::into_config(settings)?;
     let restored =
