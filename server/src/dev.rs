@@ -27,6 +27,44 @@ const CLUSTER: &str = "dev";
 const CONSOLE_PORT_OFFSET: u16 = 85;
 /// The standard port of Consul's HTTP API.
 const CONSUL_PORT: u16 = 8500;
+/// The default base port of `quorated dev`.
+const DEV_PORT: u16 = 7400;
+/// The maximum size of a `dev` cluster. A ninth member's client port would collide with the first member's
+/// HTTP port.
+const MEMBERS_MAX: u64 = 8;
+/// ZooKeeper's standard client port.
+const ZOOKEEPER_PORT: u16 = 2181;
+
+/// The options of `quorated dev`.
+#[derive(clap::Args, Debug)]
+pub struct Options {
+    /// Number of members.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=MEMBERS_MAX))]
+    members: u64,
+    /// Keep the data in this directory. Default: a temporary directory that is deleted on exit.
+    #[arg(long)]
+    data_dir: Option<PathBuf>,
+    /// gRPC client port of the first member. The peer port is PORT+1, the HTTP port PORT+80 and the
+    /// console port PORT+85. Each further member's ports are 10 higher.
+    #[arg(long, default_value_t = DEV_PORT)]
+    port: u16,
+    /// ZooKeeper port of the first member; further members use consecutive ports. 0 disables ZooKeeper.
+    /// Default: 2181 with the default --port, otherwise 0.
+    #[arg(long)]
+    zookeeper_port: Option<u16>,
+    /// DNS port of the first member; further members use consecutive ports. 0 disables DNS.
+    #[arg(long, default_value_t = 0)]
+    dns_port: u16,
+    /// Port on which the first member serves Consul's discovery API. 0 disables it. Default: 8500 if that is free.
+    #[arg(long)]
+    consul_port: Option<u16>,
+    /// IP address on which to accept clients. 0.0.0.0 opens the cluster to the network, as a container needs.
+    #[arg(long, env = "QUORATE_DEV_LISTEN", default_value = "127.0.0.1", value_parser = parse_listen)]
+    listen: IpAddr,
+    /// Require TLS, using certificates generated for this cluster.
+    #[arg(long)]
+    tls: bool,
+}
 
 /// Returns the client, peer and HTTP ports of member `index`, counted from 1.
 fn ports(base: u16, index: u64) -> Result<(u16, u16, u16), ServerError> {
@@ -50,16 +88,15 @@ fn consecutive_port(base: u16, index: u64) -> Result<Option<u16>, ServerError> {
 
 /// The first member's client-facing ports. The other members' ports are derived from these.
 #[derive(Clone, Copy, Debug)]
-pub struct Ports {
+struct Ports {
     /// The gRPC port.
-    pub base: u16,
+    base: u16,
     /// The ZooKeeper port; 0 disables ZooKeeper.
-    pub zookeeper_base: u16,
+    zookeeper_base: u16,
     /// The DNS port; 0 disables DNS.
-    pub dns_base: u16,
-    /// The port for Consul's API, which only the first member serves; 0 disables it. `None` selects Consul's
-    /// standard port if that is free.
-    pub consul: Option<u16>,
+    dns_base: u16,
+    /// The port for Consul's API, which only the first member serves.
+    consul: Option<u16>,
 }
 
 /// Reserves Consul's standard port if it is free. The returned UDP socket acts as a lock: if several
@@ -70,7 +107,7 @@ fn reserve_consul_port() -> Option<UdpSocket> {
 }
 
 /// Parses `--listen`. The members advertise 127.0.0.1, so the address must include that one.
-pub fn parse_listen(text: &str) -> Result<IpAddr, &'static str> {
+fn parse_listen(text: &str) -> Result<IpAddr, &'static str> {
     let address = text.parse::<IpAddr>().ok().filter(|ip| ip.is_unspecified() || *ip == Ipv4Addr::LOCALHOST);
     address.ok_or("expected 127.0.0.1, 0.0.0.0 or ::")
 }
@@ -91,18 +128,14 @@ async fn parent_exit() {
     }
 }
 
-/// Runs a cluster of `members` members until SIGINT or SIGTERM. If `tls` is set, the members require TLS.
-pub fn run(
-    members: u64,
-    data_dir: Option<PathBuf>,
-    listen: IpAddr,
-    first_ports: Ports,
-    tls: bool,
-) -> Result<(), ServerError> {
-    let Ports { base, zookeeper_base, dns_base, consul } = first_ports;
+/// Runs a cluster until SIGINT or SIGTERM.
+pub fn run(options: Options) -> Result<(), ServerError> {
+    let Options { members, data_dir, listen, tls, .. } = options;
+    let (base, dns_base, consul) = (options.port, options.dns_port, options.consul_port);
+    let zookeeper_base = options.zookeeper_port.unwrap_or(if base == DEV_PORT { ZOOKEEPER_PORT } else { 0 });
     let reservation = if consul.is_none() { reserve_consul_port() } else { None };
     let consul = consul.or(reservation.as_ref().map(|_| CONSUL_PORT)).filter(|port| *port > 0);
-    let first_ports = Ports { consul, ..first_ports };
+    let first_ports = Ports { base, zookeeper_base, dns_base, consul };
     logging::install(false, &format!("warn,{}", quorate_consensus::LOG_FILTER));
     if !listen.is_loopback() {
         let risk = if tls { "" } else { ": any client that reaches it can read and change everything" };
@@ -269,7 +302,7 @@ fn banner(
         None => "open it in a browser",
         Some(_) => "requires a client certificate; see docs/operate/console.md",
     };
-    let endpoints = if base == 7400 { String::new() } else { format!(" --endpoints 127.0.0.1:{base}") };
+    let endpoints = if base == DEV_PORT { String::new() } else { format!(" --endpoints 127.0.0.1:{base}") };
     let quorate = format!("{quorate}{endpoints}");
     format!(
         "\

@@ -1,6 +1,5 @@
 //! The `quorated` binary: parses the command line and runs a subcommand.
 
-use std::net::IpAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -13,14 +12,6 @@ use quorate_storage::checkpoint;
 #[global_allocator]
 static ALLOCATOR: quorate_allocator::Allocator = quorate_allocator::Allocator;
 
-/// The default base port of `quorated dev`.
-const DEV_PORT: u16 = 7400;
-/// The maximum size of a `dev` cluster. A ninth member's client port would collide with the first member's
-/// HTTP port.
-const MEMBERS_MAX: u64 = 8;
-/// ZooKeeper's standard client port.
-const ZOOKEEPER_PORT: u16 = 2181;
-
 /// Run a member of a Quorate cluster.
 #[derive(Parser)]
 #[command(name = "quorated", version, about, max_term_width = 100)]
@@ -32,34 +23,7 @@ struct Arguments {
 #[derive(Subcommand)]
 enum Command {
     /// Run a local development cluster in one process, without any configuration.
-    Dev {
-        /// Number of members.
-        #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=MEMBERS_MAX))]
-        members: u64,
-        /// Keep the data in this directory. Default: a temporary directory that is deleted on exit.
-        #[arg(long)]
-        data_dir: Option<PathBuf>,
-        /// gRPC client port of the first member. The peer port is PORT+1, the HTTP port PORT+80 and the
-        /// console port PORT+85. Each further member's ports are 10 higher.
-        #[arg(long, default_value_t = DEV_PORT)]
-        port: u16,
-        /// ZooKeeper port of the first member; further members use consecutive ports. 0 disables ZooKeeper.
-        /// Default: 2181 with the default --port, otherwise 0.
-        #[arg(long)]
-        zookeeper_port: Option<u16>,
-        /// DNS port of the first member; further members use consecutive ports. 0 disables DNS.
-        #[arg(long, default_value_t = 0)]
-        dns_port: u16,
-        /// Port on which the first member serves Consul's discovery API. 0 disables it. Default: 8500 if that is free.
-        #[arg(long)]
-        consul_port: Option<u16>,
-        /// IP address on which to accept clients. 0.0.0.0 opens the cluster to the network, as a container needs.
-        #[arg(long, env = "QUORATE_DEV_LISTEN", default_value = "127.0.0.1", value_parser = dev::parse_listen)]
-        listen: IpAddr,
-        /// Require TLS, using certificates generated for this cluster.
-        #[arg(long)]
-        tls: bool,
-    },
+    Dev(dev::Options),
     /// Run one member.
     Serve {
         /// Read settings from this TOML file. Flags and environment variables override it.
@@ -153,16 +117,7 @@ fn main() -> ExitCode {
     quorate_allocator::configure();
     process::raise_file_limit();
     let result = match Arguments::parse().command {
-        Command::Dev { members, data_dir, port, zookeeper_port, dns_port, consul_port, listen, tls } => {
-            let default = if port == DEV_PORT { ZOOKEEPER_PORT } else { 0 };
-            let ports = dev::Ports {
-                base: port,
-                zookeeper_base: zookeeper_port.unwrap_or(default),
-                dns_base: dns_port,
-                consul: consul_port,
-            };
-            dev::run(members, data_dir, listen, ports, tls)
-        }
+        Command::Dev(options) => dev::run(options),
         Command::Serve { config, zoo_cfg, settings } => process::run(config, zoo_cfg, *settings),
         Command::Check { config, zoo_cfg, settings } => {
             check::run(config.as_deref(), zoo_cfg.as_deref(), &settings)
