@@ -11,28 +11,12 @@ use super::{ConfigError, Settings};
 impl Settings {
     /// Checks every key whose value is a path.
     pub(super) fn check_paths(&self) -> Result<(), ConfigError> {
-        let paths = [
-            ("data_dir", &self.data_dir),
-            ("initial_admin_password_file", &self.initial_admin_password_file),
-            ("jwt_issuers_file", &self.jwt_issuers_file),
-            ("audit_log", &self.audit_log),
-            ("tls_certificate", &self.tls_certificate),
-            ("tls_key", &self.tls_key),
-            ("tls_client_ca", &self.tls_client_ca),
-            ("zookeeper_jaas_file", &self.zookeeper_jaas_file),
-            ("tls_peer_ca", &self.tls_peer_ca),
-            ("tls_peer_certificate", &self.tls_peer_certificate),
-            ("tls_peer_key", &self.tls_peer_key),
-            ("tls_link_cas", &self.tls_link_cas),
-            ("tls_crl", &self.tls_crl),
-            ("check_tls_certificate", &self.check_tls_certificate),
-            ("check_tls_ca", &self.check_tls_ca),
-            ("check_tls_key", &self.check_tls_key),
-            ("tls_store_password_file", &self.tls_store_password_file),
-        ];
-        paths
-            .into_iter()
-            .try_for_each(|(key, path)| path.as_deref().map_or(Ok(()), |path| check_literal(key, path)))
+        for (key, value) in self.clone().values_mut() {
+            if let Some(path) = value.as_path_mut() {
+                check_literal(key, path)?;
+            }
+        }
+        Ok(())
     }
 }
 
