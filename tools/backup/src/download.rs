@@ -19,7 +19,7 @@ const FIRST_PART_TIMEOUT: Duration = Duration::from_secs(600);
 const SYNC_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 
 /// A downloaded snapshot.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, serde::Serialize)]
 pub struct Saved {
     pub bytes: u64,
     pub applied_index: u64,

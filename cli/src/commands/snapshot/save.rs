@@ -33,13 +33,8 @@ pub struct SaveArguments {
 #[derive(Debug, Default, Serialize)]
 struct SavedJson {
     file: String,
-    bytes: u64,
-    applied_index: u64,
-    zxid: u64,
-    digest: String,
-    /// Whether the snapshot was taken without a confirmed quorum, in which case it may lack later
-    /// transactions.
-    possibly_stale: bool,
+    #[serde(flatten)]
+    saved: Saved,
     /// The time of the last transaction, if the snapshot may be stale.
     #[serde(skip_serializing_if = "Option::is_none")]
     time_ms: Option<i64>,
@@ -57,20 +52,11 @@ pub async fn run(arguments: SaveArguments, context: &mut Context) -> Outcome {
     let (is_file, is_stdout) = (destination.is_file(), destination.is_stdout());
     let reporter =
         Reporter::new(context.output, "{spinner} saving  {binary_bytes}  {binary_bytes_per_sec}  {elapsed}");
-    let Saved { bytes, applied_index, zxid, digest, possibly_stale } =
-        download::newest(&mut context.api.admin, &mut destination, &reporter).await?;
+    let saved = download::newest(&mut context.api.admin, &mut destination, &reporter).await?;
     drop(reporter);
-    let mut document = SavedJson {
-        file: file.display().to_string(),
-        bytes,
-        applied_index,
-        zxid,
-        digest,
-        possibly_stale,
-        ..SavedJson::default()
-    };
+    let mut document = SavedJson { file: file.display().to_string(), saved, ..SavedJson::default() };
     destination.finish()?;
-    if document.possibly_stale {
+    if document.saved.possibly_stale {
         let last =
             is_file.then(|| snapshot_file::summarize(&file)).and_then(Result::ok).map(|(time, _)| time);
         document.time_ms = last.map(|last| last.0);
@@ -84,10 +70,10 @@ pub async fn run(arguments: SaveArguments, context: &mut Context) -> Outcome {
         format!(
             "saved {} ({}) as of transaction {}{}\n{}",
             document.file,
-            size(document.bytes),
-            document.zxid,
-            if document.possibly_stale { style.warn(", possibly stale") } else { String::new() },
-            style.dim(&format!("digest {}", document.digest)),
+            size(document.saved.bytes),
+            document.saved.zxid,
+            if document.saved.possibly_stale { style.warn(", possibly stale") } else { String::new() },
+            style.dim(&format!("digest {}", document.saved.digest)),
         )
     })
 }
