@@ -80,19 +80,11 @@ enum LineGuard {
     Absent { path: String },
 }
 
-/// An operation with a label for reporting its result.
-#[derive(Debug)]
-pub struct NamedOperation {
-    /// The operation and its path, such as "create /a" or "guard absent /b".
-    pub name: String,
-    pub operation: MultiOperation,
-}
-
 /// Parses a whole file.
 ///
 /// # Errors
 /// Returns a usage error with the line number and the cause.
-pub fn parse(text: &str) -> Outcome<Vec<NamedOperation>> {
+pub fn parse(text: &str) -> Outcome<Vec<MultiOperation>> {
     let mut operations = Vec::new();
     let mut grammar = Line::command();
     for (index, line) in text.lines().enumerate() {
@@ -105,7 +97,7 @@ pub fn parse(text: &str) -> Outcome<Vec<NamedOperation>> {
             grammar.try_get_matches_from_mut(&words).and_then(|found| Line::from_arg_matches(&found));
         let parsed = parsed.map_err(|error| wrong(&first_sentence(&error)))?;
         let operation = operation(parsed.operation).map_err(|failure| wrong(&failure.to_string()))?;
-        operations.push(NamedOperation { name: name_of(&operation), operation });
+        operations.push(operation);
     }
     Ok(operations)
 }
@@ -134,7 +126,8 @@ fn operation(line: LineOperation) -> Outcome<MultiOperation> {
     })
 }
 
-fn name_of(operation: &MultiOperation) -> String {
+/// Returns the operation and its path, such as "create /a" or "guard absent /b".
+pub fn name_of(operation: &MultiOperation) -> String {
     let (what, path) = match operation {
         MultiOperation::Create(create) => ("create", &create.path),
         MultiOperation::SetData { path, .. } => ("set", path),
@@ -175,7 +168,7 @@ mod tests {
     fn one(line: &str) -> MultiOperation {
         let mut operations = parse(line).expect(line);
         assert_eq!(operations.len(), 1, "{line}");
-        operations.remove(0).operation
+        operations.remove(0)
     }
 
     #[test]
@@ -206,7 +199,7 @@ mod tests {
     #[test]
     fn comments_and_empty_lines_are_ignored() {
         let operations = parse("# a comment\n\n  check /a  # another\nguard absent /b\n").expect("parses");
-        let names: Vec<&str> = operations.iter().map(|operation| operation.name.as_str()).collect();
+        let names: Vec<String> = operations.iter().map(name_of).collect();
         assert_eq!(names, ["check /a", "guard absent /b"]);
     }
 

@@ -1,12 +1,11 @@
 //! `quorate txn`: runs several operations atomically. [`crate::commands::transaction_file`] parses the input.
 
 use clap::Args;
-use quorate_core::operations::command::MultiOperation;
 use quorate_core::operations::reply::WriteResult;
 use quorate_core::text::decode;
 use serde::Serialize;
 
-use crate::commands::transaction_file::{self, NamedOperation};
+use crate::commands::transaction_file;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::json::StatJson;
@@ -57,20 +56,14 @@ pub async fn run(arguments: TxnArguments, context: &mut Context) -> Outcome {
         return Err(Failure::usage(format!("{name}: no operations found"))
             .with_hint("write one operation per line, for example: create /a text"));
     }
-    let (names, operations): (Vec<String>, Vec<MultiOperation>) =
-        operations.into_iter().map(|NamedOperation { name, operation }| (name, operation)).unzip();
+    let names: Vec<String> = operations.iter().map(transaction_file::name_of).collect();
     let response = context.api.multi("", operations).await?;
-    let results: Vec<WriteResult> = response
-        .results
-        .into_iter()
-        .map(WriteResult::try_from)
-        .collect::<Result<_, _>>()
-        .map_err(Failure::invalid_response)?;
-    let results =
-        names.into_iter().zip(&results).map(|(operation, result)| result_json(operation, result)).collect();
-    let mut document = TxnJson { zxid: response.zxid, results };
-    for result in &mut document.results {
-        result.path = result.path.take().map(|path| context.api.chroot.to_client_path(path));
+    let mut document = TxnJson { zxid: response.zxid, results: Vec::new() };
+    for (operation, result) in names.into_iter().zip(response.results) {
+        let result = WriteResult::try_from(result).map_err(Failure::invalid_response)?;
+        let mut shown = result_json(operation, &result);
+        shown.path = shown.path.map(|path| context.api.chroot.to_client_path(path));
+        document.results.push(shown);
     }
     context.output.show(&document, |style| {
         let done = |result: &ResultJson| match &result.path {
