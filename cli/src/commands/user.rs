@@ -7,7 +7,6 @@ use quorate_core::access::accounts::{USER, check_name};
 use quorate_core::access::acl::Identity;
 use quorate_core::id::Timestamp;
 use quorate_proto::v1;
-use serde::Serialize;
 
 use super::role::warn_if_granted;
 use crate::api::{AccessClient, Call};
@@ -44,12 +43,6 @@ pub(super) fn account_name(text: &str) -> Result<String, String> {
     check_name(text).map(|()| text.into()).map_err(|error| error.detail)
 }
 
-#[derive(Debug, Serialize)]
-struct ChangedJson {
-    user: String,
-    zxid: u64,
-}
-
 pub async fn run(command: UserCommand, context: &mut Context) -> Outcome {
     let (user, verb, response) = match command {
         UserCommand::List => return list(context).await,
@@ -70,8 +63,8 @@ pub async fn run(command: UserCommand, context: &mut Context) -> Outcome {
             (name, "removed", removed)
         }
     };
-    let document = ChangedJson { user, zxid: response.zxid };
-    context.output.show(&document, |_| format!("{verb} user:{}", document.user))
+    let document = serde_json::json!({ "user": user, "zxid": response.zxid });
+    context.output.show(&document, |_| format!("{verb} user:{user}"))
 }
 
 async fn list(context: &mut Context) -> Outcome {

@@ -2,7 +2,6 @@
 
 use clap::Args;
 use quorate_proto::v1;
-use serde::Serialize;
 
 use crate::context::Context;
 use crate::failure::Outcome;
@@ -16,15 +15,9 @@ pub struct TransferArguments {
     to: Option<u64>,
 }
 
-#[derive(Debug, Serialize)]
-struct TransferJson {
-    leader: u64,
-    term: u64,
-}
-
 pub async fn run(arguments: TransferArguments, context: &mut Context) -> Outcome {
     let request = v1::TransferLeaderRequest { to: arguments.to };
-    let response = context.api.admin.transfer_leader(request).await?;
-    let document = TransferJson { leader: response.leader_id, term: response.term };
-    context.output.show(&document, |_| format!("member {} leads in term {}", document.leader, document.term))
+    let v1::TransferLeaderResponse { leader_id, term } = context.api.admin.transfer_leader(request).await?;
+    let document = serde_json::json!({ "leader": leader_id, "term": term });
+    context.output.show(&document, |_| format!("member {leader_id} leads in term {term}"))
 }

@@ -111,12 +111,6 @@ struct SessionJson {
     client: ClientJson,
 }
 
-#[derive(Debug, Serialize)]
-struct ClosedJson {
-    id: String,
-    zxid: u64,
-}
-
 pub async fn run(command: SessionCommand, context: &mut Context) -> Outcome {
     match command {
         SessionCommand::List { team } => list(context, team).await,
@@ -216,8 +210,6 @@ async fn close(context: &mut Context, Readings { id, hexadecimal }: Readings) ->
         Err(failure) => return Err(failure),
     };
     context.api.observe_zxid(zxid);
-    let document = ClosedJson { id: id.to_string(), zxid };
-    context
-        .output
-        .show(&document, |_| format!("session {} is closed; its ephemeral nodes are deleted", document.id))
+    let document = serde_json::json!({ "id": id.to_string(), "zxid": zxid });
+    context.output.show(&document, |_| format!("session {id} is closed; its ephemeral nodes are deleted"))
 }
