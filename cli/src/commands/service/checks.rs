@@ -6,7 +6,7 @@ use quorate_core::registry::ServiceName;
 use quorate_proto::v1;
 use serde::Serialize;
 
-use super::{ChangedJson, find_id, paint_status, parse_service, resolve_id, show};
+use super::{find_id, paint_status, parse_service, resolve_id, show, show_change};
 use crate::api::{Call, RegistryClient};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
@@ -170,9 +170,5 @@ pub async fn heartbeat(arguments: HeartbeatArguments, context: &mut Context) -> 
         credentials: context.api.credentials(),
     };
     let zxid = context.api.call(Call::IdempotentWrite, RegistryClient::report_check, &request).await?.zxid;
-    context.api.observe_zxid(zxid);
-    let document = ChangedJson { service: service.to_string(), id, zxid };
-    context.output.show(&document, |_| {
-        format!("recorded a heartbeat for instance {} of {}", document.id, document.service)
-    })
+    show_change(context, &service, &id, zxid, format!("recorded a heartbeat for instance {id} of {service}"))
 }

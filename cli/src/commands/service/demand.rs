@@ -4,7 +4,7 @@ use clap::Args;
 use quorate_core::registry::ServiceName;
 use quorate_proto::v1;
 
-use super::{ChangedJson, parse_service};
+use super::{parse_service, show_change};
 use crate::api::{Call, RegistryClient};
 use crate::context::Context;
 use crate::failure::Outcome;
@@ -35,8 +35,6 @@ pub async fn run(arguments: DemandArguments, context: &mut Context) -> Outcome {
     };
     // The request is idempotent, so it is safe to retry.
     context.api.call(Call::IdempotentWrite, RegistryClient::report_demand, &request).await?;
-    let document = ChangedJson { service: service.to_string(), id: caller, zxid: 0 };
-    context.output.show(&document, |_| {
-        format!("{waiting} requests from {} are waiting for {}", document.id, document.service)
-    })
+    let text = format!("{waiting} requests from {caller} are waiting for {service}");
+    show_change(context, &service, &caller, 0, text)
 }

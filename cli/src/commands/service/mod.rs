@@ -246,10 +246,16 @@ async fn list(context: &mut Context, namespace: Option<String>) -> Outcome {
 
 /// The JSON output of a change to one instance.
 #[derive(Debug, Serialize)]
-pub struct ChangedJson {
-    pub service: String,
-    pub id: String,
-    pub zxid: u64,
+struct ChangedJson {
+    service: String,
+    id: String,
+    zxid: u64,
+}
+
+/// Prints a change to one instance, and makes later reads see it.
+fn show_change(context: &mut Context, service: &ServiceName, id: &str, zxid: u64, text: String) -> Outcome {
+    context.api.observe_zxid(zxid);
+    context.output.show(&ChangedJson { service: service.to_string(), id: id.into(), zxid }, |_| text)
 }
 
 async fn set_mode(
@@ -272,14 +278,12 @@ async fn set_mode(
         credentials: context.api.credentials(),
     };
     let zxid = context.api.call(Call::IdempotentWrite, RegistryClient::set_mode, &request).await?.zxid;
-    context.api.observe_zxid(zxid);
-    let document = ChangedJson { service: service.to_string(), id, zxid };
     let new_state = match mode {
         v1::Mode::Serving => "is serving again",
         v1::Mode::Draining => "is draining",
         v1::Mode::Maintenance => "is in maintenance",
     };
-    context.output.show(&document, |_| format!("{} of {} {new_state}", document.id, document.service))
+    show_change(context, &service, &id, zxid, format!("{id} of {service} {new_state}"))
 }
 
 async fn deregister(context: &mut Context, service: ServiceName, id: String) -> Outcome {
@@ -296,9 +300,5 @@ async fn deregister(context: &mut Context, service: ServiceName, id: String) -> 
     if zxid == 0 {
         return Err(Failure::not_found(format!("{service} has no instance {id}")));
     }
-    context.api.observe_zxid(zxid);
-    let document = ChangedJson { service: service.to_string(), id, zxid };
-    context
-        .output
-        .show(&document, |_| format!("instance {} of {} is deregistered", document.id, document.service))
+    show_change(context, &service, &id, zxid, format!("instance {id} of {service} is deregistered"))
 }

@@ -16,7 +16,7 @@ use quorate_proto::v1;
 use tokio::time::Instant;
 
 use super::check_options::CheckOptions;
-use super::{ChangedJson, command, own_address, parse_new_service, parse_pair};
+use super::{command, own_address, parse_new_service, parse_pair, show_change};
 use crate::api::{Call, RegistryClient};
 use crate::child;
 use crate::context::Context;
@@ -171,14 +171,10 @@ pub async fn run(arguments: RegisterArguments, context: &mut Context) -> Outcome
         credentials: context.api.credentials(),
         ..Default::default()
     };
-    let show = |context: &mut Context, zxid| {
-        context.api.observe_zxid(zxid);
-        let document = ChangedJson { service: service.to_string(), id: id.clone(), zxid };
-        context.output.show(&document, |_| format!("instance {id} of {service} is registered"))
-    };
+    let text = format!("instance {id} of {service} is registered");
     if persistent {
         let zxid = child::unless_stopped(register_persistent(context, &instance, request)).await??;
-        return show(context, zxid);
+        return show_change(context, &service, &id, zxid, text);
     }
     let registering = async {
         if instance.has_checks() {
@@ -198,7 +194,7 @@ pub async fn run(arguments: RegisterArguments, context: &mut Context) -> Outcome
     let name = format!("{id} of {service}");
     let outcome = if command.is_empty() {
         let keeping = child::unless_stopped(async {
-            show(context, registration.registered().0)?;
+            show_change(context, &service, &id, registration.registered().0, text)?;
             context.output.note("keeping the registration until Ctrl-C");
             report(context, &registration, &name).await
         });
