@@ -34,10 +34,10 @@ pub struct BootstrapArguments {
     envoy: bool,
     /// Address on which Envoy listens for requests.
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:8080", requires = "envoy")]
-    listen: SocketAddr,
+    pub(super) listen: SocketAddr,
     /// Namespaces whose services are sent to Envoy.
     #[arg(long, value_name = "NAME", value_delimiter = ',', default_value = "default", requires = "envoy")]
-    namespaces: Vec<String>,
+    pub(super) namespaces: Vec<String>,
     /// File with the CAs that issue the certificates of instances. Without it, calls to a service with an identity
     /// fail, and Envoy accepts any certificate from other services.
     #[arg(long, value_name = "FILE")]
@@ -97,21 +97,12 @@ pub(super) async fn run(arguments: BootstrapArguments, context: &mut Context) ->
         warnings.push("Envoy cannot renew a JWT, and gets no updates once it has expired; prefer a certificate or `quorate token create`");
     }
     warnings.extend(failover_warning(&arguments, &members)?);
-    let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    let node = Node {
-        id: arguments.node.unwrap_or(name),
-        zone: arguments.zone.unwrap_or_default(),
-        namespaces: arguments.namespaces,
-        instance_ca: arguments.instance_ca,
-        checks_instance_name: !arguments.no_instance_name_check,
-        certificate: arguments.client_cert.map(|own| (own.clone(), arguments.client_key.unwrap_or(own))),
-    };
     let has_https =
         context.api.names().iter().chain(&arguments.server).any(|name| name.starts_with("https://"));
     let tls = Some(context.tls()).filter(|tls| has_https || tls.files().is_some());
     let document = match arguments.envoy {
-        true => envoy::configuration(&members, &node, arguments.listen, tls, credentials.first().copied())?,
-        false => grpc(&members, &node, tls),
+        true => envoy::configuration(&members, &arguments, tls, credentials.first().copied())?,
+        false => grpc(&members, &arguments, tls),
     };
     let text = serde_json::to_string_pretty(&document).map_err(|error| Failure::other(error.to_string()))?;
     warnings.iter().for_each(|warning| context.output.warn(warning));
@@ -186,28 +177,24 @@ fn failover_warning(arguments: &BootstrapArguments, members: &[String]) -> Outco
     ))
 }
 
-/// The identity and options that an xDS client (gRPC or Envoy) sends to the server in its `node` message.
-pub(super) struct Node {
-    pub id: String,
-    pub zone: String,
-    pub namespaces: Vec<String>,
-    pub instance_ca: Option<PathBuf>,
-    pub checks_instance_name: bool,
-    /// The certificate and key to present to instances.
-    pub certificate: Option<(PathBuf, PathBuf)>,
-}
+impl BootstrapArguments {
+    /// Returns the `node` message with which the client identifies itself, without its metadata.
+    pub(super) fn node(&self) -> Value {
+        let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+        let zone = self.zone.as_deref().unwrap_or_default();
+        json!({"id": self.node.as_ref().unwrap_or(&host), "locality": {"zone": zone}})
+    }
 
-impl Node {
     /// Returns the node metadata that tells the members which TLS settings the client can apply.
-    pub fn tls_metadata(&self) -> Value {
+    pub(super) fn tls_metadata(&self) -> Value {
         let mut metadata = json!({});
         if let Some(path) = &self.instance_ca {
             metadata["instance_ca"] = file(path).into();
-            metadata["check_instance_name"] = self.checks_instance_name.to_string().into();
+            metadata["check_instance_name"] = (!self.no_instance_name_check).to_string().into();
         }
-        if let Some((certificate, key)) = &self.certificate {
+        if let Some(certificate) = &self.client_cert {
             metadata["client_cert"] = file(certificate).into();
-            metadata["client_key"] = file(key).into();
+            metadata["client_key"] = file(self.client_key.as_ref().unwrap_or(certificate)).into();
         }
         metadata
     }
@@ -218,17 +205,9 @@ pub(super) fn file(path: &Path) -> String {
     std::path::absolute(path).unwrap_or_else(|_| path.into()).display().to_string()
 }
 
-fn grpc(members: &[String], node: &Node, tls: Option<&TlsArguments>) -> Value {
+fn grpc(members: &[String], arguments: &BootstrapArguments, tls: Option<&TlsArguments>) -> Value {
     let credentials = tls.map_or(json!({"type": "insecure"}), |tls| {
-        // By default, gRPC reads renewed files only every ten minutes.
-        let mut files = json!({"refresh_interval": "10s"});
-        if let Some(authority) = &tls.tls_ca {
-            files["ca_certificate_file"] = file(authority).into();
-        }
-        if let Some(certificate) = &tls.tls_cert {
-            files["certificate_file"] = file(certificate).into();
-            files["private_key_file"] = file(tls.tls_key.as_ref().unwrap_or(certificate)).into();
-        }
+        let files = watched_files(tls.tls_ca.as_ref(), tls.tls_cert.as_ref(), tls.tls_key.as_ref());
         json!({"type": "tls", "config": files})
     });
     let server = |member: &String| {
@@ -239,19 +218,26 @@ fn grpc(members: &[String], node: &Node, tls: Option<&TlsArguments>) -> Value {
         })
     };
     let servers: Vec<Value> = members.iter().map(server).collect();
-    let mut document = json!({
-        "xds_servers": servers,
-        "node": {"id": node.id, "locality": {"zone": node.zone}},
-    });
-    if let Some(authority) = &node.instance_ca {
-        let mut files = json!({"refresh_interval": "10s", "ca_certificate_file": file(authority)});
-        if let Some((certificate, key)) = &node.certificate {
-            files["certificate_file"] = file(certificate).into();
-            files["private_key_file"] = file(key).into();
-        }
+    let mut document = json!({"xds_servers": servers, "node": arguments.node()});
+    if let BootstrapArguments { instance_ca: Some(authority), client_cert, client_key, .. } = arguments {
+        let files = watched_files(Some(authority), client_cert.as_ref(), client_key.as_ref());
         document["certificate_providers"] =
             json!({"quorate": {"plugin_name": "file_watcher", "config": files}});
-        document["node"]["metadata"] = node.tls_metadata();
+        document["node"]["metadata"] = arguments.tls_metadata();
     }
     document
+}
+
+/// Returns the configuration of gRPC's watcher of TLS files.
+fn watched_files(authority: Option<&PathBuf>, certificate: Option<&PathBuf>, key: Option<&PathBuf>) -> Value {
+    // By default, gRPC reads renewed files only every ten minutes.
+    let mut files = json!({"refresh_interval": "10s"});
+    if let Some(authority) = authority {
+        files["ca_certificate_file"] = file(authority).into();
+    }
+    if let Some(certificate) = certificate {
+        files["certificate_file"] = file(certificate).into();
+        files["private_key_file"] = file(key.unwrap_or(certificate)).into();
+    }
+    files
 }

@@ -1,13 +1,13 @@
 //! Builds the Envoy configuration that `quorate xds bootstrap --envoy` prints.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use quorate_core::text::HostPort;
 use serde_json::{Value, json};
 
-use super::bootstrap::{Node, file};
+use super::bootstrap::{BootstrapArguments, file};
 use crate::arguments::TlsArguments;
 use crate::failure::{Failure, Outcome};
 
@@ -20,11 +20,10 @@ const SERVER: &str = "quorate";
 const SYSTEM_CA_FILES: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
-/// Builds a configuration that gets its routes and clusters from `members`, and listens on `listen`.
+/// Builds a configuration that gets its routes and clusters from `members`, and listens on `--listen`.
 pub(super) fn configuration(
     members: &[String],
-    node: &Node,
-    listen: SocketAddr,
+    arguments: &BootstrapArguments,
     tls: Option<&TlsArguments>,
     authorization: Option<&str>,
 ) -> Outcome<Value> {
@@ -52,8 +51,10 @@ pub(super) fn configuration(
     if let Some(tls) = tls {
         server["transport_socket"] = transport_socket(members.iter().map(|(host, _)| *host), tls)?;
     }
-    let mut metadata = node.tls_metadata();
-    metadata["namespaces"] = node.namespaces.join(",").into();
+    let mut node = arguments.node();
+    node["cluster"] = node["id"].clone();
+    node["metadata"] = arguments.tls_metadata();
+    node["metadata"]["namespaces"] = arguments.namespaces.join(",").into();
     // After a timeout, Envoy would open its port without routes, and respond with 404 for every service.
     let from_server = json!({"ads": {}, "resource_api_version": "V3", "initial_fetch_timeout": "0s"});
     // By default, Envoy waits up to 30 s between attempts to reconnect.
@@ -84,12 +85,7 @@ pub(super) fn configuration(
         }],
     });
     Ok(json!({
-        "node": {
-            "id": node.id,
-            "cluster": node.id,
-            "locality": {"zone": node.zone},
-            "metadata": metadata,
-        },
+        "node": node,
         "dynamic_resources": {
             "ads_config": {
                 "api_type": "DELTA_GRPC",
@@ -102,7 +98,7 @@ pub(super) fn configuration(
             "clusters": [server],
             "listeners": [{
                 "name": SERVER,
-                "address": socket(&listen.ip().to_string(), listen.port()),
+                "address": socket(&arguments.listen.ip().to_string(), arguments.listen.port()),
                 "filter_chains": [{"filters": [{"name": "http", "typed_config": manager}]}],
             }],
         },
