@@ -3,48 +3,27 @@
 
 use std::time::Duration;
 
-use tonic::async_trait;
-
-use super::{Needs, Nemesis};
-use crate::cluster::{Cluster, ClusterError};
+use super::Needs;
+use super::simple::Simple;
 
 /// How long a member may keep running while its fsyncs fail.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The nemesis that makes one member's fsyncs fail.
-#[derive(Clone, Copy, Debug)]
-pub struct FailingFsync;
-
-#[async_trait(?Send)]
-impl Nemesis for FailingFsync {
-    fn name(&self) -> &'static str {
-        "failing-fsync"
-    }
-
-    fn about(&self) -> &'static str {
-        "fail every fsync of one member; it must exit and is then restarted"
-    }
-
-    fn needs(&self) -> Needs {
-        Needs { faults: true, ..Needs::default() }
-    }
-
-    async fn inject(
-        &self,
-        cluster: &mut Cluster,
-        random: &mut fastrand::Rng,
-    ) -> Result<Vec<u64>, ClusterError> {
+/// Returns the nemesis that makes one member's fsyncs fail.
+pub(super) fn nemesis() -> Simple {
+    Simple::new("failing-fsync", async |cluster, random| {
         let victim = super::leader_or_any(cluster, random).await?;
         cluster.faults(victim)?.fail_sync(true)?;
         Ok(vec![victim])
-    }
-
-    async fn heal(&self, cluster: &mut Cluster, members: &[u64]) -> Result<(), ClusterError> {
+    })
+    .described("fail every fsync of one member; it must exit and is then restarted")
+    .needing(Needs { faults: true, ..Needs::default() })
+    .healed_by(async |cluster, members| {
         for id in members {
             // The workload keeps writing, so the member will call fsync and exit.
             cluster.reap(*id, STOP_TIMEOUT).await?;
             cluster.faults(*id)?.fail_sync(false)?;
         }
         super::launch(cluster, members).await
-    }
+    })
 }

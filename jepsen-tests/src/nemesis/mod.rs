@@ -100,16 +100,16 @@ pub trait Nemesis {
 pub fn all() -> Vec<Box<dyn Nemesis>> {
     let simple = [processes::all(), network::all(), timing::all()].into_iter().flatten();
     let others: Vec<Box<dyn Nemesis>> = vec![
-        Box::new(rolling_restart::RollingRestart),
-        Box::new(failing_fsync::FailingFsync),
+        Box::new(rolling_restart::nemesis()),
+        Box::new(failing_fsync::nemesis()),
         Box::new(disk_full::DiskFull),
-        Box::new(torn_tail::TornTail),
-        Box::new(bit_rot::BitRot),
-        Box::new(lost_disk::LostDisk),
-        Box::new(membership::Membership),
-        Box::new(reconcile::Reconcile),
-        Box::new(snapshot::Snapshot),
-        Box::new(versions::Versions),
+        Box::new(torn_tail::nemesis()),
+        Box::new(bit_rot::nemesis()),
+        Box::new(lost_disk::nemesis()),
+        Box::new(membership::nemesis()),
+        Box::new(reconcile::nemesis()),
+        Box::new(snapshot::nemesis()),
+        Box::new(versions::nemesis()),
     ];
     simple.map(|nemesis| Box::new(nemesis) as Box<dyn Nemesis>).chain(others).chain(partial::all()).collect()
 }

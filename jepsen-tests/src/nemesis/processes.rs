@@ -1,7 +1,6 @@
 //! Kills and pauses members.
 
 use super::simple::Simple;
-use crate::cluster::Cluster;
 
 pub(super) fn all() -> Vec<Simple> {
     vec![
@@ -12,14 +11,14 @@ pub(super) fn all() -> Vec<Simple> {
             Ok(vec![victim])
         })
         .described("kill -9 a random member, then restart it")
-        .healed_by(Cluster::launch),
+        .healed_by(super::launch),
         Simple::new("kill-leader", async |cluster, _| {
             let leader = cluster.leader().await?;
             cluster.kill(leader)?;
             Ok(vec![leader])
         })
         .described("kill -9 the leader, then restart it")
-        .healed_by(Cluster::launch),
+        .healed_by(super::launch),
         Simple::new("kill-majority", async |cluster, random| {
             let mut ids = cluster.running();
             random.shuffle(&mut ids);
@@ -30,7 +29,7 @@ pub(super) fn all() -> Vec<Simple> {
             Ok(ids)
         })
         .described("kill -9 a random majority at once, then restart those members")
-        .healed_by(Cluster::launch),
+        .healed_by(super::launch),
         Simple::new("kill-all", async |cluster, _| {
             let ids = cluster.running();
             for id in &ids {
@@ -39,13 +38,13 @@ pub(super) fn all() -> Vec<Simple> {
             Ok(ids)
         })
         .described("kill -9 all members at once, then restart them")
-        .healed_by(Cluster::launch),
+        .healed_by(super::launch),
         Simple::new("pause", async |cluster, random| {
             let victim = super::any(cluster, random);
             cluster.pause(victim)?;
             Ok(vec![victim])
         })
         .described("pause a random member with SIGSTOP, then resume it")
-        .healed_by(Cluster::resume),
+        .healed_by(async |cluster, members| members.iter().try_for_each(|id| cluster.resume(*id))),
     ]
 }

@@ -3,52 +3,38 @@
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use tonic::async_trait;
-
-use super::Nemesis;
+use super::simple::Simple;
 use crate::cluster::{Binaries, Build, Cluster, ClusterError};
 
 /// How often a pair of commands is killed before one may finish.
 const INTERRUPTIONS: u32 = 6;
 
-/// The nemesis that replaces a lost disk, or adds a voter and removes it again.
-#[derive(Clone, Copy, Debug)]
-pub struct Reconcile;
+/// Returns the nemesis that replaces a lost disk, or adds a voter and removes it again.
+pub(super) fn nemesis() -> Simple {
+    Simple::new("reconcile", inject).described(
+        "replace, add and remove members with concurrent `cluster reconcile` commands that are killed at random",
+    )
+}
 
-#[async_trait(?Send)]
-impl Nemesis for Reconcile {
-    fn name(&self) -> &'static str {
-        "reconcile"
+async fn inject(cluster: &mut Cluster, random: &mut fastrand::Rng) -> Result<Vec<u64>, ClusterError> {
+    let original = cluster.ids();
+    // Released builds lack the command.
+    if original.iter().any(|id| cluster.member(*id).build != Build::Current) {
+        return Ok(Vec::new());
     }
-
-    fn about(&self) -> &'static str {
-        "replace, add and remove members with concurrent `cluster reconcile` commands that are killed at random"
+    let lost = if random.bool() { Some(super::leader_or_any(cluster, random).await?) } else { None };
+    let new = cluster.launch_empty(lost)?;
+    reconcile(cluster, &cluster.ids(), random).await?;
+    if lost.is_some() {
+        return Ok(vec![new]);
     }
-
-    async fn inject(
-        &self,
-        cluster: &mut Cluster,
-        random: &mut fastrand::Rng,
-    ) -> Result<Vec<u64>, ClusterError> {
-        let original = cluster.ids();
-        // Released builds lack the command.
-        if original.iter().any(|id| cluster.member(*id).build != Build::Current) {
-            return Ok(Vec::new());
-        }
-        let lost = if random.bool() { Some(super::leader_or_any(cluster, random).await?) } else { None };
-        let new = cluster.launch_empty(lost)?;
-        reconcile(cluster, &cluster.ids(), random).await?;
-        if lost.is_some() {
-            return Ok(vec![new]);
-        }
-        if random.bool() {
-            // Remove a leader, if the transfer succeeds.
-            cluster.quorate(&["cluster", "transfer", &new.to_string()]).await?;
-        }
-        reconcile(cluster, &original, random).await?;
-        cluster.retire(new)?;
-        Ok(original)
+    if random.bool() {
+        // Remove a leader, if the transfer succeeds.
+        cluster.quorate(&["cluster", "transfer", &new.to_string()]).await?;
     }
+    reconcile(cluster, &original, random).await?;
+    cluster.retire(new)?;
+    Ok(original)
 }
 
 async fn reconcile(

@@ -3,42 +3,22 @@
 
 use std::time::Duration;
 
-use tonic::async_trait;
-
-use super::Nemesis;
+use super::simple::Simple;
 use crate::cluster::{Cluster, ClusterError};
 
 /// How long a member may take to exit after SIGTERM.
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The nemesis that gracefully restarts each member in sequence.
-#[derive(Clone, Copy, Debug)]
-pub struct RollingRestart;
-
-#[async_trait(?Send)]
-impl Nemesis for RollingRestart {
-    fn name(&self) -> &'static str {
-        "rolling-restart"
-    }
-
-    fn about(&self) -> &'static str {
-        "restart the members one at a time with SIGTERM"
-    }
-
-    async fn inject(
-        &self,
-        cluster: &mut Cluster,
-        random: &mut fastrand::Rng,
-    ) -> Result<Vec<u64>, ClusterError> {
+/// Returns the nemesis that gracefully restarts each member in sequence.
+pub(super) fn nemesis() -> Simple {
+    Simple::new("rolling-restart", async |cluster, random| {
         let mut ids = cluster.running();
         random.shuffle(&mut ids);
         cluster.terminate(ids[0], STOP_TIMEOUT).await?;
         Ok(ids)
-    }
-
-    async fn heal(&self, cluster: &mut Cluster, members: &[u64]) -> Result<(), ClusterError> {
-        restart_sequentially(cluster, members, |_, _| {}).await
-    }
+    })
+    .described("restart the members one at a time with SIGTERM")
+    .healed_by(async |cluster, members| restart_sequentially(cluster, members, |_, _| {}).await)
 }
 
 /// Restarts `members` one after the other. The first must already be stopped; each of the others is stopped

@@ -11,14 +11,14 @@ use crate::cluster::{Cluster, ClusterError};
 /// The ids of the members that a fault affects.
 type Affected = Result<Vec<u64>, ClusterError>;
 type Inject = dyn for<'a> Fn(&'a mut Cluster, &'a mut Rng) -> LocalBoxFuture<'a, Affected>;
-type Heal = fn(&mut Cluster, u64) -> Result<(), ClusterError>;
+type Heal = dyn for<'a> Fn(&'a mut Cluster, &'a [u64]) -> LocalBoxFuture<'a, Result<(), ClusterError>>;
 
 pub(super) struct Simple {
     name: &'static str,
     about: &'static str,
     needs: Needs,
     inject: Box<Inject>,
-    heal: Heal,
+    heal: Box<Heal>,
 }
 
 impl Simple {
@@ -33,7 +33,7 @@ impl Simple {
             inject: Box::new(move |cluster, random| {
                 async move { inject(cluster, random).await }.boxed_local()
             }),
-            heal: |cluster, id| cluster.clear_faults(&[id]),
+            heal: Box::new(|cluster, members| async move { cluster.clear_faults(members) }.boxed_local()),
         }
     }
 
@@ -45,8 +45,13 @@ impl Simple {
         Simple { needs, ..self }
     }
 
-    /// Sets how each affected member is healed. The default clears network, clock and fsync faults.
-    pub(super) fn healed_by(self, heal: Heal) -> Simple {
+    /// Sets how the affected members are healed. The default clears network, clock and fsync faults.
+    pub(super) fn healed_by(
+        self,
+        heal: impl AsyncFn(&mut Cluster, &[u64]) -> Result<(), ClusterError> + Copy + 'static,
+    ) -> Simple {
+        let heal: Box<Heal> =
+            Box::new(move |cluster, members| async move { heal(cluster, members).await }.boxed_local());
         Simple { heal, ..self }
     }
 }
@@ -70,6 +75,6 @@ impl Nemesis for Simple {
     }
 
     async fn heal(&self, cluster: &mut Cluster, members: &[u64]) -> Result<(), ClusterError> {
-        members.iter().try_for_each(|id| (self.heal)(cluster, *id))
+        (self.heal)(cluster, members).await
     }
 }

@@ -4,9 +4,8 @@
 use std::time::{Duration, Instant};
 
 use quorate::Client;
-use tonic::async_trait;
 
-use super::Nemesis;
+use super::simple::Simple;
 use crate::cluster::{Cluster, ClusterError, admin};
 
 /// The filler writes that grow the log while a member is down, as (number of writes, bytes per write). They
@@ -17,25 +16,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How long to keep writing while waiting for the log to be purged.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The nemesis that forces a member to catch up from a snapshot.
-#[derive(Clone, Copy, Debug)]
-pub struct Snapshot;
-
-#[async_trait(?Send)]
-impl Nemesis for Snapshot {
-    fn name(&self) -> &'static str {
-        "snapshot"
-    }
-
-    fn about(&self) -> &'static str {
-        "keep a member down until the log is purged, so that it must install a snapshot"
-    }
-
-    async fn inject(
-        &self,
-        cluster: &mut Cluster,
-        random: &mut fastrand::Rng,
-    ) -> Result<Vec<u64>, ClusterError> {
+/// Returns the nemesis that forces a member to catch up from a snapshot.
+pub(super) fn nemesis() -> Simple {
+    Simple::new("snapshot", async |cluster, random| {
         let victim = super::any(cluster, random);
         match kill_and_purge_log(cluster, victim).await? {
             true => Ok(vec![victim]),
@@ -43,11 +26,9 @@ impl Nemesis for Snapshot {
             false if cluster.member(victim).pid().is_none() => super::abandon_fault(cluster, victim).await,
             false => Ok(Vec::new()),
         }
-    }
-
-    async fn heal(&self, cluster: &mut Cluster, members: &[u64]) -> Result<(), ClusterError> {
-        super::launch(cluster, members).await
-    }
+    })
+    .described("keep a member down until the log is purged, so that it must install a snapshot")
+    .healed_by(super::launch)
 }
 
 /// Kills a member and writes until the other members have purged the log entries that it needs. Returns

@@ -1,30 +1,13 @@
 //! Leaves a half-written batch at the end of a killed member's log, as a power failure does. The member must
 //! truncate it and start.
 
-use tonic::async_trait;
+use super::log_files;
+use super::simple::Simple;
+use crate::cluster::ClusterError;
 
-use super::{Nemesis, log_files};
-use crate::cluster::{Cluster, ClusterError};
-
-/// The nemesis that appends a torn write to a member's log.
-#[derive(Clone, Copy, Debug)]
-pub struct TornTail;
-
-#[async_trait(?Send)]
-impl Nemesis for TornTail {
-    fn name(&self) -> &'static str {
-        "torn-tail"
-    }
-
-    fn about(&self) -> &'static str {
-        "kill -9 one member, append a torn batch to its log, then restart it"
-    }
-
-    async fn inject(
-        &self,
-        cluster: &mut Cluster,
-        random: &mut fastrand::Rng,
-    ) -> Result<Vec<u64>, ClusterError> {
+/// Returns the nemesis that appends a torn write to a member's log.
+pub(super) fn nemesis() -> Simple {
+    Simple::new("torn-tail", async |cluster, random| {
         let victim = super::leader_or_any(cluster, random).await?;
         cluster.kill(victim)?;
         let dir = cluster.member(victim).data_dir.join("log");
@@ -34,9 +17,7 @@ impl Nemesis for TornTail {
             // The segment has no batches, so nothing was torn.
             false => super::abandon_fault(cluster, victim).await,
         }
-    }
-
-    async fn heal(&self, cluster: &mut Cluster, members: &[u64]) -> Result<(), ClusterError> {
-        super::launch(cluster, members).await
-    }
+    })
+    .described("kill -9 one member, append a torn batch to its log, then restart it")
+    .healed_by(super::launch)
 }

@@ -5,35 +5,14 @@
 //! the feature level that the members have agreed on. This nemesis never raises the cluster version;
 //! [`crate::scenarios::rolling_upgrade`] tests that.
 
-use tonic::async_trait;
-
+use super::Needs;
 use super::rolling_restart::{STOP_TIMEOUT, restart_sequentially};
-use super::{Needs, Nemesis};
-use crate::cluster::{Build, Cluster, ClusterError, Release};
+use super::simple::Simple;
+use crate::cluster::{Build, Cluster, Release};
 
-/// The nemesis that upgrades and rolls back members.
-#[derive(Clone, Copy, Debug)]
-pub struct Versions;
-
-#[async_trait(?Send)]
-impl Nemesis for Versions {
-    fn name(&self) -> &'static str {
-        "versions"
-    }
-
-    fn about(&self) -> &'static str {
-        "switch members between the released and the current build, one at a time"
-    }
-
-    fn needs(&self) -> Needs {
-        Needs { build: Build::Released(Release::selected()), ..Needs::default() }
-    }
-
-    async fn inject(
-        &self,
-        cluster: &mut Cluster,
-        random: &mut fastrand::Rng,
-    ) -> Result<Vec<u64>, ClusterError> {
+/// Returns the nemesis that upgrades and rolls back members.
+pub(super) fn nemesis() -> Simple {
+    Simple::new("versions", async |cluster, random| {
         let ids = super::some(&cluster.running(), random);
         match random.u8(..3) {
             0 => cluster.kill(ids[0])?,
@@ -41,11 +20,10 @@ impl Nemesis for Versions {
         }
         change(cluster, ids[0]);
         Ok(ids)
-    }
-
-    async fn heal(&self, cluster: &mut Cluster, members: &[u64]) -> Result<(), ClusterError> {
-        restart_sequentially(cluster, members, change).await
-    }
+    })
+    .described("switch members between the released and the current build, one at a time")
+    .needing(Needs { build: Build::Released(Release::selected()), ..Needs::default() })
+    .healed_by(async |cluster, members| restart_sequentially(cluster, members, change).await)
 }
 
 fn change(cluster: &mut Cluster, id: u64) {
