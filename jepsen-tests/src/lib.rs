@@ -24,6 +24,7 @@ pub mod edn;
 pub mod history;
 pub mod nemesis;
 pub mod observation;
+mod parallel;
 pub mod report;
 pub mod run;
 pub mod scenarios;

@@ -8,7 +8,6 @@ use std::io::Read;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
@@ -94,34 +93,21 @@ pub fn run(batch: &Batch) -> Summary {
         ProgressStyle::with_template("{bar:30} {pos}/{len} seeds  {elapsed} of about {duration}  {msg}");
     bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
     let summary = Mutex::new(Summary::default());
-    let next = AtomicU64::new(0);
-    std::thread::scope(|scope| {
-        for _ in 0..batch.jobs.max(1) {
-            scope.spawn(|| {
-                loop {
-                    let index = next.fetch_add(1, Ordering::Relaxed) as usize;
-                    let Some(seed) = batch.seeds.get(index) else { return };
-                    let result = run_seed(batch, *seed);
-                    let mut summary = summary.lock();
-                    match result {
-                        Ok(outcome) => summary.outcomes.push(outcome),
-                        Err(failure) => {
-                            bar.suspend(|| {
-                                println!("seed {} FAILED: {}", failure.seed, failure.violations[0])
-                            });
-                            summary.failures.push(failure);
-                            if batch.fail_fast {
-                                next.store(batch.seeds.len() as u64, Ordering::Relaxed);
-                            }
-                        }
-                    }
-                    let failed = summary.failures.len();
-                    let hours = summary.simulated().as_secs_f64() / 3600.0;
-                    bar.set_message(format!("{hours:.1} simulated hours, {failed} failed"));
-                    bar.inc(1);
-                }
-            });
+    let seeds = batch.seeds.iter().take_while(|_| !batch.fail_fast || summary.lock().failures.is_empty());
+    crate::parallel::for_each(batch.jobs, seeds, |seed| {
+        let result = run_seed(batch, *seed);
+        let mut summary = summary.lock();
+        match result {
+            Ok(outcome) => summary.outcomes.push(outcome),
+            Err(failure) => {
+                bar.suspend(|| println!("seed {} FAILED: {}", failure.seed, failure.violations[0]));
+                summary.failures.push(failure);
+            }
         }
+        let failed = summary.failures.len();
+        let hours = summary.simulated().as_secs_f64() / 3600.0;
+        bar.set_message(format!("{hours:.1} simulated hours, {failed} failed"));
+        bar.inc(1);
     });
     bar.finish_and_clear();
     let mut summary = summary.into_inner();

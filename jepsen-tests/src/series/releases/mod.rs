@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 
 use self::cell::{Activity, Cell, Costs, Fault, Victim};
 use crate::cluster::{Build, Release};
+use crate::parallel::{self, side_by_side};
 use crate::run_local;
 use crate::scenarios::Failure;
 
@@ -49,10 +50,13 @@ pub fn main(plan: &Plan) -> ExitCode {
         }
     }
     println!("For each build: seconds without commits / sessions lost / seconds to catch up");
-    let remaining = Mutex::new(cells.iter());
-    let next_cell = || remaining.lock().next().copied();
-    let count_failures = || std::iter::from_fn(next_cell).filter(|cell| !passes(*cell, &plan.builds)).count();
-    let failed: usize = side_by_side(0..plan.jobs.max(1), |_| count_failures()).into_iter().sum();
+    let failed = Mutex::new(0_usize);
+    parallel::for_each(plan.jobs, cells.iter(), |cell| {
+        if !passes(*cell, &plan.builds) {
+            *failed.lock() += 1;
+        }
+    });
+    let failed = failed.into_inner();
     println!("{} passed, {failed} failed", cells.len() - failed);
     if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
@@ -75,16 +79,6 @@ fn passes(cell: Cell, builds: &[Build]) -> bool {
         let columns = Vec::from_iter(costs.iter().map(Costs::to_string));
         println!("{cell}: {}{}", columns.join(" | "), if is_worse { "  WORSE" } else { "" });
         !is_worse
-    })
-}
-
-fn side_by_side<I: Send, T: Send>(
-    inputs: impl IntoIterator<Item = I>,
-    run: impl Fn(I) -> T + Sync,
-) -> Vec<T> {
-    std::thread::scope(|scope| {
-        let threads = Vec::from_iter(inputs.into_iter().map(|input| scope.spawn(|| run(input))));
-        threads.into_iter().map(|thread| thread.join().expect("a run does not panic")).collect()
     })
 }
 

@@ -69,19 +69,11 @@ pub fn main(plan: &Plan) -> ExitCode {
     let Some(program) = runner::own_program() else { return ExitCode::from(2) };
     let table = Mutex::new(Table::new(&plan.actions));
     let bar = ProgressBar::new(plan.seeds.len() as u64);
-    let seeds = Mutex::new(plan.seeds.iter());
-    let next_seed = || seeds.lock().next().copied();
-    std::thread::scope(|scope| {
-        for _ in 0..plan.jobs.max(1) {
-            scope.spawn(|| {
-                while let Some(seed) = next_seed() {
-                    if let Err(failure) = compare(&program, plan, seed, &table) {
-                        table.lock().record_failure(seed, failure);
-                    }
-                    bar.inc(1);
-                }
-            });
+    crate::parallel::for_each(plan.jobs, plan.seeds.iter(), |&seed| {
+        if let Err(failure) = compare(&program, plan, seed, &table) {
+            table.lock().record_failure(seed, failure);
         }
+        bar.inc(1);
     });
     bar.finish_and_clear();
     let table = table.into_inner();
