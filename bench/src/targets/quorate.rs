@@ -88,9 +88,7 @@ impl Connection for Session {
 
     fn lock(&self, path: &str) -> ResponseFuture<Box<dyn HeldLock>> {
         let lock = Lock::new(&self.client, path);
-        Box::pin(
-            async move { Ok(Box::new(AcquiredLock { guard: lock.acquire().await? }) as Box<dyn HeldLock>) },
-        )
+        Box::pin(async move { Ok(Box::new(lock.acquire().await?) as Box<dyn HeldLock>) })
     }
 
     fn close(self: Box<Self>) -> ResponseFuture<()> {
@@ -99,12 +97,8 @@ impl Connection for Session {
     }
 }
 
-struct AcquiredLock {
-    guard: LockGuard,
-}
-
-impl HeldLock for AcquiredLock {
+impl HeldLock for LockGuard {
     fn release(self: Box<Self>) -> ResponseFuture<()> {
-        Box::pin(async move { Ok(self.guard.release().await?) })
+        Box::pin(async move { Ok(LockGuard::release(*self).await?) })
     }
 }

@@ -209,12 +209,8 @@ impl WorkloadContext {
                 self.recorder.ok(process, operation, zxid);
                 Recorded::Ok(response)
             }
-            Ok(Err(error @ quorate::Error::Refused { .. })) => {
-                let zxid = match &error {
-                    quorate::Error::Refused { zxid, .. } => Some(zxid.0),
-                    _ => None,
-                };
-                self.recorder.fail(process, invocation, zxid, error.to_string());
+            Ok(Err(error @ quorate::Error::Refused { zxid, .. })) => {
+                self.recorder.fail(process, invocation, Some(zxid.0), error.to_string());
                 Recorded::Rejected(error)
             }
             Ok(Err(error)) => {
