@@ -42,6 +42,9 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest pause between two operations of a mostly idle client.
 const IDLE_PAUSE_MAX: Duration = Duration::from_secs(20);
 
+/// A violation that ends a run: the invariant's name, and what happened.
+type Violation = (&'static str, String);
+
 /// How the fault phase of a seed ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Ending {
@@ -160,22 +163,23 @@ async fn simulate(
     // A cluster that has stopped leaves operations pending, and allows no final reads.
     let mut is_complete = true;
     let scenario = async {
-        if !bootstrap(&mut chaos, &traffic, &violations).await {
-            return;
-        }
+        bootstrap(&mut chaos, &traffic).await?;
         match ending {
             Ending::Healed => run_healed(&mut chaos, &mut traffic, &shared, &setup, faults_for).await,
-            Ending::Permanent => run_permanent(&mut chaos, &mut traffic, &violations, faults_for).await,
-            Ending::Passing => run_passing(&mut chaos, &mut traffic, &violations, faults_for).await,
+            Ending::Permanent => run_permanent(&mut chaos, &mut traffic, faults_for).await,
+            Ending::Passing => run_passing(&mut chaos, &mut traffic, faults_for).await,
             Ending::Damaged => {
-                is_complete = run_damaged(&mut chaos, &mut traffic, &violations, faults_for).await
+                is_complete = run_damaged(&mut chaos, &mut traffic, faults_for).await?;
+                Ok(())
             }
         }
     };
     tokio::select! {
         biased;
         () = violations.any() => {}
-        () = scenario => {}
+        outcome = scenario => if let Err((invariant, what)) = outcome {
+            violations.violated(invariant, what);
+        }
     }
     let history = recorder.history();
     let mut checked_by = Vec::new();
@@ -295,23 +299,21 @@ impl Traffic {
     }
 }
 
-/// Starts the members and creates the workload's nodes. Returns false after a violation.
-async fn bootstrap(chaos: &mut Chaos, traffic: &Traffic, violations: &Violations) -> bool {
+/// Starts the members and creates the workload's nodes.
+async fn bootstrap(chaos: &mut Chaos, traffic: &Traffic) -> Result<(), Violation> {
     chaos.start_all_soon(Duration::from_secs(3));
     if chaos.run_during(BOOTSTRAP_TIMEOUT, prepare(&traffic.verifiers[0].handle)).await.is_none() {
-        violations.violated("bootstrap", "the initial writes timed out");
-        return false;
+        return Err(("bootstrap", "the initial writes timed out".into()));
     }
-    each_member_serves(chaos, violations).await
+    each_member_serves(chaos).await
 }
 
 /// Runs the workload under faults for a random time, and checks that one healed quorum commits.
 async fn run_permanent(
     chaos: &mut Chaos,
     traffic: &mut Traffic,
-    violations: &Violations,
     faults_for: Duration,
-) {
+) -> Result<(), Violation> {
     let working = traffic.workers.drain(..).map(Worker::run).collect();
     // Each seed tests only one moment, so short runs find the most. The mean is a quarter of the maximum.
     let duration = faults_for.mul_f64(chaos.random.f64().powi(3));
@@ -319,38 +321,35 @@ async fn run_permanent(
     let moment = Moment::reach(chaos).await;
     // Load can cause a stall, but also resolve one.
     traffic.stop.send_replace(chaos.random.u32(..4) > 0);
-    if let Err(late) = permanent::check(chaos, moment).await {
-        return violations.violated("quorum liveness", late);
-    }
+    permanent::check(chaos, moment).await.map_err(|late| ("quorum liveness", late))?;
     // The safety checkers need a complete history, and the returning members must agree with the quorum.
     chaos.heal_all();
-    finish_traffic(chaos, traffic, working, violations).await;
+    finish_traffic(chaos, traffic, working).await
 }
 
 /// Runs the workload under faults for a random time, and damages files. Returns whether the history is complete.
 async fn run_damaged(
     chaos: &mut Chaos,
     traffic: &mut Traffic,
-    violations: &Violations,
     faults_for: Duration,
-) -> bool {
+) -> Result<bool, Violation> {
     let working = fill_disks(chaos, traffic, faults_for).await;
-    let has_quorum = damaged::check(chaos).await.inspect_err(|late| violations.violated("repair", late));
-    has_quorum == Ok(true) && finish_traffic(chaos, traffic, working, violations).await
+    let has_quorum = damaged::check(chaos).await.map_err(|late| ("repair", late))?;
+    if has_quorum {
+        finish_traffic(chaos, traffic, working).await?;
+    }
+    Ok(has_quorum)
 }
 
 /// Runs the workload under faults for a random time, and then under faults of files that pass.
 async fn run_passing(
     chaos: &mut Chaos,
     traffic: &mut Traffic,
-    violations: &Violations,
     faults_for: Duration,
-) {
+) -> Result<(), Violation> {
     let working = fill_disks(chaos, traffic, faults_for).await;
-    if let Err(late) = passing::check(chaos).await {
-        return violations.violated("passing fault", late);
-    }
-    finish_traffic(chaos, traffic, working, violations).await;
+    passing::check(chaos).await.map_err(|late| ("passing fault", late))?;
+    finish_traffic(chaos, traffic, working).await
 }
 
 /// Starts the workers, and runs them for a random, mostly short time under the faults that lose no files.
@@ -362,20 +361,18 @@ async fn fill_disks(chaos: &mut Chaos, traffic: &mut Traffic, faults_for: Durati
     working
 }
 
-/// Stops the workers of a healed cluster, and performs the final reads. Returns false after a violation.
+/// Stops the workers of a healed cluster, and performs the final reads.
 async fn finish_traffic(
     chaos: &mut Chaos,
     traffic: &mut Traffic,
     mut working: JoinSet<()>,
-    violations: &Violations,
-) -> bool {
+) -> Result<(), Violation> {
     traffic.stop.send_replace(true);
     if !within(chaos, async { while working.join_next().await.is_some() {} }).await {
-        violations.violated(
+        return Err((
             "healing",
-            format_args!("an operation is still pending after all faults were healed:{}", describe(chaos)),
-        );
-        return false;
+            format!("an operation is still pending after all faults were healed:{}", describe(chaos)),
+        ));
     }
     let mut verifier = traffic.verifiers.pop().expect("the last client is the verifier");
     let finished = within(chaos, async {
@@ -386,13 +383,12 @@ async fn finish_traffic(
         while traffic.clients.join_next().await.is_some() {}
     });
     if !finished.await {
-        violations.violated(
+        return Err((
             "healing",
-            format_args!("a client did not finish after all faults were healed:{}", describe(chaos)),
-        );
-        return false;
+            format!("a client did not finish after all faults were healed:{}", describe(chaos)),
+        ));
     }
-    true
+    Ok(())
 }
 
 /// Runs the workload under faults, heals all of them and checks recovery.
@@ -402,25 +398,20 @@ async fn run_healed(
     shared: &Shared,
     setup: &Setup,
     faults_for: Duration,
-) {
+) -> Result<(), Violation> {
     let violations = &shared.violations;
-    if let Err(late) = liveness::check_after_idleness(chaos, setup).await {
-        return violations.violated("liveness", late);
-    }
+    liveness::check_after_idleness(chaos, setup).await.map_err(|late| ("liveness", late))?;
     let importer = chaos.hosts[0].coordinator();
     if let Some(importer) = importer
         && !within(chaos, create_link(importer)).await
     {
-        violations.violated("imports", "the link cannot be created");
-        return;
+        return Err(("imports", "the link cannot be created".into()));
     }
     let working = traffic.workers.drain(..).map(Worker::run).collect();
     chaos.run(faults_for * setup.delays.slowdown(), true).await;
     chaos.heal_all();
     let version_when_healed = current_version(&shared.network);
-    if !finish_traffic(chaos, traffic, working, violations).await {
-        return;
-    }
+    finish_traffic(chaos, traffic, working).await?;
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
     let is_healed = |chaos: &Chaos| {
         chaos.is_replaced()
@@ -431,14 +422,13 @@ async fn run_healed(
         if Instant::now() >= deadline {
             let applied: Vec<u64> = chaos.hosts.iter().map(Host::applied).collect();
             let (replaced, between) = (chaos.is_replaced(), chaos.is_in_joint_consensus());
-            violations.violated(
+            return Err((
                 "healing",
-                format_args!(
+                format!(
                     "the members do not converge: {applied:?}, lost disk replaced: {replaced}, \
                      in joint consensus: {between}"
                 ),
-            );
-            return;
+            ));
         }
         chaos.run(Duration::from_millis(100), false).await;
     }
@@ -448,22 +438,15 @@ async fn run_healed(
         }
     };
     if !within(chaos, imported).await {
-        violations.violated("healing", "imports from the linked cluster do not resume");
-        return;
+        return Err(("healing", "imports from the linked cluster do not resume".into()));
     }
     // A new leader would release a stuck member, so look for one before the transfer.
-    if !each_member_serves(chaos, violations).await {
-        return;
-    }
-    if let Err(failure) = liveness::check_transfer(chaos, setup).await {
-        return violations.violated("liveness", failure);
-    }
+    each_member_serves(chaos).await?;
+    liveness::check_transfer(chaos, setup).await.map_err(|failure| ("liveness", failure))?;
     // Drop a connection while the cluster is otherwise healthy. During the faults, a leader change would
     // replace it; now the members must detect the loss through a timeout.
     chaos.drop_connection();
-    if !each_member_serves(chaos, violations).await {
-        return;
-    }
+    each_member_serves(chaos).await?;
     for host in &chaos.hosts {
         if !host.is_digest_consistent() {
             violations.violated(
@@ -487,16 +470,18 @@ async fn run_healed(
     // Each of these checks needs a healthy cluster and leaves a faulty one, so a seed runs only one.
     let is_fast = degradation::applies_to(setup);
     match chaos.random.u32(..8) {
-        0 => violations.check("unknown outcome", unknown_outcome::check(chaos).await),
-        1..4 if is_fast => violations.check("slow leader", degradation::check_slow_leader(chaos).await),
-        4..6 if is_fast => violations.check("slow cluster", degradation::check_slow_cluster(chaos).await),
-        _ => violations.check("liveness", liveness::check_failover(chaos, setup).await),
+        0 => unknown_outcome::check(chaos).await.map_err(|what| ("unknown outcome", what)),
+        1..4 if is_fast => degradation::check_slow_leader(chaos).await.map_err(|what| ("slow leader", what)),
+        4..6 if is_fast => {
+            degradation::check_slow_cluster(chaos).await.map_err(|what| ("slow cluster", what))
+        }
+        _ => liveness::check_failover(chaos, setup).await.map_err(|what| ("liveness", what)),
     }
 }
 
-/// Returns true if a write succeeds through every member. The workload alone would not reveal a stuck member,
+/// Checks that a write succeeds through every member. The workload alone would not reveal a stuck member,
 /// because its clients fail over to other members.
-async fn each_member_serves(chaos: &mut Chaos, violations: &Violations) -> bool {
+async fn each_member_serves(chaos: &mut Chaos) -> Result<(), Violation> {
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
     for index in 0..chaos.hosts.len() {
         if chaos.hosts[index].is_lost() {
@@ -507,21 +492,16 @@ async fn each_member_serves(chaos: &mut Chaos, violations: &Violations) -> bool 
             match chaos.hosts[index].coordinator() {
                 Some(coordinator) => break coordinator,
                 None if Instant::now() >= deadline => {
-                    violations.violated("healing", format_args!("member {node} did not finish starting"));
-                    return false;
+                    return Err(("healing", format!("member {node} did not finish starting")));
                 }
                 None => chaos.run(Duration::from_millis(100), false).await,
             }
         };
         if !within(chaos, probe(coordinator)).await {
-            violations.violated(
-                "healing",
-                format_args!("a write through member {node} timed out:{}", describe(chaos)),
-            );
-            return false;
+            return Err(("healing", format!("a write through member {node} timed out:{}", describe(chaos))));
         }
     }
-    true
+    Ok(())
 }
 
 /// Awaits `work` while the simulated cluster runs without new faults. Returns false if `work` does not finish
