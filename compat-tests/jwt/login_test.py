@@ -83,14 +83,15 @@ def test_many_and_nested_groups_count(issuer, cluster):
 
 def test_padded_keys_work_and_keys_for_other_uses_do_not(issuer, cluster):
     tokens = []
-    for fields in ({"use": "jwt-svid"}, {"use": "x509-svid"}, {"use": "enc"}, {"key_ops": ["deriveKey"]}):
+    for fields in ({"use": "jwt-svid"}, {"use": "x509-svid"}, {"use": "enc"}, {"key_ops": ["deriveKey"]},
+                   {"key_ops": "encrypt"}):
         issuer.rotate()
         issuer.keys[-1] |= fields | {"x": issuer.keys[-1]["x"] + "="}
         tokens.append(issuer.token())
-    assert [put_key(cluster, token)[0] for token in tokens] == [200, 403, 403, 403]
+    assert [put_key(cluster, token)[0] for token in tokens] == [200, 403, 403, 403, 403]
     log = cluster.directory / "1.log"
     eventually(lambda: any("a login failed" in line and issuer.url in line for line in log.read_text().splitlines()))
-    assert "quorate_logins_failed_total 3" in http(cluster, "http", "GET /metrics", {})[1]
+    assert "quorate_logins_failed_total 4" in http(cluster, "http", "GET /metrics", {})[1]
     issuer.keys.clear()
     put_key(cluster, tokens[1])
     eventually(lambda: any("no signing key" in finding for finding in cluster.superuser.findings("issuer")))

@@ -62,8 +62,8 @@ pub(crate) fn parse(document: &[u8], settings: &IssuerSettings) -> Result<Vec<Ke
 
 fn from_jwk(jwk: &Value, settings: &IssuerSettings) -> Option<Key> {
     // A SPIFFE bundle marks its keys for tokens with `jwt-svid`, and also has the keys of its CAs.
-    let is_for_tokens = matches!(jwk["use"].as_str(), None | Some("sig" | "jwt-svid"));
-    let may_verify = jwk["key_ops"].as_array().is_none_or(|operations| operations.contains(&"verify".into()));
+    let is_for_tokens = jwk["use"].is_null() || matches!(jwk["use"].as_str(), Some("sig" | "jwt-svid"));
+    let may_verify = jwk["key_ops"].is_null() || jwk["key_ops"].as_array()?.contains(&"verify".into());
     if !is_for_tokens || !may_verify {
         return None;
     }

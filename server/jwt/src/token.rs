@@ -70,13 +70,16 @@ impl<'a> Token<'a> {
 
     /// Returns the identities that the token proves, or `None` if its key may be one that is not known yet.
     pub fn verify(&self, candidates: &[Arc<Issuer>]) -> Result<Option<Vec<Identity>>, Error> {
+        // An entry for another audience may get a new key first. Its rejection must not keep the right one from fetching.
+        let is_addressed = |issuer: &Arc<Issuer>| has_audience(&self.claims, &issuer.settings);
+        let is_any_addressed = candidates.iter().any(is_addressed);
         let mut rejection = None;
-        for issuer in candidates {
+        for issuer in candidates.iter().filter(|issuer| is_addressed(issuer) || !is_any_addressed) {
             for key in issuer.keys().iter().filter(|key| key.fits(&self.header)) {
                 match self.verify_with(key, &issuer.settings) {
                     Ok(Some(identities)) => return Ok(Some(identities)),
                     Ok(None) => {}
-                    // Another entry may trust the same key with another audience.
+                    // Another entry may trust the same key with other settings.
                     Err(error) => rejection = Some(error),
                 }
             }
@@ -115,6 +118,7 @@ pub(crate) fn is_meant_for(text: &[u8], settings: &IssuerSettings) -> bool {
 
 /// Returns the issuer that a token claims to be from, quoted for a log.
 pub fn claimed_issuer(text: &[u8]) -> Option<String> {
+    check_size(text).ok()?;
     claims_of(text)?["iss"].as_str().map(quote)
 }
 
