@@ -60,6 +60,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How many times one refresh may reload the catalog after losing its watch. Any further reload is left to
 /// the next refresh.
 const RELOADS_MAX: usize = 3;
+/// The size of the pages in which the registry is loaded. Without pages, a list fails above the size of a response.
+const PAGE_CHILDREN: u32 = 1000;
 
 /// Capacity of the notification channel. A subscriber that lags further must rescan all services.
 const NOTIFICATIONS_MAX: usize = 4096;
@@ -462,7 +464,7 @@ fn read_all(state: &State) -> Vec<LoadedNode> {
     while let Some(parent) = parents.pop() {
         let mut after = None;
         loop {
-            let list = ReadRequest::list_page(parent.clone(), ChildFields::ALL, after.take(), 0);
+            let list = ReadRequest::list_page(parent.clone(), ChildFields::ALL, after.take(), PAGE_CHILDREN);
             let Ok(ReadResult::Children { children, more, .. }) = state.read(&list, &caller) else { break };
             after = children.last().map(|child| child.name.clone());
             for child in children {

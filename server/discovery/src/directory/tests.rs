@@ -111,3 +111,17 @@ fn a_skipped_version_of_a_large_record_is_reported_as_a_gap() {
     assert_eq!(fixture.refresh(), loaded);
     assert_eq!(fixture.at(noted), shown(&[("a", 5)]));
 }
+
+#[test]
+fn a_service_that_exceeds_one_response_is_loaded() {
+    let mut fixture = Fixture::new();
+    fixture.register(&Instance::new("small", "10.0.0.1", 80));
+    let data = Some(Bytes::from(vec![0; 1_000_000]));
+    for number in 0..34 {
+        let path = fixture.orders.instance_path(&format!("large-{number}"));
+        let create = Create { path, data: data.clone(), acl: AclEntry::open(), mode: CreateMode::Persistent };
+        fixture.apply(Operation::Create(create));
+    }
+    fixture.refresh();
+    assert!(fixture.directory.service(&fixture.orders).entry("small").is_some());
+}
