@@ -197,8 +197,8 @@ impl Backups {
     pub fn list(&self) -> Vec<(String, BackupProgress)> {
         let fields = ChildFields { with_stat: false, with_data: true };
         let list = ReadRequest::list_page(ROOT, fields, None, BACKUPS_MAX as u32);
-        let reply = self.coordinator.local().read(&[Identity::superuser()], &list);
-        let children = children_or_empty(reply.result).unwrap_or_default();
+        let listed = self.coordinator.system().read_as_superuser(&list);
+        let children = children_or_empty(listed).unwrap_or_default();
         let progress = |child: quorate_core::operations::reply::Child| {
             Some((child.name, serde_json::from_slice(&child.data?).ok()?))
         };

@@ -164,8 +164,7 @@ impl Demand {
     /// Returns the reports below `parent` as (caller, waiting requests, time in milliseconds).
     fn reports_of(&self, parent: &str) -> Result<Vec<(String, u32, i64)>, Error> {
         let list = ReadRequest::list(parent, ChildFields::ALL);
-        let children =
-            children_or_empty(self.coordinator.local().read(&[Identity::superuser()], &list).result)?;
+        let children = children_or_empty(self.coordinator.system().read_as_superuser(&list))?;
         let report = |child: quorate_core::operations::reply::Child| {
             let waiting = str::from_utf8(&child.data?).ok()?.parse().ok()?;
             Some((child.name, waiting, child.stat?.mtime.0))
