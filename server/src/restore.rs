@@ -37,7 +37,8 @@ pub fn run(snapshot: &Path, options: Options) -> Result<(), ServerError> {
     let (member, data_dir) = (config.replica.member, config.replica.data_dir.display());
     if json {
         let document = serde_json::json!({
-            "data_dir": config.replica.data_dir, "member": member.0, "znodes": restored.znodes, "zxid": restored.zxid,
+            "data_dir": config.replica.data_dir.to_string_lossy(), "member": member.0,
+            "znodes": restored.znodes, "zxid": restored.zxid,
         });
         print_output(&format!("{document}\n"));
         return Ok(());
