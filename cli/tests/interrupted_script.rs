@@ -1,5 +1,4 @@
 //! Tests Ctrl-C while `quorate shell` runs a script, using the real binary.
-#![cfg(unix)]
 
 use std::io::{Read, Write};
 use std::net::TcpListener;

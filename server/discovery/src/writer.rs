@@ -5,16 +5,15 @@
 
 use quorate_coordination::Coordinator;
 use quorate_coordination::connection::Connection;
-use quorate_core::access::acl::{AclEntry, Identity};
+use quorate_core::access::acl::Identity;
 use quorate_core::cluster::version::ClusterVersion;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
-use quorate_core::operations::command::{Create, MultiOperation, Operation, RequestId};
+use quorate_core::operations::command::{Operation, RequestId};
 use quorate_core::operations::reply::WriteReply;
 use quorate_core::operations::request::Consistency;
 use quorate_core::registry::plan::{self, ATTEMPTS_MAX, Plan};
 use quorate_core::registry::{ParsedEntry, ServiceName};
-use quorate_core::tree::znode::CreateMode;
 use quorate_state::sessions::inbox::Incoming;
 use quorate_state::sessions::outbox::Outgoing;
 
@@ -176,9 +175,4 @@ impl Writer {
             }
         }
     }
-}
-
-/// Returns the operation that creates a node without data, open to all clients.
-pub(crate) fn create_empty(path: String, mode: CreateMode) -> MultiOperation {
-    MultiOperation::Create(Create { path, data: None, acl: AclEntry::open(), mode })
 }

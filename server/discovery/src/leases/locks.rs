@@ -20,7 +20,6 @@ use quorate_core::tree::path::{join, last_name, parent};
 use quorate_core::tree::znode::CreateMode;
 
 use super::{Changes, Lease};
-use crate::writer::create_empty;
 
 /// A lease's node in the queue of a lock.
 pub(super) struct Contender {
@@ -54,7 +53,7 @@ impl Lease<'_> {
                 path.match_indices('/').skip(1).map(|(end, _)| (&path[..end], CreateMode::Persistent));
             let nodes = ancestors.chain([(path, CreateMode::LOCK)]);
             let missing = nodes.filter(|(node, _)| self.discovery.directory().stat(node).is_none());
-            Vec::from_iter(missing.map(|(node, mode)| create_empty(node.into(), mode)))
+            Vec::from_iter(missing.map(|(node, mode)| MultiOperation::create(node.into(), None, mode)))
         };
         let plan = |operation| Plan::new(operation, &[ErrorKind::NoNode, ErrorKind::NodeExists]);
         let writer = self.discovery.writer();

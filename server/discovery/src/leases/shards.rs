@@ -20,7 +20,6 @@ use quorate_state::sessions::outbox::Outgoing;
 
 use super::locks::{deletion, exists};
 use super::{Holdings, Lease};
-use crate::writer::create_empty;
 
 /// What a caller says about its shards.
 #[derive(Debug)]
@@ -191,7 +190,7 @@ impl<'a> ShardTaker<'a> {
         loop {
             let queues = plan.claim.iter().map(|queue| queue.path(&self.service));
             let missing = queues.filter(|path| discovery.directory().stat(path).is_none());
-            let creates = missing.map(|path| create_empty(path, CreateMode::Container));
+            let creates = missing.map(|path| MultiOperation::create(path, None, CreateMode::Container));
             let operations = creates.chain(participant.transaction(&map, &plan)).collect();
             match self.write(Some(&mut connection), operations).await {
                 // Moves free nodes, so even one at a time gets through a tight quota.

@@ -19,7 +19,6 @@ use quorate_core::tree::znode::CreateMode;
 
 use super::services::Instances;
 use super::{Links, delete, parts};
-use crate::writer::create_empty;
 
 /// Maximum number of znodes that one transaction writes when it stores services imported from a linked
 /// cluster.
@@ -243,8 +242,8 @@ impl Links {
                             self.data_of(parent).is_none() && made.insert(parent.clone())
                         });
                         operations.extend(missing.map(|(parent, is_container)| match is_container {
-                            true => create_empty(parent, CreateMode::Container),
-                            false => create_empty(parent, CreateMode::Persistent),
+                            true => MultiOperation::create(parent, None, CreateMode::Container),
+                            false => MultiOperation::create(parent, None, CreateMode::Persistent),
                         }));
                         let (data, acl, mode) = (Some(data), acl.clone(), CreateMode::Persistent);
                         operations.push(MultiOperation::Create(Create { path, data, acl, mode }));
@@ -257,7 +256,7 @@ impl Links {
                 is_marked.then(|| delete(mark)).into_iter().chain([delete(path)]).collect()
             }
             Change::MarkStale if stored.is_some() && !is_marked => {
-                vec![create_empty(mark, CreateMode::Persistent)]
+                vec![MultiOperation::create(mark, None, CreateMode::Persistent)]
             }
             Change::Unmark if is_marked => vec![delete(mark)],
             Change::Remove | Change::MarkStale | Change::Unmark => Vec::new(),
