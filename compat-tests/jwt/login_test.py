@@ -97,6 +97,18 @@ def test_padded_keys_work_and_keys_for_other_uses_do_not(issuer, cluster):
     eventually(lambda: any("no signing key" in finding for finding in cluster.superuser.findings("issuer")))
 
 
+def test_a_key_that_another_audience_already_has_is_fetched(issuer, cluster, tmp_path):
+    assert put_key(cluster, issuer.token())[0] == 200
+    issuer.rotate()
+    unpublished = issuer.keys.pop()
+    (tmp_path / "other.json").write_text(json.dumps({"keys": [unpublished]}))
+    other = f'[other]\nissuer = "{issuer.url}"\naudience = "other"\nkeys_file = "{tmp_path}/other.json"\n'
+    replace(issuer.file, issuer.file.read_text() + other)
+    eventually(lambda: Quorate(cluster.endpoints, issuer.token(aud="other")).attempt("sync").returncode, 0)
+    issuer.keys.append(unpublished)
+    assert put_key(cluster, issuer.token())[0] == 200
+
+
 def test_every_algorithm_works_from_a_key_set_and_from_pem(issuer, cluster, tmp_path):
     keys = dict.fromkeys(["RS256", "RS384", "RS512", "PS256", "PS384", "PS512"], rsa.generate_private_key(65537, 2048))
     keys |= {"ES256": issuer.key, "ES384": ec.generate_private_key(ec.SECP384R1())}
