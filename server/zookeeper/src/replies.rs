@@ -22,18 +22,10 @@ pub fn put_write(
 ) {
     match (result, response_type) {
         (Err(error), ResponseType::Multi(codes)) if error.operation.is_some() => {
-            let frame = begin_frame(out);
-            put_reply_header(out, xid, zxid, 0);
-            put_multi_failure(out, codes.len(), error);
-            end_frame(out, frame);
+            put_reply(out, (xid, zxid), 0, |out| put_multi_failure(out, codes.len(), error));
         }
         (Err(error), _) => put_empty(out, (xid, zxid), error.kind.zookeeper_code()),
-        (Ok(result), response_type) => {
-            let frame = begin_frame(out);
-            put_reply_header(out, xid, zxid, 0);
-            put_write_body(out, response_type, result);
-            end_frame(out, frame);
-        }
+        (Ok(result), _) => put_reply(out, (xid, zxid), 0, |out| put_write_body(out, response_type, result)),
     }
 }
 
@@ -49,12 +41,7 @@ pub fn put_read(
     }
     match result {
         Err(error) => put_empty(out, (xid, zxid), error.kind.zookeeper_code()),
-        Ok(result) => {
-            let frame = begin_frame(out);
-            put_reply_header(out, xid, zxid, 0);
-            put_read_body(out, response_type, result);
-            end_frame(out, frame);
-        }
+        Ok(result) => put_reply(out, (xid, zxid), 0, |out| put_read_body(out, response_type, result)),
     }
 }
 
@@ -82,8 +69,13 @@ pub fn put_shared_read(
 
 /// Encodes the response to a ping or a failed request, which is a header without a body.
 pub fn put_empty(out: &mut BytesMut, (xid, zxid): (i32, u64), code: i32) {
+    put_reply(out, (xid, zxid), code, |_| {});
+}
+
+fn put_reply(out: &mut BytesMut, (xid, zxid): (i32, u64), code: i32, put_body: impl FnOnce(&mut BytesMut)) {
     let frame = begin_frame(out);
     put_reply_header(out, xid, zxid, code);
+    put_body(out);
     end_frame(out, frame);
 }
 
