@@ -16,9 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_admin::membership::MemberAddress;
-use quorate_admin::membership::check_quorum;
-use quorate_admin::membership::{Member, MembershipChange, PUBLISHED};
+use quorate_admin::membership::{Member, MemberAddress, MembershipChange, PUBLISHED, check_quorum};
 use quorate_core::access::acl::{Identity, Permissions};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::operations::request::ReadRequest;
@@ -118,15 +116,12 @@ async fn apply_change(
         }
         if server.votes && !known.is_some_and(|member| member.is_voter) {
             let promotion = admin.membership.change(MembershipChange::Promote { member: *id });
-            match timeout(PROMOTE_TIMEOUT, promotion).await {
-                Ok(promoted) => promoted?,
-                Err(_) => {
-                    let detail = format!(
-                        "cannot promote server.{id} to a voter: it did not catch up with the leader in time"
-                    );
-                    return Err(Error::new(ErrorKind::NewConfigNoQuorum, detail));
-                }
-            }
+            timeout(PROMOTE_TIMEOUT, promotion).await.map_err(|_| {
+                let detail = format!(
+                    "cannot promote server.{id} to a voter: it did not catch up with the leader in time"
+                );
+                Error::new(ErrorKind::NewConfigNoQuorum, detail)
+            })??;
         }
     }
     // New members were added above. Now remove the unreachable members first, and the reachable ones last.
@@ -176,9 +171,6 @@ fn check_result(
     let current = members.iter().filter(|member| member.is_voter).map(|member| member.id.0);
     let added = joining.iter().filter(|(_, server)| server.votes).map(|(id, _)| *id);
     let voters: BTreeSet<u64> = current.filter(|id| !leaving.contains(id)).chain(added).collect();
-    if voters.is_empty() {
-        return Err(Error::bad_arguments("the change would leave the cluster without voters"));
-    }
     check_quorum(&voters, &(&voters - unreachable))
 }
 
