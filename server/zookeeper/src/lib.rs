@@ -195,25 +195,22 @@ async fn accept(
         return;
     }
     frontend.caller.address = Some(address);
-    let Some(acceptor) = acceptor else {
-        let (reader, writer) = stream.into_split();
-        return serve_connection(frontend, Box::new(reader), Box::new(writer), address).await;
+    // The socket halves are boxed, so that the protocol code is compiled once instead of separately for TLS and
+    // plaintext.
+    let (reader, writer): (connection::SocketReader, connection::SocketWriter) = match acceptor {
+        None => {
+            let (reader, writer) = stream.into_split();
+            (Box::new(reader), Box::new(writer))
+        }
+        Some(acceptor) => {
+            let admitted = acceptor.admit(stream, address).await;
+            let Some(socket) = admitted.filter(|socket| !socket.lacks_tls) else { return };
+            let admission = frontend.caller.admission.take();
+            frontend.caller = Caller { admission, ..socket.caller().clone() };
+            let (reader, writer) = tokio::io::split(socket);
+            (Box::new(reader), Box::new(writer))
+        }
     };
-    if let Some(socket) = acceptor.admit(stream, address).await.filter(|socket| !socket.lacks_tls) {
-        frontend.caller = Caller { admission: frontend.caller.admission.take(), ..socket.caller().clone() };
-        let (reader, writer) = tokio::io::split(socket);
-        serve_connection(frontend, Box::new(reader), Box::new(writer), address).await;
-    }
-}
-
-/// Serves one connection. The socket halves are boxed, so that the protocol code is compiled once instead of
-/// separately for TLS and plaintext.
-async fn serve_connection(
-    frontend: ZooKeeperFrontend,
-    reader: connection::SocketReader,
-    writer: connection::SocketWriter,
-    address: SocketAddr,
-) {
     let identities = frontend.authenticator.connection_identities(&frontend.caller);
     tokio::select! {
         biased;
