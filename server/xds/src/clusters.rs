@@ -5,7 +5,6 @@
 //! which can grow with the number of instances.
 
 use prost::Message;
-use prost_types::Any;
 use quorate_core::registry::Balancing;
 use quorate_proto::xds;
 
@@ -148,8 +147,7 @@ fn outlier_detection(view: &ServiceView) -> Option<xds::OutlierDetection> {
 /// Builds the list of load balancing policies, of which a client uses the first that it supports. With
 /// `None`, the client uses the cluster's `lb_policy`, which defaults to round robin.
 fn balancers(view: &ServiceView, subset: Subset<'_>) -> Option<xds::LoadBalancingPolicy> {
-    const BALANCERS: &str = "envoy.extensions.load_balancing_policies";
-    let plain = |name: &str| (format!("{BALANCERS}.{name}"), xds::Empty {}.encode_to_vec());
+    let plain = |name: &str| balancer(name, &xds::Empty {});
     let ring = || {
         let size = ring(view, subset).size;
         let ring = xds::RingHash {
@@ -157,12 +155,12 @@ fn balancers(view: &ServiceView, subset: Subset<'_>) -> Option<xds::LoadBalancin
             minimum_ring_size: Some(size.min),
             maximum_ring_size: Some(size.max),
         };
-        (format!("{BALANCERS}.ring_hash.v3.RingHash"), ring.encode_to_vec())
+        balancer("ring_hash.v3.RingHash", &ring)
     };
     if !view.client.is_envoy && view.is_keyed() {
         return None;
     }
-    let named: Vec<(String, Vec<u8>)> = match view.policy.balancing {
+    let policies = match view.policy.balancing {
         Balancing::RoundRobin | Balancing::WeightedRoundRobin => return None,
         Balancing::Random | Balancing::WeightedRandom if view.client.is_envoy => {
             vec![plain("random.v3.Random")]
@@ -174,21 +172,17 @@ fn balancers(view: &ServiceView, subset: Subset<'_>) -> Option<xds::LoadBalancin
         Balancing::RingHash => vec![ring()],
         Balancing::Maglev => vec![plain("maglev.v3.Maglev"), ring()],
     };
-    let list = |named: Vec<(String, Vec<u8>)>| xds::LoadBalancingPolicy {
-        policies: named
-            .into_iter()
-            .map(|(url, value)| xds::Balancer {
-                typed_extension_config: Some(xds::Extension {
-                    name: url.clone(),
-                    typed_config: Some(Any { type_url: format!("type.googleapis.com/{url}"), value }),
-                }),
-            })
-            .collect(),
-    };
+    let list = Some(xds::LoadBalancingPolicy { policies });
     if view.client.is_envoy {
-        return Some(list(named));
+        return list;
     }
     // gRPC honours locality weights only if the policy is wrapped in `WrrLocality`.
-    let within = xds::WrrLocality { endpoint_picking_policy: Some(list(named)) };
-    Some(list(vec![(format!("{BALANCERS}.wrr_locality.v3.WrrLocality"), within.encode_to_vec())]))
+    let within = xds::WrrLocality { endpoint_picking_policy: list };
+    Some(xds::LoadBalancingPolicy { policies: vec![balancer("wrr_locality.v3.WrrLocality", &within)] })
+}
+
+fn balancer(kind: &str, config: &impl Message) -> xds::Balancer {
+    let name = format!("envoy.extensions.load_balancing_policies.{kind}");
+    let typed_config = Some(any(&name, config));
+    xds::Balancer { typed_extension_config: Some(xds::Extension { name, typed_config }) }
 }
