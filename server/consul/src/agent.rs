@@ -11,8 +11,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use quorate_coordination::serving::Serving;
 use quorate_core::access::roles::Role;
-use quorate_core::registry::ServiceName;
-use quorate_core::registry::{Status, layout};
+use quorate_core::registry::{ServiceName, Status, layout};
 use quorate_core::text::HostPort;
 use quorate_discovery::directory::Found;
 use serde_json::{Value, json};
@@ -180,9 +179,7 @@ async fn own_instances(call: &Call<'_>, id: Option<&str>) -> Result<(Vec<Found>,
     };
     let mut found = in_namespace(call, found);
     let count = found.len();
-    found.retain(|(service, entry)| {
-        !discovery.directory().visible(service, [entry], &call.identities).is_empty()
-    });
+    found.retain(|(service, entry)| call.check_visible(service, entry).is_ok());
     let is_filtered = found.len() < count;
     Ok((found, is_filtered))
 }
