@@ -13,7 +13,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -32,11 +32,7 @@ pub(super) struct LastPacket(Arc<Mutex<Instant>>);
 
 impl LastPacket {
     pub(super) fn record(&self) {
-        *self.lock() = Instant::now();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Instant> {
-        self.0.lock()
+        *self.0.lock() = Instant::now();
     }
 }
 
@@ -68,7 +64,7 @@ impl ResponseBarrier {
         let silence_max = if is_requested { self.session_timeout } else { self.session_timeout * 2 / 5 };
         let mut deadline = None;
         while !self.is_open() {
-            if self.last_packet.lock().elapsed() < silence_max {
+            if self.last_packet.0.lock().elapsed() < silence_max {
                 (self.send_heartbeat)();
             }
             let deadline = *deadline.get_or_insert_with(|| Instant::now() + self.session_timeout / 3);

@@ -323,7 +323,7 @@ impl Frames {
             return None;
         }
         loop {
-            if let Some(frame) = self.buffered()? {
+            if let Some(frame) = take_frame(&mut self.buffer, self.frame_bytes_max).ok()? {
                 if is_large {
                     // Leave the allocation to the frame, so that an idle connection does not retain it.
                     self.buffer = BytesMut::from(&self.buffer[..]);
@@ -332,12 +332,6 @@ impl Frames {
             }
             self.fill().await?;
         }
-    }
-
-    /// Takes the next frame from the buffer, without reading from the socket. Returns `Some(None)` if the
-    /// frame is incomplete, and `None` if the framing is invalid.
-    fn buffered(&mut self) -> Option<Option<Bytes>> {
-        take_frame(&mut self.buffer, self.frame_bytes_max).ok()
     }
 
     async fn fill(&mut self) -> Option<()> {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_coordination::Coordinator;
 use quorate_coordination::outbox::Outgoing;
 use quorate_coordination::watcher::Watcher;
@@ -35,7 +35,7 @@ pub struct Waiter<'a> {
 impl KvWaiters {
     pub fn subscribe<'a>(&'a self, key: &'a [u8], is_prefix: bool) -> Waiter<'a> {
         let table = usize::from(is_prefix);
-        let receiver = self.lock()[table].entry(key.into()).or_default().subscribe();
+        let receiver = self.tables.lock()[table].entry(key.into()).or_default().subscribe();
         self.subscribed.notify_one();
         Waiter { waiters: self, key, table, receiver: Some(receiver) }
     }
@@ -59,7 +59,7 @@ impl KvWaiters {
             let mut watcher = Watcher::new(coordinator, vec![Identity::superuser()]);
             let is_watching = watcher.add(&watch).is_ok();
             // Changes may have been missed: a snapshot or an overflow closes the watch.
-            self.lock().iter().flat_map(BTreeMap::values).for_each(|sender| sender.send_replace(()));
+            self.tables.lock().iter().flat_map(BTreeMap::values).for_each(|sender| sender.send_replace(()));
             while is_watching
                 && let Ok(messages) = watcher.take(EVENT_BATCH_MAX).await
                 && !messages.is_empty()
@@ -78,13 +78,9 @@ impl KvWaiters {
     }
 
     fn wake(&self, key: &[u8]) {
-        let [keys, prefixes] = &*self.lock();
+        let [keys, prefixes] = &*self.tables.lock();
         let covering = (0..=key.len()).filter_map(|end| prefixes.get(&key[..end]));
         covering.chain(keys.get(key)).for_each(|sender| sender.send_replace(()));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Tables> {
-        self.tables.lock()
     }
 }
 
@@ -100,7 +96,7 @@ impl Waiter<'_> {
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         self.receiver = None;
-        let table = &mut self.waiters.lock()[self.table];
+        let table = &mut self.waiters.tables.lock()[self.table];
         if table.get(self.key).is_some_and(watch::Sender::is_closed) {
             table.remove(self.key);
         }
