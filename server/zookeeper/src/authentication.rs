@@ -8,10 +8,10 @@ use quorate_core::access::acl::{ID_BYTES_MAX, Identity};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::text::escape;
 use quorate_proto::zookeeper::jute::put_buffer;
-use quorate_proto::zookeeper::records::{begin_frame, end_frame, put_reply_header};
 use quorate_transport::security::socket::Caller;
 
 use super::ZooKeeperFrontend;
+use super::replies::put_reply;
 use super::requests::{DecodedRequest, ResponseType};
 
 /// ZooKeeper's error code for a client that lacks a required identity.
@@ -36,10 +36,7 @@ impl SaslReply {
     /// Encodes the response. The token field is written even after an error code, because ZooKeeper's Java
     /// client always reads it.
     pub(super) fn put(&self, out: &mut BytesMut, xid: i32) {
-        let frame = begin_frame(out);
-        put_reply_header(out, xid, 0, self.code);
-        put_buffer(out, self.token.as_deref());
-        end_frame(out, frame);
+        put_reply(out, (xid, 0), self.code, |out| put_buffer(out, self.token.as_deref()));
     }
 }
 

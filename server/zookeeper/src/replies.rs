@@ -72,10 +72,11 @@ pub fn put_empty(out: &mut BytesMut, (xid, zxid): (i32, u64), code: i32) {
     put_reply(out, (xid, zxid), code, |_| {});
 }
 
-fn put_reply(out: &mut BytesMut, (xid, zxid): (i32, u64), code: i32, put_body: impl FnOnce(&mut BytesMut)) {
+/// Encodes a response with its length and header.
+pub fn put_reply(out: &mut BytesMut, (xid, zxid): (i32, u64), code: i32, body: impl FnOnce(&mut BytesMut)) {
     let frame = begin_frame(out);
     put_reply_header(out, xid, zxid, code);
-    put_body(out);
+    body(out);
     end_frame(out, frame);
 }
 
