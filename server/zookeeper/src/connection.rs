@@ -32,13 +32,12 @@ use quorate_runtime::tasks::TaskGuard;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::ZooKeeperFrontend;
 use super::barrier::{LastPacket, ResponseBarrier};
 use super::pending::{PendingRequest, PendingRequests};
 use super::replies::{put_empty, put_read, put_shared_read, put_write};
 use super::requests::{self, DecodedRequest, ReconfigRequest, ResponseType};
 use super::traffic::{Sent, Traffic};
-use super::{four_letter, read_only, reconfig};
+use super::{ConnectionInfo, ZooKeeperFrontend, four_letter, read_only, reconfig};
 
 /// Timeout for receiving the connect request or a four-letter command.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -165,8 +164,10 @@ async fn open(
         return;
     }
     let traffic = Arc::new(Traffic::of_connection(frontend.caller.is_encrypted));
-    let _listed =
-        frontend.connections.list(address, attachment.session, attachment.timeout_ms, traffic.clone());
+    let Attachment { session, timeout_ms, .. } = attachment;
+    let info =
+        ConnectionInfo { address, session, timeout_ms, since: Instant::now(), traffic: traffic.clone() };
+    let _listed = frontend.connections.list(info);
     serve_session(frontend, frames, writer, (connection, barrier), (identities, traffic)).await;
 }
 

@@ -256,19 +256,11 @@ pub struct ListingGuard {
 }
 
 impl Connections {
-    fn list(
-        &self,
-        address: SocketAddr,
-        session: SessionId,
-        timeout_ms: u32,
-        traffic: Arc<Traffic>,
-    ) -> ListingGuard {
+    fn list(&self, connection: ConnectionInfo) -> ListingGuard {
         let mut known = self.shared.lock();
         known.last += 1;
         let key = known.last;
-        known
-            .listed
-            .insert(key, ConnectionInfo { address, session, timeout_ms, since: Instant::now(), traffic });
+        known.listed.insert(key, connection);
         ListingGuard { connections: self.clone(), key }
     }
 
