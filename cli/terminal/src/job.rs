@@ -11,6 +11,7 @@
 use std::io::IsTerminal;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
+use std::task::Poll;
 
 use nix::sys::signal::{SigSet, SigmaskHow};
 use rustix::io::Errno;
@@ -24,74 +25,49 @@ use tokio::signal::unix::{self, SignalKind};
 
 use crate::failure::Outcome;
 
-const OTHERS: [Kind; 3] = [Kind::QUIT, Kind::USR1, Kind::USR2];
-
+/// A signal that this process has received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Signal {
-    Hangup,
-    Interrupt,
-    Terminate,
-    Suspend,
-    Resume,
-    /// SIGCHLD: a child process has stopped, continued or exited.
-    Child,
-    /// SIGQUIT, SIGUSR1 or SIGUSR2, whose meaning is up to the command.
-    Other(Kind),
-}
+pub struct Signal(Kind);
 
 impl Signal {
     /// Returns whether the signal asks a process to end.
     pub fn is_termination(self) -> bool {
-        matches!(self, Signal::Hangup | Signal::Interrupt | Signal::Terminate)
+        matches!(self.0, Kind::HUP | Kind::INT | Kind::TERM)
     }
 
     /// Returns whether the signal asks a server to shut down. SIGHUP does not: servers commonly reload on it.
     pub fn is_shutdown(self) -> bool {
-        matches!(self, Signal::Interrupt | Signal::Terminate)
+        matches!(self.0, Kind::INT | Kind::TERM)
     }
 }
 
 /// Listeners for the signals that this process handles.
 pub struct Signals {
-    hangup: Option<unix::Signal>,
-    interrupt: unix::Signal,
-    terminate: unix::Signal,
-    suspend: Option<unix::Signal>,
-    resume: Option<unix::Signal>,
-    child: Option<unix::Signal>,
-    /// One for each of [`OTHERS`].
-    others: [Option<unix::Signal>; 3],
+    listeners: Vec<(Signal, unix::Signal)>,
 }
 
 impl Signals {
     /// Listens for the termination signals SIGHUP, SIGINT and SIGTERM.
     pub fn new() -> Outcome<Signals> {
-        Ok(Signals {
-            hangup: if is_hangup_ignored() { None } else { Some(unix::signal(SignalKind::hangup())?) },
-            interrupt: unix::signal(SignalKind::interrupt())?,
-            terminate: unix::signal(SignalKind::terminate())?,
-            suspend: None,
-            resume: None,
-            child: None,
-            others: [None, None, None],
-        })
+        let mut listeners = vec![listen(Kind::INT)?, listen(Kind::TERM)?];
+        if !is_hangup_ignored() {
+            listeners.push(listen(Kind::HUP)?);
+        }
+        Ok(Signals { listeners })
     }
 
     /// Listens for the termination signals and the job control signals.
     pub fn for_job() -> Outcome<Signals> {
-        let listen = |kind: Kind| unix::signal(SignalKind::from_raw(kind.as_raw()));
         let mut signals = Signals::new()?;
-        signals.resume = Some(listen(Kind::CONT)?);
-        signals.child = Some(unix::signal(SignalKind::child())?);
-        for (listener, kind) in signals.others.iter_mut().zip(OTHERS) {
-            *listener = Some(listen(kind)?);
+        for kind in [Kind::CONT, Kind::CHILD, Kind::QUIT, Kind::USR1, Kind::USR2] {
+            signals.listeners.push(listen(kind)?);
         }
         // If the command does not get the terminal, Ctrl-Z reaches only this process, so listen for
         // SIGTSTP in order to forward it. Also install a SIGTTIN handler, which stays installed after the
         // listener is dropped. Without that handler, a pager in the pipeline that reads the terminal from
         // the background would stop this process too.
         if !lends_terminal_immediately() {
-            signals.suspend = Some(listen(Kind::TSTP)?);
+            signals.listeners.push(listen(Kind::TSTP)?);
             drop(listen(Kind::TTIN)?);
         }
         Ok(signals)
@@ -102,28 +78,20 @@ impl Signals {
     /// # Cancel safety
     /// Cancel safe: no signal is lost, but signals of the same kind may be coalesced.
     pub async fn next(&mut self) -> Signal {
-        let [first, second, third] = &mut self.others;
-        tokio::select! {
-            () = recv_optional(first) => Signal::Other(OTHERS[0]),
-            () = recv_optional(second) => Signal::Other(OTHERS[1]),
-            () = recv_optional(third) => Signal::Other(OTHERS[2]),
-            () = recv_optional(&mut self.hangup) => Signal::Hangup,
-            _ = self.interrupt.recv() => Signal::Interrupt,
-            _ = self.terminate.recv() => Signal::Terminate,
-            () = recv_optional(&mut self.suspend) => Signal::Suspend,
-            () = recv_optional(&mut self.resume) => Signal::Resume,
-            () = recv_optional(&mut self.child) => Signal::Child,
-        }
+        std::future::poll_fn(|context| {
+            for (signal, listener) in &mut self.listeners {
+                if listener.poll_recv(context).is_ready() {
+                    return Poll::Ready(*signal);
+                }
+            }
+            Poll::Pending
+        })
+        .await
     }
 }
 
-async fn recv_optional(signal: &mut Option<unix::Signal>) {
-    match signal {
-        Some(signal) => {
-            signal.recv().await;
-        }
-        None => std::future::pending().await,
-    }
+fn listen(kind: Kind) -> Outcome<(Signal, unix::Signal)> {
+    Ok((Signal(kind), unix::signal(SignalKind::from_raw(kind.as_raw()))?))
 }
 
 /// Returns whether this process ignores SIGHUP, as under `nohup`. If so, no SIGHUP handler should be
@@ -157,22 +125,21 @@ impl Job {
 
     /// Forwards a termination signal to the job, or handles a job control signal as a shell would.
     pub fn handle_signal(&mut self, signal: Signal) {
-        match signal {
-            Signal::Hangup => self.send(Kind::HUP),
-            Signal::Interrupt => self.send(Kind::INT),
-            Signal::Terminate => self.send(Kind::TERM),
+        match signal.0 {
+            Kind::HUP | Kind::INT | Kind::TERM => self.send(signal.0),
             // Ignore SIGTSTP in an orphaned process group, as the kernel does: no shell could resume it.
-            Signal::Suspend if has_no_shell() => {}
-            Signal::Suspend => {
+            Kind::TSTP if has_no_shell() => {}
+            Kind::TSTP => {
                 self.send(Kind::TSTP);
                 // This process stops here, and the call returns once it receives SIGCONT.
                 let _ = kill_process(getpid(), Kind::STOP);
                 self.resume();
             }
-            Signal::Resume => self.resume(),
-            Signal::Child => self.handle_child_stop(),
+            Kind::CONT => self.resume(),
+            Kind::CHILD => self.handle_child_stop(),
+            // The meaning of SIGQUIT, SIGUSR1 and SIGUSR2 is up to the command.
             // Only to the command, because these signals end a subprocess that does not expect them.
-            Signal::Other(kind) => _ = kill_process(self.group, kind),
+            kind => _ = kill_process(self.group, kind),
         }
     }
 
