@@ -52,7 +52,7 @@ pub async fn run(
     })?;
     let mut got_termination_signal = false;
     tokio::pin!(lost);
-    let stop_reason = loop {
+    let mut stop_reason = loop {
         tokio::select! {
             // Losing the lock takes priority over all other events.
             biased;
@@ -86,16 +86,11 @@ pub async fn run(
     if let Some(fence) = fence {
         fence.release();
     }
-    match (output.format, stop_reason) {
-        (Format::Json, Failure::Message { kind, code, message, hint, denied }) => Err(Failure::Message {
-            kind,
-            code,
-            message: format!("{message}; {program} was terminated"),
-            hint,
-            denied,
-        }),
-        (_, reason) => Err(Failure::Silent(reason.exit_code())),
+    if let (Format::Json, Failure::Message { message, .. }) = (output.format, &mut stop_reason) {
+        *message = format!("{message}; {program} was terminated");
+        return Err(stop_reason);
     }
+    Err(Failure::Silent(stop_reason.exit_code()))
 }
 
 /// Starts `command` in a process group of its own, with the extra variables in `environment`.
