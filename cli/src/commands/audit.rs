@@ -7,7 +7,6 @@ use serde_json::{Value, json};
 
 use crate::context::Context;
 use crate::failure::Outcome;
-use crate::output::human::instant;
 use crate::output::table::{Cell, Table};
 use crate::values::parse_node_path;
 
@@ -42,7 +41,7 @@ pub async fn run(AuditArguments { path, limit }: AuditArguments, context: &mut C
                 format!(" (unverified: {})", names("unverified"))
             };
             table.row(vec![
-                Cell::text(instant(Timestamp(change["time_ms"].as_i64().unwrap_or_default()))),
+                Cell::text(Timestamp(change["time_ms"].as_i64().unwrap_or_default()).in_utc()),
                 Cell::number(&change["zxid"]),
                 Cell::text(
                     change["operations"][0]["what"].as_str().or(change["what"].as_str()).unwrap_or_default(),

@@ -12,7 +12,7 @@ use serde::Serialize;
 use crate::api::{Call, LinksClient};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
-use crate::output::human::{duration, instant};
+use crate::output::human::duration;
 use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
 use crate::values::read_text;
@@ -245,7 +245,7 @@ async fn show(context: &mut Context, name: &str) -> Outcome {
     let link = links.into_iter().find(|link| link.name == name).ok_or_else(missing)?;
     context.output.show(&link, |style| {
         let mut text = table_of(std::slice::from_ref(&link)).render(style);
-        let since = link.since_ms.map(|since| instant(Timestamp(since)));
+        let since = link.since_ms.map(|since| Timestamp(since).in_utc());
         let facts = [
             ("endpoints", link.endpoints.join(", ")),
             ("imports as", link.own_name.clone()),

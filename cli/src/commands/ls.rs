@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::context::Context;
 use crate::failure::{Failure, NOT_FOUND, Outcome};
-use crate::output::human::{excerpt, instant, size};
+use crate::output::human::{excerpt, size};
 use crate::output::json::{DataJson, StatJson};
 use crate::output::listing::Listing;
 use crate::output::style::Style;
@@ -160,7 +160,7 @@ fn table(style: &Style, nodes: &[Child], with_stat: bool, with_data: bool, is_fi
                     Cell::number(size(u64::try_from(stat.data_length).unwrap_or_default())),
                     Cell::number(stat.num_children),
                     Cell::number(stat.version),
-                    Cell::text(instant(stat.mtime)),
+                    Cell::text(stat.mtime.in_utc()),
                     Cell::number(stat.mzxid),
                 ]);
             }

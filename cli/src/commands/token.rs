@@ -12,7 +12,6 @@ use super::user::account_name;
 use crate::api::{AccessClient, Call};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
-use crate::output::human::instant;
 use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
 use crate::values::{Secret, parse_duration};
@@ -73,7 +72,7 @@ pub async fn run(command: TokenCommand, context: &mut Context) -> Outcome {
             let TokenJson { id, name, expires_ms, .. } = &document;
             context
                 .output
-                .note(&format!("token:{name}, id {id}, expires {} UTC", instant(Timestamp(*expires_ms))));
+                .note(&format!("token:{name}, id {id}, expires {} UTC", Timestamp(*expires_ms).in_utc()));
             context.output.show(&document, |_| token)
         }
         TokenCommand::Revoke { token } => {
@@ -108,7 +107,7 @@ fn table(style: &Style, tokens: &[TokenJson]) -> String {
         table.row(vec![
             Cell::text(&token.id),
             Cell::text(&token.name),
-            Cell::text(instant(Timestamp(token.expires_ms))),
+            Cell::text(Timestamp(token.expires_ms).in_utc()),
         ]);
     }
     table.render(style)

@@ -15,7 +15,7 @@ use crate::commands::mirror;
 use crate::commands::snapshot::restore::run_server;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
-use crate::output::human::{instant, now_ms};
+use crate::output::human::now_ms;
 use crate::reporter::Reporter;
 use crate::values::parse_duration;
 
@@ -73,7 +73,7 @@ pub async fn run(arguments: RestoreArguments, context: &mut Context) -> Outcome 
     let store = location::open(&from, &context.output).await?;
     let point = At::point(at, context);
     let state = state_at(&store, point, &Reporter::new(context.output, PROGRESS_TEMPLATE)).await?;
-    let (restored_time, zxid) = (instant(state.time()), state.zxid());
+    let (restored_time, zxid) = (state.time().in_utc(), state.zxid());
     context.output.note(&format!("restoring the state as of {restored_time} UTC, transaction {zxid}"));
     if let Some(path) = subtree {
         return mirror::write_subtree(context, state, &store.cluster(), path, delete, dry_run).await;

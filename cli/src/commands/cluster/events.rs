@@ -9,7 +9,7 @@ use quorate_proto::convert::diagnostics::EventsJson;
 use super::warn_of_missing;
 use crate::context::Context;
 use crate::failure::Outcome;
-use crate::output::human::{instant, now_ms};
+use crate::output::human::now_ms;
 use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
 use crate::values::parse_duration;
@@ -41,7 +41,7 @@ pub async fn run(arguments: EventsArguments, context: &mut Context) -> Outcome {
             let kind = Cell::text(&event.kind);
             let reporters: Vec<String> = event.reporters.iter().map(u64::to_string).collect();
             table.row(vec![
-                Cell::text(instant(Timestamp(event.time_ms))),
+                Cell::text(Timestamp(event.time_ms).in_utc()),
                 if event.resolved { kind.painted(Style::good) } else { kind },
                 Cell::text(reporters.join(",")),
                 Cell::text(&event.message),

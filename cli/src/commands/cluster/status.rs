@@ -16,7 +16,7 @@ use super::health::{self, Depth};
 use super::{check, role};
 use crate::context::Context;
 use crate::failure::Outcome;
-use crate::output::human::{duration, instant, size};
+use crate::output::human::{duration, size};
 use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
 
@@ -312,12 +312,12 @@ fn render(style: &Style, document: &StatusJson, health: &v1::HealthResponse, is_
     for v1::Backup { name, time_ms, place, is_inherited, .. } in &document.backups {
         let coverage = match is_inherited {
             true => Cell::text(format!("{name} does not cover the restored cluster")).painted(Style::warn),
-            false => Cell::text(format!("{name} is restorable up to {}", instant(Timestamp(*time_ms)))),
+            false => Cell::text(format!("{name} is restorable up to {}", Timestamp(*time_ms).in_utc())),
         };
         facts.extend([("backup", coverage), ("", Cell::text(format!("stored in {place}")))]);
     }
     if let Some((end, member)) = document.members.iter().filter_map(expiry).min() {
-        let first = format!("valid until {} (member {member} expires first)", instant(Timestamp(end)));
+        let first = format!("valid until {} (member {member} expires first)", Timestamp(end).in_utc());
         facts.push(("certificates", Cell::text(first)));
     }
     facts.extend(problems.map(|problem| ("problem", Cell::text(problem).painted(Style::bad))));

@@ -11,7 +11,6 @@ use serde::Serialize;
 
 use crate::context::Context;
 use crate::failure::Outcome;
-use crate::output::human::instant;
 use crate::output::table::{Cell, Table};
 
 #[derive(Debug, Serialize)]
@@ -92,7 +91,7 @@ pub(super) async fn run(context: &mut Context) -> Outcome {
         let mut table = Table::new(&["NODE", "PROGRAM", "ADDRESS", "MEMBER", "CONNECTED", "LAST ACK"]);
         let mut further = String::new();
         for client in &document.clients {
-            let moment = |at: Option<i64>| Cell::text(at.map_or("never".into(), |at| instant(Timestamp(at))));
+            let moment = |at: Option<i64>| Cell::text(at.map_or("never".into(), |at| Timestamp(at).in_utc()));
             table.row(vec![
                 Cell::text(&client.node),
                 Cell::text(&client.program),

@@ -10,14 +10,9 @@ use quorate_core::text::{escape, escape_bytes};
 pub fn time(at: Timestamp, now_ms: i64) -> String {
     let ago = now_ms.saturating_sub(at.0);
     match u64::try_from(ago) {
-        Ok(ago) => format!("{} UTC ({} ago)", instant(at), duration(ago)),
-        Err(_) => format!("{} UTC", instant(at)),
+        Ok(ago) => format!("{} UTC ({} ago)", at.in_utc(), duration(ago)),
+        Err(_) => format!("{} UTC", at.in_utc()),
     }
-}
-
-/// Formats a timestamp in UTC, as in "2026-11-21 08:46:54".
-pub fn instant(at: Timestamp) -> String {
-    at.in_utc()
 }
 
 /// Formats data as multi-line text. Invalid UTF-8 and control characters other than newline and tab are
@@ -56,7 +51,7 @@ mod tests {
             (-1_000, "1969-12-31 23:59:59"),
             (4_107_542_400_000, "2100-03-01 00:00:00"),
         ] {
-            assert_eq!(instant(Timestamp(ms)), text);
+            assert_eq!(Timestamp(ms).in_utc(), text);
         }
     }
 
