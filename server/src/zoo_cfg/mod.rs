@@ -124,20 +124,11 @@ pub fn parse(
     text: &str,
     open: impl Fn(&Path) -> io::Result<String>,
 ) -> Result<(Settings, Vec<String>), String> {
-    parse_with(text, "", &Settings::default(), open)
+    convert(File::new(text, ""), &Settings::default(), open)
 }
 
-/// Like [`parse`], but also reads the Java system properties in `jvm_flags`. `given` holds the settings from
+/// Converts `file` to settings, and returns the ignored keys too. `given` holds the settings from
 /// flags and environment variables. The caller later lets those override the returned settings.
-fn parse_with(
-    text: &str,
-    jvm_flags: &str,
-    given: &Settings,
-    open: impl Fn(&Path) -> io::Result<String>,
-) -> Result<(Settings, Vec<String>), String> {
-    convert(File::new(text, jvm_flags), given, open)
-}
-
 fn convert(
     mut file: File,
     given: &Settings,
@@ -412,12 +403,7 @@ impl File {
 
     /// Parses the `server.N` lines, and removes those of voters. Those of observers get a warning.
     fn servers(&mut self) -> Result<BTreeMap<u64, Server>, String> {
-        let lines: Vec<(String, String)> = self
-            .keys
-            .iter()
-            .filter(|(key, _)| key.starts_with("server."))
-            .map(|(key, value)| (key.clone(), value.clone()))
-            .collect();
+        let lines: Vec<_> = self.keys.extract_if(.., |key, _| key.starts_with("server.")).collect();
         let mut servers = BTreeMap::new();
         for (key, value) in lines {
             let bad =
@@ -439,8 +425,8 @@ impl File {
             if host.is_empty() || [first, second].iter().any(|port| port.parse::<u16>().is_err()) {
                 return Err(bad());
             }
-            if !is_observer {
-                self.take(&key);
+            if is_observer {
+                self.keys.insert(key.clone(), value.clone());
             }
             let zookeeper = clients.map(|clients| match HostPort::split(clients) {
                 Some(HostPort { host, port, .. }) => (Some(host.trim().to_owned()), port.trim().to_owned()),
@@ -514,7 +500,7 @@ mod tests {
         let text = "dataDir=/d\nclientPort=2181\nssl.keyStore.location=/tls/own.pem\n\
                     ssl.trustStore.location=/tls/ca.pem\n";
         let with = |settings: Settings| {
-            let (base, ignored) = parse_with(text, "", &settings, files(&[])).expect("parses");
+            let (base, ignored) = convert(File::new(text, ""), &settings, files(&[])).expect("parses");
             (settings.or(base).into_config().expect("valid settings"), ignored)
         };
         let (config, ignored) = with(Settings::default());
@@ -592,7 +578,7 @@ mod tests {
         let limits = |line: &str, flags: &str| {
             let text = format!("dataDir=/d\n{line}");
             let (settings, ignored) =
-                parse_with(&text, flags, &Settings::default(), files(&[])).expect("parses");
+                convert(File::new(&text, flags), &Settings::default(), files(&[])).expect("parses");
             let config = settings.into_config().expect("valid settings");
             (config.zookeeper.frame_bytes, config.limits.znode_bytes, ignored.len())
         };

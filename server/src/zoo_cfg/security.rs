@@ -367,13 +367,13 @@ fn convert_authentication(file: &mut File, given: &Settings, settings: &mut Sett
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::zoo_cfg::parse_with;
+    use crate::zoo_cfg;
 
     const STORES: &str = "ssl.keyStore.location=/own.pem\nssl.trustStore.location=/ca.pem\n";
 
     fn converted(lines: &str, given: &Settings) -> Result<Settings, String> {
         let text = format!("dataDir=/d\nserver.1=a:1:2\nserver.2=[::1]:1:2\n{lines}");
-        parse_with(&text, "", given, |_| Ok("1".into())).map(|(settings, _)| settings)
+        zoo_cfg::convert(File::new(&text, ""), given, |_| Ok("1".into())).map(|(settings, _)| settings)
     }
 
     fn settings(lines: &str) -> Settings {
