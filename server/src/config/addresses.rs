@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use quorate_consensus::peers::table::AdvertisedAddress;
 use quorate_core::text::HostPort;
+use quorate_frontends::hosts::AllowedHosts;
 use quorate_storage::types::MemberAddress;
 
 use super::ConfigError;
@@ -14,6 +15,15 @@ use super::error::invalid;
 pub(super) fn is_wildcard(address: &str) -> bool {
     let host = HostPort::split(address).map_or(address, |address| address.host);
     matches!(host, "" | "*" | "0.0.0.0" | "[::]" | "::")
+}
+
+/// Returns the host names that an HTTP listener on `listen` accepts.
+pub(super) fn allowed_hosts(names: Option<&str>, listen: &str) -> AllowedHosts {
+    match names {
+        Some(names) => AllowedHosts::named(names),
+        None if is_loopback(listen) => AllowedHosts::default(),
+        None => AllowedHosts::any(),
+    }
 }
 
 /// Returns whether `address` has the form `HOST:PORT`.

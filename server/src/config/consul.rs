@@ -2,9 +2,8 @@
 
 use quorate_consul::ConsulSettings;
 use quorate_core::access::roles;
-use quorate_frontends::hosts::AllowedHosts;
 
-use super::addresses::is_loopback;
+use super::addresses::allowed_hosts;
 use super::error::invalid;
 use super::{ConfigError, Settings};
 
@@ -33,11 +32,7 @@ impl Settings {
                 invalid("consul_proxies", reason)
             })
         });
-        let hosts = match &self.consul_hosts {
-            Some(names) => AllowedHosts::named(names),
-            None if is_loopback(&listen) => AllowedHosts::default(),
-            None => AllowedHosts::any(),
-        };
+        let hosts = allowed_hosts(self.consul_hosts.as_deref(), &listen);
         Ok(Some(ConsulSettings {
             listen,
             hosts,

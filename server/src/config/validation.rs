@@ -10,7 +10,7 @@ use quorate_frontends::hosts::AllowedHosts;
 use quorate_jwt::IssuersFile;
 use quorate_transport::security::AdminAccess;
 
-use super::addresses::is_loopback;
+use super::addresses::{allowed_hosts, is_loopback};
 use super::error::invalid;
 use super::tls::super_identities;
 use super::{Config, ConfigError, Console, Settings};
@@ -45,7 +45,7 @@ impl Settings {
             client_listen: self.client_listen().into(),
             peer_listen: self.peer_listen().into(),
             http_listen: self.http_listen().into(),
-            http_hosts: self.http_hosts(),
+            http_hosts: allowed_hosts(self.http_hosts.as_deref(), self.http_listen()),
             console: self.console(),
             dns,
             consul,
@@ -110,14 +110,6 @@ impl Settings {
             self.zookeeper_tls_listen.as_deref(),
         ];
         Ok(CheckTargets::Standard { with_loopback: addresses.into_iter().flatten().all(is_loopback) })
-    }
-
-    fn http_hosts(&self) -> AllowedHosts {
-        match &self.http_hosts {
-            Some(names) => AllowedHosts::named(names),
-            None if is_loopback(self.http_listen()) => AllowedHosts::default(),
-            None => AllowedHosts::any(),
-        }
     }
 
     fn console(&self) -> Option<Console> {
