@@ -75,7 +75,7 @@ impl Client {
         let mut session = Session::new(servers, security);
         let connection = session.open().await?;
         let (requests, queue) = mpsc::channel(REQUESTS_MAX);
-        let (ended, last_zxid) = (session.ended(), session.last_zxid());
+        let (ended, last_zxid) = (session.ended.clone(), session.last_zxid.clone());
         let task = tokio::spawn(session.run(connection, queue));
         Ok(Client { requests, ended, last_zxid, root, task, is_keeper: OnceCell::new() })
     }

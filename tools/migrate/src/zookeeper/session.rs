@@ -45,14 +45,14 @@ pub struct Session {
     id: i64,
     password: [u8; 16],
     timeout: Duration,
-    last_zxid: Arc<AtomicI64>,
+    /// The highest zxid in any reply.
+    pub last_zxid: Arc<AtomicI64>,
     /// The last TLS error. If no server accepts the session, this error is reported, because it is the most
     /// informative one.
     tls_error: Option<Error>,
-    /// When data was last received from any server.
-    last_received: Instant,
     watches: Vec<Watch>,
-    ended: Arc<OnceLock<Error>>,
+    /// The error that ended the session.
+    pub ended: Arc<OnceLock<Error>>,
 }
 
 /// The requests in flight: each one's xid, the watch that it sets, and its reply channel.
@@ -69,20 +69,9 @@ impl Session {
             timeout: TIMEOUT,
             last_zxid: Arc::default(),
             tls_error: None,
-            last_received: Instant::now(),
             watches: Vec::new(),
             ended: Arc::default(),
         }
-    }
-
-    /// Returns the shared cell in which the session task stores the error that ended the session.
-    pub fn ended(&self) -> Arc<OnceLock<Error>> {
-        self.ended.clone()
-    }
-
-    /// Returns the shared cell in which the session task stores the highest zxid in any reply.
-    pub fn last_zxid(&self) -> Arc<AtomicI64> {
-        self.last_zxid.clone()
     }
 
     /// Opens the session; each server is tried once.
@@ -201,14 +190,13 @@ impl Session {
             let Err(error) = self.serve_connection(&mut connection, &mut queue, &mut in_flight).await else {
                 break Error::Closed;
             };
-            self.last_received = connection.last_received;
             for (_, _, respond) in in_flight {
                 let _ = respond.send(Err(error.clone())); // the caller may have been cancelled
             }
             if error.is_fatal() {
                 break error;
             }
-            match self.reopen().await {
+            match self.reopen(connection.last_received).await {
                 Ok(next) => connection = next,
                 Err(error) => break error,
             }
@@ -221,8 +209,8 @@ impl Session {
 
     /// Tries to resume the session on any server. Gives up once so much time has passed that the session must
     /// have expired.
-    async fn reopen(&mut self) -> Result<Connection, Error> {
-        let deadline = self.last_received + self.timeout * 7 / 5;
+    async fn reopen(&mut self, last_received: Instant) -> Result<Connection, Error> {
+        let deadline = last_received + self.timeout * 7 / 5;
         let mut backoff = Backoff::default();
         loop {
             match self.try_each(deadline).await {
