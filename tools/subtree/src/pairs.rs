@@ -1,6 +1,5 @@
 //! Joins the scans of two trees by path.
 
-use std::cmp::Ordering;
 use std::task::Poll;
 
 use futures_util::stream::Fuse;
@@ -42,22 +41,12 @@ impl<'a, E: Failure> Pairs<'a, E> {
                 self.heads[side] = self.scans[side].try_next().await?;
             }
         }
-        let [source, target] = &mut self.heads;
-        let (first, path) = match (&*source, &*target) {
-            (None, None) => return Ok(None),
-            (Some(source), None) => (Ordering::Less, source.path()),
-            (None, Some(target)) => (Ordering::Greater, target.path()),
-            (Some(source), Some(target)) => match order(source.path(), target.path()) {
-                Ordering::Greater => (Ordering::Greater, target.path()),
-                first => (first, source.path()),
-            },
+        let paths = self.heads.iter().flatten().map(Node::path);
+        let Some(path) = paths.min_by(|first, second| order(first, second)).map(str::to_owned) else {
+            return Ok(None);
         };
-        let path = path.to_owned();
-        Ok(Some(Pair {
-            path,
-            source: source.take_if(|_| first.is_le()),
-            target: target.take_if(|_| first.is_ge()),
-        }))
+        let [source, target] = self.heads.each_mut().map(|head| head.take_if(|node| node.path() == path));
+        Ok(Some(Pair { path, source, target }))
     }
 }
 
