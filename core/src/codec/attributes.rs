@@ -12,46 +12,21 @@ type Metadata = BTreeMap<String, String>;
 
 /// The metadata key for an instance's tags. In its value, each tag is written as its length in bytes, a colon
 /// and its text.
-const TAGS: &str = "quorate:tags";
+pub(crate) const TAGS: &str = "quorate:tags";
 /// The metadata key for an instance's health checks and their states, as JSON.
-const CHECKS: &str = "quorate:checks";
+pub(crate) const CHECKS: &str = "quorate:checks";
 /// The metadata key for an instance's alias, as JSON.
 const ALIAS: &str = "quorate:alias";
 /// The metadata key for the reason that an operator gave for putting the instance into maintenance.
 const MAINTENANCE_REASON: &str = "quorate:maintenance";
 /// The metadata key that is present if the instance must not receive traffic while it is critical, even in
 /// panic mode.
-const NO_PANIC: &str = "quorate:no-panic";
+pub(crate) const NO_PANIC: &str = "quorate:no-panic";
 /// The metadata key that marks the stored record of a [withheld](crate::registry::state) instance: a critical
 /// instance that gets no traffic even in panic mode. Decoding removes the key.
-const WITHHELD: &str = "quorate:withheld";
+pub(crate) const WITHHELD: &str = "quorate:withheld";
 
 pub(crate) const RESERVED_KEYS: [&str; 6] = [TAGS, CHECKS, ALIAS, MAINTENANCE_REASON, NO_PANIC, WITHHELD];
-
-/// An attribute that is stored under a reserved key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Attribute {
-    Tags,
-    Checks,
-    NoPanic,
-    Withheld,
-}
-
-impl Attribute {
-    pub(crate) fn key(self) -> &'static str {
-        match self {
-            Attribute::Tags => TAGS,
-            Attribute::Checks => CHECKS,
-            Attribute::NoPanic => NO_PANIC,
-            Attribute::Withheld => WITHHELD,
-        }
-    }
-
-    /// Returns whether `metadata` has an entry for the attribute, even a malformed one.
-    pub(crate) fn is_in(self, metadata: &Metadata) -> bool {
-        metadata.contains_key(self.key())
-    }
-}
 
 pub(crate) fn tags(metadata: &Metadata) -> impl Iterator<Item = &str> {
     decode_tags(metadata.get(TAGS).map_or("", String::as_str))

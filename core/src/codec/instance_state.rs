@@ -15,7 +15,7 @@
 
 use std::borrow::Cow;
 
-use super::attributes::{self, Attribute};
+use super::attributes;
 use crate::registry::{Health, HealthState, Instance, InstanceState, Mode};
 
 /// Stands for [`HealthState::Unchecked`].
@@ -71,7 +71,7 @@ pub(crate) fn to_stored(instance: &Instance) -> Cow<'_, Instance> {
 
 /// Reverses [`to_stored`].
 pub(super) fn restore_from_stored(instance: &mut Instance) {
-    let mut is_marked = Attribute::Withheld.is_in(&instance.metadata);
+    let mut is_marked = instance.metadata.contains_key(attributes::WITHHELD);
     attributes::set_withheld(&mut instance.metadata, false);
     if instance.reason == STARTING_UNMARKED {
         instance.reason = STARTING.into();

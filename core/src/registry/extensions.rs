@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use super::instance::{METADATA_BYTES_MAX, METADATA_ENTRIES_MAX, TEXT_BYTES_MAX};
 use super::names::{bad, check_count, check_range, check_text};
 use super::{HealthCheck, Instance, Mode};
-use crate::codec::attributes::{self, Attribute, RESERVED_KEYS};
+use crate::codec::attributes::{self, RESERVED_KEYS};
 use crate::error::Error;
 
 /// The maximum number of tags of an instance.
@@ -146,7 +146,7 @@ impl Instance {
     /// Returns whether the instance may receive traffic while it is critical, if the service is in panic mode
     /// (too few instances are healthy). The default is `true`.
     pub fn allows_panic(&self) -> bool {
-        !Attribute::NoPanic.is_in(&self.metadata)
+        !self.metadata.contains_key(attributes::NO_PANIC)
     }
 
     /// Sets whether the instance may receive traffic while it is critical, if the service is in panic mode
@@ -164,8 +164,8 @@ impl Instance {
         if !self.has_extensions() {
             return Ok(());
         }
-        if Attribute::Withheld.is_in(&self.metadata) {
-            return Err(reserved_key_error(Attribute::Withheld.key()));
+        if self.metadata.contains_key(attributes::WITHHELD) {
+            return Err(reserved_key_error(attributes::WITHHELD));
         }
         check_count("instance.tags", self.tags().count(), TAGS_MAX)?;
         self.tags().try_for_each(|tag| check_text("instance.tags", tag, TAG_BYTES_MAX))?;
@@ -182,7 +182,7 @@ impl Instance {
         let mut checks = self.checks();
         // JSON escapes quotes and backslashes, so a stored reason can be twice as long as its limit.
         checks.iter_mut().for_each(|check| check.state.reason = "\"".repeat(TEXT_BYTES_MAX + 8));
-        if Attribute::Checks.is_in(&self.metadata) {
+        if self.metadata.contains_key(attributes::CHECKS) {
             attributes::set_checks(&mut largest.metadata, &checks);
         }
         attributes::set_withheld(&mut largest.metadata, true);

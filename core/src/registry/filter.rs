@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Instance, ParsedEntry};
-use crate::codec::attributes::{self, Attribute};
+use crate::codec::attributes;
 
 /// Selects the instances that match all of the given criteria.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -46,6 +46,6 @@ impl Filter {
             && self
                 .metadata
                 .iter()
-                .all(|(key, value)| key == Attribute::Tags.key() || instance.metadata.get(key) == Some(value))
+                .all(|(key, value)| key == attributes::TAGS || instance.metadata.get(key) == Some(value))
     }
 }

@@ -13,7 +13,7 @@ use super::instance::{CONSECUTIVE_RESULTS_MAX, INTERVAL_MS, TEXT_BYTES_MAX};
 use super::names::{bad, check_bytes, check_count, check_range, check_text};
 use super::probe::{HttpProbe, Probe, ProbeTls, VALUE_BYTES_MAX};
 use super::{Check, CheckKind, Health, HealthState, Instance};
-use crate::codec::attributes::{self, Attribute};
+use crate::codec::attributes;
 use crate::codec::instance_state;
 use crate::error::Error;
 
@@ -219,7 +219,7 @@ impl HealthCheck {
 impl Instance {
     /// Returns whether the instance has any health checks. If so, they determine its health.
     pub fn has_checks(&self) -> bool {
-        self.check.is_some() || Attribute::Checks.is_in(&self.metadata)
+        self.check.is_some() || self.metadata.contains_key(attributes::CHECKS)
     }
 
     /// Returns all health checks with their states, including the one in [`Instance::check`].
@@ -265,7 +265,7 @@ impl Instance {
     }
 
     pub(super) fn validate_checks(&self) -> Result<(), Error> {
-        if !Attribute::Checks.is_in(&self.metadata) {
+        if !self.metadata.contains_key(attributes::CHECKS) {
             return Ok(());
         }
         if self.check.is_some() {
@@ -273,7 +273,7 @@ impl Instance {
         }
         let checks = self.checks();
         if checks.is_empty() {
-            return Err(super::extensions::reserved_key_error(Attribute::Checks.key()));
+            return Err(super::extensions::reserved_key_error(attributes::CHECKS));
         }
         check_count("instance.checks", checks.len(), CHECKS_MAX)?;
         let mut ids = BTreeSet::new();
