@@ -44,7 +44,7 @@ pub struct WatcherId(pub u64);
 #[derive(Debug, Default)]
 pub struct Watches {
     paths: HashMap<Arc<str>, PathWatches>,
-    watchers: HashMap<WatcherId, HashSet<Watch>>,
+    watchers: WatcherIndex,
     /// The total number of watches.
     count: usize,
     /// The number of recursive watches by the length of their path. A member always has a few of its own, so a change
@@ -82,6 +82,8 @@ struct PathWatches {
 
 /// The watches of one kind on one path, each with whether its events include the node's data.
 type List = BTreeMap<(WatcherId, WatchId), bool>;
+
+type WatcherIndex = HashMap<WatcherId, HashSet<Watch>>;
 
 /// The watch kinds for which each watched path keeps a separate list of watches. `Exists` is absent, because
 /// exists watches are stored as data watches.
@@ -216,24 +218,11 @@ impl Watches {
     fn remove_one(&mut self, watcher: WatcherId, id: WatchId, path: &str, kind: WatchKind) -> bool {
         let Some(entry) = self.paths.get(path) else { return false };
         let watch = Watch { path: entry.path.clone(), kind, id };
-        let is_known = self.remove_from_watcher_index(watcher, &watch);
+        let is_known = remove_from_watcher_index(&mut self.watchers, watcher, &watch);
         if is_known {
             self.remove_from_path_index(watcher, &watch);
         }
         is_known
-    }
-
-    /// Removes a watch from the index by connection. Returns whether it was present.
-    fn remove_from_watcher_index(&mut self, watcher: WatcherId, watch: &Watch) -> bool {
-        let Some(watches) = self.watchers.get_mut(&watcher) else { return false };
-        let was_there = watches.remove(watch);
-        if should_shrink(watches.capacity(), watches.len()) {
-            watches.shrink_to(2 * watches.len());
-        }
-        if watches.is_empty() {
-            self.watchers.remove(&watcher);
-        }
-        was_there
     }
 
     /// Removes a watch from the index by path, and updates the counts.
@@ -264,6 +253,19 @@ impl Watches {
 /// its amortised cost per removal is negligible.
 fn should_shrink(capacity: usize, length: usize) -> bool {
     capacity > SHRINK_CAPACITY_MIN && length < capacity / 8
+}
+
+/// Removes a watch from the index by connection. Returns whether it was present.
+fn remove_from_watcher_index(watchers: &mut WatcherIndex, watcher: WatcherId, watch: &Watch) -> bool {
+    let Some(watches) = watchers.get_mut(&watcher) else { return false };
+    let was_there = watches.remove(watch);
+    if should_shrink(watches.capacity(), watches.len()) {
+        watches.shrink_to(2 * watches.len());
+    }
+    if watches.is_empty() {
+        watchers.remove(&watcher);
+    }
+    was_there
 }
 
 impl PathWatches {

@@ -15,12 +15,11 @@
 //! once, and the event lists all of the connection's matching watches (docs/reference/semantics.md, "One event for each
 //! change").
 
-use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Watch, WatcherId, Watches, should_shrink};
+use super::{Watch, WatcherId, Watches, remove_from_watcher_index};
 use crate::access::acl::AclEntry;
 use crate::injected_bugs::{InjectedBug, is_injected};
 use crate::operations::request::{WatchId, WatchKind};
@@ -82,9 +81,10 @@ impl Watches {
                 self.matched.extend(entry.list(kind).iter().map(matched_watch));
                 if kind.is_one_shot() {
                     entry.list_mut(kind).clear();
-                    consume(&mut self.watchers, &path, kind, &self.matched[from..]);
                     self.count -= self.matched.len() - from;
                     for fired in &self.matched[from..] {
+                        let watch = Watch { path: path.clone(), kind, id: fired.id };
+                        remove_from_watcher_index(&mut self.watchers, fired.watcher, &watch);
                         self.memory.release(fired.watcher, &path);
                     }
                 }
@@ -167,22 +167,4 @@ pub(super) fn body(trigger: &Trigger<'_>, change: &Change) -> EventBody {
 
 fn matched_watch((&(watcher, id), &with_value): (&(WatcherId, WatchId), &bool)) -> MatchedWatch {
     MatchedWatch { watcher, id, with_value }
-}
-
-/// Removes the `fired` one-shot watches on `path` from `watchers`, which maps each connection to its watches.
-fn consume(
-    watchers: &mut HashMap<WatcherId, HashSet<Watch>>,
-    path: &Arc<str>,
-    kind: WatchKind,
-    fired: &[MatchedWatch],
-) {
-    for matched_watch in fired {
-        let watches = watchers.get_mut(&matched_watch.watcher).expect("both indexes hold the same watches");
-        watches.remove(&Watch { path: path.clone(), kind, id: matched_watch.id });
-        if watches.is_empty() {
-            watchers.remove(&matched_watch.watcher);
-        } else if should_shrink(watches.capacity(), watches.len()) {
-            watches.shrink_to(2 * watches.len());
-        }
-    }
 }
