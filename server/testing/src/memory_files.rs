@@ -10,7 +10,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_storage::files::{File, Files};
 
 /// The size of a disk sector in bytes. In a power loss, each sector is written either completely or not at
@@ -77,7 +77,7 @@ impl MemoryFiles {
     /// Simulates a power loss: every file and directory reverts to its synced state. Each unsynced sector is
     /// kept if `survives()` returns true, so writes can be torn. Open handles become invalid.
     pub fn crash(&self, mut survives: impl FnMut() -> bool) {
-        let mut disk = self.disk();
+        let mut disk = self.0.lock();
         disk.generation += 1;
         disk.names = disk.durable_names.clone();
         for node in disk.names.values() {
@@ -118,22 +118,22 @@ impl MemoryFiles {
     /// Injects `fault` into the `nth` operation from now that it applies to, counting from 1. The fault fires
     /// only once.
     pub fn inject_at(&self, nth: u64, fault: Fault) {
-        self.disk().faults.push((nth, fault));
+        self.0.lock().faults.push((nth, fault));
     }
 
     /// Sets the free space that is reported. It does not limit writes.
     pub fn set_free_bytes(&self, bytes: u64) {
-        self.disk().free_bytes = Some(bytes);
+        self.0.lock().free_bytes = Some(bytes);
     }
 
     /// Returns the number of successful file syncs, which lets tests check that appends share a sync.
     pub fn syncs(&self) -> u64 {
-        self.disk().syncs
+        self.0.lock().syncs
     }
 
     /// Returns a file's contents as a running process sees them.
     pub fn contents(&self, path: &Path) -> Option<Vec<u8>> {
-        match self.disk().names.get(path) {
+        match self.0.lock().names.get(path) {
             Some(Node::File(content)) => Some(content.lock().seen.clone()),
             _ => None,
         }
@@ -144,14 +144,14 @@ impl MemoryFiles {
     pub fn overwrite(&self, path: &Path, bytes: Vec<u8>) {
         let content = Content { seen: bytes.clone(), durable: bytes, ..Content::default() };
         let node = Node::File(Arc::new(Mutex::new(content)));
-        let mut disk = self.disk();
+        let mut disk = self.0.lock();
         disk.names.insert(path.to_path_buf(), node.clone());
         disk.durable_names.insert(path.to_path_buf(), node);
     }
 
     /// Durably changes the bytes of a file, also for its open handles. Does nothing if there is no such file.
     pub fn corrupt(&self, path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
-        if let Ok(content) = self.disk().file(path) {
+        if let Ok(content) = self.0.lock().file(path) {
             let mut content = content.lock();
             let mut bytes = std::mem::take(&mut content.seen);
             change(&mut bytes);
@@ -162,19 +162,19 @@ impl MemoryFiles {
     /// Returns a copy of the file or the whole directory at `path`.
     pub fn copy(&self, path: &Path) -> FilesCopy {
         let names: Vec<PathBuf> =
-            self.disk().names.keys().filter(|name| name.starts_with(path)).cloned().collect();
+            self.0.lock().names.keys().filter(|name| name.starts_with(path)).cloned().collect();
         names.into_iter().map(|name| (name.clone(), self.contents(&name))).collect()
     }
 
     /// Durably replaces the file or directory at `path` by what `copy` has there, which may be nothing.
     pub fn put_back(&self, path: &Path, copy: &FilesCopy) {
-        self.disk().names.retain(|name, _| !name.starts_with(path));
-        self.disk().durable_names.retain(|name, _| !name.starts_with(path));
+        self.0.lock().names.retain(|name, _| !name.starts_with(path));
+        self.0.lock().durable_names.retain(|name, _| !name.starts_with(path));
         for (name, bytes) in copy.iter().filter(|(name, _)| name.starts_with(path)) {
             match bytes {
                 Some(bytes) => self.overwrite(name, bytes.clone()),
                 None => {
-                    let mut disk = self.disk();
+                    let mut disk = self.0.lock();
                     disk.names.insert(name.clone(), Node::Directory);
                     disk.durable_names.insert(name.clone(), Node::Directory);
                 }
@@ -184,18 +184,14 @@ impl MemoryFiles {
 
     /// Cancels the faults that have not fired yet.
     pub fn clear_faults(&self) {
-        self.disk().faults.clear();
+        self.0.lock().faults.clear();
     }
 
     fn check_read(&self) -> io::Result<()> {
-        if self.disk().take_fault(Fault::ReadFails) {
+        if self.0.lock().take_fault(Fault::ReadFails) {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "injected fault: the read has failed"));
         }
         Ok(())
-    }
-
-    fn disk(&self) -> MutexGuard<'_, Disk> {
-        self.0.lock()
     }
 
     fn handle(&self, disk: &Disk, content: &Arc<Mutex<Content>>) -> Arc<dyn File> {
@@ -232,11 +228,11 @@ impl Disk {
 
 impl Files for MemoryFiles {
     fn free_bytes(&self, _directory: &Path) -> io::Result<u64> {
-        Ok(self.disk().free_bytes.unwrap_or(u64::MAX))
+        Ok(self.0.lock().free_bytes.unwrap_or(u64::MAX))
     }
 
     fn create_directory(&self, path: &Path) -> io::Result<()> {
-        let mut disk = self.disk();
+        let mut disk = self.0.lock();
         for ancestor in path.ancestors() {
             match disk.names.get(ancestor) {
                 Some(Node::Directory) => {}
@@ -251,7 +247,7 @@ impl Files for MemoryFiles {
 
     fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
         self.check_read()?;
-        let disk = self.disk();
+        let disk = self.0.lock();
         if !matches!(disk.names.get(directory), Some(Node::Directory)) {
             return Err(io::ErrorKind::NotFound.into());
         }
@@ -260,7 +256,7 @@ impl Files for MemoryFiles {
     }
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        let mut disk = self.disk();
+        let mut disk = self.0.lock();
         disk.need_parent(path)?;
         if disk.names.contains_key(path) {
             return Err(io::ErrorKind::AlreadyExists.into());
@@ -275,13 +271,13 @@ impl Files for MemoryFiles {
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         self.check_read()?;
-        let disk = self.disk();
+        let disk = self.0.lock();
         let content = disk.file(path)?;
         Ok(self.handle(&disk, content))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut disk = self.disk();
+        let mut disk = self.0.lock();
         disk.need_parent(to)?;
         let node = disk.names.remove(from).ok_or(io::ErrorKind::NotFound)?;
         disk.names.insert(to.to_path_buf(), node);
@@ -289,19 +285,19 @@ impl Files for MemoryFiles {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        let mut disk = self.disk();
+        let mut disk = self.0.lock();
         disk.file(path)?;
         disk.names.remove(path);
         Ok(())
     }
 
     fn remove_directory(&self, path: &Path) -> io::Result<()> {
-        self.disk().names.retain(|name, _| !name.starts_with(path));
+        self.0.lock().names.retain(|name, _| !name.starts_with(path));
         Ok(())
     }
 
     fn sync_directory(&self, path: &Path) -> io::Result<()> {
-        let mut disk = self.disk();
+        let mut disk = self.0.lock();
         if disk.take_fault(Fault::SyncFails) || disk.take_fault(Fault::KilledBeforeSync) {
             return Err(io::Error::other("injected fault: the directory was not synced"));
         }
@@ -339,13 +335,13 @@ impl MemoryFile {
 
 impl File for MemoryFile {
     fn length(&self) -> io::Result<u64> {
-        self.alive(&self.files.disk())?;
+        self.alive(&self.files.0.lock())?;
         Ok(self.content.lock().seen.len() as u64)
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
         self.files.check_read()?;
-        self.alive(&self.files.disk())?;
+        self.alive(&self.files.0.lock())?;
         let content = self.content.lock();
         let offset = usize::try_from(offset).unwrap_or(usize::MAX).min(content.seen.len());
         let count = buffer.len().min(content.seen.len() - offset);
@@ -354,7 +350,7 @@ impl File for MemoryFile {
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let mut disk = self.files.disk();
+        let mut disk = self.files.0.lock();
         self.alive(&disk)?;
         if disk.take_fault(Fault::WriteFails) {
             return Err(io::ErrorKind::StorageFull.into());
@@ -371,7 +367,7 @@ impl File for MemoryFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        let mut disk = self.files.disk();
+        let mut disk = self.files.0.lock();
         self.alive(&disk)?;
         let mut content = self.content.lock();
         let is_killed = disk.take_fault(Fault::KilledBeforeSync);

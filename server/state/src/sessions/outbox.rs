@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use prometheus::IntCounter;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{Position, WriteNumber, Zxid};
@@ -250,7 +250,7 @@ impl Outbox {
     }
 
     fn enqueue(&self, entry: Entry, quietly: bool) -> Pushed {
-        let mut queue = self.shared.lock();
+        let mut queue = self.shared.queue.lock();
         if queue.closed.is_some() {
             return Pushed::Closed;
         }
@@ -282,7 +282,7 @@ impl Outbox {
 
     /// Wakes the reader.
     pub fn wake(&self) {
-        self.shared.lock().wake_is_due = false;
+        self.shared.queue.lock().wake_is_due = false;
         self.shared.ready.notify_one();
     }
 
@@ -295,25 +295,25 @@ impl Outbox {
 
     /// Closes the queue. The reader receives the queued messages and then `reason`.
     pub fn close(&self, reason: Error) {
-        self.shared.lock().closed.get_or_insert(End::Failed(reason));
+        self.shared.queue.lock().closed.get_or_insert(End::Failed(reason));
         self.end();
     }
 
     /// Closes the queue gracefully. The reader still receives the queued messages.
     pub fn finish(&self) {
-        self.shared.lock().closed.get_or_insert(End::Finished);
+        self.shared.queue.lock().closed.get_or_insert(End::Finished);
         self.end();
     }
 
     /// Returns whether the queue is closed. It may still hold messages.
     pub fn is_closed(&self) -> bool {
-        self.shared.lock().closed.is_some()
+        self.shared.queue.lock().closed.is_some()
     }
 
     /// Returns whether the queue is short enough to serve more of the client's reads. Events and replies to
     /// writes are queued even if this returns false.
     pub fn has_capacity(&self) -> bool {
-        let queue = self.shared.lock();
+        let queue = self.shared.queue.lock();
         queue.closed.is_some()
             || queue.bytes < SHORT_QUEUE_BYTES
             || (queue.bytes < READ_BYTES_MAX
@@ -333,7 +333,7 @@ impl Outbox {
 
     /// Returns whether the queue has exceeded half of its message or byte limit.
     pub fn is_half_full(&self) -> bool {
-        let queue = self.shared.lock();
+        let queue = self.shared.queue.lock();
         let messages_max = if self.shared.backlog.is_full() { SHORT_MESSAGES_MAX } else { MESSAGES_MAX };
         queue.messages > messages_max / 2 || queue.bytes > BYTES_MAX / 2
     }
@@ -349,7 +349,7 @@ impl Outbox {
 
     /// Returns the number of queued messages.
     pub fn depth(&self) -> usize {
-        self.shared.lock().messages
+        self.shared.queue.lock().messages
     }
 }
 
@@ -410,7 +410,7 @@ impl OutboxSignal {
         loop {
             let ready = self.shared.ready.notified();
             {
-                let queue = self.shared.lock();
+                let queue = self.shared.queue.lock();
                 if !queue.entries.is_empty() || queue.closed.is_some() {
                     return;
                 }
@@ -426,7 +426,7 @@ impl OutboxSignal {
     pub async fn closed(&self) {
         loop {
             let closed = self.shared.closed.notified();
-            if self.shared.lock().closed.is_some() {
+            if self.shared.queue.lock().closed.is_some() {
                 return;
             }
             closed.await;
@@ -436,7 +436,7 @@ impl OutboxSignal {
 
 impl Drop for OutboxReader {
     fn drop(&mut self) {
-        let mut queue = self.shared.lock();
+        let mut queue = self.shared.queue.lock();
         queue.clear();
         queue.closed.get_or_insert(End::Finished);
         drop(queue);
@@ -446,7 +446,7 @@ impl Drop for OutboxReader {
 
 impl Shared {
     fn try_take(&self, max: usize) -> Option<Result<Vec<Outgoing>, Error>> {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         if !queue.entries.is_empty() {
             let capacity = queue.messages.min(max).min(TAKE_BYTES / MESSAGE_BYTES);
             let (mut taken, bytes_before) = (Vec::with_capacity(capacity), queue.bytes);
@@ -469,10 +469,6 @@ impl Shared {
             Some(End::Finished) => Some(Ok(Vec::new())),
             Some(End::Failed(reason)) => Some(Err(reason.clone())),
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock()
     }
 }
 

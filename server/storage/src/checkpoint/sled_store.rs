@@ -170,7 +170,7 @@ impl SledCheckpoints {
     }
 
     fn current(&self) -> MutexGuard<'_, Current> {
-        self.0.current()
+        self.0.current.lock()
     }
 
     fn write(&self, mut staged: Staged, meta: &CheckpointMeta) -> Result<(), CheckpointError> {
@@ -220,10 +220,6 @@ impl SledCheckpoints {
 }
 
 impl Shared {
-    fn current(&self) -> MutexGuard<'_, Current> {
-        self.current.lock()
-    }
-
     /// Returns the current checkpoint's database, reopening it if it was closed while idle.
     fn database(&self) -> Result<Arc<Database>, CheckpointError> {
         let mut open = self.open.lock();
@@ -231,7 +227,7 @@ impl Shared {
             return Ok(database.clone());
         }
         let (number, meta) = {
-            let current = self.current();
+            let current = self.current.lock();
             (current.number, current.sled_meta.clone())
         };
         let path = self.directory.join(name_of(number));
@@ -248,7 +244,7 @@ impl Shared {
     /// Removes and returns the uncommitted changes of the checkpoint that `ticket` identifies. Fails with
     /// `Superseded` if that checkpoint is no longer the one being written.
     fn take(&self, ticket: Ticket) -> Result<Staged, CheckpointError> {
-        let mut current = self.current();
+        let mut current = self.current.lock();
         if current.ticket != ticket.0 {
             return Err(CheckpointError::Superseded);
         }
@@ -256,7 +252,7 @@ impl Shared {
     }
 
     fn put_back(&self, ticket: Ticket, staged: Staged) -> Result<(), CheckpointError> {
-        let mut current = self.current();
+        let mut current = self.current.lock();
         if current.ticket != ticket.0 {
             return Err(CheckpointError::Superseded);
         }
@@ -267,16 +263,16 @@ impl Shared {
     /// Commits a checkpoint by recording `meta` and the run file numbers `runs` in the MANIFEST file, which
     /// is replaced atomically and durably.
     fn commit_runs(&self, runs: Range<u32>, meta: &CheckpointMeta) -> Result<(), CheckpointError> {
-        let checkpoint = self.current().number;
+        let checkpoint = self.current.lock().number;
         Manifest { checkpoint, runs: runs.clone(), meta: meta.clone() }.write(&self.directory)?;
-        let mut current = self.current();
+        let mut current = self.current.lock();
         current.meta = Some(meta.clone());
         current.runs = runs;
         Ok(())
     }
 
     fn paths(&self) -> Vec<PathBuf> {
-        let (directory, current) = (&self.directory, self.current());
+        let (directory, current) = (&self.directory, self.current.lock());
         let mut paths =
             vec![directory.join(CURRENT), Database::data_file(&directory.join(name_of(current.number)))];
         paths.extend((!current.runs.is_empty()).then(|| directory.join(manifest::NAME)));
@@ -290,7 +286,7 @@ impl Shared {
         for path in self.paths() {
             bytes += path.metadata().map_err(CheckpointError::io("open", &path))?.len();
         }
-        self.current().disk_bytes = bytes;
+        self.current.lock().disk_bytes = bytes;
         Ok(())
     }
 
@@ -344,7 +340,7 @@ impl CheckpointStore for SledCheckpoints {
 
     fn visit(&self, visitor: RecordVisitor<'_>) -> Result<(), CheckpointError> {
         let database = self.0.database()?;
-        let runs = self.0.current().runs.clone();
+        let runs = self.0.current.lock().runs.clone();
         // Reading blocks from sled takes about as long as visiting their records, so do the two on separate
         // threads.
         std::thread::scope(|scope| {
@@ -445,12 +441,12 @@ impl Replacement for SledReplacement {
         let directory = &self.shared.directory;
         // Close the old checkpoint's files before they are replaced or removed.
         let database = self.shared.open.lock().take();
-        let staged = std::mem::take(&mut self.shared.current().staged);
+        let staged = std::mem::take(&mut self.shared.current.lock().staged);
         drop((database, staged));
         write_current(directory, self.number)?;
         publish_runs(directory, self.number)?;
         let old = {
-            let mut current = self.shared.current();
+            let mut current = self.shared.current.lock();
             current.ticket += 1;
             (current.sled_meta, current.meta, current.runs) = (Some(meta.clone()), Some(meta), runs.clone());
             std::mem::replace(&mut current.number, self.number)
