@@ -26,8 +26,7 @@ pub struct CheckpointCopy {
 
 #[derive(Default)]
 struct Stored {
-    records: BTreeMap<Bytes, Bytes>,
-    meta: Option<CheckpointMeta>,
+    committed: CheckpointCopy,
     ticket: u64,
     generation: u64,
     staged: Vec<RecordWrite>,
@@ -61,15 +60,12 @@ impl MemoryCheckpoints {
 
     /// Returns a copy of the committed checkpoint.
     pub fn copy(&self) -> CheckpointCopy {
-        let stored = self.0.lock();
-        CheckpointCopy { records: stored.records.clone(), meta: stored.meta.clone() }
+        self.0.lock().committed.clone()
     }
 
     /// Replaces the checkpoint of a closed store.
     pub fn put_back(&self, copy: CheckpointCopy) {
-        let mut stored = self.0.lock();
-        stored.records = copy.records;
-        stored.meta = copy.meta;
+        self.0.lock().committed = copy;
     }
 
     /// Makes every full checkpoint fail, as if it exceeded a disk quota.
@@ -134,7 +130,7 @@ impl CheckpointBackend for MemoryCheckpoints {
 
 impl CheckpointStore for MemoryCheckpoints {
     fn meta(&self) -> Result<Option<CheckpointMeta>, CheckpointError> {
-        Ok(self.0.lock().meta.clone())
+        Ok(self.0.lock().committed.meta.clone())
     }
 
     fn begin(&self) -> Result<Ticket, CheckpointError> {
@@ -159,17 +155,17 @@ impl CheckpointStore for MemoryCheckpoints {
         stored.commits += 1;
         for write in std::mem::take(&mut stored.staged) {
             match write.value {
-                Some(value) => stored.records.insert(write.key, value),
-                None => stored.records.remove(&write.key),
+                Some(value) => stored.committed.records.insert(write.key, value),
+                None => stored.committed.records.remove(&write.key),
             };
         }
-        stored.meta = Some(meta.clone());
+        stored.committed.meta = Some(meta.clone());
         Ok(())
     }
 
     fn visit(&self, visitor: RecordVisitor<'_>) -> Result<(), CheckpointError> {
         self.0.lock().check_intact()?;
-        let records = self.0.lock().records.clone();
+        let records = self.0.lock().committed.records.clone();
         for (key, value) in &records {
             visitor(key, value)?;
         }
@@ -221,8 +217,8 @@ impl Replacement for MemoryReplacement {
         stored.ticket += 1;
         stored.staged.clear();
         (stored.is_damaged, stored.commits) = (false, 0);
-        stored.records = self.records;
-        stored.meta = self.meta;
+        stored.committed.records = self.records;
+        stored.committed.meta = self.meta;
         Ok(())
     }
 }
