@@ -41,8 +41,9 @@ use quorate_core::tree::znode::Stat;
 use quorate_core::watches::WatcherId;
 use quorate_core::watches::change::{EventKind, Value};
 use quorate_runtime::opaque::Opaque;
+use quorate_state::client_memory::Backlog;
 use quorate_state::local_state::LocalState;
-use quorate_state::sessions::outbox::{OutboxReader, Outgoing, outbox};
+use quorate_state::sessions::outbox::{OutboxReader, Outgoing, client_outbox};
 use tokio::sync::{Notify, broadcast, watch};
 
 pub use self::aliases::Found;
@@ -366,7 +367,8 @@ impl Inner {
     /// Reloads the whole registry. The watch is added before the load, so that no change in between is
     /// missed.
     fn reload(&mut self, local: &LocalState) {
-        let (sender, reader) = outbox(None);
+        // These messages do not count towards the memory limit for clients.
+        let (sender, reader) = client_outbox(None, Backlog::default());
         let watcher = local.add_watcher(sender, vec![Identity::superuser()]);
         let add = ReadRequest::AddWatch {
             id: WatchId(0),

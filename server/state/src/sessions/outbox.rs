@@ -206,12 +206,6 @@ enum End {
     Failed(Error),
 }
 
-/// Creates an outbox for a consumer inside the member. Its messages do not count towards the memory limit for
-/// clients. `overflows` is incremented if the outbox overflows.
-pub fn outbox(overflows: Option<&IntCounter>) -> (Outbox, OutboxReader) {
-    client_outbox(overflows, Backlog::default())
-}
-
 /// Creates a client connection's outbox. The size of its messages is charged to `backlog`, the member-wide
 /// total of queued bytes. `overflows` is incremented if the outbox overflows.
 pub fn client_outbox(overflows: Option<&IntCounter>, backlog: Backlog) -> (Outbox, OutboxReader) {
