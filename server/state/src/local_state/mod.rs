@@ -307,9 +307,9 @@ impl LocalState {
     /// Runs `change` with mutable access to the state. It must change nothing that is replicated. The
     /// checkpoint writer uses this to freeze and read a view, and expiry to take the nodes that have changed.
     pub fn with_state_mut<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
-        let mut state = self.state_mut();
+        let mut state = self.state.write();
         let result = change(&mut state);
-        self.published().update_unreplicated(&state);
+        self.published.lock().update_unreplicated(&state);
         result
     }
 
@@ -318,10 +318,10 @@ impl LocalState {
     /// are applied and reads are served meanwhile.
     pub async fn digest_drift(self: &Arc<Self>) -> u128 {
         let _turn = self.digest_scan.acquire().await;
-        self.on_state_thread(|local| local.state_mut().reset_digest_scan()).await;
+        self.on_state_thread(|local| local.state.write().reset_digest_scan()).await;
         loop {
             let step = self.on_state_thread(|local| {
-                let mut state = local.state_mut();
+                let mut state = local.state.write();
                 state.scan_digest(DIGEST_STEP_NODES).map(|digest| digest.0.wrapping_sub(state.digest().0))
             });
             if let Some(drift) = step.await {
@@ -332,7 +332,7 @@ impl LocalState {
 
     /// Applies one log entry's commands.
     pub fn apply(&self, index: u64, header: &EntryHeader, commands: &[Command]) {
-        self.apply_locked(self.state_mut(), self.lock(), index, header, commands);
+        self.apply_locked(self.state.write(), self.lock(), index, header, commands);
     }
 
     fn apply_locked(
@@ -356,7 +356,7 @@ impl LocalState {
             if let (Operation::DigestMark, Origin::Call { ticket, .. }) =
                 (&command.operation, &command.origin)
             {
-                self.published().add_mark(*ticket, state.digest().0);
+                self.published.lock().add_mark(*ticket, state.digest().0);
             }
             inner.owners.record(&state, command, &applied);
             inner.hand_overs.record(&state, &applied.changes);
@@ -383,14 +383,14 @@ impl LocalState {
 
     /// Advances the applied index past an entry that has no commands.
     pub fn apply_empty_entry(&self, index: u64) {
-        let progress = self.finish_entry(&self.state_mut(), index);
+        let progress = self.finish_entry(&self.state.write(), index);
         self.progress.send_replace(progress);
     }
 
     /// Replaces the state with that of an installed snapshot. First closes all connections with a retryable
     /// error.
     pub fn install(&self, installed: State, applied_index: u64) {
-        let (mut state, mut inner) = (self.state_mut(), self.lock());
+        let (mut state, mut inner) = (self.state.write(), self.lock());
         inner.disconnect_all(&Error::new(
             ErrorKind::Unavailable,
             "this member installed a snapshot and closed its client connections; reconnect and resume",
@@ -438,17 +438,13 @@ impl LocalState {
         if let Some(observer) = &self.observer {
             observer.entry(self.member, state, index);
         }
-        self.published().update(state, index)
+        self.published.lock().update(state, index)
     }
 
     /// Locks the state for reading. The lock admits no new readers while a writer waits, so reads cannot
     /// starve apply.
     fn state(&self) -> RwLockReadGuard<'_, State> {
         self.state.read()
-    }
-
-    fn state_mut(&self) -> RwLockWriteGuard<'_, State> {
-        self.state.write()
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {

@@ -8,7 +8,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use parking_lot::MutexGuard;
 use quorate_core::cluster::ClusterRecord;
 use quorate_core::id::{Timestamp, Zxid};
 use quorate_core::state::State;
@@ -112,7 +111,7 @@ impl Published {
 impl LocalState {
     /// Describes the state after the last applied entry.
     pub fn summary(&self) -> Summary {
-        self.published().summary
+        self.published.lock().summary
     }
 
     /// Returns the last applied log index and zxid.
@@ -122,12 +121,12 @@ impl LocalState {
 
     /// Returns the cluster's replicated metadata, such as its version and id.
     pub fn cluster(&self) -> Arc<ClusterRecord> {
-        self.published().cluster.clone()
+        self.published.lock().cluster.clone()
     }
 
     /// Returns the state's logical time and the instant at which it last advanced.
     pub fn time(&self) -> (Timestamp, Instant) {
-        let published = self.published();
+        let published = self.published.lock();
         (published.summary.time, published.time_advanced_at)
     }
 
@@ -135,15 +134,11 @@ impl LocalState {
     /// call id is `mark`, or `None` if it has not applied that command recently. `DigestMark` is a no-op that
     /// lets members compare their digests at the same log position.
     pub fn digest_at_mark(&self, mark: u64) -> Option<u128> {
-        self.published().marks.iter().find(|(ticket, _)| *ticket == mark).map(|(_, digest)| *digest)
+        self.published.lock().marks.iter().find(|(ticket, _)| *ticket == mark).map(|(_, digest)| *digest)
     }
 
     /// Returns the number of sessions that are attached to this member.
     pub fn attached_count(&self) -> usize {
         self.attached_count.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn published(&self) -> MutexGuard<'_, Published> {
-        self.published.lock()
     }
 }
