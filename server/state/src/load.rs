@@ -127,7 +127,7 @@ impl Load {
     pub fn sample(&self, depth: usize, team: Option<TeamFilter>) -> Result<Sample<'_>, Error> {
         let mut samples = self.samples.lock();
         let name = |filter: &Option<TeamFilter>| filter.as_ref().map(|filter| filter.team.clone());
-        if samples.values().filter(|counts| name(&counts.team) == name(&team)).count() == SAMPLES_MAX {
+        if samples.values().filter(|counts| name(&counts.team) == name(&team)).count() >= SAMPLES_MAX {
             let detail = format!("{SAMPLES_MAX} measurements of the load are in progress; try again");
             return Err(Error::new(ErrorKind::Overloaded, detail));
         }
