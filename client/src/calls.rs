@@ -134,18 +134,12 @@ macro_rules! version {
 #[derive(Clone, Debug)]
 #[must_use = "a call does nothing until it is sent or awaited"]
 pub struct CreateCall<'a> {
-    client: &'a Client,
-    create: Create,
+    pub(crate) client: &'a Client,
+    pub(crate) create: Create,
 }
 write_call!(CreateCall -> Created);
 
-impl<'a> CreateCall<'a> {
-    pub(crate) fn new(client: &'a Client, path: &str, data: Bytes) -> CreateCall<'a> {
-        let path = client.chroot.to_server_path(path);
-        let create = Create { path, data: Some(data), acl: AclEntry::open(), mode: CreateMode::Persistent };
-        CreateCall { client, create }
-    }
-
+impl CreateCall<'_> {
     /// Sets the create mode, such as ephemeral or sequential. Defaults to persistent.
     pub fn mode(mut self, mode: CreateMode) -> Self {
         self.create.mode = mode;
@@ -179,18 +173,14 @@ impl<'a> CreateCall<'a> {
 #[derive(Clone, Debug)]
 #[must_use = "a call does nothing until it is sent or awaited"]
 pub struct SetCall<'a> {
-    client: &'a Client,
-    path: String,
-    data: Option<Bytes>,
-    version: i32,
+    pub(crate) client: &'a Client,
+    pub(crate) path: String,
+    pub(crate) data: Option<Bytes>,
+    pub(crate) version: i32,
 }
 write_call!(SetCall -> Stat);
 
-impl<'a> SetCall<'a> {
-    pub(crate) fn new(client: &'a Client, path: &str, data: Bytes) -> SetCall<'a> {
-        SetCall { client, path: client.chroot.to_server_path(path), data: Some(data), version: -1 }
-    }
-
+impl SetCall<'_> {
     version!("the node's data");
 
     /// Gives the node null data, which is not the same as empty data.
@@ -215,18 +205,14 @@ impl<'a> SetCall<'a> {
 #[derive(Clone, Debug)]
 #[must_use = "a call does nothing until it is sent or awaited"]
 pub struct SetAclCall<'a> {
-    client: &'a Client,
-    path: String,
-    acl: Vec<AclEntry>,
-    version: i32,
+    pub(crate) client: &'a Client,
+    pub(crate) path: String,
+    pub(crate) acl: Vec<AclEntry>,
+    pub(crate) version: i32,
 }
 write_call!(SetAclCall -> Stat);
 
-impl<'a> SetAclCall<'a> {
-    pub(crate) fn new(client: &'a Client, path: &str, acl: Vec<AclEntry>) -> SetAclCall<'a> {
-        SetAclCall { client, path: client.chroot.to_server_path(path), acl, version: -1 }
-    }
-
+impl SetAclCall<'_> {
     version!("the node's ACL (`Stat::aversion`)");
 
     /// Queues the request immediately, and returns a future for its result.
@@ -243,17 +229,13 @@ impl<'a> SetAclCall<'a> {
 #[derive(Clone, Debug)]
 #[must_use = "a call does nothing until it is sent or awaited"]
 pub struct DeleteCall<'a> {
-    client: &'a Client,
-    path: String,
-    version: i32,
+    pub(crate) client: &'a Client,
+    pub(crate) path: String,
+    pub(crate) version: i32,
 }
 write_call!(DeleteCall -> Zxid);
 
-impl<'a> DeleteCall<'a> {
-    pub(crate) fn new(client: &'a Client, path: &str) -> DeleteCall<'a> {
-        DeleteCall { client, path: client.chroot.to_server_path(path), version: -1 }
-    }
-
+impl DeleteCall<'_> {
     version!("the node's data");
 
     /// Queues the request immediately, and returns a future for its result.
@@ -271,19 +253,14 @@ impl<'a> DeleteCall<'a> {
 #[derive(Clone, Debug)]
 #[must_use = "a call does nothing until it is sent or awaited"]
 pub struct DeleteRecursiveCall<'a> {
-    client: &'a Client,
-    path: String,
-    version: i32,
-    limit: u32,
+    pub(crate) client: &'a Client,
+    pub(crate) path: String,
+    pub(crate) version: i32,
+    pub(crate) limit: u32,
 }
 write_call!(DeleteRecursiveCall -> u32);
 
-impl<'a> DeleteRecursiveCall<'a> {
-    pub(crate) fn new(client: &'a Client, path: &str) -> DeleteRecursiveCall<'a> {
-        let limit = quorate_proto::convert::writes::DELETE_LIMIT_DEFAULT;
-        DeleteRecursiveCall { client, path: client.chroot.to_server_path(path), version: -1, limit }
-    }
-
+impl DeleteRecursiveCall<'_> {
     version!("the data of the subtree's root");
 
     /// Sets the maximum number of nodes to delete: 10,000 by default. For a larger subtree the call fails
@@ -308,17 +285,13 @@ impl<'a> DeleteRecursiveCall<'a> {
 #[derive(Clone, Debug)]
 #[must_use = "a call does nothing until it is sent or awaited"]
 pub struct GetCall<'a> {
-    client: &'a Client,
-    path: String,
-    consistency: Consistency,
+    pub(crate) client: &'a Client,
+    pub(crate) path: String,
+    pub(crate) consistency: Consistency,
 }
 read_call!(GetCall -> Node);
 
 impl<'a> GetCall<'a> {
-    pub(crate) fn new(client: &'a Client, path: &str) -> GetCall<'a> {
-        GetCall { client, path: client.chroot.to_server_path(path), consistency: client.consistency }
-    }
-
     consistency!();
 
     fn queue(self, order: ReadOrder) -> Pending<Node> {
@@ -351,17 +324,13 @@ fn node_in(result: ReadResult, zxid: Zxid) -> Result<Node> {
 #[derive(Clone, Debug)]
 #[must_use = "a call does nothing until it is sent or awaited"]
 pub struct ExistsCall<'a> {
-    client: &'a Client,
-    path: String,
-    consistency: Consistency,
+    pub(crate) client: &'a Client,
+    pub(crate) path: String,
+    pub(crate) consistency: Consistency,
 }
 read_call!(ExistsCall -> Option<Stat>);
 
 impl<'a> ExistsCall<'a> {
-    pub(crate) fn new(client: &'a Client, path: &str) -> ExistsCall<'a> {
-        ExistsCall { client, path: client.chroot.to_server_path(path), consistency: client.consistency }
-    }
-
     consistency!();
 
     fn queue(self, order: ReadOrder) -> Pending<Option<Stat>> {
@@ -390,27 +359,16 @@ fn existing(response: ResponseResult) -> Result<Option<Stat>> {
 #[derive(Clone, Debug)]
 #[must_use = "a call does nothing until it is sent or awaited"]
 pub struct ListCall<'a> {
-    client: &'a Client,
-    path: String,
-    after: Option<String>,
-    limit: u32,
-    fields: ChildFields,
-    consistency: Consistency,
+    pub(crate) client: &'a Client,
+    pub(crate) path: String,
+    pub(crate) after: Option<String>,
+    pub(crate) limit: u32,
+    pub(crate) fields: ChildFields,
+    pub(crate) consistency: Consistency,
 }
 read_call!(ListCall -> Children);
 
 impl<'a> ListCall<'a> {
-    pub(crate) fn new(client: &'a Client, path: &str) -> ListCall<'a> {
-        ListCall {
-            client,
-            path: client.chroot.to_server_path(path),
-            after: None,
-            limit: 0,
-            fields: ChildFields::NAME,
-            consistency: client.consistency,
-        }
-    }
-
     consistency!();
 
     /// Lists only the children whose names sort after `name`, for pagination.
@@ -508,17 +466,13 @@ fn multi_read<T: 'static>(
 #[derive(Clone, Debug)]
 #[must_use = "a call does nothing until it is sent or awaited"]
 pub struct AclCall<'a> {
-    client: &'a Client,
-    path: String,
-    consistency: Consistency,
+    pub(crate) client: &'a Client,
+    pub(crate) path: String,
+    pub(crate) consistency: Consistency,
 }
 read_call!(AclCall -> (Vec<AclEntry>, Stat));
 
-impl<'a> AclCall<'a> {
-    pub(crate) fn new(client: &'a Client, path: &str) -> AclCall<'a> {
-        AclCall { client, path: client.chroot.to_server_path(path), consistency: client.consistency }
-    }
-
+impl AclCall<'_> {
     consistency!();
 
     fn queue(self, order: ReadOrder) -> Pending<(Vec<AclEntry>, Stat)> {
@@ -534,17 +488,13 @@ impl<'a> AclCall<'a> {
 #[derive(Clone, Debug)]
 #[must_use = "a call does nothing until it is sent or awaited"]
 pub struct EphemeralsCall<'a> {
-    client: &'a Client,
-    prefix: String,
-    consistency: Consistency,
+    pub(crate) client: &'a Client,
+    pub(crate) prefix: String,
+    pub(crate) consistency: Consistency,
 }
 read_call!(EphemeralsCall -> Vec<String>);
 
-impl<'a> EphemeralsCall<'a> {
-    pub(crate) fn new(client: &'a Client) -> EphemeralsCall<'a> {
-        EphemeralsCall { client, prefix: client.chroot.to_server_path("/"), consistency: client.consistency }
-    }
-
+impl EphemeralsCall<'_> {
     consistency!();
 
     /// Lists only paths that start with this prefix.
@@ -569,17 +519,13 @@ impl<'a> EphemeralsCall<'a> {
 #[derive(Clone, Debug)]
 #[must_use = "a call does nothing until it is sent or awaited"]
 pub struct CountCall<'a> {
-    client: &'a Client,
-    path: String,
-    consistency: Consistency,
+    pub(crate) client: &'a Client,
+    pub(crate) path: String,
+    pub(crate) consistency: Consistency,
 }
 read_call!(CountCall -> u64);
 
-impl<'a> CountCall<'a> {
-    pub(crate) fn new(client: &'a Client, path: &str) -> CountCall<'a> {
-        CountCall { client, path: client.chroot.to_server_path(path), consistency: client.consistency }
-    }
-
+impl CountCall<'_> {
     consistency!();
 
     fn queue(self, order: ReadOrder) -> Pending<u64> {

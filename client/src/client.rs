@@ -12,9 +12,9 @@ use futures_util::Stream;
 use quorate_core::access::acl::{AclEntry, Identity};
 use quorate_core::error::ErrorKind;
 use quorate_core::id::{MemberId, SessionId, Zxid};
-use quorate_core::operations::command::Operation;
+use quorate_core::operations::command::{Create, Operation};
 use quorate_core::operations::reply::{ReadResult, SessionInfo};
-use quorate_core::operations::request::{Consistency, ReadRequest, WatchKind};
+use quorate_core::operations::request::{ChildFields, Consistency, ReadRequest, WatchKind};
 use quorate_core::tree::znode::CreateMode;
 use tokio::sync::watch;
 
@@ -81,7 +81,10 @@ impl Client {
     /// `NodeExists`, `NoNode` (the parent is missing), `NoChildrenForEphemerals`, `NoAuth`,
     /// `InvalidAcl`, `BadArguments`, `TooLarge`, `QuotaExceeded`.
     pub fn create(&self, path: &str, data: impl Into<Bytes>) -> CreateCall<'_> {
-        CreateCall::new(self, path, data.into())
+        let path = self.chroot.to_server_path(path);
+        let data = Some(data.into());
+        let create = Create { path, data, acl: AclEntry::open(), mode: CreateMode::Persistent };
+        CreateCall { client: self, create }
     }
 
     /// Reads a node's data and Stat.
@@ -89,7 +92,7 @@ impl Client {
     /// # Errors
     /// `NoNode`, `NoAuth`.
     pub fn get(&self, path: &str) -> GetCall<'_> {
-        GetCall::new(self, path)
+        GetCall { client: self, path: self.chroot.to_server_path(path), consistency: self.consistency }
     }
 
     /// Reads a node's Stat. Returns `None` if the node does not exist.
@@ -97,7 +100,7 @@ impl Client {
     /// # Errors
     /// `NoAuth`.
     pub fn exists(&self, path: &str) -> ExistsCall<'_> {
-        ExistsCall::new(self, path)
+        ExistsCall { client: self, path: self.chroot.to_server_path(path), consistency: self.consistency }
     }
 
     /// Lists a node's children in name order.
@@ -105,7 +108,14 @@ impl Client {
     /// # Errors
     /// `NoNode`, `NoAuth`.
     pub fn list(&self, path: &str) -> ListCall<'_> {
-        ListCall::new(self, path)
+        ListCall {
+            client: self,
+            path: self.chroot.to_server_path(path),
+            after: None,
+            limit: 0,
+            fields: ChildFields::NAME,
+            consistency: self.consistency,
+        }
     }
 
     /// Sets a node's data.
@@ -113,7 +123,7 @@ impl Client {
     /// # Errors
     /// `NoNode`, `BadVersion`, `NoAuth`, `TooLarge`, `QuotaExceeded`.
     pub fn set(&self, path: &str, data: impl Into<Bytes>) -> SetCall<'_> {
-        SetCall::new(self, path, data.into())
+        SetCall { client: self, path: self.chroot.to_server_path(path), data: Some(data.into()), version: -1 }
     }
 
     /// Deletes a childless node.
@@ -121,7 +131,7 @@ impl Client {
     /// # Errors
     /// `NoNode`, `BadVersion`, `NotEmpty`, `NoAuth`.
     pub fn delete(&self, path: &str) -> DeleteCall<'_> {
-        DeleteCall::new(self, path)
+        DeleteCall { client: self, path: self.chroot.to_server_path(path), version: -1 }
     }
 
     /// Deletes a node and all its descendants in one transaction.
@@ -129,7 +139,8 @@ impl Client {
     /// # Errors
     /// `NoNode`, `BadVersion`, `NoAuth`, `TooLarge` (more nodes than the limit).
     pub fn delete_recursive(&self, path: &str) -> DeleteRecursiveCall<'_> {
-        DeleteRecursiveCall::new(self, path)
+        let limit = quorate_proto::convert::writes::DELETE_LIMIT_DEFAULT;
+        DeleteRecursiveCall { client: self, path: self.chroot.to_server_path(path), version: -1, limit }
     }
 
     /// Starts a transaction: several operations that are applied atomically.
@@ -142,7 +153,7 @@ impl Client {
     /// # Errors
     /// `NoNode`, `NoAuth` (neither READ nor ADMIN).
     pub fn acl(&self, path: &str) -> AclCall<'_> {
-        AclCall::new(self, path)
+        AclCall { client: self, path: self.chroot.to_server_path(path), consistency: self.consistency }
     }
 
     /// Sets a node's ACL.
@@ -150,7 +161,7 @@ impl Client {
     /// # Errors
     /// `NoNode`, `BadVersion` (of the ACL), `NoAuth`, `InvalidAcl`.
     pub fn set_acl(&self, path: &str, acl: Vec<AclEntry>) -> SetAclCall<'_> {
-        SetAclCall::new(self, path, acl)
+        SetAclCall { client: self, path: self.chroot.to_server_path(path), acl, version: -1 }
     }
 
     /// Watches a node until the returned stream is dropped. The watch survives reconnects.
@@ -164,7 +175,8 @@ impl Client {
 
     /// Lists the paths of this session's ephemeral nodes.
     pub fn ephemerals(&self) -> EphemeralsCall<'_> {
-        EphemeralsCall::new(self)
+        let prefix = self.chroot.to_server_path("/");
+        EphemeralsCall { client: self, prefix, consistency: self.consistency }
     }
 
     /// Counts the descendants of the node at `path`.
@@ -172,7 +184,7 @@ impl Client {
     /// # Errors
     /// `NoNode`.
     pub fn count_descendants(&self, path: &str) -> CountCall<'_> {
-        CountCall::new(self, path)
+        CountCall { client: self, path: self.chroot.to_server_path(path), consistency: self.consistency }
     }
 
     /// Waits until the member has caught up with the leader. Later reads of this client, including
