@@ -303,7 +303,8 @@ impl<'a> GetCall<'a> {
     /// deleted.
     pub fn and_watch(self) -> AndWatch<'a, Node> {
         let request = ReadRequest::Get { path: self.path.clone(), watch: None };
-        AndWatch::new(self.client, request, self.path, WatchKind::Data, self.consistency, node)
+        let Self { client, path, consistency } = self;
+        AndWatch { client, request, path, kind: WatchKind::Data, consistency, finish: node }
     }
 }
 
@@ -342,7 +343,8 @@ impl<'a> ExistsCall<'a> {
     /// changes.
     pub fn and_watch(self) -> AndWatch<'a, Option<Stat>> {
         let request = ReadRequest::Exists { path: self.path.clone(), watch: None };
-        AndWatch::new(self.client, request, self.path, WatchKind::Exists, self.consistency, existing)
+        let Self { client, path, consistency } = self;
+        AndWatch { client, request, path, kind: WatchKind::Exists, consistency, finish: existing }
     }
 }
 
@@ -407,7 +409,8 @@ impl<'a> ListCall<'a> {
     /// or when the node itself is deleted.
     pub fn and_watch(self) -> AndWatch<'a, Children> {
         let request = self.request();
-        AndWatch::new(self.client, request, self.path, WatchKind::Child, self.consistency, children)
+        let Self { client, path, consistency, .. } = self;
+        AndWatch { client, request, path, kind: WatchKind::Child, consistency, finish: children }
     }
 }
 

@@ -233,27 +233,16 @@ impl Future for OneShot {
 #[derive(Clone, Debug)]
 #[must_use = "a call does nothing until it is sent or awaited"]
 pub struct AndWatch<'a, T> {
-    client: &'a Client,
-    request: ReadRequest,
-    path: String,
-    kind: WatchKind,
-    consistency: Consistency,
-    finish: fn(ResponseResult) -> Result<T>,
+    pub(crate) client: &'a Client,
+    pub(crate) request: ReadRequest,
+    /// A server path, with the chroot already applied.
+    pub(crate) path: String,
+    pub(crate) kind: WatchKind,
+    pub(crate) consistency: Consistency,
+    pub(crate) finish: fn(ResponseResult) -> Result<T>,
 }
 
-impl<'a, T: 'static> AndWatch<'a, T> {
-    /// Creates the call. `path` is a server path, with the chroot already applied.
-    pub(crate) fn new(
-        client: &'a Client,
-        request: ReadRequest,
-        path: String,
-        kind: WatchKind,
-        consistency: Consistency,
-        finish: fn(ResponseResult) -> Result<T>,
-    ) -> AndWatch<'a, T> {
-        AndWatch { client, request, path, kind, consistency, finish }
-    }
-
+impl<T: 'static> AndWatch<'_, T> {
     /// Queues the read and its watch. The read does not see writes that are sent after this call, but those
     /// writes do trigger the watch.
     ///
