@@ -23,6 +23,7 @@ use crate::calls::{
     ListCall, ResponseResult, SetAclCall, SetCall, read_result, unexpected,
 };
 use crate::chroot::Chroot;
+use crate::credential::Credential;
 use crate::error::{Error, Result};
 use crate::options::ClientBuilder;
 use crate::pending::Pending;
@@ -203,7 +204,7 @@ impl Client {
     /// Fails with `AuthFailed` if the member rejects the credential. The member then closes the connection,
     /// and the client resumes the session without this credential.
     pub fn auth(&self, scheme: &str, credential: impl Into<Bytes>) -> Pending<()> {
-        let receiver = self.handle.submit(JobKind::Auth(scheme.into(), credential.into()));
+        let receiver = self.handle.submit(JobKind::Auth(Credential::new(scheme, credential)));
         Pending::new(receiver, |response| response.map(drop))
     }
 

@@ -21,7 +21,6 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Instant;
 
 use arc_swap::ArcSwapOption;
-use bytes::Bytes;
 use quorate_core::id::{SessionId, Zxid};
 use quorate_core::operations::command::Operation;
 use quorate_core::operations::reply::{ReadResult, WriteResult};
@@ -93,7 +92,7 @@ pub(crate) enum JobKind {
     Cleanup(Operation, OnDenial),
     /// A read, with the sending end of the watch that it registers, if any.
     Read(ReadRequest, Consistency, ReadOrder, Option<WatchSender>),
-    Auth(String, Bytes),
+    Auth(Credential),
     Close,
 }
 

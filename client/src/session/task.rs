@@ -454,8 +454,7 @@ impl Task {
                 }
                 (read_request(0, request, consistency), Purpose::Watch(key))
             }
-            JobKind::Auth(scheme, credential) => {
-                let credential = Credential::new(scheme, credential);
+            JobKind::Auth(credential) => {
                 let earlier = self.renewal.without_owner(&self.options.credentials, &credential);
                 self.present(earlier);
                 (Ok(auth_request(&credential)), Purpose::Auth(credential))
