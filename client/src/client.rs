@@ -61,10 +61,6 @@ impl Client {
         ClientBuilder::default()
     }
 
-    pub(crate) fn new(handle: Handle, chroot: Chroot, consistency: Consistency) -> Client {
-        Client { handle: Arc::new(handle), chroot, consistency, own_instances: Arc::default() }
-    }
-
     /// Returns a client that shares this session and resolves all paths relative to `path`. Does not create
     /// the node at `path`.
     ///
@@ -146,7 +142,7 @@ impl Client {
 
     /// Starts a transaction: several operations that are applied atomically.
     pub fn transaction(&self) -> Transaction<'_> {
-        Transaction::new(self)
+        Transaction { client: self, operations: Vec::new() }
     }
 
     /// Reads a node's ACL.

@@ -1,5 +1,6 @@
 //! The builder of a client, and its options.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -194,7 +195,7 @@ impl ClientBuilder {
         let connector = Connector::new(self.failover()?.shuffled(), self.compression);
         let consistency = self.options.consistency;
         let handle = session::open(self.options, connector).await?;
-        Ok(Client::new(handle, chroot, consistency))
+        Ok(Client { handle: Arc::new(handle), chroot, consistency, own_instances: Arc::default() })
     }
 
     /// Opens a plain gRPC channel to one member, preferring a member that can reach a quorum. Use it for the

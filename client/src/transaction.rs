@@ -30,8 +30,8 @@ use crate::pending::Pending;
 #[derive(Clone, Debug)]
 #[must_use = "a transaction does nothing until it is sent or awaited"]
 pub struct Transaction<'a> {
-    client: &'a Client,
-    operations: Vec<MultiOperation>,
+    pub(crate) client: &'a Client,
+    pub(crate) operations: Vec<MultiOperation>,
 }
 
 /// The result of a transaction.
@@ -43,11 +43,7 @@ pub struct Committed {
     pub results: Vec<crate::WriteResult>,
 }
 
-impl<'a> Transaction<'a> {
-    pub(crate) fn new(client: &'a Client) -> Transaction<'a> {
-        Transaction { client, operations: Vec::new() }
-    }
-
+impl Transaction<'_> {
     /// Creates a persistent node with an open ACL.
     pub fn create(self, path: &str, data: impl Into<Bytes>) -> Self {
         self.create_with(path, data, CreateMode::Persistent, AclEntry::open())
