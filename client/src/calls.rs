@@ -438,7 +438,7 @@ pub(crate) fn lists(client: &Client, calls: &[ListCall<'_>]) -> Pending<Vec<Chil
 /// children that have exactly `data`.
 pub(crate) fn list_except(client: &Client, path: &str, data: &'static [u8]) -> Pending<Children> {
     let request = ReadRequest::ListExcept { path: client.chroot.to_server_path(path), data: data.into() };
-    client.read(request, Consistency::Session, ReadOrder::Relaxed, |response, _| children(response))
+    client.session_read(request, children)
 }
 
 /// Queues an atomic read of several nodes. It yields the result for each path, and the zxid of the read.
@@ -454,7 +454,7 @@ fn multi_read<T: 'static>(
     reads: Vec<ReadRequest>,
     finish: fn(Vec<Result<ReadResult>>, Zxid) -> Result<T>,
 ) -> Pending<T> {
-    client.read(ReadRequest::Multi(reads), Consistency::Session, ReadOrder::Relaxed, move |response, _| {
+    client.session_read(ReadRequest::Multi(reads), move |response| {
         let response = response?;
         let zxid = response.zxid;
         let results = match read_result(Ok(response))? {

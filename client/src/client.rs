@@ -206,11 +206,9 @@ impl Client {
 
     /// Returns the identities that this session has authenticated as.
     pub fn identities(&self) -> Pending<Vec<Identity>> {
-        self.read(ReadRequest::WhoAmI, Consistency::Session, ReadOrder::Relaxed, |response, _| {
-            match read_result(response)? {
-                ReadResult::Identities(identities) => Ok(identities),
-                other => Err(unexpected(&other)),
-            }
+        self.session_read(ReadRequest::WhoAmI, |response| match read_result(response)? {
+            ReadResult::Identities(identities) => Ok(identities),
+            other => Err(unexpected(&other)),
         })
     }
 
@@ -398,6 +396,15 @@ impl Client {
         let receiver = self.handle.submit(JobKind::Read(request, consistency, order, None));
         let chroot = self.chroot.clone();
         Pending::new(receiver, move |response| finish(response, &chroot))
+    }
+
+    /// Queues a read that sees this session's earlier writes, and is always retried after a reconnect.
+    pub(crate) fn session_read<T: 'static>(
+        &self,
+        request: ReadRequest,
+        finish: impl FnOnce(ResponseResult) -> Result<T> + Send + 'static,
+    ) -> Pending<T> {
+        self.read(request, Consistency::Session, ReadOrder::Relaxed, move |response, _| finish(response))
     }
 
     /// Deletes the node at `path`, but only if it was created at the zxid `created`. Succeeds without effect

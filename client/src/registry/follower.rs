@@ -21,7 +21,6 @@ use crate::calls::{read_result, unexpected};
 use crate::client::Client;
 use crate::error::{Error, Result, if_exists};
 use crate::failover::Backoff;
-use crate::session::ReadOrder;
 use crate::sync::OwnedTask;
 use crate::watch::{NodeEvent, Watch, WatchEvent};
 
@@ -234,18 +233,11 @@ impl Updater {
     /// Returns the last zxid that the member has applied, by sending a read.
     async fn applied_zxid(&self) -> Result<Zxid> {
         let request = ReadRequest::Exists { path: self.name.path(), watch: None };
-        let pending =
-            self.client.read(
-                request,
-                Consistency::Session,
-                ReadOrder::Relaxed,
-                |response, _| match response {
-                    Ok(response) => Ok(response.zxid),
-                    Err(Error::Refused { error, zxid }) if error.kind == ErrorKind::NoNode => Ok(zxid),
-                    Err(error) => Err(error),
-                },
-            );
-        pending.await
+        match self.client.session_read(request, |response| response).await {
+            Ok(response) => Ok(response.zxid),
+            Err(Error::Refused { error, zxid }) if error.kind == ErrorKind::NoNode => Ok(zxid),
+            Err(error) => Err(error),
+        }
     }
 
     fn settle(&mut self) -> Arc<View> {
@@ -310,11 +302,7 @@ impl Updater {
             let start = queues.len().saturating_sub(limit);
             let request =
                 ReadRequest::Multi(queues[start..].iter().map(|queue| self.table.listing(*queue)).collect());
-            match self
-                .client
-                .read(request, Consistency::Session, ReadOrder::Relaxed, |response, _| read_result(response))
-                .await
-            {
+            match self.client.session_read(request, read_result).await {
                 Ok(ReadResult::Multi(results)) if start + results.len() == queues.len() => {
                     for (queue, result) in queues.drain(start..).zip(results) {
                         self.table
