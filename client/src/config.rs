@@ -13,7 +13,7 @@ use quorate_core::tree::znode::Stat;
 
 use crate::chroot::Chroot;
 use crate::client::Client;
-use crate::error::{Error, Result, if_exists};
+use crate::error::{Error, Result, if_exists, rejected};
 use crate::recipes::require_stat;
 
 /// A configuration value. Returned by [`Client::config`].
@@ -165,8 +165,4 @@ impl Config {
             }
         }
     }
-}
-
-fn rejected(error: Rejection) -> Error {
-    Error::Refused { error, zxid: Zxid(0) }
 }

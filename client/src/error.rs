@@ -94,6 +94,11 @@ impl Error {
 /// The result of a call.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
+/// Returns the error for a rejection that has no zxid.
+pub(crate) fn rejected(error: quorate_core::error::Error) -> Error {
+    Error::Refused { error, zxid: Zxid(0) }
+}
+
 /// Turns the error `NoNode` into `None`.
 pub(crate) fn if_exists<T>(result: Result<T>) -> Result<Option<T>> {
     match result {

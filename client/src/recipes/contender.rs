@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use quorate_core::error::ErrorKind;
+use quorate_core::error::{Error as Rejection, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::operations::command::{CONTENDER, queue_number};
 use quorate_core::operations::reply::Child;
@@ -28,7 +28,7 @@ use quorate_core::watches::change::EventKind;
 use super::nearest;
 use crate::calls::Created;
 use crate::client::Client;
-use crate::error::{Error, Result, if_exists};
+use crate::error::{Error, Result, if_exists, rejected};
 use crate::failover::Backoff;
 use crate::pending::Pending;
 use crate::session::OnDenial;
@@ -344,19 +344,12 @@ fn is_deletion(event: &NodeEvent) -> bool {
 /// Unwraps the Stat that a list call returned for the child at `path`. Fails with `NoAuth` if it is `None`,
 /// because the server omits the Stat of a child that the client may not read.
 pub(crate) fn require_stat(path: &str, stat: Option<Stat>) -> Result<Stat> {
-    stat.ok_or_else(|| {
-        let error =
-            quorate_core::error::Error::new(ErrorKind::NoAuth, format!("no READ permission on {path}"));
-        Error::Refused { error, zxid: Zxid(0) }
-    })
+    stat.ok_or_else(|| rejected(Rejection::new(ErrorKind::NoAuth, format!("no READ permission on {path}"))))
 }
 
 pub(super) fn lost(token: Zxid) -> Error {
-    let error = quorate_core::error::Error::new(
-        ErrorKind::GuardFailed,
-        format!(
-            "the lock, leadership or queue position with fencing token {token} is lost: its node was deleted"
-        ),
+    let detail = format!(
+        "the lock, leadership or queue position with fencing token {token} is lost: its node was deleted"
     );
-    Error::Refused { error, zxid: token }
+    Error::Refused { error: Rejection::new(ErrorKind::GuardFailed, detail), zxid: token }
 }

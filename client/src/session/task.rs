@@ -36,7 +36,7 @@ use super::{
 };
 use crate::connector::{AttemptError, Connection, Connector, stream_error};
 use crate::credential::{Credential, RENEWAL_GRACE};
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, rejected};
 use crate::failover::Backoff;
 use crate::options::Options;
 use crate::renewal::Renewal;
@@ -166,9 +166,7 @@ impl Task {
                 Err(failure) if self.renews_credentials(&failure, left / 2).await => {
                     last = Some(failure.error)
                 }
-                Err(AttemptError { error, .. }) if ends_session(&error) => {
-                    return Err(Error::Refused { error, zxid: Zxid(0) });
-                }
+                Err(AttemptError { error, .. }) if ends_session(&error) => return Err(rejected(error)),
                 // Keep the previous error: it is more informative than that of an attempt cut short by the
                 // deadline.
                 Err(_) if last.is_some() && Instant::now() >= give_up => {}
@@ -335,7 +333,7 @@ impl Task {
                     return Err(Error::SessionExpired);
                 }
                 Ok(Err(AttemptError { error, .. })) if error.kind == ErrorKind::AuthFailed => {
-                    at_deadline = Error::Refused { error, zxid: Zxid(0) };
+                    at_deadline = rejected(error);
                     if self.shared.rejection.swap(Some(Arc::new(at_deadline.clone()))).is_none() {
                         tracing::warn!(session = %self.session, error = %at_deadline, "cannot resume the session; retrying");
                     }
@@ -349,9 +347,7 @@ impl Task {
                     self.options.credentials =
                         self.options.credentials.iter().map(Credential::reloaded).collect();
                 }
-                Ok(Err(AttemptError { error, .. })) if ends_session(&error) => {
-                    return Err(Error::Refused { error, zxid: Zxid(0) });
-                }
+                Ok(Err(AttemptError { error, .. })) if ends_session(&error) => return Err(rejected(error)),
                 Ok(Err(AttemptError { error, .. })) => {
                     at_deadline = Error::SessionExpired;
                     tracing::debug!(session = %self.session, %error, "failed to resume the session")
@@ -467,7 +463,7 @@ impl Task {
                     request.encoded_len()
                 );
                 let error = quorate_core::error::Error::new(ErrorKind::TooLarge, detail);
-                drop(respond.send(Err(Error::Refused { error, zxid: Zxid(0) })));
+                drop(respond.send(Err(rejected(error))));
             }
             Ok(request) => self.requests.push(request, respond, purpose, order),
             // The caller may have dropped its future.
