@@ -86,5 +86,15 @@ pub struct ClusterOptions {
 
 #[pyfunction]
 pub fn named_cluster(name: Option<&str>) -> Result<Option<ClusterOptions>> {
-    Ok(NamedCluster::load(name)?.map(|(cluster, directory)| ClusterOptions { directory, endpoints: cluster.endpoints, auth_file: cluster.auth_file, tls_ca: cluster.tls_ca, tls_cert: cluster.tls_cert, tls_key: cluster.tls_key, tls_server_name: cluster.tls_server_name, gzip: cluster.gzip, zstd: cluster.zstd, }))
+    Ok(NamedCluster::load(name)?.map(|(cluster, directory)| ClusterOptions {
+        directory,
+        endpoints: cluster.endpoints,
+        auth_file: cluster.auth_file,
+        tls_ca: cluster.tls_ca,
+        tls_cert: cluster.tls_cert,
+        tls_key: cluster.tls_key,
+        tls_server_name: cluster.tls_server_name,
+        gzip: cluster.gzip,
+        zstd: cluster.zstd,
+    }))
 }
