@@ -99,7 +99,7 @@ impl ConnectionInfo {
     fn of(socket: &Socket) -> ConnectionInfo {
         let caller = socket.caller().clone();
         let is_local = caller.address.is_some_and(|address| address.ip().to_canonical().is_loopback());
-        ConnectionInfo { is_secure: is_local || socket.is_encrypted(), caller }
+        ConnectionInfo { is_secure: is_local || socket.caller().is_encrypted, caller }
     }
 }
 

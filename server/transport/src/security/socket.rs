@@ -1,5 +1,6 @@
 //! An established connection (TCP, TLS or Unix socket), with the authenticated identities of its remote end.
 
+use std::fmt::Debug;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -51,7 +52,7 @@ impl Caller {
 /// A TCP, TLS or Unix socket connection and its [`Caller`].
 #[derive(Debug)]
 pub struct Socket {
-    stream: Stream,
+    stream: Box<dyn Stream>,
     pub(crate) caller: Caller,
     /// Whether the client uses plaintext on a port that requires TLS. The frontend must then respond with an
     /// error.
@@ -64,22 +65,19 @@ pub struct Socket {
     put_back: Bytes,
 }
 
-#[derive(Debug)]
-enum Stream {
-    Plain(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
-    Local(UnixStream),
-}
+trait Stream: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin + 'static {}
+
+impl<S: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin + 'static> Stream for S {}
 
 impl Socket {
-    fn new(stream: Stream, caller: Caller, validity: Option<Box<Validity>>) -> Socket {
+    fn new(stream: Box<dyn Stream>, caller: Caller, validity: Option<Box<Validity>>) -> Socket {
         Socket { stream, caller, lacks_tls: false, permit: None, validity, put_back: Bytes::new() }
     }
 
     /// Wraps a plaintext connection.
     pub fn plain(stream: TcpStream, address: Option<SocketAddr>) -> Socket {
         let caller = Caller { address, ..Caller::default() };
-        Socket::new(Stream::Plain(stream), caller, None)
+        Socket::new(Box::new(stream), caller, None)
     }
 
     /// Wraps a TLS connection after its handshake, and extracts the caller's identities from its certificate.
@@ -99,19 +97,14 @@ impl Socket {
         };
         let validity = (!chain.is_empty()).then(|| Box::new(Validity::new(remote, chain, trust)));
         let caller = Caller { address, authenticated, is_encrypted: true, ..Caller::default() };
-        Socket::new(Stream::Tls(Box::new(stream)), caller, validity)
+        Socket::new(Box::new(stream), caller, validity)
     }
 
     /// Wraps a connection to the admin socket, whose caller is the superuser.
     pub fn of_superuser(stream: UnixStream) -> Socket {
         let authenticated = [Identity::superuser()].into();
         let caller = Caller { authenticated, ..Caller::default() };
-        Socket::new(Stream::Local(stream), caller, None)
-    }
-
-    /// Returns whether the connection uses TLS.
-    pub fn is_encrypted(&self) -> bool {
-        matches!(self.stream, Stream::Tls(_))
+        Socket::new(Box::new(stream), caller, None)
     }
 
     /// Makes the next read return `bytes` first. Used to restore the bytes that protocol detection has
@@ -164,11 +157,7 @@ impl AsyncRead for Socket {
             return Poll::Ready(Ok(()));
         }
         let filled = buffer.filled().len();
-        let outcome = match &mut self.stream {
-            Stream::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
-            Stream::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
-            Stream::Local(stream) => Pin::new(stream).poll_read(context, buffer),
-        };
+        let outcome = Pin::new(&mut self.stream).poll_read(context, buffer);
         self.supervise(context, outcome, buffer.filled().len() - filled)
     }
 }
@@ -180,11 +169,7 @@ impl AsyncWrite for Socket {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         self.validity.as_deref_mut().map_or(Ok(()), Validity::check)?;
-        let outcome = match &mut self.stream {
-            Stream::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
-            Stream::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
-            Stream::Local(stream) => Pin::new(stream).poll_write(context, bytes),
-        };
+        let outcome = Pin::new(&mut self.stream).poll_write(context, bytes);
         self.supervise(context, outcome, 0)
     }
 
@@ -194,35 +179,19 @@ impl AsyncWrite for Socket {
         bytes: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         self.validity.as_deref_mut().map_or(Ok(()), Validity::check)?;
-        let outcome = match &mut self.stream {
-            Stream::Plain(stream) => Pin::new(stream).poll_write_vectored(context, bytes),
-            Stream::Tls(stream) => Pin::new(stream).poll_write_vectored(context, bytes),
-            Stream::Local(stream) => Pin::new(stream).poll_write_vectored(context, bytes),
-        };
+        let outcome = Pin::new(&mut self.stream).poll_write_vectored(context, bytes);
         self.supervise(context, outcome, 0)
     }
 
     fn is_write_vectored(&self) -> bool {
-        match &self.stream {
-            Stream::Plain(stream) => stream.is_write_vectored(),
-            Stream::Tls(stream) => stream.is_write_vectored(),
-            Stream::Local(stream) => stream.is_write_vectored(),
-        }
+        self.stream.is_write_vectored()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut self.stream {
-            Stream::Plain(stream) => Pin::new(stream).poll_flush(context),
-            Stream::Tls(stream) => Pin::new(stream).poll_flush(context),
-            Stream::Local(stream) => Pin::new(stream).poll_flush(context),
-        }
+        Pin::new(&mut self.stream).poll_flush(context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut self.stream {
-            Stream::Plain(stream) => Pin::new(stream).poll_shutdown(context),
-            Stream::Tls(stream) => Pin::new(stream).poll_shutdown(context),
-            Stream::Local(stream) => Pin::new(stream).poll_shutdown(context),
-        }
+        Pin::new(&mut self.stream).poll_shutdown(context)
     }
 }
