@@ -69,7 +69,7 @@ pub(crate) fn decode_for(operation: &Operation, bytes: &[u8]) -> WriteReply {
 
 impl Stat {
     /// Appends the Stat in postcard encoding.
-    fn encode(&self, out: &mut Vec<u8>) {
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
         let mut integers = VarintBuffer::<90>::new();
         for zxid in [self.czxid, self.mzxid, self.pzxid] {
             integers.put_u64(zxid.0);

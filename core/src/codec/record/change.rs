@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::access::acl_table::{AclId, AclTable};
-use crate::codec::primitives::{DecodeError, Reader, VarintBuffer, put_bytes, put_u64};
+use crate::codec::primitives::{DecodeError, Reader, put_bytes, put_u64};
 use crate::id::{Position, SessionId, Timestamp, Zxid};
 use crate::tree::znode::Stat;
 use crate::watches::change::{Change, ChangeKind, Value};
@@ -38,19 +38,10 @@ pub(crate) fn encode(change: &Change, acls: [AclId; 2], out: &mut Vec<u8>) {
 /// Appends a delta-encoded Stat: zxids relative to the change's zxid, and mtime relative to ctime. Most
 /// deltas take one or two bytes.
 fn put_stat(out: &mut Vec<u8>, stat: &Stat, zxid: Zxid) {
-    let mut integers = VarintBuffer::<90>::new();
-    for other in [stat.czxid, stat.mzxid, stat.pzxid] {
-        integers.put_u64(zxid.0.wrapping_sub(other.0));
-    }
-    integers.put_i64(stat.ctime.0);
-    integers.put_i64(stat.mtime.0.wrapping_sub(stat.ctime.0));
-    for version in [stat.version, stat.cversion, stat.aversion] {
-        integers.put_i64(version.into());
-    }
-    integers.put_u64(stat.ephemeral_owner.0);
-    integers.put_i64(stat.data_length.into());
-    integers.put_i64(stat.num_children.into());
-    out.extend_from_slice(integers.as_slice());
+    let [czxid, mzxid, pzxid] =
+        [stat.czxid, stat.mzxid, stat.pzxid].map(|other| Zxid(zxid.0.wrapping_sub(other.0)));
+    let mtime = Timestamp(stat.mtime.0.wrapping_sub(stat.ctime.0));
+    Stat { czxid, mzxid, pzxid, mtime, ..*stat }.encode(out);
 }
 
 /// A decoded change that borrows from its block and refers to ACLs by id.
