@@ -136,23 +136,16 @@ impl ChangeLog {
     /// Appends an encoded change to the last block, or to a new block if that one is full. `hash` and
     /// `position` are those of the change, and `acls` identifies the ACLs of the changed node and its parent.
     pub fn append(&mut self, encoded: &[u8], hash: u128, position: Position, acls: [SizedAcl; 2]) {
-        let known = self.blocks.back().map_or(0, |block| block.acl_weight);
-        let is_at_block_end = self.is_at_block_end();
-        match self.blocks.back_mut() {
-            Some(block) if !is_at_block_end => {
-                block.add(encoded, hash, position, acls);
+        if self.is_at_block_end() {
+            if let Some(full) = self.blocks.back_mut() {
+                full.bytes.shrink_to_fit();
             }
-            full => {
-                if let Some(block) = full {
-                    block.bytes.shrink_to_fit();
-                }
-                let mut block = Block { bytes: Vec::with_capacity(BLOCK_BYTES + 256), ..Block::default() };
-                block.add(encoded, hash, position, acls);
-                self.blocks.push_back(block);
-            }
+            self.blocks.push_back(Block { bytes: Vec::with_capacity(BLOCK_BYTES + 256), ..Block::default() });
         }
-        let now = self.blocks.back().map_or(0, |block| block.acl_weight);
-        self.acl_weight += if is_at_block_end { now } else { now - known };
+        let block = self.blocks.back_mut().expect("an empty log is at a block's end");
+        let known = block.acl_weight;
+        block.add(encoded, hash, position, acls);
+        self.acl_weight += block.acl_weight - known;
         self.bytes += encoded.len() as u64;
         self.count += 1;
     }
