@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::Request;
 use axum::http::request::Parts;
-use axum::http::{StatusCode, header};
+use axum::http::{Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
@@ -37,7 +37,10 @@ struct Subscription {
 /// handler repeatedly and sends each changed response as an event. An error response ends the stream. Other
 /// requests pass through unchanged.
 pub async fn live(request: Request, next: Next) -> Response {
-    if request.headers().get(header::ACCEPT).is_none_or(|accept| accept != "text/event-stream") {
+    let wants_events =
+        request.headers().get(header::ACCEPT).is_some_and(|accept| accept == "text/event-stream");
+    // A write would be repeated, without its body.
+    if !wants_events || request.method() != Method::GET {
         return next.run(request).await;
     }
     let (head, _) = request.into_parts();

@@ -68,7 +68,9 @@ async fn cross_site_requests_are_rejected() {
 async fn changes_to_an_outdated_version_are_rejected() {
     let member = open().await;
     assert_eq!(member.change("POST", "/api/node?path=/a", "one").await.status, 200);
-    assert_eq!(member.change("PUT", "/api/value?path=/a&version=0", "two").await.status, 200);
+    // A write is no event stream, whatever its client accepts.
+    let headers = format!("{SAME_ORIGIN_HEADERS}Accept: text/event-stream\r\n");
+    assert_eq!(member.request_with("PUT", "/api/value?path=/a&version=0", &headers, "two").await.status, 200);
     for (method, path, word) in [
         ("PUT", "/api/value?path=/a&version=0", "conflict with a concurrent change"),
         ("POST", "/api/node?path=/a", "node /a already exists"),
