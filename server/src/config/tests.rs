@@ -79,6 +79,8 @@ fn loopback_checks_require_loopback_listeners_or_check_targets() {
     assert_eq!(open.expect("valid"), usual(false));
     let open = targets(|settings| settings.zookeeper_listen = Some("10.0.0.1:2181".into()));
     assert_eq!(open.expect("valid"), usual(false));
+    let open = targets(|settings| settings.consul_listen = Some("10.0.0.1:8500".into()));
+    assert_eq!(open.expect("valid"), usual(false));
     let v6 = targets(|settings| settings.client_listen = Some("[::1]:7400".into()));
     assert_eq!(v6.expect("valid"), usual(true));
     let named = targets(|settings| settings.check_targets = Some("127.0.0.0/8".into()));

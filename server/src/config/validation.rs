@@ -108,6 +108,7 @@ impl Settings {
             Some(self.client_listen()),
             self.zookeeper_listen.as_deref(),
             self.zookeeper_tls_listen.as_deref(),
+            self.consul_listen.as_deref(),
         ];
         Ok(CheckTargets::Standard { with_loopback: addresses.into_iter().flatten().all(is_loopback) })
     }
