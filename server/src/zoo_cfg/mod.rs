@@ -414,7 +414,7 @@ impl File {
                 None => (value.as_str(), None),
             };
             // Of several addresses (`multiAddress.enabled`), only the first is used.
-            let is_observer = members.ends_with(":observer");
+            let is_observer = members.to_ascii_lowercase().ends_with(":observer");
             let members = members.split('|').next().unwrap_or(members);
             let mut parts = members.rsplit(':').peekable();
             parts.next_if(|part| part.parse::<u16>().is_err());
@@ -527,7 +527,7 @@ mod tests {
         // the file from /zookeeper/config.
         let text = "dataDir=/d\nreconfigEnabled=true\ndynamicConfigFile=conf/zoo.cfg.dynamic.100000000\n";
         let dynamic = "server.1=a:2888:3888:participant;0.0.0.0:2181\nserver.2=b:2888:3888:participant;10.0.0.2:2182\n\
-                       server.3=c:2888:3888:observer;2181\nversion=100000000\n";
+                       server.3=c:2888:3888:OBSERVER;2181\nversion=100000000\n";
         let open = [("/d/myid", "2\n"), ("conf/zoo.cfg.dynamic.100000000", dynamic)];
         let (settings, ignored) = parse(text, files(&open)).expect("parses");
         assert_eq!(settings.member_id, Some(2));
