@@ -113,16 +113,23 @@ class TestDenial(Fixture):
         self.await_import(f"for-{user}")
         return running
 
-    def expect_denial(self, running: dict[str, subprocess.Popen], reason: str) -> None:
+    def expect_denial(self, running: dict[str, subprocess.Popen], reason: str, may_recover: bool) -> None:
+        """Checks that all commands give the reason. If access may return, only the holders of locks exit."""
         # An import needs its rights only when it has something to write.
-        eventually(lambda: running["watch"].poll() is not None)
+        eventually(lambda: reason in self.log("watch"))
         self.change_source("denied")
         for name, process in running.items():
             with self.subtests.test(reason, command=name):
-                assert process.wait(TIMEOUT) == 6, self.log(name)
-                assert reason in self.log(name)
+                if may_recover and name not in ("holder", "leader"):
+                    eventually(lambda name=name: reason in self.log(name))
+                    assert process.poll() is None, self.log(name)
+                    process.terminate()
+                    process.wait(TIMEOUT)
+                else:
+                    assert process.wait(TIMEOUT) == 6, self.log(name)
+                    assert reason in self.log(name)
 
-    def test_every_client_stops_with_the_reason(self) -> None:
+    def test_every_client_reports_the_reason(self) -> None:
         self.start(" ".join(REVOCATIONS), members=2)
         self.start_sources()
         # One endpoint is down, which must not make a denial look like an outage.
@@ -140,7 +147,7 @@ class TestDenial(Fixture):
             assert [self.request(user, *route)[0] for route in ROUTES] == [200, 200]
 
             self.admin(revocation)
-            self.expect_denial(running, reason)
+            self.expect_denial(running, reason, may_recover=user == "role")
             with self.subtests.test(user=user):
                 assert [self.request(user, *route)[0] for route in ROUTES] == [status, status]
             if user == "role":
@@ -167,16 +174,17 @@ class TestDenial(Fixture):
         assert [name for name, process in running.items() if process.poll() is not None] == []
         assert self.admin(nodes) == before
         self.admin("quorate token revoke ci")
-        self.expect_denial(running, "authentication failed")
+        self.expect_denial(running, "authentication failed", may_recover=True)
 
-    def test_an_acl_ends_a_watch(self) -> None:
+    def test_an_acl_suspends_a_watch(self) -> None:
         self.start("ann")
         command = f"quorate {client_files('ann')} --auth user:ann:password-1 watch /apps/shop/node --since 0"
         watch = self.spawn("watch", command)
         eventually(lambda: "created" in self.log("watch"))
         self.admin("quorate acl set /apps/shop/node user:other:r")
-        assert watch.wait(TIMEOUT) == 6
+        eventually(lambda: "permission denied" in self.log("watch"))
         assert self.attempt(command)[0] == 6
+        assert watch.poll() is None
 
     def test_wrong_credentials_do_not_fall_back_to_the_certificate(self) -> None:
         self.start("ann")
