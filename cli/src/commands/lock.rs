@@ -148,7 +148,7 @@ pub async fn contend<T>(
         if !has_waited {
             return Err(error);
         }
-        outage.begin(&context.output, &error);
+        outage.begin(&context.output, &Failure::from(error));
         outage.pause().await;
         if !client.state().borrow().is_over() {
             continue;
@@ -156,7 +156,7 @@ pub async fn contend<T>(
         *client = loop {
             match client.ensure_session().await {
                 Err(error) if context.api.may_recover(&Failure::from_client(&error, "")) => {
-                    outage.begin(&context.output, &error)
+                    outage.begin(&context.output, &Failure::from(error))
                 }
                 successor => break successor?,
             }

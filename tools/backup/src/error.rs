@@ -128,6 +128,11 @@ impl Error {
             )
     }
 
+    /// Returns whether the credential of `admin` has ended and cannot be renewed, so that no retry can succeed.
+    pub fn locks_out(&self, admin: &admin::Admin) -> bool {
+        self.is(ErrorKind::AuthFailed) && !admin.may_recover_from(&self.to_string())
+    }
+
     /// Returns how a request failed, if that is the cause.
     pub fn kind(&self) -> Option<ErrorKind> {
         match &*self.cause {

@@ -155,7 +155,7 @@ pub async fn import(command: ImportCommand, context: &mut Context) -> Outcome {
     let options = CopyOptions { follow, ..options("--path", path, delete, dry_run)? };
     let source = security.connect(&from).await?;
     let outcome = run(context.output, &options, async |progress| {
-        Ok(mirror::import(&source, &connect(context).await?, &options, progress).await?)
+        Ok(mirror::import(&source, &connect(context).await?, &context.api.admin, &options, progress).await?)
     })
     .await;
     source.close().await;

@@ -296,7 +296,7 @@ async fn report(context: &Context, registration: &ManagedRegistration, name: &st
             RegistrationState::Rejected(error)
                 if context.api.may_recover(&Failure::from_client(error, "")) =>
             {
-                outage.begin(output, error)
+                outage.begin(output, &Failure::from_client(error, ""))
             }
             RegistrationState::Rejected(error) | RegistrationState::Failed(error) => {
                 return Err(Failure::from_client(error, ""));

@@ -220,12 +220,7 @@ impl<'a> Archiver<'a> {
                 Err(failure) if failure.is_outage() && self.coverage.is_some() && !once => {
                     // Any call renews the credentials, if their files have changed.
                     match self.cluster.status().await.map_err(Error::from) {
-                        Err(denial)
-                            if denial.is(ErrorKind::AuthFailed)
-                                && !self.cluster.may_recover_from(&denial.to_string()) =>
-                        {
-                            break Err(denial);
-                        }
+                        Err(denial) if denial.locks_out(self.cluster) => break Err(denial),
                         status => status.err().unwrap_or(failure),
                     }
                 }

@@ -35,11 +35,12 @@ pub(super) struct PendingChanges {
 
 /// Collects watch events from `changed` into batches, and calls `pass` to copy each batch. `pass` returns the
 /// text for the progress bar. When `stop` resolves, the current call is allowed to finish, and `pass` is
-/// called once more to rescan the whole tree.
+/// called once more to rescan the whole tree. A failed pass is repeated if `may_recover` accepts its error.
 pub(super) async fn drive(
     mut changed: impl AsyncFnMut() -> Event,
     stop: impl Future<Output = ()>,
     report: &dyn Report,
+    may_recover: impl Fn(&Error) -> bool,
     mut pass: impl AsyncFnMut(&PendingChanges) -> Result<String>,
 ) -> Result {
     let mut stop = pin!(stop);
@@ -89,9 +90,9 @@ pub(super) async fn drive(
                 summary
             }
             // A server is unavailable, or a credential, right or quota that has worked is missing. Rescan afterwards.
-            Err(failure) if failure.is_outage() => {
+            Err(failure) if may_recover(&failure) => {
                 due.needs_rescan = true;
-                report.disconnected(Error::unavailable(failure.to_string()));
+                report.disconnected(failure);
                 "waiting for a connection".into()
             }
             Err(failure) => return Err(failure),
@@ -145,7 +146,8 @@ mod tests {
             passes.borrow_mut().push((due.paths.contains("/1"), due.needs_rescan));
             Ok(String::new())
         };
-        let following = timeout(Duration::from_secs(60), drive(changed, stop, &Silent, pass));
+        let following =
+            timeout(Duration::from_secs(60), drive(changed, stop, &Silent, Error::is_outage, pass));
         following.await.expect("stops in time").expect("every pass succeeds");
         let passes = passes.into_inner();
         assert_eq!((passes[0], passes[passes.len() - 1]), ((true, false), (false, true)));
@@ -173,7 +175,8 @@ mod tests {
             finished.set(finished.get() + u32::from(due.needs_rescan));
             Ok(String::new())
         };
-        let following = timeout(Duration::from_secs(60), drive(changed, stop, &Silent, pass));
+        let following =
+            timeout(Duration::from_secs(60), drive(changed, stop, &Silent, Error::is_outage, pass));
         following.await.expect("stops in time").expect("every pass succeeds");
         assert_eq!((begun.get(), finished.get()), (2, 2));
     }

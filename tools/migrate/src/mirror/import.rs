@@ -8,6 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use quorate::admin::Admin;
+use quorate_backup::Silent;
 use quorate_core::error::{Error as Rejection, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::kv::layout;
@@ -57,6 +59,7 @@ struct Comparison {
 pub(super) async fn run(
     zookeeper: &Client,
     target: &Connection,
+    admin: &Admin,
     scope: Scope,
     options: &CopyOptions,
     progress: &mut Progress<'_>,
@@ -66,7 +69,7 @@ pub(super) async fn run(
         marks.extend(bulk.imports().iter().filter(|mark| is_within(mark, &options.path)).cloned());
     }
     let mut import = Import { zookeeper, target, options, scope, copied: BTreeMap::new(), marks };
-    let outcome = import.run(progress).await;
+    let outcome = import.run(admin, progress).await;
     if outcome.is_err() || !options.dry_run {
         let heading =
             "clients cannot use these subtrees until you complete the import or run `quorate import release`";
@@ -87,11 +90,11 @@ pub async fn release(mut loader: Loader<impl BulkApi>) -> Result<Vec<String>> {
 }
 
 impl Import<'_> {
-    async fn run(&mut self, progress: &mut Progress<'_>) -> Result<Copied> {
+    async fn run(&mut self, admin: &Admin, progress: &mut Progress<'_>) -> Result<Copied> {
         let (top, report) = (self.scope.top.clone(), progress.report);
         // Set the watch before reading, so that no change is missed.
         let changes = if self.options.follow { Some(self.watch().await?) } else { None };
-        let first = self.compare(progress).await?;
+        let first = self.compare(progress, report).await?;
         announce(report, &first, &self.scope);
         self.warn_of_system_nodes(progress).await;
         if self.options.dry_run {
@@ -106,16 +109,17 @@ impl Import<'_> {
                 self.copy_pending(due, progress).await?;
                 Ok(format!("following: {}", progress.copied.summary()))
             };
-            follow::drive(async || changes.changed().await, stopped, report, pass).await?;
+            let may_recover = |failure: &Error| failure.is_outage() && !failure.locks_out(admin);
+            follow::drive(async || changes.changed().await, stopped, report, may_recover, pass).await?;
             self.warn_of_system_nodes(progress).await;
         }
-        let mut last = self.compare(progress).await?;
+        let mut last = self.compare(progress, report).await?;
         for _ in 0..REPAIR_ROUNDS_MAX {
             if last.plan.writes == 0 {
                 break;
             }
             self.write(last, progress).await?;
-            last = self.compare(progress).await?;
+            last = self.compare(progress, report).await?;
         }
         let plan = last.plan;
         // The last pass may have raised the zxid, even if it found nothing to write.
@@ -160,8 +164,8 @@ impl Import<'_> {
         system_nodes::warn(progress, &self.scope.top, children).await;
     }
 
-    /// Reads the source, and plans the copy. Fails if any node cannot be copied.
-    async fn compare(&self, progress: &mut Progress<'_>) -> Result<Comparison> {
+    /// Reads the source, and plans the copy. Fails if any nodes cannot be copied, and lists them in `problems`.
+    async fn compare(&self, progress: &mut Progress<'_>, problems: &dyn Report) -> Result<Comparison> {
         progress.report.begin("reading ZooKeeper");
         let sync = async || self.zookeeper.sync().await.map_err(|error| failure(&error, "/"));
         sync().await?;
@@ -179,7 +183,7 @@ impl Import<'_> {
         let copier =
             Copier { source: &tree, target, writer, options: &options, progress: &Steps(progress.report) };
         let plan = copier.check().await?;
-        outcome::reject(progress.report, &plan.problems, self.hint())?;
+        outcome::reject(problems, &plan.problems, self.hint())?;
         Ok(Comparison { tree, source, plan })
     }
 
@@ -271,7 +275,8 @@ impl Import<'_> {
         }
         // Whether a key may be written depends on other nodes, which only a whole comparison reads.
         if due.needs_rescan || due.paths.iter().any(|path| is_within(path, layout::ROOT)) {
-            let comparison = self.compare(progress).await?;
+            // This repeats throughout an outage, so only the error reports a problem.
+            let comparison = self.compare(progress, &Silent).await?;
             return self.write(comparison, progress).await;
         }
         // A child's creation or deletion also changes the Stat of its parent.

@@ -25,6 +25,7 @@ mod zookeeper_target;
 use std::fs::File;
 
 use futures_util::TryStreamExt;
+use quorate::admin::Admin;
 use quorate_core::access::roles;
 use quorate_core::access::tenants::QUOTA_ROOT;
 use quorate_core::cluster::version::NEWEST_VERSION;
@@ -51,10 +52,11 @@ const COUNTERS_LOST: &str = "versions, sequence counters, zxids and timestamps o
                              lose data";
 const KINDS_LOST: &str = "containers and TTL nodes cannot be recognized, and become persistent";
 
-/// Copies a subtree from a running ensemble.
+/// Copies a subtree from a running ensemble. `admin` has the credentials with which `target` was opened.
 pub async fn import(
     source: &zookeeper::Client,
     target: &Connection,
+    admin: &Admin,
     options: &CopyOptions,
     progress: &mut Progress<'_>,
 ) -> Result<Copied> {
@@ -81,7 +83,7 @@ pub async fn import(
              cversion: numbers may be skipped, but none is repeated",
         );
     }
-    let mut copied = import::run(source, target, scope, options, progress).await?;
+    let mut copied = import::run(source, target, admin, scope, options, progress).await?;
     if let Copied::Compared(summary) = &mut copied {
         summary.equal &= !(is_keeper && is_exact);
     }
