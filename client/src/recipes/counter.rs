@@ -1,4 +1,4 @@
-//! An atomic counter: a node that holds a decimal number, updated by compare-and-set on its version.
+//! An atomic counter: a node that holds a decimal number, updated by compare-and-set on its mzxid.
 
 use quorate_core::error::ErrorKind;
 use tokio::task::JoinSet;
@@ -89,11 +89,11 @@ impl Counter {
             let sum = parse(&node)?
                 .checked_add(delta)
                 .ok_or_else(|| Error::BadArguments(format!("counter {} would overflow", self.path)))?;
-            match self.client.set(&self.path, sum.to_string()).version(node.stat.version).await {
+            // The version would not do, because it starts again if the node is recreated.
+            let unchanged = self.client.transaction().guard_modified(&self.path, node.stat.mzxid);
+            match unchanged.set(&self.path, sum.to_string()).await {
                 Ok(_) => return Ok(Some(sum)),
-                Err(error) if matches!(error.kind(), ErrorKind::BadVersion | ErrorKind::NoNode) => {
-                    return Ok(None);
-                }
+                Err(error) if error.kind() == ErrorKind::GuardFailed => return Ok(None),
                 Err(error) => return Err(error),
             }
         }

@@ -12,10 +12,10 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::contender::wait_for_event;
 use super::line::{Place, Recipe};
 use super::turn::Turn;
-use crate::SessionState;
 use crate::client::Client;
 use crate::error::{Result, if_exists};
 use crate::watch::OneShot;
+use crate::{ErrorKind, SessionState};
 
 const PREFIX: &str = "item-";
 /// How many races a consumer may lose after its deadline. A distant one could lose them all to nearer ones.
@@ -130,10 +130,15 @@ impl Queue {
         loop {
             match self.next(deadline).await? {
                 Next::Item(item) => {
-                    let deleted = if_exists(self.client.delete(&item.path).await)?;
-                    if deleted.is_some() {
-                        turn.unwrap_or_default().finish();
-                        return Ok(Some(item));
+                    // A recreated queue reuses the names of its items.
+                    let same_item = self.client.transaction().guard_created(&item.path, item.token);
+                    match same_item.delete(&item.path).await {
+                        Ok(_) => {
+                            turn.unwrap_or_default().finish();
+                            return Ok(Some(item));
+                        }
+                        Err(error) if error.kind() == ErrorKind::GuardFailed => {}
+                        Err(error) => return Err(error),
                     }
                 }
                 // The change may have been another consumer's turn. Turns end at their deadlines, so one would cause the next.

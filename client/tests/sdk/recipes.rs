@@ -617,6 +617,13 @@ async fn a_queue_gives_each_item_to_one_consumer_in_order() {
     let numbers: Vec<String> =
         all.into_iter().map(|(_, data)| String::from_utf8_lossy(&data).into_owned()).collect();
     assert_eq!(numbers, (0..40).map(|number| number.to_string()).collect::<Vec<_>>());
+
+    // Another item takes over the name between the consumer's read and its deletion.
+    queue.put("old").await.expect("put should succeed");
+    let path = queue.peek().await.expect("peek should succeed").path;
+    let recreate = async { client.transaction().delete(&path).create(&path, "new").await };
+    let (item, _) = tokio::try_join!(queue.take(), recreate).expect("both should succeed");
+    assert_eq!(item.data, "new");
 }
 
 #[tokio::test]
@@ -652,6 +659,16 @@ async fn a_counter_counts_every_addition_once() {
     assert!(matches!(counter.add(i64::MIN).await, Err(Error::BadArguments(_))));
     client.set("/counters/c", "a word").await.expect("set should succeed");
     assert!(matches!(counter.value().await, Err(Error::Protocol(_))));
+
+    client.create("/reset", "5").await.expect("create should succeed");
+    let counter = Counter::new(&client, "/reset");
+    let recreate = async {
+        // Let the counter's task queue its read first.
+        tokio::task::yield_now().await;
+        client.transaction().delete("/reset").create("/reset", "100").await
+    };
+    let (sum, _) = tokio::try_join!(counter.add(1), recreate).expect("both should succeed");
+    assert_eq!(sum, 101);
 }
 
 #[tokio::test]
