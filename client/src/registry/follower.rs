@@ -207,6 +207,7 @@ impl Updater {
         loop {
             self.has_read = false;
             let applied_zxid = self.applied_zxid().await?;
+            let is_current = self.watch.is_current().await;
             // Bypass tokio's cooperative scheduling budget. Otherwise the poll could return `Pending` even
             // though events are queued.
             while self.held.is_none()
@@ -219,11 +220,11 @@ impl Updater {
                     event => self.handle_event(event).await?,
                 }
             }
-            if !self.has_read {
+            if is_current && !self.has_read {
                 return Ok(self.settle());
             }
-            // A read in this round may have returned data that is newer than the applied events, so run
-            // another round.
+            // A read in this round may have returned data that is newer than the applied events, and a
+            // paused watch may have stopped within a transaction, so run another round.
             if let Some(event) = self.held.take() {
                 self.apply(event).await?;
             }

@@ -217,7 +217,9 @@ async fn a_follower_never_shows_a_partial_transaction() {
     let writer = async {
         for weight in 2..=ROUNDS {
             let mut transaction = other.transaction();
-            for id in &ids {
+            // The last transaction has more events than the follower's queue holds.
+            let repeats = if weight == ROUNDS { 900 } else { 1 };
+            for id in ids.iter().flat_map(|id| std::iter::repeat_n(id, repeats)) {
                 let record = Instance { weight, ..instance(&fake, id) }.encode();
                 transaction = transaction.set(&name.instance_path(id), record);
             }
