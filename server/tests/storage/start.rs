@@ -14,10 +14,10 @@ use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_server::config::{Config, Settings};
 use quorate_storage::checkpoint::{Checkpointer, WorkMode};
-use quorate_storage::files::{DiskFiles, File, Files};
+use quorate_storage::files::{DiskFiles, File, Files, create_durable_directory};
 use quorate_storage::log_store::{LogOptions, LogStore, OpenMode, WriterMode};
 use quorate_storage::snapshot_store::SnapshotStore;
-use quorate_testing::{MemoryCheckpoints, MemoryFiles};
+use quorate_testing::{Fault, MemoryCheckpoints, MemoryFiles};
 
 use crate::support::{Rng, append, block_on, entry};
 use crate::tree::TestTree;
@@ -172,6 +172,14 @@ fn a_first_startup_interrupted_at_any_point_can_be_retried() {
             }
         }
     }
+}
+
+#[test]
+fn the_name_of_a_relative_directory_is_synced() {
+    let files = MemoryFiles::new();
+    files.inject(Fault::SyncFails);
+    let error = create_durable_directory(&files, Path::new("data")).expect_err("the sync fails");
+    assert!(error.to_string().contains("not synced"), "{error}");
 }
 
 #[test]
