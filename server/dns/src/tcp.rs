@@ -33,6 +33,7 @@ pub(super) async fn serve(listener: &TcpListener, connections_max: usize, handle
                 continue;
             }
         };
+        backoff.reset();
         connections.retain(|(_, task)| !task.is_finished());
         if connections.len() >= connections_max {
             close_one(&mut connections);

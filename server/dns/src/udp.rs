@@ -72,6 +72,7 @@ pub(super) async fn serve(socket: &UdpSocket, handler: &Handler) {
                 continue;
             }
         };
+        backoff.reset();
         let origin = Origin {
             client: datagram.source.ip().to_canonical(),
             server: datagram.destination.address(),
