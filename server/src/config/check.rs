@@ -79,6 +79,7 @@ pub fn run(file: Option<&Path>, zoo_cfg: Option<&Path>, given: &Unparsed) -> Res
     let (mut problems, mut rejected) = (Vec::new(), Vec::new());
     for Value { key, source, parsed, .. } in &values {
         if let Err(reason) = parsed {
+            let reason = reason.trim_start_matches(&format!("{key} ")).replace(&format!(" in `{key}`"), "");
             problems.push(format!("{source}: {key}: {reason}"));
             rejected.push(key.as_str());
         }

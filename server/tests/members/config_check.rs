@@ -31,6 +31,9 @@ fn each_bad_value_is_reported_once_with_its_source() {
     ];
     assert!(!passes && expected.iter().all(|line| text.contains(line)) && !text.contains("secret"), "{text}");
     assert_eq!(text.lines().filter(|line| line.starts_with("  ")).count(), expected.len(), "{text}");
+
+    let (_, text) = check("heartbeat_ms = 'x'\nclient_tls = true", &[], &["--member-id=1", "--data-dir=d"]);
+    assert_eq!(["heartbeat_ms", "client_tls"].map(|key| text.matches(key).count()), [1, 1], "{text}");
 }
 
 #[test]
