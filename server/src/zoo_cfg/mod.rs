@@ -34,8 +34,7 @@ use crate::config::{ConfigError, Settings};
 const TICK_MS: u32 = 3_000;
 /// The default port of ZooKeeper's AdminServer.
 const ADMIN_PORT: u16 = 8080;
-/// The member id given to ZooKeeper's server 0, because Quorate reserves the id 0. ZooKeeper's ids end at
-/// 255, so 256 cannot collide with another server.
+/// The member id given to ZooKeeper's server 0, because Quorate reserves the id 0.
 const ID_OF_ZERO: u64 = 256;
 /// The cluster name of members configured from `zoo.cfg`, which has no key for a cluster name.
 const CLUSTER: &str = "zookeeper";
@@ -419,9 +418,7 @@ impl File {
             let mut parts = members.rsplit(':').peekable();
             parts.next_if(|part| part.parse::<u16>().is_err());
             let (second, first) = (parts.next().ok_or_else(bad)?, parts.next().ok_or_else(bad)?);
-            let mut host: Vec<&str> = parts.collect();
-            host.reverse();
-            let host = host.join(":");
+            let host = parts.rev().collect::<Vec<_>>().join(":");
             if host.is_empty() || [first, second].iter().any(|port| port.parse::<u16>().is_err()) {
                 return Err(bad());
             }
@@ -437,7 +434,11 @@ impl File {
                 return Err(bad());
             }
             let (peer, client) = (format!("{host}:{first}"), format!("{host}:{second}"));
-            servers.insert(id, Server { is_observer, peer, client, zookeeper });
+            if servers.insert(id, Server { is_observer, peer, client, zookeeper }).is_some() {
+                return Err(format!(
+                    "{key} and another server both become member {id}; renumber one of them"
+                ));
+            }
         }
         Ok(servers)
     }
@@ -605,6 +606,7 @@ mod tests {
         assert!(rejected("dataDir=/d\nserver.1=a:x:y").contains("server.1"));
         assert!(rejected("dataDir=/d\nserver.1=a:1:2\nserver.2=b:1:2").contains("myid"));
         assert!(rejected("dataDir").contains("dataDir"));
+        assert!(rejected("dataDir=/d\nserver.0=a:1:2\nserver.256=b:1:2").contains("both become member 256"));
         assert!(rejected("dataDir=/d\nserver.1=a:1:2;b:2181;b:2281").contains("server.1"));
         assert!(rejected("dataDir=/d\ndynamicConfigFile=f\nserver.1=a:1:2").contains("server.1"));
     }
