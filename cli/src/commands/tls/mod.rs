@@ -220,9 +220,19 @@ fn failure(error: CaError) -> Failure {
 
 #[cfg(test)]
 mod tests {
+    use std::ffi::OsStr;
+    use std::os::unix::ffi::OsStrExt;
+
     use clap::Parser;
 
     use crate::command_line::Arguments;
+    use crate::output::{Format, Output};
+
+    #[test]
+    fn a_file_name_that_json_cannot_hold_is_an_error() {
+        let document = super::files(OsStr::from_bytes(b"\xff").as_ref(), "ca");
+        assert!(Output::new(Format::Json).json_line(&document).is_err());
+    }
 
     #[test]
     fn an_unexpanded_home_never_becomes_a_directory() {

@@ -71,17 +71,15 @@ impl Output {
     ) -> Outcome {
         let text = match self.format {
             _ if !carries_data => return self.show(document, table),
-            Format::Json => {
-                escape_json(serde_json::to_string(document).expect("all JSON map keys are strings"))
-            }
+            Format::Json => escape_json(serde_json::to_string(document).map_err(std::io::Error::from)?),
             Format::Table => table(&Style::of_stderr()),
         };
         Ok(writeln!(std::io::stderr(), "{text}")?)
     }
 
-    /// Prints a JSON document on one line.
+    /// Prints a JSON document on one line. Fails if it contains a file name that is not UTF-8.
     pub fn json_line<D: Serialize>(&self, document: &D) -> Outcome {
-        let mut line = escape_json(serde_json::to_string(document).expect("all JSON map keys are strings"));
+        let mut line = escape_json(serde_json::to_string(document).map_err(std::io::Error::from)?);
         line.push('\n');
         self.raw(line.as_bytes())
     }
