@@ -45,10 +45,9 @@ struct ResultJson {
 }
 
 pub async fn run(arguments: TxnArguments, context: &mut Context) -> Outcome {
-    let source = if arguments.file == "-" { DataArgument::Stdin } else { DataArgument::File(arguments.file) };
-    let name = match &source {
-        DataArgument::File(file) => file.clone(),
-        _ => "standard input".into(),
+    let (source, name) = match arguments.file.as_str() {
+        "-" => (DataArgument::Stdin, "standard input"),
+        file => (DataArgument::File(file.into()), file),
     };
     let text = decode(&source.read()?).map_err(|error| Failure::usage(format!("{name}: {error}")))?;
     let operations = transaction_file::parse(&text)?;

@@ -2,6 +2,8 @@
 
 use std::fs::{self, File, Metadata};
 use std::io::{self, IsTerminal, Seek, Write};
+use std::os::fd::AsFd;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -158,26 +160,16 @@ fn incomplete(path: &Path, error: &io::Error) -> Error {
 
 /// Returns whether a file only passes data on, so that writing to it destroys nothing.
 fn is_stream(found: &Metadata) -> bool {
-    #[cfg(unix)]
-    if std::os::unix::fs::FileTypeExt::is_block_device(&found.file_type()) {
-        return false;
-    }
-    !found.is_file() && !found.is_dir()
+    !found.is_file() && !found.is_dir() && !found.file_type().is_block_device()
 }
 
 /// Returns an unbuffered handle of standard output.
 fn stdout() -> io::Result<File> {
-    #[cfg(unix)]
-    let handle = std::os::fd::AsFd::as_fd(&io::stdout()).try_clone_to_owned();
-    #[cfg(windows)]
-    let handle = std::os::windows::io::AsHandle::as_handle(&io::stdout()).try_clone_to_owned();
-    handle.map(File::from)
+    io::stdout().as_fd().try_clone_to_owned().map(File::from)
 }
 
 fn is_link_to_stdout(path: &Path) -> bool {
-    #[cfg(unix)]
     if let (Ok(found), Ok(own)) = (fs::metadata(path), stdout().and_then(|file| file.metadata())) {
-        use std::os::unix::fs::MetadataExt;
         return path.is_symlink() && (found.dev(), found.ino()) == (own.dev(), own.ino());
     }
     false

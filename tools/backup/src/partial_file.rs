@@ -5,6 +5,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use crate::{Error, Result};
@@ -32,12 +33,8 @@ impl PartialFile {
         // Remove any temporary file left by an earlier process with the same pid. Ignore errors: if the file
         // remains, `open` fails below.
         let _ = std::fs::remove_file(&path);
-        let mut options = OpenOptions::new();
         // `create_new` avoids writing through a file or symlink that another user has planted.
-        options.write(true).create_new(true);
-        #[cfg(unix)]
-        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-        match options.open(&path) {
+        match OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path) {
             Ok(file) => Ok(PartialFile { file, path, unsynced_bytes: 0, is_done: false }),
             Err(error) => Err(Error::usage(format!("cannot write {}: {error}", path.display()))),
         }

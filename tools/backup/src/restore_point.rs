@@ -21,6 +21,12 @@ pub enum RestorePoint {
 }
 
 impl RestorePoint {
+    /// Returns whether `text` is a time that names no zone, and is therefore taken as UTC.
+    pub fn lacks_zone(text: &str) -> bool {
+        humantime::parse_rfc3339_weak(text.trim())
+            .is_ok_and(|_| !text.trim().ends_with('Z') && split_offset(text.trim()).is_none())
+    }
+
     /// Moves a restore time that falls just before one of the restorable `ranges` to the start of that range.
     /// This applies only to a time that equals the range's start with the milliseconds removed. Users can
     /// therefore omit the milliseconds from a start time that `backup list` has printed. Any other restore
@@ -63,14 +69,6 @@ impl fmt::Display for RestorePoint {
             RestorePoint::Time(time) => f.write_str(&exact_time(*time)),
             RestorePoint::Zxid(zxid) => write!(f, "transaction {zxid}"),
         }
-    }
-}
-
-impl RestorePoint {
-    /// Returns whether `text` is a time that names no zone, and is therefore taken as UTC.
-    pub fn lacks_zone(text: &str) -> bool {
-        humantime::parse_rfc3339_weak(text.trim())
-            .is_ok_and(|_| !text.trim().ends_with('Z') && split_offset(text.trim()).is_none())
     }
 }
 

@@ -135,11 +135,6 @@ impl<A: BulkApi> Loader<A> {
         &self.cluster.imports
     }
 
-    /// Checks that the cluster would accept `node` from this caller. The error names the path.
-    pub fn check(&self, node: &NodeImage) -> Result<(), Rejection> {
-        check_node(&self.cluster, node)
-    }
-
     /// Returns the member's limits, and the last zxid that the loader has seen.
     pub(crate) fn description(&self) -> &v1::DescribeBulkResponse {
         &self.cluster

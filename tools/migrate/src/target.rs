@@ -14,7 +14,7 @@ use quorate_core::operations::bulk::{BulkOperation, NodeImage};
 use quorate_core::tree::path::{CONFIG_PATH, is_reserved, is_within};
 use quorate_subtree::order;
 
-use crate::loader::{BulkApi, Loader, Scan};
+use crate::loader::{BulkApi, Loader, Scan, check_node};
 use crate::password::password_of;
 use crate::record::{RECORD_PATH, Record};
 use crate::tree::{Dirty, Entry, Tree};
@@ -106,7 +106,7 @@ pub fn check_nodes<'a>(
 ) -> Result<(), Error> {
     let rejection = |node: NodeImage| match is_clusters_own(&node.path) {
         true => Some(format!("{}: Quorate reserves this path", node.path)),
-        false => cluster.check(&node).err().map(|error| error.detail),
+        false => check_node(cluster.description(), &node).err().map(|error| error.detail),
     };
     list_rejections(nodes.map(Entry::image).filter_map(rejection))
 }
@@ -186,8 +186,7 @@ impl<'a, A: BulkApi> Target<'a, A> {
 
     /// Sends the queued operations to the cluster, followed by a write of the migration record.
     pub async fn save(&mut self) -> Result<(), Error> {
-        let saved = self.write_record().await;
-        saved.map_err(explain)
+        self.write_record().await.map_err(explain)
     }
 
     /// Makes the cluster's contents equal to `tree`, regardless of what the cluster held before. Then reads
@@ -197,8 +196,7 @@ impl<'a, A: BulkApi> Target<'a, A> {
         if difference.written.is_empty() && difference.deleted.is_empty() && difference.sessions.is_empty() {
             return Ok(());
         }
-        let queued = self.write(tree, difference).await;
-        queued.map_err(explain)?;
+        self.write(tree, difference).await.map_err(explain)?;
         self.save().await?;
         let left = self.compare(tree).await?;
         let path = left.written.first().map(|entry| entry.path.to_owned()).or(left.deleted.first().cloned());
@@ -224,8 +222,7 @@ impl<'a, A: BulkApi> Target<'a, A> {
                 None => difference.deleted.push(path.clone()),
             }
         }
-        let queued = self.write(tree, difference).await;
-        queued.map_err(explain)
+        self.write(tree, difference).await.map_err(explain)
     }
 
     /// Replaces copied nodes with different ones.

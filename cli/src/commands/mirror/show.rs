@@ -1,7 +1,7 @@
 //! Prints the changes of a dry run, or the result of a copy.
 
 use quorate_core::text::escape;
-use quorate_migrate::mirror::{CopyStats, Summary};
+use quorate_migrate::mirror::Summary;
 use quorate_subtree::{Action, Change};
 use serde::Serialize;
 
@@ -56,9 +56,8 @@ struct DryRunJson<'a> {
 
 /// Prints the changes that a copy of the subtree at `path` would make.
 pub(super) fn dry_run(output: &Output, path: &str, changes: &[Change]) -> Outcome {
-    let mut counts = CopyStats::default();
-    counts.count(changes);
-    let CopyStats { created, changed, deleted, .. } = counts;
+    let count = |action: Action| changes.iter().filter(|change| change.action == action).count() as u64;
+    let [created, changed, deleted] = [Action::Create, Action::Change, Action::Delete].map(count);
     output.show(&DryRunJson { path, dry_run: true, created, changed, deleted, changes }, |_| {
         let line = |change: &Change| match change.action {
             Action::Create => format!("create {}\n", escape(&change.path)),

@@ -75,8 +75,6 @@ pub fn run_server(
 
 /// Returns the path of `quorated`: next to this executable if it exists there, otherwise looked up in `PATH`.
 pub fn server_program() -> PathBuf {
-    let name = format!("quorated{}", std::env::consts::EXE_SUFFIX);
-    let beside =
-        std::env::current_exe().ok().map(|own| own.with_file_name(&name)).filter(|path| path.exists());
-    beside.unwrap_or_else(|| name.into())
+    let beside = std::env::current_exe().ok().map(|own| own.with_file_name("quorated"));
+    beside.filter(|path| path.exists()).unwrap_or_else(|| "quorated".into())
 }

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 
 use quorate_core::cluster::ClusterRecord;
@@ -65,11 +66,8 @@ impl Output {
         self.host.admit(Command::Back)?;
         let files = self.host.directory.data_dir.join(VERSION_DIR);
         self.created = (!files.exists()).then(|| files.clone());
-        let mut builder = fs::DirBuilder::new();
-        #[cfg(unix)]
-        std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
         create_directory(&files)
-            .and_then(|()| builder.recursive(true).create(&self.staging))
+            .and_then(|()| fs::DirBuilder::new().mode(0o700).recursive(true).create(&self.staging))
             // ZooKeeper's user owns at least one of the two directories.
             .and_then(|()| copy_owner(&files, &self.staging))
             .and_then(|()| copy_owner(&self.host.directory.data_dir, &self.staging))

@@ -5,6 +5,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, lchown};
 use std::path::{Path, PathBuf};
 
 use serde::de::DeserializeOwned;
@@ -26,13 +27,7 @@ pub fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
 
 /// Returns whether both paths lead to one file, through whichever links or mounts.
 pub fn is_same(first: &Path, second: &Path) -> bool {
-    #[cfg(unix)]
-    let identify = |path: &Path| {
-        use std::os::unix::fs::MetadataExt;
-        path.metadata().map(|file| (file.dev(), file.ino())).ok()
-    };
-    #[cfg(not(unix))]
-    let identify = |path: &Path| path.canonicalize().ok();
+    let identify = |path: &Path| path.metadata().map(|file| (file.dev(), file.ino())).ok();
     identify(first).is_some_and(|first| Some(first) == identify(second))
 }
 
@@ -43,10 +38,7 @@ pub fn list(directory: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// Creates a file with these permission bits, and makes its contents durable.
 pub fn create(path: &Path, mode: u32, fill: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
-    let mut options = OpenOptions::new();
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, mode);
-    let file = options.write(true).create_new(true).open(path)?;
+    let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
     fill(&file)?;
     give_to_owner(path)?;
     file.sync_all()
@@ -81,13 +73,9 @@ fn give_to_owner(path: &Path) -> io::Result<()> {
 
 /// Gives `path` to the owner of `model`, if it belongs to root.
 pub fn copy_owner(model: &Path, path: &Path) -> io::Result<()> {
-    #[cfg(unix)]
-    {
-        use std::os::unix::fs::{MetadataExt, lchown};
-        let owner = model.metadata()?;
-        if path.metadata()?.uid() == 0 {
-            lchown(path, Some(owner.uid()), Some(owner.gid()))?;
-        }
+    let owner = model.metadata()?;
+    if path.metadata()?.uid() == 0 {
+        lchown(path, Some(owner.uid()), Some(owner.gid()))?;
     }
     Ok(())
 }
@@ -120,8 +108,7 @@ pub fn try_moving(directory: &Path, files: &[PathBuf]) -> Result {
 
 fn try_rename(file: &Path, probe: &Path) -> io::Result<()> {
     // A file cannot replace a directory, but the kernel checks the mounts, permissions and attributes first.
-    if cfg!(unix)
-        && let Err(error) = fs::rename(file, probe)
+    if let Err(error) = fs::rename(file, probe)
         && error.kind() != ErrorKind::IsADirectory
     {
         return Err(error);
@@ -162,5 +149,5 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Makes the entries of a directory durable.
 pub fn sync_directory(path: &Path) -> io::Result<()> {
-    if cfg!(unix) { File::open(path)?.sync_all() } else { Ok(()) }
+    File::open(path)?.sync_all()
 }

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, BufWriter, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use quorate_backup::destination::Destination;
@@ -82,11 +83,8 @@ pub fn open_file(path: &Path, top: &str) -> Result<SubtreeFile<File>> {
 /// Copies a stream into a temporary file without a name, because a copy reads its source more than once.
 fn spool(stream: &mut dyn Read) -> io::Result<File> {
     let number = getrandom::u64().map_err(io::Error::other)?;
-    let (path, mut options) =
-        (std::env::temp_dir().join(format!("quorate-{number:x}.json")), File::options());
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    let mut file = options.read(true).write(true).create_new(true).open(&path)?;
+    let path = std::env::temp_dir().join(format!("quorate-{number:x}.json"));
+    let mut file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
     std::fs::remove_file(&path)?;
     io::copy(stream, &mut file)?;
     Ok(file)

@@ -2,7 +2,7 @@
 
 use quorate_core::error::Error as Rejection;
 use quorate_core::text::escape;
-use quorate_subtree::{Action, Change, List, Plan, Warning};
+use quorate_subtree::{Change, List, Plan, Warning};
 use serde::Serialize;
 
 use crate::{Error, Report, Result};
@@ -19,17 +19,6 @@ pub struct CopyStats {
 impl CopyStats {
     pub fn summary(&self) -> String {
         format!("{} created, {} changed, {} deleted", self.created, self.changed, self.deleted)
-    }
-
-    /// Adds `changes` to the counts.
-    pub fn count(&mut self, changes: &[Change]) {
-        for change in changes {
-            match change.action {
-                Action::Create => self.created += 1,
-                Action::Change => self.changed += 1,
-                Action::Delete => self.deleted += 1,
-            }
-        }
     }
 
     /// Adds the changes of a plan that was written.

@@ -125,7 +125,7 @@ impl Session {
             }
         }
         let watches = self.watches.iter().filter(|watch| watch.has_receiver());
-        requests.extend(watches.map(|watch| Request::watch(watch.path())));
+        requests.extend(watches.map(|watch| Request::watch(&watch.path)));
         for request in &requests {
             let xid = connection.send(request);
             self.await_reply(&mut connection, xid).await?;

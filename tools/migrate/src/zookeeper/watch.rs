@@ -26,7 +26,8 @@ pub enum Event {
 /// The sending half of a watch, owned by the session task.
 #[derive(Debug)]
 pub struct Watch {
-    path: String,
+    /// The root of the watched subtree.
+    pub path: String,
     events: mpsc::Sender<Event>,
     has_overflowed: Arc<AtomicBool>,
 }
@@ -48,11 +49,6 @@ impl Watch {
         let has_overflowed = Arc::<AtomicBool>::default();
         let watch = Watch { path: path.to_owned(), events: sender, has_overflowed: has_overflowed.clone() };
         (watch, Changes { events, has_overflowed, ended, root })
-    }
-
-    /// Returns the root of the watched subtree.
-    pub fn path(&self) -> &str {
-        &self.path
     }
 
     /// Returns whether the receiving half still exists.

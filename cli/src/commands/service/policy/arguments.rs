@@ -149,8 +149,7 @@ fn parse_retries(text: &str) -> Result<RetryBudget, String> {
 }
 
 fn parse_ring_points(text: &str) -> Result<(u64, u64), String> {
-    let [min_value, max_value] = parse_numbers(text, "MIN:MAX")?;
-    Ok((min_value, max_value))
+    parse_numbers::<2>(text, "MIN:MAX").map(Into::into)
 }
 
 fn parse_points_per_weight(text: &str) -> Result<PointsPerWeight, String> {
