@@ -55,10 +55,9 @@ impl Membership {
     /// Returns the other members that do not respond to a small request now.
     pub async fn unreachable_members(&self) -> BTreeSet<u64> {
         let replica = self.coordinator.replica();
-        let others = self.members().into_iter().filter(|member| member.id != self.coordinator.member());
-        let failures = others.map(|member| async move {
-            let limit = replica.timing().of_peer(member.id.0).request();
-            echo(replica, member.id, 0, limit).await.is_err().then_some(member.id.0)
+        let failures = other_members(&self.coordinator).into_iter().map(|member| async move {
+            let limit = replica.timing().of_peer(member.0).request();
+            echo(replica, member, 0, limit).await.is_err().then_some(member.0)
         });
         join_all(failures).await.into_iter().flatten().collect()
     }
@@ -116,4 +115,10 @@ impl Membership {
             let _ = timeout(POLL_INTERVAL, progress.changed()).await;
         }
     }
+}
+
+/// Returns the ids of all members except this one.
+pub(crate) fn other_members(coordinator: &Coordinator) -> Vec<MemberId> {
+    let members = coordinator.replica().members().into_iter().map(|member| member.id);
+    members.filter(|member| *member != coordinator.member()).collect()
 }

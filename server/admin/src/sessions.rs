@@ -19,6 +19,7 @@ use quorate_state::client_memory::client_of;
 use quorate_state::load::client_name;
 
 use crate::diagnostics::Scope;
+use crate::membership::other_members;
 
 /// The number of sessions whose details one request to a member asks for.
 const DETAILS_PAGE_SIZE: usize = 2_000;
@@ -161,13 +162,8 @@ impl SessionAdmin {
     async fn details(&self, sessions: Vec<SessionId>) -> BTreeMap<SessionId, SessionDetails> {
         let mut known = self.own_details(&sessions);
         let request = PeerRequest::Sessions(sessions);
-        let others = self
-            .coordinator
-            .replica()
-            .members()
-            .into_iter()
-            .filter(|member| member.id != self.coordinator.member());
-        let pending = others.map(|member| self.coordinator.replica().peers().query(member.id.0, &request));
+        let others = other_members(&self.coordinator).into_iter();
+        let pending = others.map(|member| self.coordinator.replica().peers().query(member.0, &request));
         for response in futures_util::future::join_all(pending).await {
             let Ok(PeerResponse::Sessions(theirs)) = response else { continue };
             for (session, facts) in theirs {

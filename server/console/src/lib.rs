@@ -51,7 +51,7 @@ use quorate_transport::security::socket::{Caller, Socket};
 
 use self::guard::Guard;
 use self::logins::Logins;
-use self::request::{ApiRequest, NoQuery};
+use self::request::ApiRequest;
 use self::samples::Samples;
 
 /// The maximum size of a request body, in bytes. It is large because a subtree import sends the whole file in
@@ -87,22 +87,6 @@ pub struct ConsoleComponents {
     pub administration: Administration,
 }
 
-/// The client's address and TLS details for one connection.
-#[derive(Clone, Debug, Default)]
-pub struct ConnectionInfo {
-    caller: Caller,
-    /// Whether the connection is encrypted or comes from a loopback address.
-    is_secure: bool,
-}
-
-impl ConnectionInfo {
-    fn of(socket: &Socket) -> ConnectionInfo {
-        let caller = socket.caller().clone();
-        let is_local = caller.address.is_some_and(|address| address.ip().to_canonical().is_loopback());
-        ConnectionInfo { is_secure: is_local || socket.caller().is_encrypted, caller }
-    }
-}
-
 /// Serves the console until the future is dropped.
 pub async fn serve(listener: Listener, hosts: AllowedHosts, frontend: ConsoleFrontend) {
     let guard = Guard { hosts, may_write: frontend.may_write };
@@ -112,8 +96,9 @@ pub async fn serve(listener: Listener, hosts: AllowedHosts, frontend: ConsoleFro
         .with_state(frontend)
         .layer(middleware::from_fn(live::live))
         .layer(middleware::from_fn_with_state(guard, guard::guard));
+    let caller = |socket: &Socket| socket.caller().clone();
     tokio::select! {
-        () = http_server::serve(listener, router, http_server::HEADERS_TIMEOUT, ConnectionInfo::of) => {}
+        () = http_server::serve(listener, router, http_server::HEADERS_TIMEOUT, caller) => {}
         () = sampling => {}
     }
 }
@@ -122,8 +107,8 @@ async fn route(State(frontend): State<ConsoleFrontend>, request: Request) -> Res
     let (head, body) = request.into_parts();
     // Charge the body to its client before receiving it. A body of unknown length may have the maximum.
     let length = axum::body::HttpBody::size_hint(&body).upper().and_then(|bytes| usize::try_from(bytes).ok());
-    let connection = head.extensions.get::<axum::extract::ConnectInfo<ConnectionInfo>>();
-    let client = connection.and_then(|connection| connection.caller.payer());
+    let connection = head.extensions.get::<axum::extract::ConnectInfo<Caller>>();
+    let client = connection.and_then(|connection| connection.payer());
     let budget = frontend.components.get().map(|components| components.backend.coordinator.request_budget());
     let mut charge = budget.map(|budget| budget.charge(client));
     if let Some(charge) = &mut charge
@@ -140,24 +125,13 @@ async fn route(State(frontend): State<ConsoleFrontend>, request: Request) -> Res
     let method = if call.head.method == Method::HEAD { Method::GET } else { call.head.method.clone() };
     let path = call.head.uri.path().to_owned();
     let response = match (method.as_str(), path.as_str()) {
-        ("GET", "/api/me") => {
-            let frontend = call.frontend.clone();
-            call.handle(|principal, _: NoQuery| logins::me(principal, frontend))
-        }
-        ("POST", logins::ROUTE) => {
-            let frontend = call.frontend.clone();
-            call.handle_with_body(|principal, _: NoQuery, credential| {
-                logins::log_in(principal, frontend, credential)
-            })
-        }
+        ("GET", "/api/me") => call.handle(logins::me),
+        ("POST", logins::ROUTE) => call.handle_with_body(logins::log_in),
         ("DELETE", logins::ROUTE) => {
             return logins::log_out(&call.frontend, &call.head.headers).into_response();
         }
         ("GET", "/api/cluster") => call.handle(cluster::cluster),
-        ("GET", "/api/samples") => {
-            let samples = call.frontend.samples.clone();
-            call.handle(|principal, _: NoQuery| samples::samples(principal, samples))
-        }
+        ("GET", "/api/samples") => call.handle(samples::samples),
         ("POST", "/api/leader") => call.handle(cluster::transfer),
         ("GET", "/api/upgrade") => call.handle(cluster::check_upgrade),
         ("POST", "/api/upgrade") => call.handle(cluster::upgrade),

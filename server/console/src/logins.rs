@@ -18,7 +18,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::ConsoleFrontend;
-use crate::request::{ApiError, JsonResult, Principal};
+use crate::request::{ApiError, JsonResult, NoQuery, Principal};
 
 /// The route for logging in (`POST`) and out (`DELETE`).
 pub const ROUTE: &str = "/api/login";
@@ -102,12 +102,12 @@ pub struct MeJson {
 }
 
 /// Returns the caller's identities and whether it may write and log in.
-pub async fn me(principal: Principal, frontend: ConsoleFrontend) -> JsonResult<MeJson> {
+pub async fn me(principal: Principal, _: NoQuery) -> JsonResult<MeJson> {
     Ok(Json(MeJson {
         names: principal.names(),
-        may_write: frontend.may_write,
+        may_write: principal.frontend.may_write,
         may_log_in: principal.is_secure,
-        cluster_name: frontend.cluster_name.to_string(),
+        cluster_name: principal.frontend.cluster_name.to_string(),
     }))
 }
 
@@ -118,17 +118,13 @@ type CookieResponse = (StatusCode, [(HeaderName, String); 1]);
 /// `name:password`.
 ///
 /// A `name:password` whose name is not a user's is a ZooKeeper `digest` credential, which is never verified.
-pub async fn log_in(
-    principal: Principal,
-    frontend: ConsoleFrontend,
-    credential: Bytes,
-) -> Result<CookieResponse, ApiError> {
+pub async fn log_in(principal: Principal, _: NoQuery, credential: Bytes) -> Result<CookieResponse, ApiError> {
     if !principal.is_secure {
         let message =
             "password login requires HTTPS or a connection from localhost; see docs/operate/console.md";
         return Err(Error::new(ErrorKind::AuthFailed, message).into());
     }
-    let key = frontend.logins.add(principal.authenticate(&credential).await?);
+    let key = principal.frontend.logins.add(principal.authenticate(&credential).await?);
     Ok(set_cookie(&format!("{COOKIE}={key}")))
 }
 

@@ -27,15 +27,17 @@ use quorate_frontends::Backend;
 use quorate_frontends::credentials::authenticate;
 use quorate_frontends::listing::LocalLister;
 use quorate_proto::convert::errors::{code, name_of};
+use quorate_transport::security::socket::Caller;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::{ConnectionInfo, ConsoleComponents, ConsoleFrontend};
+use crate::{ConsoleComponents, ConsoleFrontend};
 
 /// The authenticated caller of a request. Its identities determine what it may read and write.
 #[derive(Debug)]
 pub struct Principal {
     components: ConsoleComponents,
+    pub(crate) frontend: ConsoleFrontend,
     /// The identities derived from the caller's address, client certificate and login.
     pub identities: Vec<Identity>,
     /// Whether the connection is encrypted or comes from a loopback address.
@@ -226,7 +228,7 @@ type Handler = Box<dyn FnOnce(Principal) -> ResponseFuture + Send>;
 
 /// Authenticates the request's caller and runs the handler. Read requests are reported to the audit log.
 async fn authenticate_and_run(frontend: ConsoleFrontend, head: Parts, run: Handler) -> Response {
-    let principal = match Principal::of(&frontend, &head).await {
+    let principal = match Principal::of(frontend, &head).await {
         Ok(principal) => principal,
         Err(error) => return ApiError(error).into_response(),
     };
@@ -245,14 +247,15 @@ async fn authenticate_and_run(frontend: ConsoleFrontend, head: Parts, run: Handl
 }
 
 impl Principal {
-    async fn of(frontend: &ConsoleFrontend, head: &Parts) -> Result<Principal, Error> {
+    async fn of(frontend: ConsoleFrontend, head: &Parts) -> Result<Principal, Error> {
         let Some(components) = frontend.components.get().cloned() else {
             let message = frontend.switch.unready_reason();
             return Err(Error::new(ErrorKind::Unavailable, message));
         };
-        let connection = head.extensions.get::<ConnectInfo<ConnectionInfo>>();
-        let ConnectionInfo { caller, is_secure } =
-            connection.map(|ConnectInfo(connection)| connection.clone()).unwrap_or_default();
+        let connection = head.extensions.get::<ConnectInfo<Caller>>();
+        let caller = connection.map(|ConnectInfo(caller)| caller.clone()).unwrap_or_default();
+        let is_local = caller.address.is_some_and(|address| address.ip().to_canonical().is_loopback());
+        let is_secure = is_local || caller.is_encrypted;
         let coordinator = &components.backend.coordinator;
         let mut identities =
             authenticate(&components.authenticator, coordinator, &caller, &head.headers).await?;
@@ -269,7 +272,7 @@ impl Principal {
             }
         }
         coordinator.authorizer().admit_connection(&caller, &identities)?;
-        Ok(Principal { components, identities, is_secure })
+        Ok(Principal { components, frontend, identities, is_secure })
     }
 }
 

@@ -13,7 +13,7 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use crate::ConsoleComponents;
-use crate::request::{JsonResult, Principal};
+use crate::request::{JsonResult, NoQuery, Principal};
 
 /// The interval between samples.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -103,8 +103,8 @@ impl Samples {
 }
 
 /// Returns the retained samples. Requires the reader role.
-pub async fn samples(principal: Principal, samples: Samples) -> JsonResult<Vec<Sample>> {
+pub async fn samples(principal: Principal, _: NoQuery) -> JsonResult<Vec<Sample>> {
     principal.require_role("status", Role::Reader).await?;
-    let samples = samples.0.lock().iter().copied().collect();
+    let samples = principal.frontend.samples.0.lock().iter().copied().collect();
     Ok(Json(samples))
 }

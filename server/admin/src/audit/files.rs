@@ -13,7 +13,6 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread::{self, JoinHandle};
 
-use parking_lot::Mutex;
 use prometheus::IntCounter;
 use serde::{Deserialize, Serialize};
 
@@ -51,7 +50,7 @@ impl QueueState {
 /// Queues lines for the writer thread. Dropping it blocks until the queue has been written.
 #[derive(Debug)]
 pub(super) struct Writer {
-    lines: Mutex<Option<Sender<Vec<u8>>>>,
+    lines: Option<Sender<Vec<u8>>>,
     waiting: Arc<QueueState>,
     thread: Option<JoinHandle<()>>,
 }
@@ -107,7 +106,7 @@ impl Writer {
         let thread = thread::Builder::new()
             .name("audit".into())
             .spawn(move || files.write_all(&lines, &thread_queue))?;
-        Ok((Writer { lines: Mutex::new(Some(sender)), waiting, thread: Some(thread) }, written))
+        Ok((Writer { lines: Some(sender), waiting, thread: Some(thread) }, written))
     }
 
     /// Queues an entry without blocking. Drops and counts the entry if the queue is full.
@@ -121,7 +120,7 @@ impl Writer {
             return;
         }
         self.waiting.bytes.fetch_add(line.len(), Ordering::Relaxed);
-        if let Some(lines) = &*self.lines.lock() {
+        if let Some(lines) = &self.lines {
             // The send cannot fail, because the writer thread runs until this `Writer` is dropped.
             let _ = lines.send(line);
         }
@@ -130,7 +129,7 @@ impl Writer {
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        *self.lines.lock() = None;
+        self.lines = None;
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
             tracing::error!("the audit log's thread has panicked");
         }
@@ -270,9 +269,7 @@ pub(super) fn open(path: &Path) -> io::Result<File> {
 }
 
 pub(super) fn numbered(path: &Path, number: u64) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(format!(".{number}"));
-    name.into()
+    path.with_added_extension(number.to_string())
 }
 
 /// Truncates a partial last line left by a crash, and returns the resulting file length.

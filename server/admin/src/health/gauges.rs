@@ -29,9 +29,7 @@ impl Monitor {
             .apply_lag
             .set(self.coordinator.replica().committed_index().saturating_sub(status.applied_index) as i64);
         gauges.zxid.set(status.zxid as i64);
-        gauges
-            .rules_version
-            .set(self.coordinator.view().with_state(|state| state.cluster_version().0).into());
+        gauges.rules_version.set(self.coordinator.view().cluster_version().0.into());
         gauges.rules_version_known.set(cluster_version::NEWEST_VERSION.0.into());
         let ahead = self.coordinator.replica().clocks_ahead().get(&status.member).copied().unwrap_or(0);
         gauges.clock_ahead.set(ahead as f64 / 1000.0);
@@ -53,7 +51,7 @@ impl Monitor {
             gauges.resident_bytes.set(bytes as f64);
         }
         self.refresh_file_gauges();
-        self.refresh_health_gauges();
+        self.shared.metrics.set(&self.last_health().1);
     }
 
     /// Updates the gauges for open file descriptors and their limit.

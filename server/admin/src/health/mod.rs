@@ -47,6 +47,7 @@ use self::probes::ProbeRounds;
 use self::progress::ProgressTracker;
 use crate::Backups;
 use crate::digests::Digests;
+use crate::membership::other_members;
 
 /// How often the other members' reports are collected.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -155,7 +156,7 @@ impl Monitor {
     /// Collects new health reports from all members and evaluates them. If `probe` is set, each member first
     /// sends a test write and test messages to its peers, to expose faults that an idle cluster hides.
     pub async fn check_health(&self, probe: bool) -> v1::HealthResponse {
-        let mut members = self.other_members();
+        let mut members = other_members(&self.coordinator);
         let mut digests = Vec::new();
         if probe {
             let probed = join_all(members.iter().map(|member| self.probe_member(*member)));
@@ -186,11 +187,6 @@ impl Monitor {
     /// remote cluster. The values come from the monitor's last poll of the members.
     pub fn last_link_lags(&self) -> BTreeMap<String, u64> {
         self.observed().link_lags.clone()
-    }
-
-    /// Updates the cluster health gauges from the latest evaluation.
-    pub(super) fn refresh_health_gauges(&self) {
-        self.shared.metrics.set(&self.last_health().1);
     }
 
     fn evaluate_with(&self, digests: Vec<v1::MemberDigest>) -> (v1::HealthResponse, Evaluation) {
@@ -241,7 +237,7 @@ impl Monitor {
         // reported as leaderless until the next poll.
         let _ = self.coordinator.reads().wait_ready().await;
         loop {
-            let members = self.other_members();
+            let members = other_members(&self.coordinator);
             let reports = join_all(members.iter().map(|member| self.collect_report(*member)));
             let link_lags = async {
                 match self.links.local_links() {
@@ -270,7 +266,7 @@ impl Monitor {
     /// metrics of removed members. `link_lags` holds the replication lag of the services imported from each
     /// remote cluster.
     fn finish_poll(&self, link_lags: BTreeMap<String, u64>, metrics: &PeerMetrics) {
-        let members = self.other_members();
+        let members = other_members(&self.coordinator);
         let mut observed = self.observed();
         observed.link_lags = link_lags;
         for (removed, _) in observed.peers.extract_if(.., |id, _| !members.contains(&MemberId(*id))) {
@@ -326,11 +322,6 @@ impl Monitor {
 
     fn timing(&self) -> &TimingModel {
         self.coordinator.replica().timing()
-    }
-
-    fn other_members(&self) -> Vec<MemberId> {
-        let members = self.coordinator.replica().members().into_iter().map(|member| member.id);
-        members.filter(|member| *member != self.coordinator.member()).collect()
     }
 
     fn observed(&self) -> MutexGuard<'_, Observed> {

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::Monitor;
 use super::Peer;
+use crate::membership::other_members;
 
 /// Maximum number of members that are tracked and reported as removed from the cluster but still running.
 const REMOVED_RUNNING_MAX: usize = 16;
@@ -123,7 +124,7 @@ impl Monitor {
     fn diagnostics(&self) -> v1::Diagnostics {
         let stalls = self.sample_progress();
         let (members, membership_index) = self.coordinator.replica().committed_members();
-        let others = self.other_members();
+        let others = other_members(&self.coordinator);
         let low_sequences = self.coordinator.view().with_state(|state| {
             state
                 .low_sequences(LOW_SEQUENCES_MAX)
@@ -186,15 +187,13 @@ impl Monitor {
         // count as removed.
         let is_removed = (1..=self.coordinator.replica().committed_members().1)
             .contains(&sender_membership_index)
-            && !self.other_members().contains(&MemberId(sender));
+            && !other_members(&self.coordinator).contains(&MemberId(sender));
         let removed_running = &mut self.observed().removed_running;
         if is_removed && removed_running.len() < REMOVED_RUNNING_MAX {
             removed_running.insert(sender, Instant::now());
         }
     }
-}
 
-impl Monitor {
     /// Returns the report that member `from` has requested. Completes within a few seconds under any fault.
     pub(super) async fn report(&self, from: u64, request: ReportRequest) -> v1::StatusResponse {
         self.record_if_removed(from, request.membership_index);
