@@ -6,11 +6,11 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from certificates import caller_options, fingerprint
+from certificates import Authority, caller_options, fingerprint
 from clients import ENVOYS, GRPC, Clients, envoy, start_clients, through, warned
 from cluster import Cluster
 from command_line import attempt, replace
-from libraries import IS_OLD, NO_TLS
+from libraries import IS_OLD, NO_TLS, RELOADS_FILES_TOGETHER
 from load import Load
 from polling import eventually
 from services import Service, is_success
@@ -100,13 +100,43 @@ def test_a_renewal_fails_no_call(stack, cluster, authority, service, tmp_path, w
         clients = clients.without(*ENVOYS)
     service.policy("--identity", PAYMENTS)
     backend = service.add("a", tls=authority.files("payments"), connection_age_ms=1000)
-    with Load(clients, service) as load:
+    # Java calls a backend of its own, to show that the others need no change to the CA's file.
+    late_service = Service(stack, cluster, f"{service.name}-late")
+    late_service.policy("--identity", PAYMENTS)
+    late_backend = late_service.add("a", tls=authority.files("payments"), connection_age_ms=1000)
+    with (
+        Load(clients.without(*RELOADS_FILES_TOGETHER), service) as load,
+        Load(clients.only(*RELOADS_FILES_TOGETHER), late_service) as late_load,
+    ):
         load.reach(backend)
+        late_load.reach(late_backend)
         copies = [shutil.copy(path, tmp_path) for path in files[1:]]
         authority.run("renew", copies[0])
         for copy, path in zip(copies, files[1:], strict=True):
             write(copy, path)
-        eventually(lambda: set(backend.calls[-500:]), {fingerprint(files[1].read_bytes())})
+        renewed = {fingerprint(files[1].read_bytes())}
+        eventually(lambda: set(backend.calls[-500:]), renewed)
+        if late_load.clients:
+            assert renewed.isdisjoint(late_backend.calls), "the manual describes a limit that is gone"
+            files[0].touch()
+            eventually(lambda: set(late_backend.calls[-100:]), renewed)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", RELOADS_FILES_TOGETHER)
+def test_a_new_ca_takes_effect_once_the_certificate_is_touched(stack, cluster, authority, service, work, name):
+    ca, certificate, key = files = [Path(shutil.copy(path, work)) for path in authority.files("shop")]
+    clients = start_clients(stack, cluster, *caller_options(files), names=[name])
+    service.policy("--identity", PAYMENTS)
+    clients.reach(service.name, service.add("a", tls=authority.files("payments")))
+    following = Authority(work / "new")
+    replace(ca, ca.read_text() + following.ca.read_text())
+    tls = [authority.ca, *following.files("payments")[1:]]
+    renewed = service.add("a", tls=tls)
+    clients.fail(service.name, "SSL")
+    certificate.touch()
+    key.touch()
+    clients.reach(service.name, renewed)
 
 
 @pytest.mark.slow

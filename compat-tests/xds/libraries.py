@@ -11,6 +11,8 @@ OTHER_OWNERS = ("java",)
 OTHER_OWNERS_BY_ID = ("java", "node", *(("go", "python") if IS_OLD else ()))
 # grpc-js before 1.14.5 throws a TypeError while it logs the options of a TLS connection.
 NO_TLS = ("node",) if IS_OLD else ()
+# grpc-java applies new TLS files only once both the CA's file and its own certificate have changed.
+RELOADS_FILES_TOGETHER = ("java",)
 # The errors for an empty service. grpc-go 1.68 lets such a call wait for its deadline.
 NO_INSTANCES = ("unavailable", *(("waiting for new LB policy update",) if IS_OLD else ()))
 

@@ -36,7 +36,7 @@ class Load:
     def __enter__(self) -> Self:
         # gRPC holds a call until it knows the service. The others reject it.
         self.clients.without(*GRPC).until(self.service.name, lambda results: all(map(is_success, results)), KEYS[:1])
-        self.pool = futures.ThreadPoolExecutor(len(self.clients))
+        self.pool = futures.ThreadPoolExecutor(len(self.clients) or 1)
         self.threads = {name: self.pool.submit(self.run, name) for name in self.clients}
         return self
 

@@ -46,6 +46,10 @@ def test_the_loss_of_a_member_fails_no_call_and_closes_no_connection(stack, clus
     stack.callback(relay.stop)
     options = [] if servers == "list" else [f"--server=127.0.0.1:{relay.port}"]
     clients = start_clients(stack, cluster, *options, names=ENVOYS + GRPC)
+    # With xDS credentials, Python replaces its connections when it cannot reach its member. The test of an outage
+    # checks that this fails no call.
+    if servers == "list" and "python" in clients:
+        clients["python"].environment["NO_XDS_CREDENTIALS"] = "1"
     steady = service.add("steady")
     with Load(clients, service) as load:
         load.reach(steady)

@@ -1,6 +1,10 @@
-"""Calls services with grpcio. ../clients.py describes the input and the output. Arguments are channel options."""
+"""Calls services with grpcio. ../clients.py describes the input and the output. Arguments are channel options.
+
+NO_XDS_CREDENTIALS=1 selects plain channels, which never use TLS.
+"""
 
 import functools
+import os
 import sys
 
 import grpc
@@ -12,6 +16,8 @@ OPTIONS = [(name, int(value)) for name, value in (argument.split("=") for argume
 
 @functools.cache
 def channel(service: str) -> grpc.Channel:
+    if os.environ.get("NO_XDS_CREDENTIALS"):
+        return grpc.insecure_channel(f"xds:///{service}", OPTIONS)
     credentials = grpc.xds_channel_credentials(grpc.experimental.insecure_channel_credentials())
     return grpc.secure_channel(f"xds:///{service}", credentials, OPTIONS)
 
