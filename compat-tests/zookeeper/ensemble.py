@@ -8,7 +8,8 @@ import pwd
 import socket
 import subprocess
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 
 from kazoo.client import KazooClient
@@ -17,7 +18,8 @@ from kazoo.security import OPEN_ACL_UNSAFE, make_acl, make_digest_acl
 from polling import eventually
 from ports import free_port
 
-CLASSPATH = os.environ.get("ZOOKEEPER_CLASSPATH", "/usr/share/java/zookeeper.jar")
+# Debian's zookeeper.jar names no SLF4J binding, and logs nothing without one.
+CLASSPATH = os.environ.get("ZOOKEEPER_CLASSPATH", "/usr/share/java/zookeeper.jar:/usr/share/java/slf4j-simple.jar")
 JAVA = ["java", "-Xshare:auto", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData"]
 JAVA += ["-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"]
 CREDENTIAL = ("digest", "ann:secret")
@@ -58,6 +60,19 @@ class Server:
             options |= {"user": user, "group": pwd.getpwnam(user).pw_gid, "extra_groups": []} if user and os.getuid() == 0 else {}
             self.process = subprocess.Popen(command, stdout=log, stderr=log, **options)
 
+    def diagnosis(self) -> str:
+        """Returns the state of the process, and ZooKeeper's last distinct log lines without their stack frames."""
+        log = self.directory / "server.log"
+        lines = log.read_text(errors="replace").splitlines() if log.exists() else []
+        newest_first = list(dict.fromkeys(line for line in reversed(lines) if not line.startswith("\t")))
+        if self.process is None:
+            state = "not started"
+        elif self.process.poll() is None:
+            state = "running"
+        else:
+            state = f"exited with status {self.process.returncode}"
+        return "\n".join([f"--- {self.directory.name}: {state}", *reversed(newest_first[:25])])
+
     def member_log(self) -> str:
         return (self.directory / "member.log").read_text()
 
@@ -97,6 +112,9 @@ class Ensemble:
         lines += settings
         self.quorum_addresses = ",".join(f"127.0.0.1:{quorum}" for quorum, _ in ports.values())
         properties = ["preAllocSize=1024", "snapCount=500"]
+        # A follower gives up on a new leader that does not listen within 0.4 s, as happens on a busy machine. By default,
+        # a leader that needs this follower then waits out initLimit. With this property, it starts another election.
+        properties.append("leader.maxTimeToWaitForEpoch=2000")
         self.servers = [Server(directory / f"zookeeper-{number}", lines, properties) for number in ports]
         for number, server in zip(ports, self.servers):
             (server.directory / "myid").write_text(f"{number}\n")
@@ -111,10 +129,22 @@ class Ensemble:
             server.start_quorate()
 
     def wait_until_serving(self) -> None:
-        eventually(lambda: all(server.mode() for server in self.servers))
+        with self.diagnosing():
+            eventually(lambda: all(server.mode() for server in self.servers))
 
     def leader(self) -> Server:
-        return eventually(lambda: next((s for s in self.servers if s.mode() == "leader"), None))
+        with self.diagnosing():
+            return eventually(lambda: next((s for s in self.servers if s.mode() == "leader"), None))
+
+    @contextmanager
+    def diagnosing(self) -> Iterator[None]:
+        """Adds each server's diagnosis to a failure, because the last lines of a log are usually stack frames."""
+        try:
+            yield
+        except AssertionError as error:
+            for server in self.servers:
+                error.add_note(server.diagnosis())
+            raise
 
     def stop(self) -> None:
         for server in self.servers:
