@@ -65,6 +65,9 @@ def test_a_service_without_an_identity_must_prove_its_host_name(stack, cluster, 
 
 def test_a_client_without_a_ca_gets_an_error_and_sends_nothing(stack, cluster, authority, service):
     clients = start_clients(stack, cluster)
+    # The manual's remedy for an old grpcio, which otherwise reads no update while its calls fail at once.
+    if IS_OLD and "python" in clients:
+        clients["python"].environment["WATCH_STATE"] = "1"
     mixed = Service(stack, cluster, "mixed")
     mixed.add("tls", tls=authority.files("mixed"))
     plaintext = mixed.add("plaintext")

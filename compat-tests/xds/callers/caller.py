@@ -1,6 +1,6 @@
 """Calls services with grpcio. ../clients.py describes the input and the output. Arguments are channel options.
 
-NO_XDS_CREDENTIALS=1 selects plain channels, which never use TLS.
+NO_XDS_CREDENTIALS=1 selects plain channels, which never use TLS. WATCH_STATE=1 subscribes to the state of other channels.
 """
 
 import functools
@@ -19,7 +19,10 @@ def channel(service: str) -> grpc.Channel:
     if os.environ.get("NO_XDS_CREDENTIALS"):
         return grpc.insecure_channel(f"xds:///{service}", OPTIONS)
     credentials = grpc.xds_channel_credentials(grpc.experimental.insecure_channel_credentials())
-    return grpc.secure_channel(f"xds:///{service}", credentials, OPTIONS)
+    opened = grpc.secure_channel(f"xds:///{service}", credentials, OPTIONS)
+    if os.environ.get("WATCH_STATE"):
+        opened.subscribe(lambda _: None)
+    return opened
 
 
 def start(key: str, service: str, path: str = "/tests.Who/Ask", *header: str) -> grpc.Future:
