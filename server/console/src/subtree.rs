@@ -60,8 +60,8 @@ pub async fn export(
     SubtreeQuery { path, dry_run }: SubtreeQuery,
 ) -> Result<Response, ApiError> {
     path::validate(&path)?;
-    let (mut options, mut text, mut lines) = (ExportOptions::default(), String::new(), 0);
-    options.allows_partial = true;
+    let options = ExportOptions { with_counters: false, allows_partial: true };
+    let (mut text, mut lines) = (String::new(), 0);
     let mut sink = |part: &str| {
         text.push_str(part);
         lines += 1;

@@ -28,7 +28,6 @@ pub enum Origin<'a> {
 
 /// What to copy, and how.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Options<'a> {
     pub scope: Scope,
     pub origin: Origin<'a>,

@@ -8,7 +8,6 @@ use quorate_core::tree::znode::LOCK_TTL_MS;
 
 /// A node, and which parts of it are known.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Node {
     pub image: NodeImage,
     /// False for an entry of a file that has no ACL.

@@ -8,7 +8,6 @@ const LISTED_MAX: usize = 1_000;
 
 /// The first items of a list of any length.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct List<T = String> {
     pub items: Vec<T>,
     /// The length of the whole list.
@@ -60,7 +59,6 @@ pub struct Change {
 
 /// Something that a copy cannot keep, with the nodes that it concerns.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Warning<'a> {
     pub heading: &'static str,
     pub paths: &'a List,
@@ -76,7 +74,6 @@ impl<'a> Warning<'a> {
 
 /// The result of comparing a source with a target. The target is a copy if nothing is [`differing`](Self::differing).
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Plan {
     /// The number of nodes to copy, including those that need no change.
     pub nodes: u64,

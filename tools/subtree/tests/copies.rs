@@ -69,8 +69,8 @@ fn file_of(
     with_counters: bool,
     to: &str,
 ) -> SubtreeFile<Cursor<String>> {
-    let (mut text, mut contents) = (String::new(), ExportOptions::default());
-    (contents.with_counters, contents.allows_partial) = (with_counters, true);
+    let contents = ExportOptions { with_counters, allows_partial: true };
+    let mut text = String::new();
     let mut sink = |part: &str| {
         text.push_str(part);
         Ok(())

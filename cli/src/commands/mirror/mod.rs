@@ -166,8 +166,7 @@ pub async fn export(command: ExportCommand, context: &mut Context) -> Outcome {
     let (to, follow, arguments) = match command {
         ExportCommand::Zookeeper { to, follow, arguments } => (to, follow, arguments),
         ExportCommand::File { file, path, no_counters, partial, force } => {
-            let mut contents = ExportOptions::default();
-            (contents.with_counters, contents.allows_partial) = (!no_counters, partial);
+            let contents = ExportOptions { with_counters: !no_counters, allows_partial: partial };
             return export_file(context, file, options("--path", path, false, false)?.path, contents, force)
                 .await;
         }

@@ -27,10 +27,13 @@ pub struct CopyOptions {
 
 impl CopyOptions {
     pub(super) fn for_copier<'a>(&self, scope: Scope, origin: Origin<'a>) -> Options<'a> {
-        let mut options = Options::new(scope, origin);
-        (options.delete, options.creates_parents, options.lists_changes) =
-            (self.delete, self.parents, self.dry_run);
-        options
+        Options {
+            scope,
+            origin,
+            delete: self.delete,
+            creates_parents: self.parents,
+            lists_changes: self.dry_run,
+        }
     }
 }
 

@@ -12,7 +12,6 @@ use crate::{Failure, List, Progress, Scope, Tree, Warning, WithoutSessionKeys, i
 
 /// What an export contains.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct ExportOptions {
     /// Whether to write versions, zxids, times and sequence counters.
     pub with_counters: bool,
@@ -22,7 +21,6 @@ pub struct ExportOptions {
 
 /// The result of an export.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Exported {
     /// The number of nodes in the file.
     pub nodes: u64,
