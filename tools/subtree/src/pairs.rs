@@ -1,7 +1,5 @@
 //! Joins the scans of two trees by path.
 
-use std::task::Poll;
-
 use futures_util::stream::Fuse;
 use futures_util::{StreamExt, TryStreamExt};
 
@@ -34,7 +32,7 @@ impl<'a, E: Failure> Pairs<'a, E> {
     pub async fn next(&mut self) -> Result<Option<Pair>, E> {
         self.count += 1;
         if self.count.is_multiple_of(PAIRS_PER_TURN) {
-            yield_now().await;
+            tokio::task::yield_now().await;
         }
         for side in 0..2 {
             if self.heads[side].is_none() {
@@ -48,16 +46,4 @@ impl<'a, E: Failure> Pairs<'a, E> {
         let [source, target] = self.heads.each_mut().map(|head| head.take_if(|node| node.path() == path));
         Ok(Some(Pair { path, source, target }))
     }
-}
-
-async fn yield_now() {
-    let mut has_yielded = false;
-    std::future::poll_fn(|context| {
-        if std::mem::replace(&mut has_yielded, true) {
-            return Poll::Ready(());
-        }
-        context.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
 }
