@@ -138,7 +138,7 @@ impl<'a, E: Failure> Planner<'a, E> {
         {
             above.hides_target = false;
             let path = above.path.clone();
-            self.reject_unreadable_target(&path);
+            self.reject_unreadable(&path, "target");
         }
         self.frames.push(frame);
     }
@@ -170,18 +170,14 @@ impl<'a, E: Failure> Planner<'a, E> {
         if source.as_ref().is_some_and(|node| node.is_denied) {
             match is_file {
                 true => self.plan.omitted.push(path),
-                false => self.reject(
-                    path,
-                    None,
-                    Error::new(ErrorKind::NoAuth, "you may not read it in the source"),
-                ),
+                false => self.reject_unreadable(path, "source"),
             }
             frame.is_skipped = true;
             return;
         }
         if frame.live.as_ref().is_some_and(|live| live.is_denied) {
             if source.is_some() || (self.options.delete && !self.is_protected(path)) {
-                self.reject_unreadable_target(path);
+                self.reject_unreadable(path, "target");
             } else {
                 frame.hides_target = true;
             }
@@ -206,8 +202,8 @@ impl<'a, E: Failure> Planner<'a, E> {
         }
     }
 
-    fn reject_unreadable_target(&mut self, path: &str) {
-        self.reject(path, None, Error::new(ErrorKind::NoAuth, "you may not read it in the target"));
+    fn reject_unreadable(&mut self, path: &str, side: &str) {
+        self.reject(path, None, Error::new(ErrorKind::NoAuth, format!("you may not read it in the {side}")));
     }
 
     /// Leaves a held key or its `%meta` node as it is.
@@ -295,20 +291,15 @@ impl<'a, E: Failure> Planner<'a, E> {
         let has_parent = self.frames.last().is_some_and(|above| {
             above.path == parent(path) && (above.live.is_some() || above.copy.is_some())
         });
-        let problem = match () {
-            () if is_acl_hidden && !keeps_acl => Some(Error::new(
-                ErrorKind::NoAuth,
-                "reading the password digests in the node's ACL requires ADMIN permission",
-            )),
-            () if frame.live.is_none() && !has_parent => Some(Error::new(
-                ErrorKind::NoNode,
-                "its parent exists neither in the source nor in the target",
-            )),
-            () => None,
-        };
-        if let Some(problem) = problem {
+        if is_acl_hidden && !keeps_acl {
             frame.is_skipped = true;
-            return self.reject(path, line, problem);
+            let detail = "reading the password digests in the node's ACL requires ADMIN permission";
+            return self.reject(path, line, Error::new(ErrorKind::NoAuth, detail));
+        }
+        if frame.live.is_none() && !has_parent {
+            frame.is_skipped = true;
+            let detail = "its parent exists neither in the source nor in the target";
+            return self.reject(path, line, Error::new(ErrorKind::NoNode, detail));
         }
         let node =
             self.completed(Node { has_acl: source.has_acl && !is_acl_hidden, ..source }, frame.live.as_ref());
