@@ -188,38 +188,26 @@ impl Settings {
     fn check_dependent_keys(&self, tls: &Tls) -> Result<(), ConfigError> {
         let verifies_clients = tls.clients != TlsMode::Off && self.tls_client_auth != Some(ClientAuth::None);
         let has_peer_tls = tls.members != TlsMode::Off;
-        let (has_certificate, has_key) = (self.tls_peer_certificate.is_some(), self.tls_peer_key.is_some());
-        let rules = [
-            (
-                "tls_peer_certificate",
-                has_certificate,
-                has_key && has_peer_tls,
-                "requires tls_peer_key and peer_tls",
-            ),
-            ("tls_peer_key", has_key, has_certificate, "requires tls_peer_certificate"),
-            ("tls_peer_ca", self.tls_peer_ca.is_some(), has_peer_tls, "requires peer_tls"),
-            (
-                "tls_link_cas",
-                self.tls_link_cas.is_some(),
-                verifies_clients,
-                "requires client_tls to be enabled and to verify client certificates (see tls_client_auth)",
-            ),
-            (
-                "consul_listen",
-                self.consul_listen.is_some(),
-                tls.accepts_clients,
-                "requires grpc_clients = true",
-            ),
-            (
-                "console_listen",
-                self.console_listen.is_some(),
-                tls.accepts_clients,
-                "requires grpc_clients = true",
-            ),
-        ];
-        match rules.into_iter().find(|(_, is_set, is_met, _)| *is_set && !is_met) {
-            Some((key, _, _, reason)) => Err(invalid(key, reason)),
-            None => Ok(()),
+        if self.tls_peer_certificate.is_some() && (self.tls_peer_key.is_none() || !has_peer_tls) {
+            return Err(invalid("tls_peer_certificate", "requires tls_peer_key and peer_tls"));
         }
+        if self.tls_peer_key.is_some() && self.tls_peer_certificate.is_none() {
+            return Err(invalid("tls_peer_key", "requires tls_peer_certificate"));
+        }
+        if self.tls_peer_ca.is_some() && !has_peer_tls {
+            return Err(invalid("tls_peer_ca", "requires peer_tls"));
+        }
+        if self.tls_link_cas.is_some() && !verifies_clients {
+            let reason =
+                "requires client_tls to be enabled and to verify client certificates (see tls_client_auth)";
+            return Err(invalid("tls_link_cas", reason));
+        }
+        if self.consul_listen.is_some() && !tls.accepts_clients {
+            return Err(invalid("consul_listen", "requires grpc_clients = true"));
+        }
+        if self.console_listen.is_some() && !tls.accepts_clients {
+            return Err(invalid("console_listen", "requires grpc_clients = true"));
+        }
+        Ok(())
     }
 }
