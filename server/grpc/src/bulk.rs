@@ -1,7 +1,9 @@
 //! The `Bulk` service: reads and writes nodes together with their metadata, for administrators.
 
+use quorate_coordination::limits::Limits;
 use quorate_core::access::acl::Identity;
 use quorate_core::access::roles::{self, Role};
+use quorate_core::cluster::version::NEWEST_VERSION;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{Position, Zxid};
 use quorate_core::operations::bulk::{self, BulkWrite};
@@ -61,13 +63,8 @@ impl v1::bulk_server::Bulk for BulkService {
             cluster_version: state.cluster_version().0,
             zxid: state.zxid().0,
             imports: state.cluster().imports.iter().cloned().collect(),
-            request_bytes: limits.request_bytes as u64,
-            operations: limits.transaction_operations as u64,
-            znode_bytes: limits.znode_bytes as u64,
-            path_bytes: limits.path_bytes as u64,
-            path_depth: limits.path_depth as u64,
-            acl_entries: limits.acl_entries as u64,
             may_write_roles: state.has_role(&identities, Role::Admin),
+            ..describe(limits)
         })))
     }
 
@@ -124,6 +121,20 @@ impl v1::bulk_server::Bulk for BulkService {
         let (message, _) = self.authorise("bulk_list_deletions", request).await?;
         self.context.coordinator.limits().validate_path(&message.path).map_err(to_status)?;
         Ok(Response::new(self.context.coordinator.view().with_state(|state| deletions(state, &message))))
+    }
+}
+
+/// Describes a new cluster with these limits.
+pub fn describe(limits: &Limits) -> v1::DescribeBulkResponse {
+    v1::DescribeBulkResponse {
+        cluster_version: NEWEST_VERSION.0,
+        request_bytes: limits.request_bytes as u64,
+        operations: limits.transaction_operations as u64,
+        znode_bytes: limits.znode_bytes as u64,
+        path_bytes: limits.path_bytes as u64,
+        path_depth: limits.path_depth as u64,
+        acl_entries: limits.acl_entries as u64,
+        ..Default::default()
     }
 }
 

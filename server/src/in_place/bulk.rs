@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use quorate_coordination::limits::Limits;
 use quorate_core::access::acl::Identity;
-use quorate_core::cluster::version::{ClusterVersion, NEWEST_VERSION};
+use quorate_core::cluster::version::ClusterVersion;
 use quorate_core::error::Error as Rejection;
 use quorate_core::id::Zxid;
 use quorate_core::operations::bulk::{self, BulkWrite};
@@ -12,6 +11,7 @@ use quorate_core::operations::command::{Operation, RequestId};
 use quorate_core::operations::request::Consistency;
 use quorate_core::state::State;
 use quorate_frontends::Backend;
+use quorate_grpc::bulk::describe;
 use quorate_migrate::{BulkApi, Error, Result};
 use quorate_proto::v1;
 use quorate_runtime::environment::Environment;
@@ -25,20 +25,6 @@ const PAGE_BYTES: usize = 1 << 20;
 pub struct LocalBulk {
     pub backend: Backend,
     pub environment: Environment,
-}
-
-/// Describes a new cluster with these limits.
-pub fn describe(limits: &Limits) -> v1::DescribeBulkResponse {
-    v1::DescribeBulkResponse {
-        cluster_version: NEWEST_VERSION.0,
-        request_bytes: limits.request_bytes as u64,
-        operations: limits.transaction_operations as u64,
-        znode_bytes: limits.znode_bytes as u64,
-        path_bytes: limits.path_bytes as u64,
-        path_depth: limits.path_depth as u64,
-        acl_entries: limits.acl_entries as u64,
-        ..Default::default()
-    }
 }
 
 impl LocalBulk {

@@ -7,6 +7,7 @@ use std::path::Path;
 use parking_lot::Mutex;
 use quorate_admin::audit::Audit;
 use quorate_core::text::HostPort;
+use quorate_grpc::bulk::describe;
 use quorate_migrate::in_place::{Command, Condition, Host, Phase, Source};
 use quorate_migrate::{Finding, Report};
 use quorate_runtime::environment::Environment;
@@ -182,7 +183,7 @@ fn check_data(
     let warnings = Warnings::default();
     let is_standalone = config.is_some_and(|config| config.replica.initial_members.len() == 1);
     let limits = config.map(|config| config.limits.clone()).unwrap_or_default();
-    let inspected = source.inspect(&super::bulk::describe(&limits), &warnings);
+    let inspected = source.inspect(&describe(&limits), &warnings);
     if let (Some(config), Ok((_, loaded))) = (config, &inspected) {
         findings.extend(preflight::check_disk(config, loaded.as_ref()).err().map(Finding::from));
         findings.extend(preflight::check_memory().err().map(|error| {

@@ -11,6 +11,7 @@ pub(crate) mod recorded;
 mod survey;
 
 use quorate_frontends::Backend;
+use quorate_grpc::bulk::describe;
 use quorate_migrate::in_place::{
     Command, Condition, Directory, History, Host, Loaded, MemberRecord, Phase, Plan, Source, Stage,
     is_complete, member_dir,
@@ -128,7 +129,7 @@ async fn choose_files(
     host: &Host,
 ) -> Result<(Option<Plan>, Option<Loaded>)> {
     let progress = Progress::new(&platform.switch);
-    let (own, limits, report) = (source.clone(), bulk::describe(&config.limits), progress.clone());
+    let (own, limits, report) = (source.clone(), describe(&config.limits), progress.clone());
     let (mut condition, data) = blocking_io(move || own.inspect(&limits, &report)).await?;
     if let Some(problem) = condition.problem() {
         progress.warn(&problem.to_string());
@@ -199,7 +200,7 @@ impl Import {
             return Ok(());
         }
         if self.loaded.is_none() {
-            let (condition, loaded) = self.source.inspect(&bulk::describe(coordinator.limits()), progress)?;
+            let (condition, loaded) = self.source.inspect(&describe(coordinator.limits()), progress)?;
             if let Some(problem) = condition.problem() {
                 return Err(Error::other(format!("cannot resume the import: {problem}")));
             }
