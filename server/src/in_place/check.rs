@@ -90,16 +90,12 @@ fn check_ports(config: &Config, zookeeper: &[u16], findings: &mut Vec<Finding>) 
             TcpListener::bind(address).or_else(|_| TcpListener::bind(address.replace("[::]:", "0.0.0.0:")));
         let bound =
             bound.and_then(|_| if name == "dns" { UdpSocket::bind(address).map(drop) } else { Ok(()) });
+        let Err(error) = bound else { continue };
         let port = HostPort::split(address).and_then(|address| address.port_number());
-        match bound {
-            Err(error)
-                if error.kind() != ErrorKind::AddrInUse
-                    || !port.is_some_and(|port| zookeeper.contains(&port)) =>
-            {
-                let problem = format!("cannot listen on {address}: {error}");
-                findings.push(Finding::blocker(problem, format!("pass another --{name}-listen")));
-            }
-            _ => {}
+        let is_zookeepers = port.is_some_and(|port| zookeeper.contains(&port));
+        if error.kind() != ErrorKind::AddrInUse || !is_zookeepers {
+            let problem = format!("cannot listen on {address}: {error}");
+            findings.push(Finding::blocker(problem, format!("pass another --{name}-listen")));
         }
     }
 }

@@ -206,15 +206,11 @@ impl Import {
             }
             self.loaded = loaded.filter(|_| condition.history() == plan.history);
         }
-        let changed = || {
-            Error::conflict(format!("cannot resume the import: the files no longer end at {}", plan.history))
+        let Some(loaded) = &self.loaded else {
+            let problem = format!("cannot resume the import: the files no longer end at {}", plan.history);
+            return Err(Error::conflict(problem));
         };
-        let summary = self
-            .loaded
-            .as_ref()
-            .ok_or_else(changed)?
-            .import(&mut cluster, plan, self.is_repeated, progress)
-            .await?;
+        let summary = loaded.import(&mut cluster, plan, self.is_repeated, progress).await?;
         tracing::info!(
             nodes = summary.nodes,
             sessions = summary.sessions,

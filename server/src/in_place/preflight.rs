@@ -88,14 +88,9 @@ pub fn nearest(path: &Path) -> PathBuf {
 pub fn resolve(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.into());
     let resolved = |ancestor: &Path| {
-        Some(
-            ancestor
-                .canonicalize()
-                .ok()?
-                .components()
-                .chain(path.strip_prefix(ancestor).ok()?.components())
-                .collect(),
-        )
+        let existing = ancestor.canonicalize().ok()?;
+        let rest = path.strip_prefix(ancestor).ok()?;
+        Some(existing.components().chain(rest.components()).collect())
     };
     path.ancestors().find_map(resolved).unwrap_or_else(|| path.clone())
 }

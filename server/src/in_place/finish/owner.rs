@@ -85,8 +85,8 @@ impl Owner {
         let original = from.metadata()?;
         if original.is_dir() {
             self.create_directory(to)?;
-            for name in fs::read_dir(from)?.map(|entry| entry.map(|entry| entry.file_name())) {
-                let name = name?;
+            for entry in fs::read_dir(from)? {
+                let name = entry?.file_name();
                 self.copy(&from.join(&name), &to.join(&name))?;
             }
         } else if original.is_file() {
