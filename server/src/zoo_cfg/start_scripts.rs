@@ -3,7 +3,7 @@
 //! The scripts are [evaluated](super::shell), never run. A security key whose value stays unknown stops the member.
 
 use std::collections::BTreeMap;
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use quorate_migrate::Finding;
@@ -16,6 +16,8 @@ use crate::config::Settings;
 const SCRIPTS: [&str; 3] = ["environment", "zookeeper-env.sh", "java.env"];
 /// How many files the scripts may source, which also ends a cycle.
 const INCLUDES_MAX: usize = 32;
+/// The errors which mean that there is no script at a path.
+const ABSENT: [ErrorKind; 3] = [ErrorKind::NotFound, ErrorKind::IsADirectory, ErrorKind::NotADirectory];
 
 /// What the start scripts have contributed.
 #[derive(Default)]
@@ -69,8 +71,9 @@ impl Scripts {
     fn run(&mut self, shell: &mut Shell, script: &Path) {
         let (mut includes, opaque_before) = (0, opaque_words(shell));
         let mut is_incomplete = false;
-        let mut read = |path: &Path| match read_script(path) {
-            Ok(text) => text,
+        let mut read = |path: &Path| match open(path) {
+            Ok(text) => Some(text),
+            Err(error) if ABSENT.contains(&error.kind()) => None,
             Err(error) => {
                 let problem = format!("cannot read {}, which may set security keys: {error}", path.display());
                 self.findings.push(Finding::blocker(problem, "let this user read it, or remove it"));
@@ -93,20 +96,6 @@ impl Scripts {
                 "export any of ZooKeeper's properties among them in SERVER_JVMFLAGS",
             ));
         }
-    }
-}
-
-fn read_script(path: &Path) -> io::Result<Option<String>> {
-    match open(path) {
-        Err(error)
-            if matches!(
-                error.kind(),
-                ErrorKind::NotFound | ErrorKind::IsADirectory | ErrorKind::NotADirectory
-            ) =>
-        {
-            Ok(None)
-        }
-        text => text.map(Some),
     }
 }
 
