@@ -138,7 +138,6 @@ mod tests {
         assert_eq!(count(), 2, "no temporary file should remain");
     }
 
-    #[cfg(unix)]
     #[test]
     fn only_the_owner_can_read_a_snapshot() {
         use std::os::unix::fs::PermissionsExt;

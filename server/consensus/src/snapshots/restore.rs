@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use futures_util::FutureExt;
@@ -294,9 +295,8 @@ fn spool(snapshot: &Path, scratch: &Path) -> io::Result<PathBuf> {
         Ok(found) if !found.is_file() => Box::new(File::open(snapshot)?),
         _ => return Ok(snapshot.into()),
     };
-    let (copy, mut options) = (scratch.join("piped-snapshot"), File::options());
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    io::copy(&mut input, &mut options.write(true).create(true).truncate(true).open(&copy)?)?;
+    let copy = scratch.join("piped-snapshot");
+    let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&copy)?;
+    io::copy(&mut input, &mut file)?;
     Ok(copy)
 }
