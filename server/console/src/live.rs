@@ -16,8 +16,9 @@ use tokio::time::{Instant, sleep};
 
 /// The minimum interval between two polls.
 const POLL_INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// The pause after a poll lasts at least this many times as long as the poll took. Slow routes are therefore
-/// polled less often.
+/// The maximum interval. A poll may be slow only because the member stalled, which must not freeze the page.
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(3);
+/// Within these bounds, a pause lasts this many times as long as the last poll, so slow routes are polled less often.
 const PAUSE_FACTOR: u32 = 200;
 /// The maximum size of a polled response body, in bytes.
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
@@ -78,7 +79,7 @@ impl Subscription {
                 self.last_sent = polled;
                 return Some((Ok(event), self));
             }
-            sleep(POLL_INTERVAL_MIN.max(self.poll_duration * PAUSE_FACTOR)).await;
+            sleep((self.poll_duration * PAUSE_FACTOR).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)).await;
             self.poll().await.ok()?;
         }
     }
