@@ -72,14 +72,15 @@ pub fn read(path: &Path, settings: Settings) -> Result<(Settings, Vec<String>), 
     if let Some(blocker) = scripts.findings.iter().find(|finding| finding.blocking) {
         return Err(malformed(blocker.to_string()));
     }
-    let repeated = properties::repeated(&open(path).unwrap_or_default());
+    let mut warnings = properties::repeated(&open(path).unwrap_or_default());
+    if file.keys.contains_key("server.0") && file.keys.contains_key(&format!("server.{ID_OF_ZERO}")) {
+        warnings.push(format!("server.0 is ignored: server.{ID_OF_ZERO} has its member id; renumber one"));
+    }
     let (base, ignored) =
         convert(file, &settings, open).map_err(|reason| malformed(scripts.locate(&reason)))?;
-    let warnings = ignored.iter().map(|key| scripts.locate(&ignored_keys::warning_for(key)));
-    Ok((
-        settings.or(base),
-        warnings.chain(repeated).chain(scripts.findings.iter().map(ToString::to_string)).collect(),
-    ))
+    warnings.extend(ignored.iter().map(|key| scripts.locate(&ignored_keys::warning_for(key))));
+    warnings.extend(scripts.findings.iter().map(ToString::to_string));
+    Ok((settings.or(base), warnings))
 }
 
 /// Returns the directories that the `zoo.cfg` at `path` names. They do not depend on this process's variables.
@@ -434,11 +435,7 @@ impl File {
                 return Err(bad());
             }
             let (peer, client) = (format!("{host}:{first}"), format!("{host}:{second}"));
-            if servers.insert(id, Server { is_observer, peer, client, zookeeper }).is_some() {
-                return Err(format!(
-                    "{key} and another server both become member {id}; renumber one of them"
-                ));
-            }
+            servers.insert(id, Server { is_observer, peer, client, zookeeper });
         }
         Ok(servers)
     }
@@ -606,7 +603,6 @@ mod tests {
         assert!(rejected("dataDir=/d\nserver.1=a:x:y").contains("server.1"));
         assert!(rejected("dataDir=/d\nserver.1=a:1:2\nserver.2=b:1:2").contains("myid"));
         assert!(rejected("dataDir").contains("dataDir"));
-        assert!(rejected("dataDir=/d\nserver.0=a:1:2\nserver.256=b:1:2").contains("both become member 256"));
         assert!(rejected("dataDir=/d\nserver.1=a:1:2;b:2181;b:2281").contains("server.1"));
         assert!(rejected("dataDir=/d\ndynamicConfigFile=f\nserver.1=a:1:2").contains("server.1"));
     }

@@ -87,3 +87,17 @@ fn an_unwritable_data_directory_is_an_error_and_a_missing_one_a_warning() {
         assert!(output.status.success() == passes && text.contains("cannot write to"), "{text}");
     }
 }
+
+#[test]
+fn a_zoo_cfg_with_servers_0_and_256_is_accepted_with_a_warning() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let servers = "server.0=127.0.0.1:1:2\nserver.1=127.0.0.1:3:4\nserver.256=127.0.0.1:5:6";
+    let text = format!("dataDir={}\nclientPort=2181\n{servers}", directory.path().display());
+    std::fs::write(directory.path().join("zoo.cfg"), text).expect("written");
+    std::fs::write(directory.path().join("myid"), "1").expect("written");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quorated"));
+    let output =
+        command.current_dir(&directory).args(["check", "--zoo-cfg=zoo.cfg"]).output().expect("it runs");
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && text.contains("warning: server.0 is ignored"), "{text}");
+}
