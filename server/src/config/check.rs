@@ -64,7 +64,7 @@ struct Value {
     text: String,
     source: String,
     is_in_file: bool,
-    /// Settings with only this value, or why it is malformed.
+    /// Settings with only this value, or why it is malformed, as `KEY: REASON`.
     parsed: Result<Settings, String>,
 }
 
@@ -79,8 +79,7 @@ pub fn run(file: Option<&Path>, zoo_cfg: Option<&Path>, given: &Unparsed) -> Res
     let (mut problems, mut rejected) = (Vec::new(), Vec::new());
     for Value { key, source, parsed, .. } in &values {
         if let Err(reason) = parsed {
-            let reason = reason.trim_start_matches(&format!("{key} ")).replace(&format!(" in `{key}`"), "");
-            problems.push(format!("{source}: {key}: {reason}"));
+            problems.push(format!("{source}: {reason}"));
             rejected.push(key.as_str());
         }
     }
@@ -128,7 +127,7 @@ impl Unparsed {
             let parsed = matches.and_then(|matches| Settings::from_arg_matches(&matches)).map_err(|error| {
                 let message = error.to_string();
                 let summary = message.trim_start_matches("error: ").split("\n\n").next();
-                summary.unwrap_or_default().replace("\n ", "")
+                format!("{key}: {}", summary.unwrap_or_default().replace("\n ", ""))
             });
             Some(Value { key: key.into(), text, source, is_in_file: false, parsed })
         };
@@ -146,7 +145,7 @@ fn read(path: &Path) -> Result<Vec<Value>, ConfigError> {
         let names = known.get_arguments().map(|known| known.get_id().as_str());
         let parsed = match names.min_by_key(|name| edit_distance(name, &key)) {
             Some(nearest) if nearest != key && key != zoo_cfg_table::NAME => {
-                Err(format!("unknown key; the most similar one is {nearest}"))
+                Err(format!("{key}: unknown key; the most similar one is {nearest}"))
             }
             _ => Settings::from_keys(toml::Table::from_iter([(key.clone(), value)])),
         };

@@ -34,10 +34,10 @@ impl TypedValueParser for JoinParser {
         value: &OsStr,
     ) -> Result<bool, clap::Error> {
         BoolishValueParser::new().parse_ref(command, argument, value).map_err(|error| {
-let message = "--join takes true or false, not an address: run `quorate cluster add` against the running \
-                cluster, which prints this member's settings\n";
-clap::Error::raw(error.kind(), message)
-})
+            let message = "--join takes true or false, not an address: run `quorate cluster add` against \
+                           the running cluster, which prints this member's settings\n";
+            clap::Error::raw(error.kind(), message)
+        })
     }
 
     fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue>>> {

@@ -46,23 +46,24 @@ impl Settings {
         }
     }
 
-    /// Converts the keys of a settings file, including the table.
+    /// Converts the keys of a settings file, including the table. An error has the form `KEY: REASON`.
     pub(crate) fn from_keys(mut keys: toml::Table) -> Result<Settings, String> {
-        let describe = |error: toml::de::Error| error.to_string().trim().replace('\n', " ");
-        let table = keys.remove(NAME).map(toml::Value::try_into::<Table>).transpose().map_err(describe)?;
-        for (key, value) in &mut keys {
-            if is_tls_switch(key, value) {
-                return Err(format!(
-                    "{key} is a mode, not true or false: use \"required\", \"both\" or \"off\""
-                ));
+        let table = keys.remove(NAME).map(toml::Value::try_into::<Table>).transpose();
+        let table =
+            table.map_err(|error| format!("{NAME}: {}", error.to_string().trim().replace('\n', " ")))?;
+        let mut settings = Settings::default();
+        for (key, mut value) in keys {
+            if is_tls_switch(&key, &value) {
+                return Err(format!("{key}: use \"required\", \"both\" or \"off\", not true or false"));
             }
             if LISTS.split(' ').any(|list| list == key)
                 && let Ok(items) = value.clone().try_into::<Vec<String>>()
             {
-                *value = items.join(",").into();
+                value = items.join(",").into();
             }
+            let parsed = toml::Table::from_iter([(key.clone(), value)]).try_into();
+            settings = settings.or(parsed.map_err(|error| format!("{key}: {}", error.message()))?);
         }
-        let settings: Settings = keys.try_into().map_err(describe)?;
         let Some(Table { static_port, port_unification, hosts, store_passwords }) = table else {
             return Ok(settings);
         };
