@@ -154,12 +154,15 @@ pub async fn contend<T>(
             continue;
         }
         *client = loop {
-            match client.ensure_session().await {
-                Err(error) if context.api.may_recover(&Failure::from_client(&error, "")) => {
-                    outage.begin(&context.output, &Failure::from(error))
-                }
-                successor => break successor?,
+            let error = match client.ensure_session().await {
+                Ok(successor) => break successor,
+                Err(error) => error,
+            };
+            let failure = Failure::from_client(&error, "");
+            if !context.api.may_recover(&failure) {
+                return Err(error);
             }
+            outage.begin(&context.output, &failure);
             outage.pause().await;
         };
         outage.end(&context.output);

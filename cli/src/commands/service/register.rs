@@ -293,14 +293,14 @@ async fn report(context: &Context, registration: &ManagedRegistration, name: &st
             RegistrationState::Disconnected => {
                 outage.begin(output, &"the session is not connected to any member")
             }
-            RegistrationState::Rejected(error)
-                if context.api.may_recover(&Failure::from_client(error, "")) =>
-            {
-                outage.begin(output, &Failure::from_client(error, ""))
+            RegistrationState::Rejected(error) => {
+                let failure = Failure::from_client(error, "");
+                if !context.api.may_recover(&failure) {
+                    return Err(failure);
+                }
+                outage.begin(output, &failure);
             }
-            RegistrationState::Rejected(error) | RegistrationState::Failed(error) => {
-                return Err(Failure::from_client(error, ""));
-            }
+            RegistrationState::Failed(error) => return Err(Failure::from_client(error, "")),
             _ => outage.end(output),
         }
         match state {

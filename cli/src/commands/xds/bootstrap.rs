@@ -67,7 +67,7 @@ pub struct BootstrapArguments {
 }
 
 pub(super) async fn run(arguments: BootstrapArguments, context: &mut Context) -> Outcome {
-    if arguments.linkerd.linkerd {
+    if arguments.linkerd.is_selected() {
         let server = arguments.server.as_deref().map(without_scheme);
         return linkerd::run(&arguments.linkerd, server, arguments.instance_ca.as_deref(), context);
     }

@@ -18,7 +18,7 @@ pub struct LinkerdArguments {
     /// Print the environment of a Linkerd proxy in ingress mode instead, for a shell or systemd. It gets its
     /// certificate from a SPIFFE Workload API, and trusts --instance-ca for instances and members.
     #[arg(long, conflicts_with_all = ["envoy", "node", "zone"], requires_all = ["instance_ca", "service", "spiffe_id"])]
-    pub(super) linkerd: bool,
+    linkerd: bool,
     /// Service that the Linkerd proxy runs beside, as NAME or NAMESPACE/NAME.
     #[arg(long, value_name = "NAME", requires = "linkerd")]
     service: Option<ServiceName>,
@@ -33,6 +33,12 @@ pub struct LinkerdArguments {
         default_value = "/tmp/spire-agent/public/api.sock"
     )]
     workload_api: String,
+}
+
+impl LinkerdArguments {
+    pub(super) fn is_selected(&self) -> bool {
+        self.linkerd
+    }
 }
 
 fn parse_spiffe_id(text: &str) -> Result<PeerName, String> {

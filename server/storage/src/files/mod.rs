@@ -136,7 +136,8 @@ pub fn read_whole(files: &dyn Files, path: &Path) -> io::Result<Vec<u8>> {
 /// Creates a directory unless it exists, and makes its name durable. The parent of a bare name is `.`.
 pub fn create_durable_directory(files: &dyn Files, directory: &Path) -> io::Result<()> {
     files.create_directory(directory)?;
-    directory.parent().map_or(Ok(()), |parent| files.sync_directory(&Path::new(".").join(parent)))
+    let Some(parent) = directory.parent() else { return Ok(()) };
+    files.sync_directory(&Path::new(".").join(parent))
 }
 
 /// Replaces a small file atomically and durably: writes and syncs a temporary file, renames it over `path`,

@@ -149,7 +149,8 @@ fn parse_retries(text: &str) -> Result<RetryBudget, String> {
 }
 
 fn parse_ring_points(text: &str) -> Result<(u64, u64), String> {
-    parse_numbers::<2>(text, "MIN:MAX").map(Into::into)
+    let [min, max] = parse_numbers(text, "MIN:MAX")?;
+    Ok((min, max))
 }
 
 fn parse_points_per_weight(text: &str) -> Result<PointsPerWeight, String> {
