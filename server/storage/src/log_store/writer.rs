@@ -327,7 +327,7 @@ impl Writer {
         }
         if let Some(timer) = timer {
             let took = Duration::from_secs_f64(timer.stop_and_record());
-            self.slow.note(took, "a slow log sync delayed all writes; check the disk's latency");
+            self.slow.note(took, "a slow log sync may have delayed writes; check the disk's latency");
         }
         self.next_sequence += 1;
         Ok(())
