@@ -9,6 +9,9 @@ export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_CODEGEN_UNITS=4
 # Steps and suites add a line to this file for whatever they skip.
 export SKIPPED=$target/skipped.log
 : >"$SKIPPED"
+# A failed suite adds its first errors to this file, because the output of other suites follows its own.
+export FAILURES=$target/failures.log
+: >"$FAILURES"
 : >"$target/tests.log"
 
 # The project's CI machine keeps the data and binaries of the releases outside the repository.
@@ -53,6 +56,7 @@ report() {
     echo "failed in: ${failed[*]:-$name}"
     # A failed test prints its members' logs after its own message, so repeat the message.
     grep --no-messages -A 6 '^---- .* stdout ----$' "$target/tests.log" | cut -c -500 || true
+    cut -c -500 "$FAILURES"
   fi
 }
 trap report EXIT
