@@ -99,5 +99,5 @@ fn a_zoo_cfg_with_servers_0_and_256_is_accepted_with_a_warning() {
     let output =
         command.current_dir(&directory).args(["check", "--zoo-cfg=zoo.cfg"]).output().expect("it runs");
     let text = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && text.contains("warning: server.0 is ignored"), "{text}");
+    assert!(output.status.success() && text.contains("warning: zoo.cfg: server.0 is ignored"), "{text}");
 }
