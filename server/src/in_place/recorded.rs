@@ -17,11 +17,12 @@ use crate::zoo_cfg;
 
 /// The endings of the keys for sizes and times, and the other keys that have no effect on access. Any other key may
 /// have one, so a new key is protected without being listed.
-const HARMLESS: [&str; 11] = [
+const HARMLESS: [&str; 12] = [
     "_ms",
     "_mb",
     "_bytes",
     "_connections",
+    "_connections_per_address",
     "checkpoint_seconds",
     "transaction_operations",
     "worker_threads",
