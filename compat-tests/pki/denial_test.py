@@ -2,6 +2,7 @@
 
 import base64
 import http.client
+import itertools
 import json
 import ssl
 import subprocess
@@ -115,9 +116,15 @@ class TestDenial(Fixture):
 
     def expect_denial(self, running: dict[str, subprocess.Popen], reason: str, may_recover: bool) -> None:
         """Checks that all commands give the reason. If access may return, only the holders of locks exit."""
-        # An import needs its rights only when it has something to write.
-        eventually(lambda: reason in self.log("watch"))
-        self.change_source("denied")
+        changes = itertools.count()
+
+        # An import needs its rights only when it has something to write. One change is not enough, because an open
+        # session keeps a revoked credential for up to a second.
+        def import_is_denied():
+            self.change_source(f"change-{next(changes)}")
+            return reason in self.log("import")
+
+        eventually(import_is_denied)
         for name, process in running.items():
             with self.subtests.test(reason, command=name):
                 if may_recover and name not in ("holder", "leader"):
@@ -174,7 +181,7 @@ class TestDenial(Fixture):
         assert [name for name, process in running.items() if process.poll() is not None] == []
         assert self.admin(nodes) == before
         self.admin("quorate token revoke ci")
-        self.expect_denial(running, "authentication failed", may_recover=True)
+        self.expect_denial(running, "authentication failed: the token is invalid", may_recover=True)
 
     def test_an_acl_suspends_a_watch(self) -> None:
         self.start("ann")
