@@ -47,8 +47,9 @@ def test_no_step_from_a_bare_shell_opens_the_member(stack, work):
     assert "restart its service" in server.quorate(*finish, status=1)
     serve(server, *options, SERVER_JVMFLAGS=AUTHENTICATION)
     server.stop()
+    server.quorate(*finish, "--dry-run", "--", "--client-connections-per-address=500")
     with patch.dict(os.environ, QUORATE_GRPC_CLIENTS="true"):
-        server.quorate(*finish, "--", "--client-connections-per-address=500")
+        server.quorate(*finish)
     expected = {"zookeeper_required_auth": "digest", "grpc_clients": False, "check_targets": "10.0.0.0/8"}
     assert expected.items() <= tomllib.loads((work / "quorate.toml").read_text()).items()
     server.quorate(*reset)
