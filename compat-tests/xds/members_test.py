@@ -19,7 +19,7 @@ from polling import eventually
 from relay import Relay
 from services import Service
 
-LAST_RELEASE = "f509ccd"  # 0.6.0
+LAST_RELEASE = "2ac6d73"  # 0.7.0
 
 
 @pytest.fixture
@@ -108,7 +108,7 @@ def test_an_upgrade_from_the_last_release_and_back_fails_no_call(stack, released
         Service(stack, cluster, name) for name in ("plain", "keyed", "split", "mixed", "secured")
     ]
     for service in services:
-        # The last release sends outlier detection to Java, whose calls can then hang.
+        # Releases up to 0.6.0 send outlier detection to Java, whose calls can then hang.
         service.policy("--eject-after=0")
     keyed.policy("--balancing=ring-hash")
     split.policy("--split=v1=1,v2=1,absent=1")
