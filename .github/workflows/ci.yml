@@ -12,32 +12,29 @@ permissions:
 
 jobs:
   check:
+    uses: ./.github/workflows/checks.yml
+    with:
+      script: .ci/run
+
+  release-files:
+    if: github.ref_type == 'tag'
+    needs: check
     runs-on: ubuntu-latest
     timeout-minutes: 300
-    # The scripts install Debian's packages as root, and the tests create network namespaces.
-    container:
-      image: rust:1.95.0-bookworm
-      options: --privileged
+    container: rust:1.95.0-bookworm
     steps:
       - uses: actions/checkout@v4
         with:
-          # The tests compare the API with the commits of past releases.
-          fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/setup
-      - name: Check
-        run: .ci/run
-      - uses: actions/upload-artifact@v4
         with:
-          name: book
-          path: target/book
+          check: files
       - name: Build the release
-        if: github.ref_type == 'tag'
         run: |
+          apt-get install --yes --no-install-recommends libkrb5-dev libclang-dev
           rustup component add llvm-tools
           deploy/release.sh
       - uses: actions/upload-artifact@v4
-        if: github.ref_type == 'tag'
         with:
           name: release
           path: target/release-files

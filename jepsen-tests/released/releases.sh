@@ -11,3 +11,9 @@ declare -A release_commits=(
 )
 mapfile -t releases < <(printf '%s\n' "${!release_commits[@]}" | sort --version-sort)
 last_release=${releases[-1]}
+
+# has_binaries DIRECTORY VERSION: returns whether the directory has that release's programs, or an archive of them.
+has_binaries() {
+  local directory=$1/${release_commits[$2]}
+  [[ -x $directory/quorated && -x $directory/quorate || -f $directory/binaries-x86_64.tar.xz ]]
+}

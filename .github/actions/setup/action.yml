@@ -1,6 +1,11 @@
 name: Set up
 description: Installs the tools that the scripts in .ci expect in a Rust container, and restores the cache.
 
+inputs:
+  check:
+    description: The check that the job runs, which selects its caches.
+    required: true
+
 runs:
   using: composite
   steps:
@@ -10,7 +15,7 @@ runs:
         git config --global --add safe.directory "$PWD"
         apt-get update
         apt-get install --yes --no-install-recommends default-jdk-headless maven \
-          help2man iproute2 jq python3-venv python3-yaml zstd
+          help2man iproute2 jq procps python3-venv python3-yaml zstd
     - uses: actions/setup-go@v5
       with:
         go-version: "1.26"
@@ -23,18 +28,17 @@ runs:
     - uses: mamba-org/setup-micromamba@v2
       with:
         init-shell: none
+    # A cache for each job would exceed the repository's quota. The check that compiles the most fills a common one.
+    - uses: Swatinem/rust-cache@v2
+      with:
+        shared-key: ${{ inputs.check == 'lint' && 'lint' || 'debug' }}
+        save-if: ${{ inputs.check == 'lint' || inputs.check == 'test-programs' }}
     - uses: actions/cache@v4
       with:
         # Java ignores $HOME, which the runner changes, so Maven's repository stays below /root.
         path: |
-          /usr/local/cargo/registry
           /root/.m2/repository
           ~/.cache/go-build
           ~/.npm
           ~/go/pkg/mod
-          target/debug/.fingerprint
-          target/debug/build
-          target/debug/deps
-          target/lint
-        # There are no restore keys, because cargo never deletes old output and the cache would grow without limit.
-        key: ${{ github.job }}-${{ hashFiles('rust-toolchain.toml', 'Cargo.*', '**/go.sum', '**/pom.xml') }}
+        key: packages-${{ inputs.check }}-${{ hashFiles('**/go.sum', '**/pom.xml') }}

@@ -213,7 +213,7 @@ fn corrupt_checkpoint(data_dir: &Path) -> Result<(), CheckpointError> {
 }
 
 #[test]
-#[ignore = "needs Prometheus"]
+#[ignore = "slow; needs Prometheus"]
 fn a_diverged_member_is_reported_and_fires_its_alert() -> Result<(), Failure> {
     run_local(async {
         let directory = tempfile::tempdir()?;

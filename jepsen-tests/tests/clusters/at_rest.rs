@@ -47,6 +47,7 @@ async fn write(cluster: &Cluster, change: Change, is_selected: fn(&usize) -> boo
 }
 
 #[test]
+#[ignore = "slow"]
 fn memory_follows_the_data_after_a_restart_overwrites_and_scattered_deletions() -> Result<(), Failure> {
     /// What a member takes besides its values, with a full cache of log entries.
     const OVERHEAD: usize = 32 << 20;

@@ -87,6 +87,7 @@ fn old_files_are_deleted_before_a_backup_writes_to_its_full_disk() -> Result<(),
 }
 
 #[test]
+#[ignore = "slow"]
 fn below_the_reserve_backups_and_repairs_work_and_a_restore_says_how_far_it_came() -> Result<(), Failure> {
     run_local(async {
         let mut cluster = Cluster::start(Options::members(1).flag("--disk-reserve-mb", 0)).await?;

@@ -74,6 +74,7 @@ fn bytes_and_files_pass_unchanged() -> Result<(), Failure> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_subtree_too_large_for_one_transaction_is_deleted_in_batches() -> Result<(), Failure> {
     run_local(async {
         let cluster = Cluster::start(Options::members(1)).await?;

@@ -8,6 +8,7 @@ use tokio::time::sleep;
 use crate::simulated::{Cluster, write_through};
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn an_ordinary_checkpoint_follows_each_failed_compaction() {
     // Longer than the delay after a failure, so that each scheduled checkpoint from the third on is a compaction.
     const INTERVAL: Duration = Duration::from_secs(35);

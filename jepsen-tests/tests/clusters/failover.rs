@@ -15,6 +15,7 @@ fn the_leader_dies_three_times_under_load() -> Result<(), Failure> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn distant_members_with_slow_disks_bootstrap_fail_over_and_grow() -> Result<(), Failure> {
     let delay = Duration::from_millis(150);
     let environment = Environment { round_trip: delay, sync: delay, ..Environment::default() };

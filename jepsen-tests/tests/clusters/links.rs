@@ -72,6 +72,7 @@ pub async fn restore(cluster: &mut Cluster, snapshot: &str) -> Result<(), Failur
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_misconfigured_link_reports_a_remedy() -> Result<(), Failure> {
     run_local(async {
         let (east, mut west) =
@@ -294,6 +295,7 @@ fn a_value_is_mirrored_by_content_after_each_restore_of_one_backup() -> Result<(
 }
 
 #[test]
+#[ignore = "slow"]
 fn on_a_slow_link_a_removal_overtakes_the_import_of_a_large_service() -> Result<(), Failure> {
     run_local(async {
         let (east, west) =
@@ -379,6 +381,7 @@ fn on_a_slow_disk_a_removal_overtakes_the_mirroring_of_many_values() -> Result<(
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_link_between_clusters_with_slow_disks_survives_the_loss_of_both_leaders() -> Result<(), Failure> {
     run_local(async {
         let start = async || {

@@ -28,22 +28,25 @@ fn check(nemesis: &str) -> Result<(), RunError> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_cut_off_from_its_peers_stops_serving() -> Result<(), RunError> {
     check("cut-off")
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_dropped_connection_is_replaced() -> Result<(), RunError> {
     check("drop-connection")
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_with_a_hung_fsync_is_reported_and_writes_resume() -> Result<(), RunError> {
     check("hung-fsync")
 }
 
 #[test]
-#[ignore = "takes two minutes"]
+#[ignore = "slow"]
 fn the_other_long_faults_meet_the_same_checks() -> Result<(), RunError> {
     ["drop-large-packets", "low-bandwidth", "power-loss", "remove-running"].into_iter().try_for_each(check)
 }

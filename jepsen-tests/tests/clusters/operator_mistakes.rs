@@ -126,6 +126,7 @@ fn a_backup_file_is_not_published_after_a_failed_sync() -> Result<(), Failure> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restore_does_not_crash_whichever_sync_fails() -> Result<(), Failure> {
     let snapshot = concat!(env!("CARGO_MANIFEST_DIR"), "/released/0.3.0/snapshot");
     for nth in 1.. {

@@ -18,6 +18,7 @@ const OUTAGE: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 #[test]
+#[ignore = "slow"]
 fn an_outage_counts_against_no_timer_that_clients_renew() -> Result<(), Failure> {
     run_local(async {
         let mut cluster = Cluster::start(Options::members(3)).await?;
@@ -75,6 +76,7 @@ fn an_outage_counts_against_no_timer_that_clients_renew() -> Result<(), Failure>
 
 /// The followers still confirm the leader, but a client could not reconnect.
 #[test]
+#[ignore = "slow"]
 fn stalled_commits_do_not_count_against_a_session() -> Result<(), Failure> {
     run_local(async {
         let mut cluster = Cluster::start(Options { faults: true, ..Options::members(3) }).await?;

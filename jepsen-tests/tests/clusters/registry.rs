@@ -240,6 +240,7 @@ fn start_service(address: &str) -> Process {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_killed_instance_is_ejected_after_its_first_failures() {
     run(async {
         let cluster = cluster().await;

@@ -24,7 +24,7 @@ fn an_upgrade_is_reversible_until_the_cluster_version_is_raised() -> Result<(), 
 }
 
 #[test]
-#[ignore = "needs the released binaries in QUORATE_RELEASED"]
+#[ignore = "slow; needs the released binaries in QUORATE_RELEASED"]
 fn earlier_releases_upgrade_and_exchange_snapshots_too() -> Result<(), Failure> {
     for release in earlier_releases() {
         println!("{}", run_local(rolling_upgrade::run(release, 1))?);
@@ -34,7 +34,7 @@ fn earlier_releases_upgrade_and_exchange_snapshots_too() -> Result<(), Failure> 
 }
 
 #[test]
-#[ignore = "needs the released binaries in QUORATE_RELEASED"]
+#[ignore = "slow; needs the released binaries in QUORATE_RELEASED"]
 fn leadership_moves_between_the_last_release_and_this_build() -> Result<(), Failure> {
     println!("{}", run_local(mixed_leaders::run(Release::selected()))?);
     Ok(())

@@ -60,6 +60,7 @@ fn leases_are_exclusive_under_faults() -> Result<(), RunError> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn leases_are_exclusive_across_a_restore_with_either_placement() -> Result<(), Failure> {
     let check = async |workload: Shards| {
         let mut cluster = Cluster::start(Options::members(1)).await?;

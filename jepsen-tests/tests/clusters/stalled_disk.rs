@@ -43,6 +43,7 @@ fn calls_without_a_session_wait_while_the_proposal_queue_is_full() -> Result<(),
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_leader_whose_disk_hangs_exits_on_sigterm() -> Result<(), Failure> {
     run_local(async {
         let mut cluster = Cluster::start(Options::members(3).with_fault_injection()).await?;

@@ -72,6 +72,7 @@ async fn a_full_queue_to_a_frozen_leader_does_not_delay_failover() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_permanently_lagging_follower_does_not_block_log_purging() {
     let cluster = Cluster::start().await;
     let leads = |host: &&Host| host.leads();
@@ -94,6 +95,7 @@ async fn a_permanently_lagging_follower_does_not_block_log_purging() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_cluster_bootstraps_and_fails_over_with_delays_of_seconds() {
     for (round_trip, sync) in [(1_500, 0), (0, 4_000), (1_000, 2_000)] {
         let [round_trip, sync] = [round_trip, sync].map(Duration::from_millis);
@@ -158,6 +160,7 @@ async fn no_clock_is_blamed_while_too_few_are_known() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_new_leader_needs_no_search_of_a_long_log() {
     let mut cluster = Cluster::with(|setup| setup.checkpoint_bytes = 1 << 30).await;
     for _ in 0..2_000 {
@@ -240,6 +243,7 @@ async fn writes_without_a_request_id_survive_a_planned_change_of_leader() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_successor_keeps_the_leadership_that_it_won_on_busy_slow_disks() {
     for sync in [100, 200, 500].map(Duration::from_millis) {
         let cluster = Cluster::start().await;

@@ -55,6 +55,7 @@ async fn median(writes: JoinSet<Duration>) -> Duration {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn writes_to_a_distant_quorum_do_not_wait_for_each_other() {
     for (bytes, pause_ms) in [(100, 3), (100_000, 4)] {
         let cluster = distant_cluster().await;
