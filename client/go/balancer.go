@@ -1,141 +1,145 @@
 package quorate
 
 import (
-	"context"
+	"errors"
 	"fmt"
-	"math/rand/v2"
-	"sync/atomic"
 
 	"google.golang.org/grpc/balancer"
 	"google.golang.org/grpc/balancer/base"
-	"google.golang.org/grpc/balancer/endpointsharding"
-	"google.golang.org/grpc/balancer/pickfirst"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/connectivity"
-	"google.golang.org/grpc/metadata"
-)
+	"google.golang.org/grpc/resolver"
+	"google.golang.org/grpc/status"
 
-const (
-	serviceConfig = `{"loadBalancingConfig": [{"` + scheme + `": {}}]}`
-	keyHeader     = "quorate-key"
+	"quorate.invalid/quorate/internal/routing"
 )
 
 func init() { balancer.Register(balancerBuilder{}) }
-
-type routingKey struct{}
-
-// WithKey returns a context whose calls on a channel from [Client.Dial] go to the key's owner. The key may contain any
-// bytes, and is not sent. The outgoing header quorate-key has the same effect.
-//
-// While the key's shard has no holder, a call waits for one, so give it a deadline.
-func WithKey(ctx context.Context, key string) context.Context {
-	return context.WithValue(ctx, routingKey{}, key)
-}
-
-func keyOf(ctx context.Context) (string, bool) {
-	if key, ok := ctx.Value(routingKey{}).(string); ok {
-		return key, true
-	}
-	if headers, _ := metadata.FromOutgoingContext(ctx); len(headers[keyHeader]) > 0 {
-		return headers[keyHeader][0], true
-	}
-	return "", false
-}
-
-// resolution is what the resolver passes to the balancer, as the attribute resolutionKey.
-type resolution struct {
-	name     serviceName
-	routes   *routes
-	isOnRing map[string]bool
-}
-
-type resolutionKey struct{}
 
 type balancerBuilder struct{}
 
 func (balancerBuilder) Name() string { return scheme }
 
 func (balancerBuilder) Build(conn balancer.ClientConn, options balancer.BuildOptions) balancer.Balancer {
-	b := &keyBalancer{ClientConn: conn}
-	connect := balancer.Get(pickfirst.Name).Build
-	b.Balancer = endpointsharding.NewBalancer(b, options, connect, endpointsharding.Options{})
+	b := &grpcBalancer{conn: conn, options: options}
+	b.instances = routing.NewBalancer(b)
 	return b
 }
 
-// keyBalancer lets gRPC's own child balancer keep one connection to each endpoint, and replaces that child's picker.
-type keyBalancer struct {
-	balancer.Balancer
-	balancer.ClientConn
-	latest atomic.Pointer[resolution]
+// grpcBalancer gives a [routing.Balancer] gRPC's connections. It is also the channel's picker.
+type grpcBalancer struct {
+	conn      balancer.ClientConn
+	options   balancer.BuildOptions
+	instances *routing.Balancer
+	// channel is set with the first table.
+	channel *serviceChannel
 }
 
-func (b *keyBalancer) UpdateClientConnState(state balancer.ClientConnState) error {
+func (b *grpcBalancer) UpdateClientConnState(state balancer.ClientConnState) error {
 	latest, ok := state.ResolverState.Attributes.Value(resolutionKey{}).(*resolution)
 	if !ok {
 		return balancer.ErrBadResolverState
 	}
-	b.latest.Store(latest)
-	return b.Balancer.UpdateClientConnState(balancer.ClientConnState{ResolverState: state.ResolverState})
+	if b.channel == nil {
+		b.channel = latest.channel
+	}
+	b.channel.lacksTimeout.Store(latest.table.Timeout() == 0)
+	b.instances.Update(latest.table)
+	return nil
 }
 
-// ResolverError fails calls only if there is no earlier copy to use.
-func (b *keyBalancer) ResolverError(err error) {
-	if b.latest.Load() == nil {
+// ResolverError fails calls only if there is no earlier table to use.
+func (b *grpcBalancer) ResolverError(err error) {
+	if b.channel == nil {
 		picker := base.NewErrPicker(err)
-		b.ClientConn.UpdateState(balancer.State{ConnectivityState: connectivity.TransientFailure, Picker: picker})
+		b.conn.UpdateState(balancer.State{ConnectivityState: connectivity.TransientFailure, Picker: picker})
 	}
 }
 
-// UpdateState receives the states of the connections from the child.
-func (b *keyBalancer) UpdateState(state balancer.State) {
-	p := &picker{resolution: b.latest.Load(), byEndpoint: map[string]balancer.Picker{}}
-	if p.resolution == nil {
-		return
+// UpdateSubConnState is never called, because each connection has a listener.
+func (*grpcBalancer) UpdateSubConnState(balancer.SubConn, balancer.SubConnState) {}
+
+// ExitIdle has nothing to do, because no connection stays idle.
+func (*grpcBalancer) ExitIdle() {}
+
+func (b *grpcBalancer) Close() {
+	b.instances.Close()
+	if b.channel != nil {
+		b.channel.lacksTimeout.Store(false)
 	}
-	byState := map[connectivity.State][]balancer.Picker{}
-	for _, child := range endpointsharding.ChildStatesFromPicker(state.Picker) {
-		endpoint := child.Endpoint.Addresses[0].Addr
-		p.byEndpoint[endpoint] = child.State.Picker
-		if p.isOnRing[endpoint] {
-			byState[child.State.ConnectivityState] = append(byState[child.State.ConnectivityState], child.State.Picker)
-		}
-	}
-	// Without a ready connection, the others' pickers make a call wait, or fail with the connection's error.
-	for _, best := range []connectivity.State{
-		connectivity.Ready, connectivity.Connecting, connectivity.Idle, connectivity.TransientFailure,
-	} {
-		if p.rotation = byState[best]; len(p.rotation) > 0 {
-			break
-		}
-	}
-	p.next.Store(rand.Uint32())
-	b.ClientConn.UpdateState(balancer.State{ConnectivityState: state.ConnectivityState, Picker: p})
 }
 
-type picker struct {
-	*resolution
-	byEndpoint map[string]balancer.Picker
-	rotation   []balancer.Picker
-	next       atomic.Uint32
+func (b *grpcBalancer) Changed(best routing.State) {
+	state := connectivity.Connecting
+	switch best {
+	case routing.Ready:
+		state = connectivity.Ready
+	case routing.Failed:
+		state = connectivity.TransientFailure
+	}
+	b.conn.UpdateState(balancer.State{ConnectivityState: state, Picker: b})
 }
 
-func (p *picker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
-	key, hasKey := keyOf(info.Ctx)
-	if hasKey {
-		if owner, err := p.routes.owner(key); err == nil {
-			if connection := p.byEndpoint[owner.Endpoint]; connection != nil {
-				return connection.Pick(info)
-			}
-			// The copy is newer than this picker, so another picker is about to follow.
-			return balancer.PickResult{}, balancer.ErrNoSubConnAvailable
-		}
+func (b *grpcBalancer) Connect(backend *routing.Backend) (routing.Connection, routing.State) {
+	conn := &grpcConnection{backend: backend}
+	var err error
+	conn.SubConn, err = b.conn.NewSubConn([]resolver.Address{{Addr: backend.Address.Endpoint}},
+		balancer.NewSubConnOptions{
+			CredsBundle:        b.channel.credentialsFor(backend.Address, b.options),
+			HealthCheckEnabled: true, // only if the service config asks for it
+			StateListener:      conn.report,
+		})
+	// This happens only while the channel closes.
+	if err != nil {
+		return conn, routing.Failed
 	}
-	if len(p.rotation) == 0 {
-		err := fmt.Errorf("quorate: %s/%s has no usable instance", p.name.namespace, p.name.service)
-		return balancer.PickResult{}, err
+	conn.Connect()
+	return conn, routing.Connecting
+}
+
+func (b *grpcBalancer) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
+	call := info.Ctx.Value(grpcCallKey{}).(*grpcCall)
+	call.wasSent = false
+	picked, err := call.pick(info.Ctx, b.instances)
+	switch {
+	case err == nil:
+		return balancer.PickResult{
+			SubConn: picked.Backend.Connection.(*grpcConnection).SubConn,
+			Done:    func(done balancer.DoneInfo) { picked.Finish(call.record(done)) },
+		}, nil
+	case errors.Is(err, routing.ErrWait):
+		err = balancer.ErrNoSubConnAvailable
+	case errors.Is(err, routing.ErrLimited):
+		err = status.Errorf(codes.ResourceExhausted, "quorate: %v", b.channel.explain(err))
+	default:
+		// Without a status, the error lets a call with WaitForReady keep waiting.
+		err = fmt.Errorf("quorate: %w", b.channel.explain(err))
 	}
-	if hasKey {
-		// The shard is between two holders.
-		return balancer.PickResult{}, balancer.ErrNoSubConnAvailable
+	return balancer.PickResult{}, err
+}
+
+type grpcConnection struct {
+	balancer.SubConn
+	backend *routing.Backend
+}
+
+func (c *grpcConnection) report(state balancer.SubConnState) {
+	switch state.ConnectivityState {
+	case connectivity.Ready:
+		c.backend.Connected()
+	case connectivity.TransientFailure:
+		c.backend.ConnectFailed(state.ConnectionError)
+	case connectivity.Connecting:
+		c.backend.Disconnected()
+	case connectivity.Idle:
+		// After a failure, gRPC has already waited for its backoff.
+		c.backend.Disconnected()
+		c.Connect()
 	}
-	return p.rotation[p.next.Add(1)%uint32(len(p.rotation))].Pick(info)
+}
+
+func (c *grpcConnection) Close() {
+	if c.SubConn != nil {
+		c.Shutdown()
+	}
 }

@@ -2,111 +2,128 @@ package quorate
 
 import (
 	"context"
+	"encoding/json"
+	"maps"
+	"reflect"
+	"slices"
 	"strings"
-	"time"
+	"sync/atomic"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/attributes"
 	grpcbackoff "google.golang.org/grpc/backoff"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/resolver"
-	"google.golang.org/grpc/status"
+
+	"quorate.invalid/quorate/internal/routing"
 )
 
-const (
-	scheme = "quorate"
-	// resendTimeout limits how long a call is sent again while instances reject its shard.
-	resendTimeout = 5 * time.Second
-)
+const scheme = "quorate"
 
-// Dial returns a gRPC channel to "quorate:///SERVICE" or "quorate:///NAMESPACE/SERVICE". A call whose context comes
-// from [WithKey] goes to the key's [Client.Owner], and never to another instance. Other calls go round robin to the
-// instances on the ring. The channel keeps working during an outage of the cluster.
+// Dial returns a gRPC channel to "quorate:///SERVICE" or "quorate:///NAMESPACE/SERVICE", which follows the service's
+// policy. A call whose context comes from [WithKey] goes to the key's owner. The channel keeps working during an
+// outage of the cluster. The caller must close it.
 //
-// As for [grpc.NewClient], the options must include transport credentials. With TLS, an instance's certificate needs
-// the name SERVICE.NAMESPACE. The caller must close the channel.
+// The options are those of [grpc.NewClient], and any [CallerOption]. They must include [WithInstanceTLS], or transport
+// credentials, which then apply to all instances. A default service config applies except for its choice of a load
+// balancer. Its timeouts and retries, and a call's deadline, replace those of the policy.
 func (c *Client) Dial(target string, options ...grpc.DialOption) (*grpc.ClientConn, error) {
-	if !strings.HasPrefix(target, scheme+":///") {
+	service, isService := strings.CutPrefix(target, scheme+":///")
+	if !isService {
 		return nil, badArguments("target %q is not quorate:///SERVICE", target)
 	}
-	// By default, an owner that has restarted could stay unreachable for two minutes.
-	reconnect := grpc.ConnectParams{Backoff: grpcbackoff.DefaultConfig, MinConnectTimeout: 5 * time.Second}
-	reconnect.Backoff.BaseDelay = 100 * time.Millisecond
-	reconnect.Backoff.MaxDelay = 2 * time.Second
-	defaults := []grpc.DialOption{
-		grpc.WithResolvers(resolverBuilder{c}),
-		grpc.WithDefaultServiceConfig(serviceConfig),
-		grpc.WithConnectParams(reconnect),
-		grpc.WithChainUnaryInterceptor(resendRejected),
-	}
-	return grpc.NewClient(target, append(defaults, options...)...)
-}
-
-// resendRejected repeats a call that has reached an instance just before or after it served the key's shard.
-func resendRejected(
-	ctx context.Context, method string, request, reply any,
-	conn *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption,
-) error {
-	started := time.Now()
-	var delays backoff
-	for {
-		var trailer metadata.MD
-		withTrailer := append([]grpc.CallOption{grpc.Trailer(&trailer)}, options...)
-		err := invoke(ctx, method, request, reply, conn, withTrailer...)
-		isRejected := status.Code(err) == codes.Unavailable && len(trailer[shardTrailer]) > 0
-		if !isRejected || time.Since(started) > resendTimeout || !sleep(ctx, delays.next()) {
-			return err
+	var callerOptions []CallerOption
+	for _, option := range options {
+		if option, ok := option.(CallerOption); ok {
+			callerOptions = append(callerOptions, option)
 		}
 	}
+	caller, err := newCaller(c, service, callerOptions)
+	if err != nil {
+		return nil, err
+	}
+	channel := &serviceChannel{caller: caller}
+
+	reconnect := grpc.ConnectParams{Backoff: grpcbackoff.DefaultConfig, MinConnectTimeout: instanceConnectTimeout}
+	reconnect.Backoff.BaseDelay = instanceRedialDelayMin
+	reconnect.Backoff.MaxDelay = instanceRedialDelayMax
+	defaults := []grpc.DialOption{grpc.WithResolvers(channel), grpc.WithConnectParams(reconnect)}
+	if caller.tls != nil {
+		// gRPC requires credentials for the channel, although each connection gets its own.
+		defaults = append(defaults, grpc.WithTransportCredentials(credentials.NewTLS(nil)))
+	}
+	options = slices.Concat(defaults, options)
+	config, err := c.serviceConfig(target, options)
+	if err != nil {
+		return nil, err
+	}
+	// These interceptors come last, so that they see the keys, headers and deadlines that the application's add.
+	return grpc.NewClient(target, append(options,
+		grpc.WithDefaultServiceConfig(config),
+		grpc.WithChainUnaryInterceptor(channel.invoke),
+		grpc.WithChainStreamInterceptor(channel.newStream))...)
 }
 
-type resolverBuilder struct{ client *Client }
-
-func (resolverBuilder) Scheme() string { return scheme }
-
-func (b resolverBuilder) OverrideAuthority(target resolver.Target) string {
-	name := b.client.serviceName(target.Endpoint())
-	return name.service + "." + name.namespace
+// serviceConfig returns the default service config among the options, with this library's balancer in it.
+//
+// gRPC takes the balancer and the methods' settings from one config, and has no API that reads or merges a default. So
+// this reads it by reflection from a channel that never connects.
+func (c *Client) serviceConfig(target string, options []grpc.DialOption) (string, error) {
+	probe, err := grpc.NewClient(target, options...)
+	if err != nil {
+		return "", err
+	}
+	defer probe.Close()
+	field := reflect.ValueOf(probe).Elem().FieldByName("dopts")
+	if field.Kind() == reflect.Struct {
+		field = field.FieldByName("defaultServiceConfigRawJSON")
+	}
+	var given map[string]json.RawMessage
+	if !field.IsValid() || field.Type() != reflect.TypeFor[*string]() {
+		c.warnOnce("with gRPC " + grpc.Version + ", Dial ignores a default service config")
+	} else if !field.IsNil() {
+		if err := json.Unmarshal([]byte(field.Elem().String()), &given); err != nil {
+			return "", badArguments("the default service config: %v", err)
+		}
+	}
+	const balancing = "loadBalancingConfig"
+	config := map[string]json.RawMessage{balancing: []byte(`[{"` + scheme + `": {}}]`)}
+	// gRPC ignores the case of names.
+	maps.DeleteFunc(given, func(name string, _ json.RawMessage) bool { return strings.EqualFold(name, balancing) })
+	maps.Copy(config, given)
+	text, err := json.Marshal(config)
+	return string(text), err
 }
 
-func (b resolverBuilder) Build(
-	target resolver.Target, conn resolver.ClientConn, _ resolver.BuildOptions,
+// serviceChannel is the state of one channel from Dial. It builds a resolver each time the channel stops being idle.
+type serviceChannel struct {
+	*caller
+	// lacksTimeout is set while the policy is known to have no timeout, which saves each call a context.
+	lacksTimeout atomic.Bool
+}
+
+// resolution is what the resolver passes to the balancer, as the attribute resolutionKey.
+type resolution struct {
+	channel *serviceChannel
+	table   *routing.Table
+}
+
+type resolutionKey struct{}
+
+func (*serviceChannel) Scheme() string { return scheme }
+
+func (c *serviceChannel) OverrideAuthority(resolver.Target) string { return c.name.host() }
+
+func (c *serviceChannel) Build(
+	_ resolver.Target, conn resolver.ClientConn, _ resolver.BuildOptions,
 ) (resolver.Resolver, error) {
-	ctx, cancel := context.WithCancel(context.Background())
-	go b.resolve(ctx, b.client.serviceName(target.Endpoint()), conn)
-	return serviceResolver{cancel}, nil
-}
-
-// resolve passes each update of the service's copy to the balancer.
-func (b resolverBuilder) resolve(ctx context.Context, name serviceName, conn resolver.ClientConn) {
-	// The resolver names the balancer too, so that an application's default cannot send keys to other instances.
-	config := conn.ParseServiceConfig(serviceConfig)
-	for ctx.Err() == nil {
-		routes, err := b.client.routesOf(ctx, name)
-		if err != nil {
-			conn.ReportError(err)
-			if b.client.open.Err() != nil {
-				return
-			}
-			sleep(ctx, time.Second)
-			continue
-		}
-		isOnRing, changed := routes.endpoints()
-		state := resolver.State{ServiceConfig: config}
-		state.Attributes = attributes.New(resolutionKey{}, &resolution{name, routes, isOnRing})
-		for endpoint := range isOnRing {
-			addresses := []resolver.Address{{Addr: endpoint}}
-			state.Endpoints = append(state.Endpoints, resolver.Endpoint{Addresses: addresses})
-		}
+	update := func(table *routing.Table) {
 		// An error only asks for another resolution, which the next update brings.
-		_ = conn.UpdateState(state)
-		select {
-		case <-changed:
-		case <-routes.ctx.Done():
-		case <-ctx.Done():
-		}
+		_ = conn.UpdateState(resolver.State{Attributes: attributes.New(resolutionKey{}, &resolution{c, table})})
 	}
+	ctx, cancel := context.WithCancel(context.Background())
+	go c.client.followTables(ctx, c.routesKey, update, conn.ReportError)
+	return serviceResolver{cancel}, nil
 }
 
 type serviceResolver struct{ stop context.CancelFunc }

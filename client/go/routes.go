@@ -4,11 +4,15 @@ import (
 	"context"
 	"sync"
 	"sync/atomic"
+	"time"
 
-	"google.golang.org/grpc"
+	"github.com/cespare/xxhash/v2"
 
-	pb "quorate.invalid/quorate/quoratepb"
+	"quorate.invalid/quorate/internal/routing"
 )
+
+// refetchDelay is how long a channel waits before it asks again for a service that the cluster has refused.
+const refetchDelay = time.Second
 
 // Owner is the instance that serves a key.
 type Owner struct {
@@ -25,165 +29,136 @@ type Owner struct {
 // The first call for a service fetches a local copy, which the client follows until it is closed. Later calls make no
 // request, and also work during an outage.
 func (c *Client) Owner(ctx context.Context, service, key string) (Owner, error) {
-	routes, err := c.routesOf(ctx, c.serviceName(service))
+	routes := c.services.acquire(c, routesKey{name: c.serviceName(service)})
+	defer routes.release()
+	// Even after a timeout, the next call should not have to start over.
+	routes.isPinned.Store(true)
+	latest, err := routes.await(ctx)
 	if err != nil {
 		return Owner{}, err
 	}
-	return routes.owner(key)
-}
-
-// routes is the local copy of a service's ring and shard holders.
-type routes struct {
-	// ctx ends when the copy is no longer followed.
-	ctx context.Context
-	// staleStreams counts the streams that are being opened again.
-	staleStreams atomic.Int32
-
-	mu   sync.RWMutex
-	ring *ring
-	// holders has one entry for each shard, and shardCounts counts them by endpoint. Both are nil until fetched.
-	holders     []Owner
-	shardCounts map[string]int
-	// changed is closed and replaced after each update.
-	changed chan struct{}
-}
-
-// routesOf returns a service's copy once it is complete.
-func (c *Client) routesOf(ctx context.Context, name serviceName) (*routes, error) {
-	c.mu.Lock()
-	r := c.routes[name]
-	if r == nil || r.ctx.Err() != nil {
-		r = followService(c, name)
-		c.routes[name] = r
+	owner := latest.Owner(xxhash.Sum64String(key))
+	if owner == nil {
+		return Owner{}, ErrNoOwner
 	}
-	c.mu.Unlock()
+	return Owner{ID: owner.Id, Endpoint: owner.Endpoint, Stale: routes.staleStreams.Load() > 0}, nil
+}
+
+// followTables passes a service's table and its later versions to update, until ctx ends or the client is closed. It
+// passes each refusal to fail.
+func (c *Client) followTables(ctx context.Context, key routesKey, update func(*routing.Table), fail func(error)) {
 	for {
-		r.mu.RLock()
-		// With the ring alone, the keys of a sharded service would go to the wrong instances.
-		isComplete := r.ring != nil && r.holders != nil
-		changed := r.changed
-		r.mu.RUnlock()
-		if isComplete {
-			return r, nil
+		routes := c.services.acquire(c, key)
+		latest, err := routes.await(ctx)
+		for err == nil {
+			update(latest.Table)
+			latest, err = routes.awaitNext(ctx, latest)
 		}
-		select {
-		case <-changed:
-		case <-r.ctx.Done():
-			return nil, context.Cause(r.ctx)
-		case <-ctx.Done():
-			return nil, context.Cause(ctx)
+		routes.release()
+		if ctx.Err() == nil {
+			fail(err)
+		}
+		if c.open.Err() != nil || !sleep(ctx, refetchDelay) {
+			return
 		}
 	}
 }
 
-func followService(c *Client, name serviceName) *routes {
-	ctx, fail := context.WithCancelCause(c.open)
-	r := &routes{ctx: ctx, changed: make(chan struct{})}
-	ring := &pb.WatchRingRequest{Namespace: name.namespace, Service: name.service}
-	shards := &pb.WatchShardsRequest{Namespace: name.namespace, Service: name.service}
-	go func() { fail(followRoutes(c, r, pb.NewRingClient(c.conn).WatchRing, ring, r.setRing)) }()
-	go func() { fail(followRoutes(c, r, pb.NewShardsClient(c.conn).Watch, shards, r.setHolders)) }()
+type routesKey struct {
+	name serviceName
+	zone string
+}
+
+// serviceCopies lets all of a client's users of a service in one zone share a copy.
+type serviceCopies struct {
+	mu    sync.Mutex
+	byKey map[routesKey]*routes
+	// warnings has the messages that were logged.
+	warnings sync.Map
+}
+
+// acquire returns a service's copy, which the caller must release.
+func (s *serviceCopies) acquire(c *Client, key routesKey) *routes {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	r := s.byKey[key]
+	if r == nil || r.ctx.Err() != nil {
+		r = followService(c, key)
+		if s.byKey == nil {
+			s.byKey = map[routesKey]*routes{}
+		}
+		s.byKey[key] = r
+	}
+	r.users++
 	return r
 }
 
-// followRoutes applies one of a service's two streams to its copy.
-func followRoutes[Q, M any](
-	c *Client, r *routes,
-	watch func(context.Context, Q, ...grpc.CallOption) (grpc.ServerStreamingClient[M], error),
-	request Q, apply func(*M),
-) error {
-	var hasCopy, isStale bool
-	open := func(ctx context.Context) (grpc.ServerStreamingClient[M], error) {
-		if !hasCopy {
-			return watch(ctx, request)
-		}
-		if !isStale {
-			isStale = true
-			r.staleStreams.Add(1)
-		}
-		// A restored cluster has no instances until they have registered again. Keep the old copy until then.
-		features, err := pb.NewRegistryClient(c.conn).GetFeatures(ctx, &pb.GetFeaturesRequest{})
-		if err != nil {
-			return nil, err
-		}
-		sleep(ctx, fromMillis(features.RestoreGraceMs))
-		return watch(ctx, request)
+func (c *Client) warnOnce(message string) {
+	if _, isLogged := c.services.warnings.LoadOrStore(message, true); !isLogged {
+		c.faults.logger.Warn("quorate: " + message)
 	}
-	return follow(r.ctx, c, open, func(message *M) bool {
-		apply(message)
-		hasCopy = true
-		if isStale {
-			isStale = false
-			r.staleStreams.Add(-1)
-		}
-		return true
-	})
 }
 
-func (r *routes) setRing(update *pb.GetRingResponse) {
-	// A large ring takes long to build, and lookups must continue meanwhile.
-	ring := newRing(update.Members)
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.ring = ring
-	r.notifyLocked()
+// routes is the local copy of a service's routing table and shard holders.
+type routes struct {
+	client *Client
+	key    routesKey
+	// ctx ends when the copy is no longer followed.
+	ctx  context.Context
+	stop context.CancelCauseFunc
+	// users is guarded by the mutex of serviceCopies. A pinned copy is followed even without users.
+	users    int
+	isPinned atomic.Bool
+	// staleStreams counts the streams that are being opened again.
+	staleStreams atomic.Int32
+
+	// updating orders the updates of the two streams. Lookups continue meanwhile.
+	updating sync.Mutex
+	latest   atomic.Pointer[publishedTable]
 }
 
-func (r *routes) setHolders(update *pb.WatchShardsResponse) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if count := int(update.ShardCount); r.holders == nil || len(r.holders) != count {
-		r.holders = make([]Owner, count)
-		r.shardCounts = map[string]int{"": count}
-	}
-	for _, route := range update.Routes {
-		for _, shard := range route.Shards {
-			previous := r.holders[shard].Endpoint
-			r.holders[shard] = Owner{ID: route.InstanceId, Endpoint: route.Endpoint}
-			r.shardCounts[route.Endpoint]++
-			r.shardCounts[previous]--
-			if r.shardCounts[previous] == 0 {
-				delete(r.shardCounts, previous)
-			}
-		}
-	}
-	r.notifyLocked()
+type publishedTable struct {
+	*routing.Table
+	replaced chan struct{}
 }
 
-func (r *routes) notifyLocked() {
-	close(r.changed)
-	r.changed = make(chan struct{})
+func (r *routes) release() {
+	copies := &r.client.services
+	copies.mu.Lock()
+	defer copies.mu.Unlock()
+	r.users--
+	if r.users == 0 && !r.isPinned.Load() {
+		r.stop(ErrClosed)
+	}
+	if r.ctx.Err() != nil && copies.byKey[r.key] == r {
+		delete(copies.byKey, r.key)
+	}
 }
 
-func (r *routes) owner(key string) (Owner, error) {
-	r.mu.RLock()
-	defer r.mu.RUnlock()
-	var owner Owner
-	if len(r.holders) > 0 {
-		owner = r.holders[ShardOf(key, len(r.holders))]
-	} else if member := r.ring.owner(key); member != nil {
-		owner = Owner{ID: member.InstanceId, Endpoint: member.Endpoint}
+// await returns the table once it is complete.
+func (r *routes) await(ctx context.Context) (latest *publishedTable, err error) {
+	latest = r.latest.Load()
+	for err == nil && !latest.IsComplete() {
+		latest, err = r.awaitNext(ctx, latest)
 	}
-	if owner.ID == "" {
-		return owner, ErrNoOwner
-	}
-	owner.Stale = r.staleStreams.Load() > 0
-	return owner, nil
+	return latest, err
 }
 
-// endpoints returns all endpoints that calls can go to, and a channel that is closed after the next update. An endpoint
-// maps to false if it only holds shards, as a draining instance does.
-func (r *routes) endpoints() (isOnRing map[string]bool, changed <-chan struct{}) {
-	r.mu.RLock()
-	defer r.mu.RUnlock()
-	isOnRing = map[string]bool{}
-	for endpoint := range r.shardCounts {
-		if endpoint != "" {
-			isOnRing[endpoint] = false
-		}
+func (r *routes) awaitNext(ctx context.Context, known *publishedTable) (*publishedTable, error) {
+	select {
+	case <-known.replaced:
+		return r.latest.Load(), nil
+	case <-r.ctx.Done():
+		return nil, context.Cause(r.ctx)
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
 	}
-	for _, member := range r.ring.members {
-		isOnRing[member.Endpoint] = true
-	}
-	return isOnRing, r.changed
+}
+
+func (r *routes) publish(change func(*routing.Table) *routing.Table) {
+	r.updating.Lock()
+	defer r.updating.Unlock()
+	old := r.latest.Load()
+	r.latest.Store(&publishedTable{change(old.Table), make(chan struct{})})
+	close(old.replaced)
 }

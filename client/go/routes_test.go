@@ -5,6 +5,9 @@ import (
 	"os"
 	"testing"
 
+	"github.com/cespare/xxhash/v2"
+
+	"quorate.invalid/quorate/internal/routing"
 	pb "quorate.invalid/quorate/quoratepb"
 )
 
@@ -28,10 +31,10 @@ func TestOwnersMatchTheSharedVectors(t *testing.T) {
 		t.Fatal("no vectors:", err)
 	}
 	// One copy serves for all services, so each update must replace the previous one.
-	r := &routes{changed: make(chan struct{})}
+	table := &routing.Table{}
 	for _, service := range vectors.Services {
-		r.setRing(&pb.GetRingResponse{Members: service.Members})
-		r.setHolders(&pb.WatchShardsResponse{ShardCount: service.ShardCount, Routes: service.Routes})
+		table = table.ApplyRing(&pb.GetRingResponse{Members: service.Members})
+		table = table.ApplyShards(&pb.WatchShardsResponse{ShardCount: service.ShardCount, Routes: service.Routes})
 		for index, entry := range vectors.Keys {
 			want := service.Owners[index]
 			if service.ShardCount > 0 {
@@ -40,8 +43,8 @@ func TestOwnersMatchTheSharedVectors(t *testing.T) {
 					t.Errorf("%s: %q has the shard %d, want %d", service.Name, entry.Key, shard, service.Shards[index])
 				}
 			}
-			if owner, _ := r.owner(entry.Key); owner.ID != want {
-				t.Errorf("%s: %q has the owner %q, want %q", service.Name, entry.Key, owner.ID, want)
+			if owner := table.Owner(xxhash.Sum64String(entry.Key)).GetId(); owner != want {
+				t.Errorf("%s: %q has the owner %q, want %q", service.Name, entry.Key, owner, want)
 			}
 		}
 	}

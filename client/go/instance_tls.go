@@ -1,0 +1,130 @@
+package quorate
+
+import (
+	"cmp"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync/atomic"
+
+	"quorate.invalid/quorate/internal/routing"
+)
+
+// InstanceTLS names the PEM files for connections to a service's instances. They are read for each new connection.
+type InstanceTLS struct {
+	// CAFile has the CAs that issue the instances' certificates. It defaults to those of the operating system.
+	CAFile string
+	// CertFile and KeyFile are the caller's certificate and key, for instances that require one.
+	CertFile, KeyFile string
+	// ServerName is the DNS name or SPIFFE id that instances must have while the service's policy has no identity. It
+	// defaults to SERVICE.NAMESPACE.
+	ServerName string
+}
+
+// WithInstanceTLS lets the registry decide how each connection is secured, and replaces any transport credentials. The
+// caller uses TLS if the service has an identity or the instance a protocol such as grpcs, and otherwise plaintext.
+// Members before 0.8.0 do not say which, so with them it uses TLS for all instances.
+func WithInstanceTLS(files InstanceTLS) CallerOption {
+	return CallerOption{configure: func(c *caller) error {
+		c.tls = &instanceFiles{InstanceTLS: files}
+		return c.tls.reload()
+	}}
+}
+
+// instanceFiles keeps the last usable content of each file.
+type instanceFiles struct {
+	InstanceTLS
+	roots       atomic.Pointer[x509.CertPool]
+	certificate atomic.Pointer[tls.Certificate]
+}
+
+func (f *instanceFiles) reload() error { return errors.Join(f.reloadRoots(), f.reloadCertificate()) }
+
+func (f *instanceFiles) reloadRoots() error {
+	if f.CAFile == "" {
+		return nil
+	}
+	pem, err := readPEM(f.CAFile)
+	if err != nil {
+		return badArguments("InstanceTLS.CAFile: %v", err)
+	}
+	roots := x509.NewCertPool()
+	if !roots.AppendCertsFromPEM(pem) {
+		return badArguments("InstanceTLS.CAFile: %s has no certificate", f.CAFile)
+	}
+	f.roots.Store(roots)
+	return nil
+}
+
+func (f *instanceFiles) reloadCertificate() error {
+	if f.CertFile == "" && f.KeyFile == "" {
+		return nil
+	}
+	certificate, err := loadKeyPair(f.CertFile, f.KeyFile)
+	if err != nil {
+		return badArguments("InstanceTLS.CertFile and KeyFile: %v", err)
+	}
+	f.certificate.Store(&certificate)
+	return nil
+}
+
+func (c *caller) usesTLS(address routing.Address) bool {
+	return address.UsesTLS || address.IsTLSUnknown && c.tls != nil
+}
+
+// tlsConfig returns the settings for one connection to an instance.
+func (c *caller) tlsConfig(address routing.Address) *tls.Config {
+	files := cmp.Or(c.tls, &instanceFiles{})
+	if err := files.reload(); err != nil {
+		// A certificate and its key cannot be renewed at the same moment.
+		c.client.faults.report("keeping the previous TLS files for instances", err)
+	}
+	serverName := cmp.Or(address.ServerName, c.name.host())
+	names := []string{cmp.Or(files.ServerName, serverName)}
+	if address.Identity != nil {
+		names = address.Identity.Names
+	} else if !isSpiffeID(names[0]) {
+		serverName = names[0]
+	}
+	config := &tls.Config{
+		ServerName: serverName,
+		// The built-in verification knows only one host name, so VerifyConnection replaces it.
+		InsecureSkipVerify: true,
+		VerifyConnection: func(state tls.ConnectionState) error {
+			options := x509.VerifyOptions{Roots: files.roots.Load(), Intermediates: x509.NewCertPool()}
+			for _, intermediate := range state.PeerCertificates[1:] {
+				options.Intermediates.AddCert(intermediate)
+			}
+			if _, err := state.PeerCertificates[0].Verify(options); err != nil {
+				return err
+			}
+			return verifyNames(state.PeerCertificates[0], names)
+		},
+	}
+	if certificate := files.certificate.Load(); certificate != nil {
+		config.Certificates = []tls.Certificate{*certificate}
+	}
+	return config
+}
+
+func isSpiffeID(name string) bool { return strings.HasPrefix(name, "spiffe://") }
+
+func verifyNames(certificate *x509.Certificate, names []string) error {
+	if len(names) == 0 {
+		return errors.New("the service's stored identity is damaged; set it again")
+	}
+	var uris []string
+	for _, uri := range certificate.URIs {
+		uris = append(uris, uri.String())
+	}
+	for _, name := range names {
+		if slices.Contains(uris, name) || !isSpiffeID(name) && certificate.VerifyHostname(name) == nil {
+			return nil
+		}
+	}
+	return fmt.Errorf("the instance's certificate names %q, but the service requires one of %q",
+		append(uris, certificate.DNSNames...), names)
+}

@@ -1,0 +1,155 @@
+package routing
+
+import (
+	"errors"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+var errUnresponsive = errors.New("consecutive calls have timed out")
+
+// Network is a balancer's access to gRPC or HTTP. Its methods run under the balancer's mutex, so they must neither
+// block nor call the balancer.
+type Network interface {
+	// Connect starts to connect to an instance, and returns the connection with its first state.
+	Connect(*Backend) (Connection, State)
+	// Changed must make the calls that wait pick again. It gets the best state of any connection.
+	Changed(State)
+}
+
+// Balancer spreads the calls of one channel over a service's instances.
+type Balancer struct {
+	network Network
+	limits  limits
+	// pending counts the calls that wait because of the circuit breaker.
+	pending atomic.Int64
+	// acquiring keeps concurrent calls within the circuit breaker's limit. It is taken before mu.
+	acquiring sync.Mutex
+	// view is nil after a change. The next call builds it, so that a burst of changes costs only one.
+	view atomic.Pointer[view]
+
+	mu          sync.Mutex
+	table       *Table
+	targets     []*Target
+	backends    map[string]*Backend
+	stateCounts [Failed + 1]int
+	isClosed    bool
+}
+
+// NewBalancer returns a balancer without instances.
+func NewBalancer(network Network) *Balancer { return &Balancer{network: network, table: &Table{}} }
+
+// Update connects to a table's new instances, and disconnects from those that it lacks.
+func (b *Balancer) Update(table *Table) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.isClosed {
+		return
+	}
+	b.table = table
+	b.targets = table.callable()
+	unused := b.backends
+	b.backends = make(map[string]*Backend, len(b.targets))
+	for _, target := range b.targets {
+		address := table.addressOf(target)
+		if backend := unused[target.Id]; backend != nil && backend.Address.equals(address) {
+			b.backends[target.Id] = backend
+			delete(unused, target.Id)
+		} else {
+			b.connect(&Backend{ID: target.Id, Address: address, history: &history{}})
+		}
+	}
+	for _, backend := range unused {
+		backend.close()
+	}
+	b.invalidate()
+}
+
+// Close closes all connections.
+func (b *Balancer) Close() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, backend := range b.backends {
+		backend.close()
+	}
+	b.isClosed = true
+	b.targets = nil
+	b.backends = nil
+	b.view.Store(nil)
+}
+
+func (b *Balancer) connect(backend *Backend) {
+	backend.balancer = b
+	backend.Connection, backend.state = b.network.Connect(backend)
+	backend.wasReady = backend.state == Ready || backend.IsSuspect
+	b.stateCounts[backend.state]++
+	b.backends[backend.ID] = backend
+}
+
+func (b *Balancer) invalidate() {
+	b.view.Store(nil)
+	b.notify()
+}
+
+func (b *Balancer) notify() {
+	best := Ready
+	for best < Failed && b.stateCounts[best] == 0 {
+		best++
+	}
+	if !b.isClosed {
+		b.network.Changed(best)
+	}
+}
+
+func (b *Balancer) viewAt(now time.Time) *view {
+	if current := b.view.Load(); current.isValid(now) {
+		return current
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if !b.view.Load().isValid(now) {
+		b.view.Store(newView(b.table, b.targets, b.backends, now))
+	}
+	return b.view.Load()
+}
+
+// eject takes a failing instance out of the traffic, unless the policy's share of instances is ejected already.
+func (b *Balancer) eject(backend *Backend) {
+	backend.change(func() {
+		now := time.Now()
+		ejected := 0
+		for _, other := range b.backends {
+			if other.isEjected(now) {
+				ejected++
+			}
+		}
+		outlier := b.table.outlier()
+		if !backend.isEjected(now) && ejected < len(b.backends)*int(outlier.EjectedPermilleMax)/1000 {
+			backend.eject(millis(outlier.EjectionMs), now)
+			b.invalidate()
+		}
+	})
+}
+
+// reconnect replaces a connection on which calls time out, because TCP takes minutes to detect a dead host.
+func (b *Balancer) reconnect(backend *Backend) {
+	backend.change(func() {
+		backend.timeouts.Store(0)
+		backend.close()
+		next := &Backend{ID: backend.ID, Address: backend.Address, IsSuspect: true, history: backend.history}
+		b.connect(next)
+		next.fail(errUnresponsive)
+		b.invalidate()
+	})
+}
+
+// release ends a call's use of an instance.
+func (b *Balancer) release(backend *Backend) {
+	backend.inFlight.Add(-1)
+	if b.pending.Load() > 0 {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		b.notify()
+	}
+}

@@ -1,0 +1,53 @@
+package routing
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	pb "quorate.invalid/quorate/quoratepb"
+)
+
+func TestUpdatedRingEqualsANewOne(t *testing.T) {
+	random := rand.New(rand.NewPCG(1, 2))
+	updated := emptyRing
+	for range 100 {
+		var members []member
+		for id := range 10 {
+			if random.IntN(4) > 0 {
+				// Few keys make members share an address.
+				members = append(members, member{fmt.Sprint(id), fmt.Sprint(random.IntN(3)), 1, random.Uint32N(200)})
+			}
+		}
+		old, before := updated, slices.Collect(updated.walk(0))
+		updated = updated.update(members)
+		equal(t, slices.Equal(slices.Collect(updated.walk(0)), slices.Collect(emptyRing.update(members).walk(0))), true)
+		equal(t, slices.Equal(slices.Collect(old.walk(0)), before), true)
+	}
+}
+
+func BenchmarkChangeAmong2000(b *testing.B) {
+	for _, algorithm := range []string{"RING_HASH", "MAGLEV"} {
+		b.Run(algorithm, func(b *testing.B) {
+			caller := newBench(b, oneTier+"policy {balancing: BALANCING_"+algorithm+"}")
+			count := 0
+			put := func(targets int) {
+				update := &pb.WatchRoutingResponse{}
+				for range targets {
+					count++
+					update.Put = append(update.Put, &Target{
+						Id: fmt.Sprint(count % 2000), Endpoint: fmt.Sprint("host:", count),
+						Group: 1, Rings: []*pb.RingPoints{{Points: 256}},
+					})
+				}
+				caller.Update(caller.table.Apply(update))
+				caller.run(keyed(1))
+			}
+			put(2000)
+			for b.Loop() {
+				put(1)
+			}
+		})
+	}
+}

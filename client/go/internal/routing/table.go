@@ -1,0 +1,113 @@
+// Package routing chooses the instance for a call. It does no I/O.
+//
+// A [Table] is what the cluster has decided for a service. A [Balancer] adds what only the caller knows: its
+// connections, its calls in flight and their failures. routing.proto defines how the two combine.
+package routing
+
+import (
+	"slices"
+	"strings"
+
+	pb "quorate.invalid/quorate/quoratepb"
+)
+
+// Target is an instance, as a caller needs it.
+type Target = pb.RoutingTarget
+
+// serviceRing is the number of the ring on which Ring.Locate finds owners.
+const serviceRing = 0
+
+// Table is one immutable version of a service's routing table. The zero value is empty and incomplete.
+type Table struct {
+	Version uint64
+	Plan    *pb.RoutingPlan
+
+	// targets is sorted by id.
+	targets    []*Target
+	placements map[placementID]*lazyPlacement
+	// holders has an entry for each shard, with only an id and an endpoint. It is nil until it has been fetched.
+	holders []*Target
+	// isLegacy is set if the table was made from a ring. Then decided is the last table that was not, if any.
+	isLegacy bool
+	decided  *Table
+}
+
+// IsComplete reports whether the targets and the holders have both arrived. Without the holders, the keys of a sharded
+// service would go to the wrong instances.
+func (t *Table) IsComplete() bool { return t.Plan != nil && t.holders != nil }
+
+// Apply returns the table after a response of Routing.Watch.
+func (t *Table) Apply(update *pb.WatchRoutingResponse) *Table {
+	next := &Table{Version: update.Version, Plan: t.Plan, holders: t.holders}
+	if update.Plan != nil {
+		next.Plan = update.Plan
+	}
+	if !update.Snapshot {
+		next.targets = slices.Clone(t.targets)
+	}
+	for _, id := range update.Removed {
+		if index, isKnown := next.find(id); isKnown {
+			next.targets = slices.Delete(next.targets, index, index+1)
+		}
+	}
+	for _, target := range update.Put {
+		if index, isKnown := next.find(target.Id); isKnown {
+			next.targets[index] = target
+		} else {
+			next.targets = slices.Insert(next.targets, index, target)
+		}
+	}
+	next.inheritPlacements(t)
+	return next
+}
+
+// ApplyShards returns the table after a response of Shards.Watch.
+func (t *Table) ApplyShards(update *pb.WatchShardsResponse) *Table {
+	next := *t
+	next.holders = make([]*Target, update.ShardCount)
+	if len(t.holders) == len(next.holders) {
+		copy(next.holders, t.holders)
+	}
+	for _, route := range update.Routes {
+		var holder *Target
+		if route.InstanceId != "" {
+			holder = &Target{Id: route.InstanceId, Endpoint: route.Endpoint}
+		}
+		for _, shard := range route.Shards {
+			next.holders[shard] = holder
+		}
+	}
+	return &next
+}
+
+// ShardCount returns the number of shards, or 0 if the service is not sharded.
+func (t *Table) ShardCount() int { return len(t.holders) }
+
+// Owner returns the holder of a hash's shard, or the hash's owner on the service's ring, or nil.
+func (t *Table) Owner(hash uint64) *Target {
+	if len(t.holders) > 0 {
+		return t.holders[hash%uint64(len(t.holders))]
+	}
+	for id := range t.walk(placementID{ring: serviceRing}, hash) {
+		index, _ := t.find(id)
+		return t.targets[index]
+	}
+	return nil
+}
+
+func (t *Table) find(id string) (index int, isKnown bool) {
+	return slices.BinarySearchFunc(t.targets, id, func(target *Target, id string) int {
+		return strings.Compare(target.Id, id)
+	})
+}
+
+// callable returns the targets that may get calls, sorted by id unless they only hold shards.
+func (t *Table) callable() []*Target {
+	// An instance that gets no other calls may still hold shards.
+	if len(t.holders) > 0 {
+		return slices.Concat(t.targets, t.legacyHolders())
+	}
+	return slices.DeleteFunc(slices.Clone(t.targets), func(target *Target) bool {
+		return target.Group == 0 && len(target.Rings) == 0
+	})
+}

@@ -1,0 +1,164 @@
+package routing
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"time"
+
+	pb "quorate.invalid/quorate/quoratepb"
+)
+
+var (
+	// ErrWait means that the call must pick again after the next [Network.Changed].
+	ErrWait = errors.New("waiting for an instance")
+
+	errBusy       = errors.New("the instances have reached the circuit breaker's limit")
+	errNoInstance = errors.New("has no usable instance")
+)
+
+// view is an immutable combination of a table with the states of its instances.
+type view struct {
+	table      *Table
+	candidates []candidate
+	byID       map[string]*candidate
+	// tiers has the tiers of each rule. They are built on first use, because most serve only for failover.
+	tiers [][]func() *tier
+	// expires is when an ejection ends or a weight grows, or zero.
+	expires time.Time
+}
+
+// candidate is an instance as it was when a view was built.
+type candidate struct {
+	target    *Target
+	backend   *Backend
+	state     State
+	isEjected bool
+	// weight is in thousandths, and reduced during a slow start.
+	weight uint64
+}
+
+func newView(table *Table, targets []*Target, backends map[string]*Backend, now time.Time) *view {
+	v := &view{table: table, candidates: make([]candidate, len(targets))}
+	v.byID = make(map[string]*candidate, len(targets))
+	outlier := table.outlier()
+	for index, target := range targets {
+		backend := backends[target.Id]
+		share, changes := backend.share(millis(outlier.SlowStartMs), now)
+		if !changes.IsZero() && (v.expires.IsZero() || changes.Before(v.expires)) {
+			v.expires = changes
+		}
+		v.candidates[index] = candidate{
+			target: target, backend: backend, state: backend.state,
+			isEjected: outlier.Failures > 0 && backend.isEjected(now),
+			weight:    uint64(1000 * share * float64(max(target.Weight, 1))),
+		}
+		v.byID[target.Id] = &v.candidates[index]
+	}
+	for _, rule := range table.Plan.GetRules() {
+		var tiers []func() *tier
+		for _, planned := range rule.Tiers {
+			tiers = append(tiers, sync.OnceValue(func() *tier { return newTier(v, planned) }))
+		}
+		v.tiers = append(v.tiers, tiers)
+	}
+	return v
+}
+
+func (v *view) isValid(now time.Time) bool {
+	return v != nil && (v.expires.IsZero() || now.Before(v.expires))
+}
+
+// choose returns the candidate for a call, which may turn out to be busy or not connected.
+func (v *view) choose(call *Call) (*candidate, error) {
+	if call.HasKey && (v.table.ShardCount() > 0 || !v.table.balancesByKey()) {
+		return v.chooseOwner(call.Hash)
+	}
+	first := available
+	if call.HasKey && v.table.Plan.EnforcesOwnership {
+		first = unreachable
+	}
+	// Each pass accepts worse instances. The later ones find the instance to wait for, or to name in the error.
+	for worst := first; worst <= unreachable; worst++ {
+		for index, rule := range v.table.Plan.GetRules() {
+			if !matches(rule, call) {
+				continue
+			}
+			for _, tier := range v.tiers[index] {
+				if pool := tier().choose(call, worst); pool != nil {
+					return pool.choose(call, worst), nil
+				}
+			}
+		}
+	}
+	return nil, errNoInstance
+}
+
+func (v *view) chooseOwner(hash uint64) (*candidate, error) {
+	owner := v.table.Owner(hash)
+	if chosen := v.byID[owner.GetId()]; chosen != nil {
+		return chosen, nil
+	}
+	// Holders and targets arrive on separate streams.
+	if owner != nil {
+		return nil, ErrWait
+	}
+	for _, other := range v.candidates {
+		// The shard is between two holders.
+		if v.table.ShardCount() > 0 && len(other.target.Rings) > 0 {
+			return nil, ErrWait
+		}
+	}
+	return nil, errNoInstance
+}
+
+func matches(rule *pb.RoutingRule, call *Call) bool {
+	if !strings.HasPrefix(call.Path, rule.Prefix) {
+		return false
+	}
+	for _, header := range rule.Headers {
+		values := call.Headers.Values(header.Name)
+		if len(values) == 0 || header.Value != nil && *header.Value != strings.Join(values, ",") {
+			return false
+		}
+	}
+	return true
+}
+
+// grade orders candidates by how willingly a call takes them. A lower value is better.
+type grade int
+
+const (
+	available grade = iota
+	ejected
+	recovering
+	unreachable
+)
+
+func (c *candidate) grade() grade {
+	switch {
+	case c.state == Failed:
+		return unreachable
+	case c.state == Recovering:
+		return recovering
+	case c.isEjected:
+		return ejected
+	default:
+		return available
+	}
+}
+
+// obstacle returns why the candidate's connection cannot take a call, or nil.
+func (c *candidate) obstacle() error {
+	switch c.state {
+	case Ready:
+		return nil
+	case Failed:
+		c.backend.balancer.mu.Lock()
+		defer c.backend.balancer.mu.Unlock()
+		return fmt.Errorf("has no connection to its instance %s: %v", c.target.Id, c.backend.failure)
+	default:
+		return ErrWait
+	}
+}

@@ -1,0 +1,193 @@
+package quorate
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"net"
+	"net/http"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"quorate.invalid/quorate/internal/routing"
+)
+
+// These limit the idle HTTP connections to one instance.
+const (
+	httpIdleMax     = 64
+	httpIdleTimeout = 90 * time.Second
+)
+
+// http2Protocols lacks grpc, because that is the default of NewInstance, and says nothing about an HTTP port.
+var http2Protocols = []string{"http2", "h2c", "h2"}
+
+// httpNetwork gives a [routing.Balancer] the connections of net/http.
+type httpNetwork struct {
+	caller *caller
+	// changed is closed and replaced when the requests that wait must pick again.
+	changed atomic.Pointer[chan struct{}]
+}
+
+func newHTTPNetwork(caller *caller) *httpNetwork {
+	n := &httpNetwork{caller: caller}
+	n.changed.Store(new(make(chan struct{})))
+	return n
+}
+
+func (n *httpNetwork) wake() { close(*n.changed.Swap(new(make(chan struct{})))) }
+
+func (n *httpNetwork) Changed(routing.State) { n.wake() }
+
+// Connect counts an instance as ready until a request fails to connect, because net/http connects on demand.
+func (n *httpNetwork) Connect(backend *routing.Backend) (routing.Connection, routing.State) {
+	c := &httpConnection{caller: n.caller, backend: backend}
+	c.open, c.stop = context.WithCancel(context.Background())
+	c.pool = &http.Transport{
+		DialContext:         c.reporting(c.dialPlaintext),
+		DialTLSContext:      c.reporting(c.dialTLS),
+		MaxIdleConnsPerHost: httpIdleMax,
+		IdleConnTimeout:     httpIdleTimeout,
+	}
+	if slices.Contains(http2Protocols, backend.Address.Protocol) {
+		c.pool.Protocols = &http.Protocols{}
+		c.pool.Protocols.SetHTTP2(true)
+		c.pool.Protocols.SetUnencryptedHTTP2(true)
+	}
+	if backend.IsSuspect {
+		c.isProbing = true
+		go c.probe(c.dialPlaintext)
+		return c, routing.Connecting
+	}
+	return c, routing.Ready
+}
+
+// httpConnection is the pool of connections to one instance.
+type httpConnection struct {
+	caller  *caller
+	backend *routing.Backend
+	pool    *http.Transport
+	open    context.Context
+	stop    context.CancelFunc
+
+	// mu ensures that a probe runs whenever the backend counts as failed.
+	mu        sync.Mutex
+	isProbing bool
+}
+
+// unsentError is a failure to connect.
+type unsentError struct{ error }
+
+func (e unsentError) Unwrap() error { return e.error }
+
+func (c *httpConnection) Close() {
+	c.stop()
+	// Closing a TLS connection can block.
+	go c.pool.CloseIdleConnections()
+}
+
+// send makes one attempt, with a shallow copy of the application's request.
+func (c *httpConnection) send(request *http.Request, picked routing.Attempt) (*http.Response, error) {
+	ctx := request.Context()
+	request.Host = cmp.Or(request.Host, request.URL.Host)
+	request.URL = new(*request.URL)
+	request.URL.Host = c.backend.Address.Endpoint
+	if c.caller.usesTLS(c.backend.Address) {
+		request.URL.Scheme = "https"
+	}
+	response, err := c.pool.RoundTrip(request)
+	if err != nil {
+		picked.Finish(outcomeOfError(ctx, err))
+		return nil, err
+	}
+	outcome := outcomeOfResponse(response)
+	afterBody(response, func(err error) {
+		if err != nil && ctx.Err() == nil {
+			outcome = routing.Failure
+		}
+		picked.Finish(outcome)
+	})
+	return response, nil
+}
+
+func outcomeOfError(ctx context.Context, err error) routing.Outcome {
+	if _, wasUnsent := errors.AsType[unsentError](err); wasUnsent {
+		return routing.Inconclusive
+	}
+	if errors.Is(context.Cause(ctx), context.DeadlineExceeded) {
+		return routing.Timeout
+	}
+	return routing.Failure
+}
+
+func outcomeOfResponse(response *http.Response) routing.Outcome {
+	switch {
+	case len(rejectedShards(response)) > 0:
+		return routing.Inconclusive
+	case response.StatusCode >= http.StatusInternalServerError:
+		return routing.Failure
+	default:
+		return routing.Success
+	}
+}
+
+func rejectedShards(response *http.Response) []string {
+	if response.StatusCode != http.StatusMisdirectedRequest && response.StatusCode != http.StatusServiceUnavailable {
+		return nil
+	}
+	return response.Header.Values(shardTrailer)
+}
+
+type instanceDialer func(context.Context) (net.Conn, error)
+
+func (c *httpConnection) dialPlaintext(ctx context.Context) (net.Conn, error) {
+	dialer := net.Dialer{Timeout: instanceConnectTimeout}
+	return dialer.DialContext(ctx, "tcp", c.backend.Address.Endpoint)
+}
+
+func (c *httpConnection) dialTLS(ctx context.Context) (net.Conn, error) {
+	config := c.caller.tlsConfig(c.backend.Address)
+	if c.pool.Protocols != nil {
+		config.NextProtos = []string{"h2"}
+	}
+	dialer := tls.Dialer{NetDialer: &net.Dialer{Timeout: instanceConnectTimeout}, Config: config}
+	return dialer.DialContext(ctx, "tcp", c.backend.Address.Endpoint)
+}
+
+// reporting takes the instance out of the traffic when dial fails. net/http finishes a dial even if its request has
+// timed out, so short deadlines cannot hide a dead host.
+func (c *httpConnection) reporting(dial instanceDialer) func(context.Context, string, string) (net.Conn, error) {
+	return func(ctx context.Context, _, _ string) (net.Conn, error) {
+		conn, err := dial(ctx)
+		if err == nil {
+			return conn, nil
+		}
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.backend.ConnectFailed(err)
+		if !c.isProbing {
+			c.isProbing = true
+			go c.probe(dial)
+		}
+		return nil, unsentError{err}
+	}
+}
+
+// probe returns the instance to the traffic once it accepts a connection.
+func (c *httpConnection) probe(dial instanceDialer) {
+	for delay := instanceRedialDelayMin; sleep(c.open, delay); delay = min(2*delay, instanceRedialDelayMax) {
+		conn, err := dial(c.open)
+		if err != nil {
+			c.backend.ConnectFailed(err)
+			continue
+		}
+		conn.Close()
+		c.mu.Lock()
+		c.isProbing = false
+		c.backend.Connected()
+		c.mu.Unlock()
+		return
+	}
+}
