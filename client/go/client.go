@@ -5,13 +5,14 @@ import (
 	"context"
 	"log/slog"
 	"math"
-	"math/rand/v2"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
+
+	pb "quorate.invalid/quorate/quoratepb"
 )
 
 // Client is a connection to a cluster. One is enough for a process.
@@ -22,15 +23,25 @@ type Client struct {
 	faults *faultLog
 	clock  atomic.Pointer[clockReading]
 
+	started     time.Time
+	session     *sessionKeeper
+	lastWatchID atomic.Uint64
+	knownLocks  knownLocks
+	// subscribing and bypasses are semaphores.
+	subscribing, bypasses chan struct{}
+	// leases has each current *lease as a key.
+	leases sync.Map
+
 	// open ends when Close begins. The connection lasts longer, so that the tasks can release their leases.
 	open       context.Context
 	stop       context.CancelCauseFunc
 	disconnect func()
 	tasks      sync.WaitGroup
 
-	// mu guards routes, and keeps tasks from starting once Close waits for them.
-	mu     sync.Mutex
-	routes map[serviceName]*routes
+	// mu keeps tasks from starting once Close waits for them.
+	mu sync.Mutex
+
+	services serviceCopies
 }
 
 // New connects to a cluster, and waits until a member responds or ctx ends. A wrong credential fails at once with
@@ -51,21 +62,33 @@ func New(ctx context.Context, config Config) (*Client, error) {
 		return nil, err
 	}
 	faults := &faultLog{logger: cmp.Or(config.Logger, slog.Default())}
-	conn := &connection{config: config, endpoints: endpoints, login: login, faults: faults}
-	// A random start spreads clients over the members.
-	conn.nextEndpoint = rand.N(len(endpoints.addresses))
-	if err := conn.dialNext(); err != nil {
+	dialer, err := newMemberDialer(config, endpoints, login, faults)
+	if err != nil {
 		return nil, err
 	}
+	conn := &connection{
+		config: config, dialer: dialer, login: login, faults: faults, suspicion: newWakeup(), renewals: newWakeup(),
+	}
+	unreached := "no connection to " + strings.Join(endpoints.addresses, " or ") + " is established yet"
+	conn.state.Err = kindError(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, unreached)
 
-	c := &Client{config: config, root: endpoints.root, conn: conn, faults: faults, routes: map[serviceName]*routes{}}
+	c := &Client{config: config, root: endpoints.root, conn: conn, faults: faults}
 	c.open, c.stop = context.WithCancelCause(context.Background())
-	connected, disconnect := context.WithCancel(context.Background())
-	c.disconnect = disconnect
-	go conn.monitor(connected)
+	c.started = time.Now()
+	c.subscribing = make(chan struct{}, subscribingMax)
+	c.bypasses = make(chan struct{}, bypassesMax)
+	c.disconnect = conn.start()
 	if _, err := c.clusterTime(ctx, connecting); err != nil {
-		c.Close()
+		c.disconnect()
 		return nil, err
+	}
+	c.session = newSessionKeeper(c)
+	c.session.start()
+	// The first call should not have to wait for the session. A cluster that cannot open one is just an outage.
+	select {
+	case <-c.session.tried:
+	case <-time.After(config.HealthTimeout):
+	case <-ctx.Done():
 	}
 	return c, nil
 }
@@ -76,6 +99,9 @@ func (c *Client) Close() {
 	c.mu.Lock()
 	c.stop(ErrClosed)
 	c.mu.Unlock()
+	// The contexts of all handles have ended, so their locks may pass on.
+	c.session.stop()
+	<-c.session.done
 	c.tasks.Wait()
 	c.disconnect()
 }

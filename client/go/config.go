@@ -1,6 +1,7 @@
 package quorate
 
 import (
+	"context"
 	"crypto/tls"
 	"log/slog"
 	"net"
@@ -8,6 +9,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"google.golang.org/grpc"
 )
 
 // Config configures a [Client]. Only Endpoints is required.
@@ -37,11 +40,17 @@ type Config struct {
 	// HealthTimeout is how long a member may take to connect and respond before the client tries the next. It defaults
 	// to 2 s. Keep it above five round trips, and below a quarter of the TTL.
 	HealthTimeout time.Duration
-	// DisableWriteRetries sends each Create, Set, Delete and Txn once, without a request id. The cluster stores the ids
-	// of about 750 writes a second for one client.
+	// DisableWriteRetries sends each Create, Set, Delete and Txn once. A write then fails if it is throttled, and with
+	// [ErrOutcomeUnknown] if its connection breaks.
 	DisableWriteRetries bool
 	// Logger gets a warning for each fault that the client is waiting out. It defaults to [slog.Default].
 	Logger *slog.Logger
+	// DialOptions apply to the connections to members, for example to add interceptors or OpenTelemetry's stats handler.
+	// They see the requests about nodes as one long stream.
+	DialOptions []grpc.DialOption
+	// Trace is called before each request about nodes and each wait for a lock, with the caller's context, a name such
+	// as "get" or "lock", and the path including the chroot. The function that it returns gets the result.
+	Trace func(ctx context.Context, operation, path string) (end func(error))
 }
 
 // endpoints is the parsed form of Config.Endpoints.

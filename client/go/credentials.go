@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 )
 
-const tokenReloadInterval = time.Second
+const tokenReloadInterval = 500 * time.Millisecond
 
 // tokenSyntax matches Quorate's tokens and JWTs. Members ignore other text, and would treat the client as anonymous.
 var tokenSyntax = regexp.MustCompile(`^(qt_[!-~]+|e[wy][\w-]+\.[\w-]+\.[\w-]*)$`)
@@ -33,7 +33,7 @@ func loadTransport(config Config, usesTLS bool) (credentials.TransportCredential
 	}
 	settings := &tls.Config{}
 	if config.CAFile != "" {
-		pem, err := os.ReadFile(config.CAFile)
+		pem, err := readPEM(config.CAFile)
 		if err != nil {
 			return nil, badArguments("CAFile: %v", err)
 		}
@@ -43,7 +43,7 @@ func loadTransport(config Config, usesTLS bool) (credentials.TransportCredential
 		}
 	}
 	if config.CertFile != "" || config.KeyFile != "" {
-		certificate, err := tls.LoadX509KeyPair(config.CertFile, config.KeyFile)
+		certificate, err := loadKeyPair(config.CertFile, config.KeyFile)
 		if err != nil {
 			return nil, badArguments("CertFile and KeyFile: %v", err)
 		}
@@ -80,6 +80,13 @@ func newLogin(config Config) (*login, error) {
 }
 
 func (l *login) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
+	if header := l.current(); header != "" {
+		return map[string]string{"authorization": header}, nil
+	}
+	return nil, nil
+}
+
+func (l *login) current() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.file != "" && time.Since(l.readAt) >= tokenReloadInterval {
@@ -89,10 +96,7 @@ func (l *login) GetRequestMetadata(context.Context, ...string) (map[string]strin
 			l.header = header
 		}
 	}
-	if l.header == "" {
-		return nil, nil
-	}
-	return map[string]string{"authorization": l.header}, nil
+	return l.header
 }
 
 // RequireTransportSecurity leaves that decision to the cluster's access policy.

@@ -10,7 +10,8 @@
 //
 // # Leases
 //
-// Each [Lock], [Ephemeral] and [Registration] has its own lease, which the client renews in the background. The context
-// that is passed to obtain such a handle limits only that call. The handle's own Context ends when the handle is lost
-// or closed. A process can pause after any check, so protect writes with [Lock.Guard] or [Shard.Guard].
+// The client renews what it holds in the background: one session for its locks and ephemeral nodes, and a lease for
+// each [Registration]. The context that is passed to obtain such a handle limits only that call. The handle's own
+// Context ends when the handle is lost or closed. A process can pause after any check, so protect writes with
+// [Lock.Guard] or [Shard.Guard].
 package quorate

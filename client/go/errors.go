@@ -60,6 +60,10 @@ func (e *Error) isAmbiguous() bool {
 	return e.Is(ErrOutcomeUnknown) || e.Is(ErrUnavailable) && e.Detail == nil
 }
 
+func (e *Error) isOverload() bool {
+	return e.Kind == pb.ErrorKind_ERROR_KIND_OVERLOADED || e.Kind == pb.ErrorKind_ERROR_KIND_THROTTLED
+}
+
 func kindError(kind pb.ErrorKind, message string) error {
 	return &Error{Kind: kind, Message: message}
 }
@@ -68,8 +72,28 @@ func badArguments(format string, args ...any) error {
 	return kindError(pb.ErrorKind_ERROR_KIND_BAD_ARGUMENTS, fmt.Sprintf(format, args...))
 }
 
-// fromStatus converts the error of a gRPC call.
+// fromDetail converts an error on a session's stream.
+func fromDetail(detail *pb.ErrorDetail) *Error {
+	name := strings.TrimPrefix(detail.GetKind().String(), "ERROR_KIND_")
+	message := strings.ToLower(strings.ReplaceAll(name, "_", " ")) + ": " + detail.GetDetail()
+	return &Error{Kind: detail.GetKind(), Message: message, Detail: detail}
+}
+
+// fromReply converts the rejection of a session's request.
+func fromReply(detail *pb.ErrorDetail) *Error {
+	failure := fromDetail(detail)
+	// The cluster has dropped the write's response. Without the detail, the error does not invite a retry.
+	if failure.Is(ErrOutcomeUnknown) {
+		failure.Detail = nil
+	}
+	return failure
+}
+
+// fromStatus converts the error of a gRPC call, unless that is already done.
 func fromStatus(err error) *Error {
+	if failure, ok := errors.AsType[*Error](err); ok {
+		return failure
+	}
 	failed := status.Convert(err)
 	message := fmt.Sprintf("%s: %s", failed.Code(), failed.Message())
 	for _, detail := range failed.Details() {
@@ -80,7 +104,8 @@ func fromStatus(err error) *Error {
 	return &Error{Kind: transportKind(failed), Message: message}
 }
 
-// transportKind classifies a status that comes from gRPC itself or from a proxy. gRPC reports some causes only as text.
+// transportKind classifies a status that comes from gRPC itself or from a proxy. gRPC reports some causes only as text,
+// and this is the only function that reads any.
 func transportKind(failed *status.Status) pb.ErrorKind {
 	code := failed.Code()
 	says := func(text string) bool { return strings.Contains(failed.Message(), text) }

@@ -3,8 +3,10 @@ package quorate
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
+	"quorate.invalid/quorate/internal/testhook"
 	pb "quorate.invalid/quorate/quoratepb"
 )
 
@@ -14,8 +16,22 @@ type lease struct {
 	wire   *pb.Lease
 	phase  phase
 	digest uint64
+	shards []*pb.ShardGrant
 	// mayWait is set while the previous renewal has succeeded. Otherwise the deadline needs a prompt response.
 	mayWait bool
+	// ended is closed once the client has stopped relying on the lease.
+	ended chan struct{}
+}
+
+func newLease(c *Client, wire *pb.Lease, phase phase) *lease {
+	l := &lease{client: c, wire: wire, phase: phase, ended: make(chan struct{})}
+	c.leases.Store(l, nil)
+	return l
+}
+
+func (l *lease) forget() {
+	l.client.leases.Delete(l)
+	close(l.ended)
 }
 
 // grant obtains a lease, which the caller must release even if ctx has ended meanwhile.
@@ -33,7 +49,7 @@ func grant(ctx context.Context, c *Client, phase phase, send sender[*pb.Lease]) 
 	for ctx.Err() == nil {
 		wire, err := writeWithID(lingering, c, phase, send)
 		if err == nil {
-			return &lease{client: c, wire: wire, phase: phase}, nil
+			return newLease(c, wire, phase), nil
 		}
 		// An outage can outlast the request id, or the lease of an earlier attempt. Both need a new id.
 		needsNewID := errors.Is(err, ErrLost) || errors.Is(err, errRequestIDExpired) ||
@@ -64,6 +80,10 @@ func (l *lease) renew(ctx context.Context, newRequest func() *pb.RenewRequest) (
 		if l.mayWait {
 			// Up to two waits have passed when a member fails. The rest of the validity is left for the failover.
 			request.WaitMs = toMillis(period / 10)
+			// A short lapse costs nothing without shards, so such an instance can spare the members some calls.
+			if request.ShardCount == 0 {
+				request.WaitMs = toMillis(period / 6)
+			}
 		}
 		l.mayWait = false
 		// A healthy member can be waiting for a failed leader.
@@ -72,7 +92,11 @@ func (l *lease) renew(ctx context.Context, newRequest func() *pb.RenewRequest) (
 		defer cancel()
 		// The response can be delayed by any time, so its validity counts from here.
 		sent = time.Now()
-		return pb.NewShardsClient(l.client.conn).Renew(ctx, request)
+		held, err := pb.NewShardsClient(l.client.conn).Renew(ctx, request)
+		if err != nil && request.ShardCount > 0 && l.phase == maintaining && mayLackWatch(fromStatus(err)) {
+			return l.renewWithoutWatch(ctx, request, err)
+		}
+		return held, err
 	})
 	if err != nil {
 		l.mayWait = false
@@ -80,6 +104,8 @@ func (l *lease) renew(ctx context.Context, newRequest func() *pb.RenewRequest) (
 	}
 	l.phase = maintaining
 	l.digest = held.Digest
+	l.shards = held.Shards
+	l.client.conn.noteRenewal()
 	l.mayWait = true
 	if held.Warning != "" {
 		l.client.faults.report("a warning for "+l.wire.Path, held.Warning)
@@ -87,9 +113,38 @@ func (l *lease) renew(ctx context.Context, newRequest func() *pb.RenewRequest) (
 	return held, sent.Add(fromMillis(held.ValidMs)), nil
 }
 
-// release ends the lease. It gives up after a TTL, because the lease also expires by itself.
-func (l *lease) release() error {
-	ctx, cancel := context.WithTimeout(context.Background(), l.ttl())
+// mayLackWatch reports whether a member of release 0.7.0, which sends no cause, may have rejected a renewal because it
+// needs a watch for the shards.
+func mayLackWatch(failure *Error) bool {
+	isLimit := failure.Is(ErrQuotaExceeded) || failure.Is(ErrTooLarge) || failure.isOverload()
+	return isLimit && failure.Detail.GetCause() == pb.ErrorCause_ERROR_CAUSE_UNSPECIFIED
+}
+
+// renewWithoutWatch renews only the lease. Its shards cannot move meanwhile, because a member takes a shard only in a
+// renewal that releases it.
+func (l *lease) renewWithoutWatch(ctx context.Context, full *pb.RenewRequest, cause error) (*pb.RenewResponse, error) {
+	request := &pb.RenewRequest{Lease: l.wire, KnownDigest: full.KnownDigest, WaitMs: full.WaitMs}
+	held, err := pb.NewShardsClient(l.client.conn).Renew(ctx, request)
+	if err != nil {
+		return nil, err
+	}
+	held.Warning = "cannot move shards: " + fromStatus(cause).Message
+	if held.Registered {
+		held.Shards = l.shards
+		return held, nil
+	}
+	// A removed instance stops all its shards, and then gives them up with the lease.
+	for _, grant := range l.shards {
+		if !slices.ContainsFunc(full.Released, func(other *pb.ShardGrant) bool { return other.Shard == grant.Shard }) {
+			held.Shards = append(held.Shards, &pb.ShardGrant{Shard: grant.Shard, Token: grant.Token, Revoked: true})
+		}
+	}
+	return held, nil
+}
+
+// releaseWithin ends the lease. It may give up, because the lease also expires by itself.
+func (l *lease) releaseWithin(timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	_, err := retry(ctx, l.client, maintaining, func(ctx context.Context) (*pb.ReleaseResponse, error) {
 		return pb.NewLocksClient(l.client.conn).Release(ctx, &pb.ReleaseRequest{Lease: l.wire})
@@ -97,37 +152,25 @@ func (l *lease) release() error {
 	return err
 }
 
-// task is the goroutine that owns a handle's leases from the grant to the release, so that no path leaks one.
-type task struct {
-	ctx  context.Context
-	stop context.CancelCauseFunc
-	// ready is closed once the handle can be returned, and done once releaseErr is set.
-	ready, done chan struct{}
-	releaseErr  error
+func init() {
+	testhook.Expire = func(ctx context.Context, client any) error { return client.(*Client).expireLeases(ctx) }
 }
 
-// start runs the task, and waits until it is ready. If ctx ends first, the task cleans up in the background.
-func (t *task) start(ctx context.Context, c *Client, run func() error) error {
-	if ctx.Err() != nil {
-		return context.Cause(ctx)
+func (c *Client) expireLeases(ctx context.Context) error {
+	// The client replaces each lease, so list them all first.
+	var leases []*lease
+	for key := range c.leases.Range {
+		leases = append(leases, key.(*lease))
 	}
-	t.ctx, t.stop = context.WithCancelCause(c.open)
-	t.ready = make(chan struct{})
-	t.done = make(chan struct{})
-	err := c.spawn(func() {
-		t.stop(run())
-		close(t.done)
-	})
-	if err != nil {
-		return err
+	for _, l := range leases {
+		if err := l.releaseWithin(l.ttl()); err != nil {
+			return err
+		}
+		select {
+		case <-l.ended:
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
 	}
-	select {
-	case <-t.ready:
-		return nil
-	case <-t.ctx.Done():
-		return context.Cause(t.ctx)
-	case <-ctx.Done():
-		t.stop(ErrClosed)
-		return context.Cause(ctx)
-	}
+	return nil
 }

@@ -2,12 +2,10 @@ package quorate
 
 import (
 	"context"
-	"errors"
-
-	"google.golang.org/protobuf/proto"
-
-	pb "quorate.invalid/quorate/quoratepb"
+	"strings"
 )
+
+const registryRoot = "/quorate/registry"
 
 // Lock is a held lock or leadership. Locks are not reentrant, so they also exclude the goroutines of one client.
 type Lock struct {
@@ -18,36 +16,34 @@ type Lock struct {
 // Lock waits until it holds the lock at path, whose node it creates if needed. Contenders get the lock in the order of
 // their arrival. If ctx ends first, the contender leaves the queue.
 func (c *Client) Lock(ctx context.Context, path string) (*Lock, error) {
-	return c.lock(ctx, path, &pb.AcquireRequest{QueueOnly: true})
+	return c.lock(ctx, path, requesting, &contender{mayWait: true})
 }
 
 // TryLock is like [Client.Lock], but fails with [ErrLocked] instead of waiting for another holder.
 func (c *Client) TryLock(ctx context.Context, path string) (*Lock, error) {
-	lock, err := c.lock(ctx, path, &pb.AcquireRequest{WaitMs: proto.Uint32(0)})
-	if errors.Is(err, ErrNodeExists) {
-		return nil, ErrLocked
-	}
-	return lock, err
+	return c.lock(ctx, path, requesting, &contender{})
 }
 
 // Token returns the fencing token, which is greater than that of every earlier holder.
-func (l *Lock) Token() uint64 { return l.lease.wire.Token }
+func (l *Lock) Token() uint64 { return l.node.token }
 
 // Guard makes a transaction fail with [ErrGuardFailed] unless the lock is still held.
 func (l *Lock) Guard() Op { return GuardLock(l.serverPath, l.Token()).withoutChroot() }
 
-func (c *Client) lock(ctx context.Context, path string, template *pb.AcquireRequest) (*Lock, error) {
-	l := &Lock{serverPath: c.root.toServer(path)}
-	send := func(ctx context.Context, id *pb.RequestId) (*pb.Lease, error) {
-		request := proto.CloneOf(template)
-		request.Path = l.serverPath
-		request.TtlMs = toMillis(c.config.TTL)
-		request.RequestId = id
-		response, err := pb.NewLocksClient(c.conn).Acquire(ctx, request)
-		return response.GetLease(), err
+func (c *Client) lock(ctx context.Context, path string, phase phase, claim *contender) (_ *Lock, err error) {
+	claim.lock = c.root.toServer(path)
+	if c.config.Trace != nil {
+		end := c.config.Trace(ctx, "lock", claim.lock)
+		defer func() { end(err) }()
 	}
-	isHeld := func(held *pb.RenewResponse) bool { return held.Locks[l.serverPath] == l.Token() }
-	if err := l.acquire(ctx, c, send, isHeld); err != nil {
+	if err := checkPath(path); err != nil {
+		return nil, err
+	}
+	if claim.lock == "/" || strings.HasPrefix(claim.lock, registryRoot) {
+		return nil, badArguments("path: a lock cannot be the root, or lie in %s", registryRoot)
+	}
+	l := &Lock{serverPath: claim.lock}
+	if err := l.acquire(ctx, c, phase, claim); err != nil {
 		return nil, err
 	}
 	return l, nil

@@ -2,9 +2,10 @@ package quorate
 
 import (
 	"context"
-	"io"
+	"errors"
 
 	pb "quorate.invalid/quorate/quoratepb"
+	"quorate.invalid/quorate/quoratepb/sessionpb"
 )
 
 // AnyVersion makes a write unconditional.
@@ -12,6 +13,19 @@ const AnyVersion int32 = -1
 
 // Stat is a node's metadata, such as its Version.
 type Stat = pb.Stat
+
+// ACLEntry grants Permissions to an identity, which consists of a Scheme and an Id.
+type ACLEntry = pb.AclEntry
+
+// The bits of an [ACLEntry]'s Permissions.
+const (
+	PermitRead uint32 = 1 << iota
+	PermitWrite
+	PermitCreate
+	PermitDelete
+	PermitAdmin
+	PermitAll = PermitRead | PermitWrite | PermitCreate | PermitDelete | PermitAdmin
+)
 
 // Node is the result of [Client.Get].
 type Node struct {
@@ -35,74 +49,79 @@ func WithACL(entries ...*pb.AclEntry) CreateOption {
 	return func(node *pb.Create) { node.Acl = &pb.Acl{Entries: entries} }
 }
 
-// Get reads a node, or fails with [ErrNoNode]. Like all reads, it is linearizable.
+// Get reads a node. Like all reads, it is linearizable. If it fails with [ErrNoNode], the result still has the Zxid
+// from which to watch for the node.
 func (c *Client) Get(ctx context.Context, path string) (Node, error) {
-	response, err := call(ctx, c, func(ctx context.Context) (*pb.GetResponse, error) {
-		return pb.NewZnodesClient(c.conn).Get(ctx, &pb.GetRequest{Path: c.root.toServer(path)})
-	})
-	return Node{Data: response.GetData(), Stat: response.GetStat(), Zxid: response.GetZxid()}, err
+	return c.get(ctx, c.root.toServer(path))
+}
+
+func (c *Client) get(ctx context.Context, serverPath string) (Node, error) {
+	reply, err := c.perform(ctx, getRequest(serverPath))
+	node := reply.GetRead().GetData()
+	return Node{Data: node.GetData(), Stat: node.GetStat(), Zxid: reply.GetZxid()}, err
 }
 
 // Exists returns a node's metadata, or nil if it does not exist, and the zxid from which to watch it.
 func (c *Client) Exists(ctx context.Context, path string) (stat *Stat, zxid uint64, err error) {
-	response, err := call(ctx, c, func(ctx context.Context) (*pb.ExistsResponse, error) {
-		return pb.NewZnodesClient(c.conn).Exists(ctx, &pb.ExistsRequest{Path: c.root.toServer(path)})
-	})
-	return response.GetStat(), response.GetZxid(), err
+	reply, err := c.perform(ctx, existsRequest(c.root.toServer(path)))
+	if errors.Is(err, ErrNoNode) {
+		err = nil
+	}
+	return reply.GetRead().GetExists(), reply.GetZxid(), err
 }
 
-// Children returns the sorted names of a node's children, and the zxid from which to watch them.
+// Children returns the sorted names of a node's children, and the zxid from which to watch them. The zxid also comes
+// with [ErrNoNode].
 func (c *Client) Children(ctx context.Context, path string) (names []string, zxid uint64, err error) {
-	names, err = call(ctx, c, func(ctx context.Context) ([]string, error) {
-		stream, err := pb.NewZnodesClient(c.conn).List(ctx, &pb.ListRequest{Path: c.root.toServer(path)})
-		if err != nil {
-			return nil, err
-		}
-		var listed []string
-		for {
-			part, err := stream.Recv()
-			if err == io.EOF {
-				return listed, nil
-			}
-			if err != nil {
-				return nil, err
-			}
-			zxid = part.Zxid
-			for _, child := range part.Children {
-				listed = append(listed, child.Name)
-			}
-		}
-	})
-	return names, zxid, err
+	reply, err := c.perform(ctx, listRequest(c.root.toServer(path)))
+	for _, child := range reply.GetRead().GetChildren().GetChildren() {
+		names = append(names, child.Name)
+	}
+	return names, reply.GetZxid(), err
 }
 
 // Create creates a persistent node, and returns its path. It fails with [ErrNodeExists], or with [ErrNoNode] if the
 // parent is missing.
 func (c *Client) Create(ctx context.Context, path string, data []byte, options ...CreateOption) (string, error) {
 	node := newNode(c.root, path, data, options)
-	response, err := write(ctx, c, c.creator(node))
+	if err := rejectEphemeral(node); err != nil {
+		return "", err
+	}
+	reply, err := c.perform(ctx, createRequest(node))
 	if err != nil {
 		return "", err
 	}
-	return c.root.toClient(response.Path), nil
+	return c.root.toClient(reply.GetWrite().GetCreated().GetPath()), nil
 }
 
 // Set replaces a node's data if the node has the given version, and otherwise fails with [ErrBadVersion].
 func (c *Client) Set(ctx context.Context, path string, data []byte, version int32) (*Stat, error) {
-	response, err := write(ctx, c, func(ctx context.Context, id *pb.RequestId) (*pb.SetResponse, error) {
-		request := &pb.SetRequest{Path: c.root.toServer(path), Data: data, Version: &version, RequestId: id}
-		return pb.NewZnodesClient(c.conn).Set(ctx, request)
-	})
-	return response.GetStat(), err
+	set := &pb.SetData{Path: c.root.toServer(path), Data: data, Version: &version}
+	reply, err := c.perform(ctx, &sessionpb.Request{Operation: &sessionpb.Request_SetData{SetData: set}})
+	return reply.GetWrite().GetDataSet(), err
 }
 
 // Delete deletes a node if it has the given version. It fails with [ErrNotEmpty] if the node has children.
 func (c *Client) Delete(ctx context.Context, path string, version int32) error {
-	_, err := write(ctx, c, func(ctx context.Context, id *pb.RequestId) (*pb.DeleteResponse, error) {
-		request := &pb.DeleteRequest{Path: c.root.toServer(path), Version: &version, RequestId: id}
-		return pb.NewZnodesClient(c.conn).Delete(ctx, request)
-	})
+	deletion := &pb.Delete{Path: c.root.toServer(path), Version: &version}
+	_, err := c.perform(ctx, &sessionpb.Request{Operation: &sessionpb.Request_Delete{Delete: deletion}})
 	return err
+}
+
+// ACL returns a node's access control list, and its metadata.
+func (c *Client) ACL(ctx context.Context, path string) ([]*pb.AclEntry, *Stat, error) {
+	get := &pb.GetAcl{Path: c.root.toServer(path)}
+	reply, err := c.perform(ctx, &sessionpb.Request{Operation: &sessionpb.Request_GetAcl{GetAcl: get}})
+	acl := reply.GetRead().GetAcl()
+	return acl.GetAcl().GetEntries(), acl.GetStat(), err
+}
+
+// SetACL replaces a node's access control list if its Stat has the given Aversion, and otherwise fails with
+// [ErrBadVersion].
+func (c *Client) SetACL(ctx context.Context, path string, version int32, entries ...*pb.AclEntry) (*Stat, error) {
+	set := &pb.SetAcl{Path: c.root.toServer(path), Acl: &pb.Acl{Entries: entries}, Version: &version}
+	reply, err := c.perform(ctx, &sessionpb.Request{Operation: &sessionpb.Request_SetAcl{SetAcl: set}})
+	return reply.GetWrite().GetAclSet(), err
 }
 
 func newNode(root chroot, path string, data []byte, options []CreateOption) *pb.Create {
@@ -117,10 +136,12 @@ func newNode(root chroot, path string, data []byte, options []CreateOption) *pb.
 	return node
 }
 
-func (c *Client) creator(node *pb.Create) sender[*pb.CreateResponse] {
-	return func(ctx context.Context, id *pb.RequestId) (*pb.CreateResponse, error) {
-		return pb.NewZnodesClient(c.conn).Create(ctx, &pb.CreateRequest{
-			Path: node.Path, Data: node.Data, Acl: node.Acl, Mode: node.Mode, TtlMs: node.TtlMs, RequestId: id,
-		})
+// rejectEphemeral keeps a caller's own option from creating a node that no handle would keep or release.
+func rejectEphemeral(node *pb.Create) error {
+	switch node.GetMode() {
+	case pb.CreateMode_CREATE_MODE_EPHEMERAL, pb.CreateMode_CREATE_MODE_EPHEMERAL_SEQUENTIAL:
+		return badArguments("mode: use Client.Ephemeral for an ephemeral node")
+	default:
+		return nil
 	}
 }

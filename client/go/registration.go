@@ -3,6 +3,9 @@ package quorate
 import (
 	"context"
 	"errors"
+	"fmt"
+	"path"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -27,12 +30,25 @@ type Registration struct {
 	// latest is the state after the last renewal. It is set before the task is ready.
 	latest    atomic.Pointer[registrationState]
 	isClosing atomic.Bool
+
+	client *Client
+	name   serviceName
+	// instance does not change.
+	instance *Instance
+
+	mu sync.Mutex
+	// reported has the latest health and load, for registering again.
+	reported *pb.InstanceReport
 }
 
 type registrationState struct {
 	lease        *lease
 	validity     *validity
 	isRegistered bool
+	shardCount   int
+	requestedAt  time.Time
+	// replaced is closed once there is a later state.
+	replaced chan struct{}
 }
 
 // Register registers an instance of a service, which is named as SERVICE or NAMESPACE/SERVICE. The instance replaces
@@ -49,24 +65,43 @@ func (c *Client) Register(
 	}
 	instance = proto.CloneOf(instance)
 	if instance.Generation == 0 {
-		instance.Generation = uint64(time.Now().UnixMilli())
+		instance.Generation = nextGeneration()
 	}
-	name := c.serviceName(service)
-	send := func(ctx context.Context, id *pb.RequestId) (*pb.Lease, error) {
-		response, err := pb.NewRegistryClient(c.conn).Register(ctx, &pb.RegisterRequest{
-			Namespace: name.namespace, Service: name.service, Instance: instance,
-			TtlMs: toMillis(c.config.TTL), Resume: true, RequestId: id,
-		})
-		if warnings := response.GetWarnings(); len(warnings) > 0 {
-			c.faults.report("some clients cannot use "+instance.Id, warnings)
-		}
-		return response.GetLease(), err
+	r := &Registration{
+		shards: shards, client: c, name: c.serviceName(service), instance: instance, reported: &pb.InstanceReport{},
 	}
-	r := &Registration{shards: shards}
-	if err := r.task.start(ctx, c, func() error { return r.run(c, send) }); err != nil {
+	c.session.dropIfUnused()
+	if err := r.task.start(ctx, c, r.run); err != nil {
 		return nil, err
 	}
 	return r, nil
+}
+
+var lastGeneration atomic.Uint64
+
+// nextGeneration returns the time, but never the same twice, even if the clock is set back.
+func nextGeneration() uint64 {
+	for {
+		last := lastGeneration.Load()
+		if next := max(last+1, uint64(time.Now().UnixMilli())); lastGeneration.CompareAndSwap(last, next) {
+			return next
+		}
+	}
+}
+
+func (r *Registration) register(ctx context.Context, id *pb.RequestId) (*pb.Lease, error) {
+	c := r.client
+	response, err := pb.NewRegistryClient(c.conn).Register(ctx, &pb.RegisterRequest{
+		Namespace: r.name.namespace, Service: r.name.service, Instance: r.reportedInstance(),
+		TtlMs: toMillis(c.config.TTL), Resume: true, RequestId: id,
+	})
+	if err != nil && fromStatus(err).isOverload() {
+		c.session.yield()
+	}
+	if warnings := response.GetWarnings(); len(warnings) > 0 {
+		c.faults.report("some clients cannot use "+r.instance.Id, warnings)
+	}
+	return response.GetLease(), err
 }
 
 // Context returns a context that ends when the registration has ended for good, which an outage does not cause. Its
@@ -89,7 +124,7 @@ func (r *Registration) ValidFor() time.Duration {
 func (r *Registration) Close() error {
 	r.isClosing.Store(true)
 	if r.shards.count > 0 {
-		r.latest.Load().handOver()
+		r.latest.Load().handOver(r.instance.Generation)
 	}
 	r.task.stop(ErrClosed)
 	<-r.task.done
@@ -98,28 +133,41 @@ func (r *Registration) Close() error {
 
 // handOver removes the instance but keeps its lease, so that the cluster revokes the shards. It returns once they are
 // released or lost.
-func (s *registrationState) handOver() {
+func (s *registrationState) handOver(generation uint64) {
 	wire := s.lease.wire
-	// Deregistering by id could remove a newer process's instance. The guard also makes the request idempotent.
-	request := &pb.MultiRequest{Operations: []*pb.MultiOperation{
-		GuardCreated(wire.Path, wire.Token).encode(""),
-		OpDelete(wire.Path, AnyVersion).encode(""),
-	}}
 	ctx, cancel := context.WithTimeout(s.validity.ctx, s.lease.ttl())
 	defer cancel()
-	_, err := call(ctx, s.lease.client, func(ctx context.Context) (*pb.MultiResponse, error) {
-		return pb.NewZnodesClient(s.lease.client.conn).Multi(ctx, request)
-	})
+	commit := func(ops ...Op) error {
+		_, err := call(ctx, s.lease.client, func(ctx context.Context) (*pb.WriteResult, error) {
+			return unaryWrite(ctx, pb.NewZnodesClient(s.lease.client.conn), multiRequest(ops...), nil)
+		})
+		return err
+	}
+	// Deregistering by id could remove a newer process's instance. The guard also makes the request idempotent.
+	removal := []Op{GuardCreated(wire.Path, wire.Token), OpDelete(wire.Path, AnyVersion)}
+	// If this second node outlasts the instance, the cluster takes the removal for an operator's, and does not let the
+	// same generation register again.
+	marker := path.Join(wire.Path, "../..", fmt.Sprintf("owner-%x-g%x", wire.SessionId, generation))
+	err := commit(append(removal, OpDelete(marker, AnyVersion))...)
+	if errors.Is(err, ErrNoNode) || errors.Is(err, ErrPermissionDenied) {
+		err = commit(removal...)
+	}
 	if err == nil || errors.Is(err, ErrGuardFailed) {
 		<-s.validity.ctx.Done()
 	}
 }
 
 // run holds one lease after another, and returns why the registration has ended.
-func (r *Registration) run(c *Client, send sender[*pb.Lease]) error {
+func (r *Registration) run() error {
+	c := r.client
+	release, err := c.conn.reserveLongCall()
+	if err != nil {
+		return err
+	}
+	defer release()
 	phase := requesting
 	for {
-		lease, err := grant(r.task.ctx, c, phase, send)
+		lease, err := grant(r.task.ctx, c, phase, r.register)
 		if errors.Is(err, ErrNoNode) || phase == maintaining && errors.Is(err, ErrNodeExists) {
 			return ErrRemoved
 		}
@@ -127,9 +175,10 @@ func (r *Registration) run(c *Client, send sender[*pb.Lease]) error {
 			return err
 		}
 		err = r.keep(lease)
+		lease.forget()
 		r.shards.awaitReleases()
 		if !errors.Is(err, ErrLost) {
-			r.task.releaseErr = lease.release()
+			r.task.releaseErr = lease.releaseWithin(lease.ttl())
 		}
 		if r.isClosing.Load() {
 			return ErrClosed
@@ -148,6 +197,7 @@ func (r *Registration) keep(lease *lease) error {
 	defer cancel(ErrLost)
 	var period *validity
 	for {
+		requestedAt := time.Now()
 		held, deadline, err := r.shards.renew(ctx, lease)
 		if err != nil {
 			return err
@@ -160,7 +210,13 @@ func (r *Registration) keep(lease *lease) error {
 			period = newValidity(ctx, deadline)
 		}
 		r.shards.update(lease, period, held)
-		if r.latest.Swap(&registrationState{lease, period, held.Registered}) == nil {
+		state := &registrationState{
+			lease: lease, validity: period, isRegistered: held.Registered,
+			shardCount: len(held.Shards), requestedAt: requestedAt, replaced: make(chan struct{}),
+		}
+		if previous := r.latest.Swap(state); previous != nil {
+			close(previous.replaced)
+		} else {
 			close(r.task.ready)
 		}
 	}

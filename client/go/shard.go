@@ -8,20 +8,12 @@ import (
 	"time"
 
 	"github.com/cespare/xxhash/v2"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/metadata"
-	"google.golang.org/grpc/status"
 
 	pb "quorate.invalid/quorate/quoratepb"
 )
 
-const (
-	// shardTrailer marks a call that an instance has rejected, unprocessed, because it does not hold the shard.
-	shardTrailer = "quorate-shard"
-	// reloadDelay keeps a shard that fails to load from being granted in a tight loop.
-	reloadDelay = time.Second
-)
+// reloadDelay keeps a shard that fails to load from being granted in a tight loop.
+const reloadDelay = time.Second
 
 // RegisterOption is an option of [Client.Register].
 type RegisterOption func(*shardSet)
@@ -30,7 +22,7 @@ type RegisterOption func(*shardSet)
 //
 // The client calls serve in a new goroutine for each shard that it gets. The function loads the shard's state, calls
 // [Shard.Confirm], waits for [Shard.Revoked], and finishes the shard's work. Returning releases the shard. Calls for
-// the same shard never overlap.
+// the same shard never overlap. A panic is logged, and counts as a return.
 func WithShards(count int, serve func(*Shard)) RegisterOption {
 	return func(set *shardSet) {
 		set.count = count
@@ -54,7 +46,8 @@ func ShardOf(key string, count int) int { return int(xxhash.Sum64String(key) % u
 // ShardFor returns the key's shard if it is confirmed, valid and not revoked. It makes no request.
 //
 // Otherwise it fails with the status UNAVAILABLE. If a gRPC handler passes its own ctx and returns that error, callers
-// that use one of Quorate's libraries send the request again.
+// that use one of Quorate's libraries send the request again. So return it only before the handler has had any effect.
+// Any other error that the handler returns causes no repetition.
 func (r *Registration) ShardFor(ctx context.Context, key string) (*Shard, error) {
 	if r.shards.count == 0 {
 		return nil, badArguments("the instance was registered without WithShards")
@@ -64,9 +57,7 @@ func (r *Registration) ShardFor(ctx context.Context, key string) (*Shard, error)
 	if shard != nil && shard.isConfirmed.Load() && shard.serving.Err() == nil && shard.Valid() {
 		return shard, nil
 	}
-	// This fails outside a gRPC handler, where no trailer is needed.
-	_ = grpc.SetTrailer(ctx, metadata.Pairs(shardTrailer, strconv.Itoa(number)))
-	return nil, status.Errorf(codes.Unavailable, "this instance does not hold shard %d", number)
+	return nil, newShardRejection(ctx, number)
 }
 
 // Shard is one grant of one shard. A lost shard stays lost; the instance may get it again as a new Shard.
@@ -78,9 +69,9 @@ type Shard struct {
 	isConfirmed atomic.Bool
 
 	// held is a child of the validity's context, and serving is a child of held.
-	held, serving context.Context
-	end           context.CancelCauseFunc
-	revoke        context.CancelFunc
+	held    *heldContext
+	serving context.Context
+	revoke  context.CancelFunc
 	// returned is closed once the application's function has returned, and released once a successor may start.
 	returned, released chan struct{}
 }
@@ -106,13 +97,16 @@ func (s *Shard) Confirm() {
 }
 
 // Revoked returns a channel that is closed when the shard must move, or is lost. [Shard.Valid] tells which.
-func (s *Shard) Revoked() <-chan struct{} { return s.serving.Done() }
+func (s *Shard) Revoked() <-chan struct{} {
+	s.validity.remaining() // notices a lapse whose timer is late
+	return s.serving.Done()
+}
 
 // Context returns a context that ends when the shard is lost or released. A revoked shard is still held.
 func (s *Shard) Context() context.Context { return s.held }
 
 // Valid reports whether the shard is held. It reads the clock, so it is correct even directly after a pause.
-func (s *Shard) Valid() bool { return s.validity.remaining() > 0 && s.held.Err() == nil }
+func (s *Shard) Valid() bool { return s.held.remaining() > 0 }
 
 // serve runs the application's function, after its call for the previous grant has returned.
 func (s *Shard) serve(previous *Shard) {
@@ -121,10 +115,10 @@ func (s *Shard) serve(previous *Shard) {
 		<-previous.returned
 	}
 	if s.Valid() && s.serving.Err() == nil {
-		s.set.serve(s)
+		s.set.serveGuarded(s)
 	}
 	hasGivenUp := s.serving.Err() == nil
-	s.end(ErrClosed)
+	s.held.end(ErrClosed)
 	if hasGivenUp {
 		sleep(s.validity.ctx, reloadDelay)
 	}
@@ -134,7 +128,7 @@ func (s *Shard) serve(previous *Shard) {
 // were overdue, the cluster would stop renewing the whole lease.
 func (s *Shard) release() {
 	sleep(s.held, s.set.revocationTimeout)
-	s.end(ErrLost)
+	s.held.end(ErrLost)
 	select {
 	case <-s.returned:
 	case <-time.After(s.lease.stopMargin()):
@@ -143,11 +137,4 @@ func (s *Shard) release() {
 	s.set.notify()
 }
 
-func (s *Shard) isReleased() bool {
-	select {
-	case <-s.released:
-		return true
-	default:
-		return false
-	}
-}
+func (s *Shard) isReleased() bool { return isDone(s.released) }

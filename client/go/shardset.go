@@ -3,6 +3,7 @@ package quorate
 import (
 	"context"
 	"errors"
+	"runtime/debug"
 	"sync/atomic"
 	"time"
 
@@ -22,13 +23,13 @@ type shardSet struct {
 
 	// latest has the last grant of each shard, even after its release, so that no response can revive its token.
 	latest  []atomic.Pointer[Shard]
-	changed chan struct{}
+	changed wakeup
 	// listed has the grants of the last response. Only the registration's task uses it.
 	listed []*pb.ShardGrant
 }
 
 func newShardSet(options []RegisterOption) (*shardSet, error) {
-	set := &shardSet{revocationTimeout: 10 * time.Second, changed: make(chan struct{}, 1)}
+	set := &shardSet{revocationTimeout: 10 * time.Second, changed: newWakeup()}
 	for _, option := range options {
 		option(set)
 	}
@@ -42,11 +43,18 @@ func newShardSet(options []RegisterOption) (*shardSet, error) {
 	return set, nil
 }
 
-func (set *shardSet) notify() {
-	select {
-	case set.changed <- struct{}{}:
-	default:
-	}
+func (set *shardSet) notify() { set.changed.notify() }
+
+// serveGuarded calls the application's function. A shard whose data makes it panic would otherwise end one instance
+// after another.
+func (set *shardSet) serveGuarded(shard *Shard) {
+	defer func() {
+		if cause := recover(); cause != nil {
+			shard.lease.client.faults.logger.Error("quorate: a shard's function has panicked",
+				"shard", shard.Number(), "cause", cause, "stack", string(debug.Stack()))
+		}
+	}()
+	set.serve(shard)
 }
 
 // renew renews the lease. It interrupts the wait when there is progress to report, because a successor is waiting.
@@ -99,7 +107,7 @@ func (set *shardSet) update(lease *lease, period *validity, held *pb.RenewRespon
 	}
 	for _, grant := range set.listed {
 		if shard := set.latest[grant.Shard].Load(); tokens[grant.Shard] != shard.Token() {
-			shard.end(ErrLost)
+			shard.held.end(ErrLost)
 		}
 	}
 	set.listed = held.Shards
@@ -118,8 +126,8 @@ func (set *shardSet) start(lease *lease, period *validity, grant *pb.ShardGrant)
 		set: set, lease: lease, validity: period, grant: grant,
 		returned: make(chan struct{}), released: make(chan struct{}),
 	}
-	shard.held, shard.end = context.WithCancelCause(period.ctx)
-	shard.serving, shard.revoke = context.WithCancel(shard.held)
+	shard.held = period.newHeldContext()
+	shard.serving, shard.revoke = context.WithCancel(shard.held.Context)
 	if grant.Revoked {
 		shard.revoke()
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	pb "quorate.invalid/quorate/quoratepb"
+	"quorate.invalid/quorate/quoratepb/sessionpb"
 )
 
 // Op is an operation or a guard of a transaction.
@@ -27,13 +28,16 @@ func (c *Client) Txn(ctx context.Context, ops ...Op) ([]Result, error) {
 		if op.encode == nil {
 			return nil, badArguments("operation %d is empty", index)
 		}
-		operations = append(operations, op.encode(c.root))
+		operation := op.encode(c.root)
+		if err := rejectEphemeral(operation.GetCreate()); err != nil {
+			return nil, err
+		}
+		operations = append(operations, operation)
 	}
-	response, err := write(ctx, c, func(ctx context.Context, id *pb.RequestId) (*pb.MultiResponse, error) {
-		return pb.NewZnodesClient(c.conn).Multi(ctx, &pb.MultiRequest{Operations: operations, RequestId: id})
-	})
+	multi := &pb.Multi{Operations: operations}
+	reply, err := c.perform(ctx, &sessionpb.Request{Operation: &sessionpb.Request_Multi{Multi: multi}})
 	var results []Result
-	for _, result := range response.GetResults() {
+	for _, result := range reply.GetWrite().GetMulti().GetResults() {
 		if created := result.GetCreated(); created != nil {
 			results = append(results, Result{Path: c.root.toClient(created.Path), Stat: created.Stat})
 		} else {

@@ -33,10 +33,9 @@ func (v *validity) remaining() time.Duration {
 
 func (v *validity) remainingLocked() time.Duration {
 	left := time.Until(v.deadline)
-	if left <= 0 {
+	if left <= 0 || v.ctx.Err() != nil {
+		// If another goroutine is ending the context, this waits until all its children have ended too.
 		v.end(ErrLost)
-	}
-	if v.ctx.Err() != nil {
 		return 0
 	}
 	return left
@@ -54,4 +53,40 @@ func (v *validity) extend(deadline time.Time) bool {
 		v.timer.Reset(time.Until(deadline))
 	}
 	return true
+}
+
+// heldContext is the context of one thing that is held in a period. It reads the clock whenever it is asked, so that
+// it agrees with Valid even directly after a pause.
+type heldContext struct {
+	context.Context
+	cancel context.CancelCauseFunc
+	period *validity
+}
+
+func (v *validity) newHeldContext() *heldContext {
+	ctx, cancel := context.WithCancelCause(v.ctx)
+	return &heldContext{Context: ctx, cancel: cancel, period: v}
+}
+
+func (h *heldContext) Done() <-chan struct{} {
+	h.period.remaining()
+	return h.Context.Done()
+}
+
+func (h *heldContext) Err() error {
+	h.period.remaining()
+	return h.Context.Err()
+}
+
+// end ends the context. A lapse that has not been noticed yet remains the cause.
+func (h *heldContext) end(cause error) {
+	h.period.remaining()
+	h.cancel(cause)
+}
+
+func (h *heldContext) remaining() time.Duration {
+	if left := h.period.remaining(); h.Context.Err() == nil {
+		return left
+	}
+	return 0
 }

@@ -21,7 +21,7 @@ var errRequestIDExpired = errors.New("quorate: the write was retried for as long
 // sender makes one attempt of a write.
 type sender[R any] func(context.Context, *pb.RequestId) (R, error)
 
-// write performs a write of the application.
+// write performs a write of the application without a session.
 func write[R any](ctx context.Context, c *Client, send sender[R]) (R, error) {
 	ctx, cancel := c.whileOpen(ctx)
 	defer cancel()

@@ -384,6 +384,67 @@ func (ErrorKind) EnumDescriptor() ([]byte, []int) {
 	return file_quorate_v1_common_proto_rawDescGZIP(), []int{3}
 }
 
+// Tells apart errors of one kind to which a client reacts differently.
+type ErrorCause int32
+
+const (
+	// The member is older than 0.8.0, and sends no causes.
+	ErrorCause_ERROR_CAUSE_UNSPECIFIED ErrorCause = 0
+	// The kind says all that is known. Treat an unknown cause like this one.
+	ErrorCause_ERROR_CAUSE_OTHER ErrorCause = 1
+	// With ERROR_KIND_AUTH_FAILED: the token's lifetime has ended. Only a new token helps.
+	ErrorCause_ERROR_CAUSE_CREDENTIAL_EXPIRED ErrorCause = 2
+	// With ERROR_KIND_AUTH_FAILED: the token or password is wrong, or was revoked. Only another credential helps.
+	ErrorCause_ERROR_CAUSE_CREDENTIAL_INVALID ErrorCause = 3
+	// With ERROR_KIND_QUOTA_EXCEEDED: the caller may have no further watch. Requests without a watch still work.
+	ErrorCause_ERROR_CAUSE_WATCH_LIMIT ErrorCause = 4
+)
+
+// Enum value maps for ErrorCause.
+var (
+	ErrorCause_name = map[int32]string{
+		0: "ERROR_CAUSE_UNSPECIFIED",
+		1: "ERROR_CAUSE_OTHER",
+		2: "ERROR_CAUSE_CREDENTIAL_EXPIRED",
+		3: "ERROR_CAUSE_CREDENTIAL_INVALID",
+		4: "ERROR_CAUSE_WATCH_LIMIT",
+	}
+	ErrorCause_value = map[string]int32{
+		"ERROR_CAUSE_UNSPECIFIED":        0,
+		"ERROR_CAUSE_OTHER":              1,
+		"ERROR_CAUSE_CREDENTIAL_EXPIRED": 2,
+		"ERROR_CAUSE_CREDENTIAL_INVALID": 3,
+		"ERROR_CAUSE_WATCH_LIMIT":        4,
+	}
+)
+
+func (x ErrorCause) Enum() *ErrorCause {
+	p := new(ErrorCause)
+	*p = x
+	return p
+}
+
+func (x ErrorCause) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ErrorCause) Descriptor() protoreflect.EnumDescriptor {
+	return file_quorate_v1_common_proto_enumTypes[4].Descriptor()
+}
+
+func (ErrorCause) Type() protoreflect.EnumType {
+	return &file_quorate_v1_common_proto_enumTypes[4]
+}
+
+func (x ErrorCause) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ErrorCause.Descriptor instead.
+func (ErrorCause) EnumDescriptor() ([]byte, []int) {
+	return file_quorate_v1_common_proto_rawDescGZIP(), []int{4}
+}
+
 // The consistency levels.
 type Consistency_Level int32
 
@@ -423,11 +484,11 @@ func (x Consistency_Level) String() string {
 }
 
 func (Consistency_Level) Descriptor() protoreflect.EnumDescriptor {
-	return file_quorate_v1_common_proto_enumTypes[4].Descriptor()
+	return file_quorate_v1_common_proto_enumTypes[5].Descriptor()
 }
 
 func (Consistency_Level) Type() protoreflect.EnumType {
-	return &file_quorate_v1_common_proto_enumTypes[4]
+	return &file_quorate_v1_common_proto_enumTypes[5]
 }
 
 func (x Consistency_Level) Number() protoreflect.EnumNumber {
@@ -1138,7 +1199,9 @@ type ErrorDetail struct {
 	// The failing operation's index, if the request was a multi.
 	Operation *uint32 `protobuf:"varint,4,opt,name=operation,proto3,oneof" json:"operation,omitempty"`
 	// The zxid of the rejected write, if it was assigned one.
-	Zxid          *uint64 `protobuf:"varint,5,opt,name=zxid,proto3,oneof" json:"zxid,omitempty"`
+	Zxid *uint64 `protobuf:"varint,5,opt,name=zxid,proto3,oneof" json:"zxid,omitempty"`
+	// The cause within the kind. Decide by `kind` and `cause`, because `detail` may be reworded in any release.
+	Cause         ErrorCause `protobuf:"varint,6,opt,name=cause,proto3,enum=quorate.v1.ErrorCause" json:"cause,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1208,6 +1271,13 @@ func (x *ErrorDetail) GetZxid() uint64 {
 	return 0
 }
 
+func (x *ErrorDetail) GetCause() ErrorCause {
+	if x != nil {
+		return x.Cause
+	}
+	return ErrorCause_ERROR_CAUSE_UNSPECIFIED
+}
+
 var File_quorate_v1_common_proto protoreflect.FileDescriptor
 
 const file_quorate_v1_common_proto_rawDesc = "" +
@@ -1271,13 +1341,14 @@ const file_quorate_v1_common_proto_rawDesc = "" +
 	"\x05value\x18\x05 \x01(\v2\x16.quorate.v1.EventValueR\x05value\x12\x1b\n" +
 	"\twatch_ids\x18\x06 \x03(\x04R\bwatchIds\x12\x1f\n" +
 	"\vlast_change\x18\a \x01(\bR\n" +
-	"lastChange\"\xca\x01\n" +
+	"lastChange\"\xf8\x01\n" +
 	"\vErrorDetail\x12)\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x15.quorate.v1.ErrorKindR\x04kind\x12%\n" +
 	"\x0ezookeeper_code\x18\x02 \x01(\x05R\rzookeeperCode\x12\x16\n" +
 	"\x06detail\x18\x03 \x01(\tR\x06detail\x12!\n" +
 	"\toperation\x18\x04 \x01(\rH\x00R\toperation\x88\x01\x01\x12\x17\n" +
-	"\x04zxid\x18\x05 \x01(\x04H\x01R\x04zxid\x88\x01\x01B\f\n" +
+	"\x04zxid\x18\x05 \x01(\x04H\x01R\x04zxid\x88\x01\x01\x12,\n" +
+	"\x05cause\x18\x06 \x01(\x0e2\x16.quorate.v1.ErrorCauseR\x05causeB\f\n" +
 	"\n" +
 	"_operationB\a\n" +
 	"\x05_zxid*\xe0\x01\n" +
@@ -1334,7 +1405,14 @@ const file_quorate_v1_common_proto_rawDesc = "" +
 	"\x14ERROR_KIND_WATCH_GAP\x10\x1a\x12\x1c\n" +
 	"\x18ERROR_KIND_MEMBER_BEHIND\x10\x1b\x12\x1a\n" +
 	"\x16ERROR_KIND_UNAVAILABLE\x10\x1c\x12\x17\n" +
-	"\x13ERROR_KIND_INTERNAL\x10\x1dB\x16Z\x14quorate/v1;quoratev1b\x06proto3"
+	"\x13ERROR_KIND_INTERNAL\x10\x1d*\xa5\x01\n" +
+	"\n" +
+	"ErrorCause\x12\x1b\n" +
+	"\x17ERROR_CAUSE_UNSPECIFIED\x10\x00\x12\x15\n" +
+	"\x11ERROR_CAUSE_OTHER\x10\x01\x12\"\n" +
+	"\x1eERROR_CAUSE_CREDENTIAL_EXPIRED\x10\x02\x12\"\n" +
+	"\x1eERROR_CAUSE_CREDENTIAL_INVALID\x10\x03\x12\x1b\n" +
+	"\x17ERROR_CAUSE_WATCH_LIMIT\x10\x04B\x16Z\x14quorate/v1;quoratev1b\x06proto3"
 
 var (
 	file_quorate_v1_common_proto_rawDescOnce sync.Once
@@ -1348,39 +1426,41 @@ func file_quorate_v1_common_proto_rawDescGZIP() []byte {
 	return file_quorate_v1_common_proto_rawDescData
 }
 
-var file_quorate_v1_common_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
+var file_quorate_v1_common_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
 var file_quorate_v1_common_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_quorate_v1_common_proto_goTypes = []any{
 	(CreateMode)(0),        // 0: quorate.v1.CreateMode
 	(WatchKind)(0),         // 1: quorate.v1.WatchKind
 	(EventKind)(0),         // 2: quorate.v1.EventKind
 	(ErrorKind)(0),         // 3: quorate.v1.ErrorKind
-	(Consistency_Level)(0), // 4: quorate.v1.Consistency.Level
-	(*Position)(nil),       // 5: quorate.v1.Position
-	(*Stat)(nil),           // 6: quorate.v1.Stat
-	(*AclEntry)(nil),       // 7: quorate.v1.AclEntry
-	(*Acl)(nil),            // 8: quorate.v1.Acl
-	(*Credential)(nil),     // 9: quorate.v1.Credential
-	(*Identity)(nil),       // 10: quorate.v1.Identity
-	(*Consistency)(nil),    // 11: quorate.v1.Consistency
-	(*RequestId)(nil),      // 12: quorate.v1.RequestId
-	(*EventValue)(nil),     // 13: quorate.v1.EventValue
-	(*WatchEvent)(nil),     // 14: quorate.v1.WatchEvent
-	(*ErrorDetail)(nil),    // 15: quorate.v1.ErrorDetail
+	(ErrorCause)(0),        // 4: quorate.v1.ErrorCause
+	(Consistency_Level)(0), // 5: quorate.v1.Consistency.Level
+	(*Position)(nil),       // 6: quorate.v1.Position
+	(*Stat)(nil),           // 7: quorate.v1.Stat
+	(*AclEntry)(nil),       // 8: quorate.v1.AclEntry
+	(*Acl)(nil),            // 9: quorate.v1.Acl
+	(*Credential)(nil),     // 10: quorate.v1.Credential
+	(*Identity)(nil),       // 11: quorate.v1.Identity
+	(*Consistency)(nil),    // 12: quorate.v1.Consistency
+	(*RequestId)(nil),      // 13: quorate.v1.RequestId
+	(*EventValue)(nil),     // 14: quorate.v1.EventValue
+	(*WatchEvent)(nil),     // 15: quorate.v1.WatchEvent
+	(*ErrorDetail)(nil),    // 16: quorate.v1.ErrorDetail
 }
 var file_quorate_v1_common_proto_depIdxs = []int32{
-	7,  // 0: quorate.v1.Acl.entries:type_name -> quorate.v1.AclEntry
-	4,  // 1: quorate.v1.Consistency.level:type_name -> quorate.v1.Consistency.Level
-	5,  // 2: quorate.v1.WatchEvent.position:type_name -> quorate.v1.Position
+	8,  // 0: quorate.v1.Acl.entries:type_name -> quorate.v1.AclEntry
+	5,  // 1: quorate.v1.Consistency.level:type_name -> quorate.v1.Consistency.Level
+	6,  // 2: quorate.v1.WatchEvent.position:type_name -> quorate.v1.Position
 	2,  // 3: quorate.v1.WatchEvent.kind:type_name -> quorate.v1.EventKind
-	6,  // 4: quorate.v1.WatchEvent.stat:type_name -> quorate.v1.Stat
-	13, // 5: quorate.v1.WatchEvent.value:type_name -> quorate.v1.EventValue
+	7,  // 4: quorate.v1.WatchEvent.stat:type_name -> quorate.v1.Stat
+	14, // 5: quorate.v1.WatchEvent.value:type_name -> quorate.v1.EventValue
 	3,  // 6: quorate.v1.ErrorDetail.kind:type_name -> quorate.v1.ErrorKind
-	7,  // [7:7] is the sub-list for method output_type
-	7,  // [7:7] is the sub-list for method input_type
-	7,  // [7:7] is the sub-list for extension type_name
-	7,  // [7:7] is the sub-list for extension extendee
-	0,  // [0:7] is the sub-list for field type_name
+	4,  // 7: quorate.v1.ErrorDetail.cause:type_name -> quorate.v1.ErrorCause
+	8,  // [8:8] is the sub-list for method output_type
+	8,  // [8:8] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_quorate_v1_common_proto_init() }
@@ -1395,7 +1475,7 @@ func file_quorate_v1_common_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quorate_v1_common_proto_rawDesc), len(file_quorate_v1_common_proto_rawDesc)),
-			NumEnums:      5,
+			NumEnums:      6,
 			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   0,

@@ -1,0 +1,52 @@
+package session
+
+import (
+	"container/list"
+	"errors"
+
+	"quorate.invalid/quorate/quoratepb/sessionpb"
+)
+
+// These errors end a call that has no reply.
+var (
+	// ErrInterrupted means that the call had no effect, and may be repeated.
+	ErrInterrupted = errors.New("the session's stream has ended")
+	// ErrUnknown means that a write may have taken effect.
+	ErrUnknown = errors.New("the write got no reply")
+	// ErrEnded means that the session to which the call was tied has ended.
+	ErrEnded = errors.New("the session has ended")
+)
+
+// Call is one request, from its submission to its reply.
+type Call struct {
+	// Operation is an encoded Request without a number. Unlike a message, it shares no memory with the caller.
+	Operation []byte
+	IsWrite   bool
+	// IsUrgent lets the call overtake those that are not sent yet.
+	IsUrgent bool
+	// IsSentOnce makes a write fail with ErrUnknown if its stream ends.
+	IsSentOnce bool
+	// Session ties the call to one session, unless it is 0.
+	Session uint64
+	// Watch is the watch that the call adds or checks. A successful reply advances its position.
+	Watch *Watch
+
+	// Done is closed once Reply or Err is set.
+	Done  chan struct{}
+	Reply *sessionpb.Reply
+	Err   error
+
+	// place is set while the call is queued.
+	place       *list.Element
+	isAbandoned bool
+}
+
+func (c *Call) finish(reply *sessionpb.Reply, err error) {
+	// A write that is sent once can fail before its reply arrives.
+	if c.Reply != nil || c.Err != nil {
+		return
+	}
+	c.Reply = reply
+	c.Err = err
+	close(c.Done)
+}

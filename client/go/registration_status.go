@@ -1,0 +1,134 @@
+package quorate
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	pb "quorate.invalid/quorate/quoratepb"
+)
+
+// Health is the health of an instance.
+type Health = pb.Health
+
+// The values of [Health]. Callers avoid a critical instance.
+const (
+	Passing  = pb.Health_HEALTH_PASSING
+	Warning  = pb.Health_HEALTH_WARNING
+	Critical = pb.Health_HEALTH_CRITICAL
+)
+
+var errRegisteringAgain = kindError(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the instance is not registered at the moment")
+
+// ReportHealth sets the instance's health, with a reason for people. The cluster publishes at most one change a second.
+// It rejects the report if it runs a health check for the instance.
+func (r *Registration) ReportHealth(ctx context.Context, health Health, reason string) error {
+	return r.report(ctx, &pb.InstanceReport{Health: &health, Reason: reason})
+}
+
+// ReportLoad sets the instance's load, in thousandths of its capacity. The cluster publishes it within five seconds.
+func (r *Registration) ReportLoad(ctx context.Context, thousandths int) error {
+	if thousandths < 0 || thousandths > math.MaxInt32 {
+		return badArguments("the load is %d, but must be from 0 to %d", thousandths, math.MaxInt32)
+	}
+	return r.report(ctx, &pb.InstanceReport{Load: proto.Uint32(uint32(thousandths))})
+}
+
+// Drain tells callers to send no new work, and waits until the instance has released all its shards. The instance stays
+// registered, so finish the requests in flight, and then call Close. Drain returns nil if the registration has ended.
+func (r *Registration) Drain(ctx context.Context) error {
+	err := r.whileRegistered(ctx, func(ctx context.Context) error {
+		_, err := pb.NewRegistryClient(r.client.conn).SetMode(ctx, &pb.SetModeRequest{
+			Namespace: r.name.namespace, Service: r.name.service, InstanceId: r.instance.Id,
+			Mode: pb.Mode_MODE_DRAINING,
+		})
+		return err
+	})
+	if err != nil && r.task.ctx.Err() == nil {
+		return err
+	}
+	drainedAt := time.Now()
+	for r.shards.count > 0 {
+		state := r.latest.Load()
+		// An earlier renewal could still be followed by a grant.
+		if !state.requestedAt.After(drainedAt) {
+			r.shards.notify()
+		} else if state.shardCount == 0 {
+			break
+		}
+		select {
+		case <-state.replaced:
+		case <-r.task.done:
+			return nil
+		case <-ctx.Done():
+			err := fmt.Errorf("%w while the instance has %d shards", context.Cause(ctx), state.shardCount)
+			return after(err, r.client.State().Err)
+		}
+	}
+	return nil
+}
+
+func (r *Registration) report(ctx context.Context, report *pb.InstanceReport) error {
+	report.InstanceId = r.instance.Id
+	request := &pb.ReportRequest{
+		Namespace: r.name.namespace, Service: r.name.service, Reports: []*pb.InstanceReport{report},
+	}
+	err := r.whileRegistered(ctx, func(ctx context.Context) error {
+		response, err := pb.NewRegistryClient(r.client.conn).Report(ctx, request)
+		if response.GetUnknown() > 0 {
+			return ErrNoNode
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if report.Health != nil {
+		r.reported.Reason = ""
+	}
+	proto.Merge(r.reported, report)
+	return nil
+}
+
+// reportedInstance returns the instance with its latest health and load.
+func (r *Registration) reportedInstance() *Instance {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	instance := proto.CloneOf(r.instance)
+	if r.reported.Health != nil {
+		instance.Health = r.reported.GetHealth()
+		instance.Reason = r.reported.Reason
+	}
+	if r.reported.Load != nil {
+		instance.Load = proto.Uint32(r.reported.GetLoad())
+	}
+	return instance
+}
+
+// whileRegistered retries a call that names the instance by its id, until the registration ends.
+func (r *Registration) whileRegistered(ctx context.Context, send func(context.Context) error) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	stop := context.AfterFunc(r.task.ctx, func() { cancel(context.Cause(r.task.ctx)) })
+	defer stop()
+	if r.task.ctx.Err() != nil {
+		return context.Cause(r.task.ctx)
+	}
+	_, err := retry(ctx, r.client, requesting, func(ctx context.Context) (none struct{}, err error) {
+		// The id may belong to a newer process by now.
+		if !r.Valid() {
+			return none, errRegisteringAgain
+		}
+		if err = send(ctx); err != nil && errors.Is(fromStatus(err), ErrNoNode) {
+			return none, errRegisteringAgain
+		}
+		return none, err
+	})
+	return err
+}
