@@ -10,7 +10,6 @@ use std::collections::BTreeSet;
 
 use quorate_core::text::pem::{CERTIFICATE, diagnose};
 use rustls::DistinguishedName;
-use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, TrustAnchor, UnixTime};
 use webpki::{EndEntityCert, KeyUsage, VerifiedPath, anchor_from_trusted_cert};
 use x509_parser::oid_registry::OID_PKCS1_SHA1WITHRSA;
@@ -129,7 +128,7 @@ impl Authorities {
                 presented.iter().chain(&self.intermediates).map(Issuer::new).collect();
             let copies: Vec<&Upgraded> =
                 issuers.iter().filter_map(|issuer| issuer.copy.as_ref()).chain(&upgraded).collect();
-            let supported = ring::default_provider().signature_verification_algorithms.all;
+            let supported = crate::crypto_provider().signature_verification_algorithms.all;
             let algorithms: Vec<_> = supported.iter().map(|inner| OverOriginal(*inner, &copies)).collect();
             let algorithms: Vec<&dyn SignatureVerificationAlgorithm> =
                 algorithms.iter().map(|one| one as _).collect();

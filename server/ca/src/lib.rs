@@ -30,3 +30,12 @@ pub mod version_1;
 
 pub use issue::{CaError, CertificateAuthority, Owner, Pair};
 pub use rustls::pki_types::UnixTime;
+
+/// Returns the cryptography that members use for TLS.
+#[allow(
+    deprecated,
+    reason = "ring lacks post-quantum key exchange, but its alternative needs a far longer build"
+)]
+pub fn crypto_provider() -> rustls::crypto::CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}

@@ -115,11 +115,10 @@ async fn connect(url: &Uri, settings: &IssuerSettings) -> Result<Box<dyn Connect
     };
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(certificates);
-    let configuration =
-        ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
+    let configuration = ClientConfig::builder_with_provider(Arc::new(quorate_transport::crypto_provider()))
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots)
+        .with_no_client_auth();
     let name = ServerName::try_from(host(url).to_owned())?;
     Ok(Box::new(TlsConnector::from(Arc::new(configuration)).connect(name, stream).await?))
 }

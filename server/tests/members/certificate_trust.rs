@@ -84,7 +84,7 @@ impl Fixture {
         let der = |pair: &Pair| CertificateDer::from_pem_slice(pair.certificate.as_bytes()).expect("PEM");
         let mut roots = RootCertStore::empty();
         roots.add(der(&self.own.1)).expect("a CA");
-        let builder = ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+        let builder = ClientConfig::builder_with_provider(quorate_transport::crypto_provider().into());
         let builder =
             builder.with_safe_default_protocol_versions().expect("versions").with_root_certificates(roots);
         let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes()).expect("PEM");

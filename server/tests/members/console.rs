@@ -482,7 +482,7 @@ fn connector(trusted_ca: &Pair, own: Option<&Pair>) -> TlsConnector {
     let certificate = |pair: &Pair| CertificateDer::from_pem_slice(pair.certificate.as_bytes()).expect("PEM");
     let mut roots = RootCertStore::empty();
     roots.add(certificate(trusted_ca)).expect("a CA");
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(quorate_transport::crypto_provider());
     let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let config = config.expect("supported TLS versions").with_root_certificates(roots);
     let config = match own {

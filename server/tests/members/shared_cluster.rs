@@ -143,7 +143,7 @@ impl SharedCluster {
         let key = PrivateKeyDer::from_pem_slice(self.file(&format!("clients/{client}-key.pem")).as_bytes());
         let mut roots = RootCertStore::empty();
         roots.add(certificate("members/ca.pem")).expect("a CA");
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(quorate_transport::crypto_provider());
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let builder = builder.expect("supported TLS versions").with_root_certificates(roots);
         let chain = vec![certificate(&format!("clients/{client}.pem"))];

@@ -50,7 +50,7 @@ fn connect_counting(
 ) -> (Wire, Arc<AtomicUsize>) {
     let mut roots = RootCertStore::empty();
     roots.add(trusted_ca.0.der().clone()).expect("a CA");
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(quorate_transport::crypto_provider());
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.expect("supported TLS versions").with_root_certificates(roots);
     let config = match own {

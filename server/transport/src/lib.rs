@@ -17,3 +17,5 @@ pub mod permit;
 pub mod pinned;
 pub mod rejection;
 pub mod security;
+
+pub use quorate_ca::crypto_provider;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use quorate_core::registry::ProbeTls;
 use quorate_transport::security::files::{TlsError, at};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -59,7 +59,7 @@ impl TlsDialer {
         let name = if settings.server_name.is_empty() { host } else { &settings.server_name };
         let name = ServerName::try_from(name.to_owned())
             .map_err(|error| format!("invalid TLS server name: {error}"))?;
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(quorate_transport::crypto_provider());
         let algorithms = provider.signature_verification_algorithms;
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let builder = builder.map_err(|error| error.to_string())?;

@@ -56,7 +56,7 @@ impl CipherSuites {
 
     /// Returns the cryptography provider with only these suites.
     pub(super) fn provider(&self) -> CryptoProvider {
-        let mut provider = ring::default_provider();
+        let mut provider = crate::crypto_provider();
         provider.cipher_suites.retain(|suite| self.0.contains(&suite.suite()));
         provider
     }

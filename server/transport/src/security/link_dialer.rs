@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use http::Uri;
 use rustls::ClientConfig;
-use rustls::crypto::ring;
 use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
 use tokio::net::lookup_host;
@@ -71,7 +70,7 @@ impl LinkDialer {
         }
         let remote = Remote::Exporter { link: link.to_owned(), authorities: trusted.map(Arc::new) };
         let provider =
-            active.as_ref().map_or_else(|| ring::default_provider().into(), |active| active.provider.clone());
+            active.as_ref().map_or_else(|| crate::crypto_provider().into(), |active| active.provider.clone());
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let builder = builder.map_err(|error| error.to_string())?.dangerous();
         let builder =
