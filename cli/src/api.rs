@@ -133,8 +133,9 @@ impl Api {
     /// Returns whether a long-running command that has once worked should try again after `failure`. Otherwise it
     /// exits, so that a service manager can restart it with a new credential.
     pub fn may_recover(&self, failure: &Failure) -> bool {
-        failure.is_outage()
-            && (!failure.is(ErrorKind::AuthFailed) || self.admin.may_recover_from(&failure.to_string()))
+        let is_locked_out =
+            matches!(failure, Failure::Message { cause, .. } if self.admin.is_locked_out_by(*cause));
+        failure.is_outage() && !is_locked_out
     }
 
     /// Returns the consistency level for reads. With `--consistency session`, the level requires the member

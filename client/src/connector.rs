@@ -1,6 +1,7 @@
 //! Connects a session to a cluster member: opens a gRPC stream and performs the session handshake.
 //! [`Failover`] tracks the cluster's endpoints and chooses which member to try next.
 
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -34,6 +35,8 @@ pub(crate) struct Connector {
     backoff: Backoff,
     /// Twice the duration of the last handshake that succeeded or timed out.
     handshake_timeout_min: Duration,
+    /// Why a clone of this connector last gave up opening a session. The released `Error::Connect` holds only text.
+    pub(crate) last_failure: Arc<Mutex<Option<ErrorKind>>>,
 }
 
 /// A stream to a member that has accepted the session.
@@ -81,6 +84,7 @@ impl Connector {
             compression,
             backoff: Backoff::default(),
             handshake_timeout_min: Duration::ZERO,
+            last_failure: Arc::default(),
         }
     }
 

@@ -1,6 +1,6 @@
 //! The SDK's error type. Its variants differ in what the caller should do next.
 
-use quorate_core::error::ErrorKind;
+use quorate_core::error::{ErrorCause, ErrorKind, Recovery};
 use quorate_core::id::Zxid;
 
 /// The reason why a call failed.
@@ -66,6 +66,19 @@ impl Error {
         }
     }
 
+    /// Returns the cause within the error's kind.
+    pub fn error_cause(&self) -> ErrorCause {
+        match self {
+            Error::Refused { error, .. } => ErrorCause::of(error),
+            _ => ErrorCause::Other,
+        }
+    }
+
+    /// Returns what can make the call succeed.
+    pub fn recovery(&self) -> Recovery {
+        if *self == Error::Closed { Recovery::Never } else { self.kind().recovery() }
+    }
+
     /// Returns whether the cluster has rejected the client's credential, or denied it a right.
     pub fn is_denial(&self) -> bool {
         matches!(self.kind(), ErrorKind::AuthFailed | ErrorKind::NoAuth)
@@ -76,18 +89,12 @@ impl Error {
     /// Any other error is an outage. A token can be renewed, a right restored and a budget raised, so such work
     /// reports the error and tries again, if necessary in a [new session](crate::Client::ensure_session).
     pub fn is_final(&self) -> bool {
-        use ErrorKind::{BadArguments, InvalidAcl, MarshallingError, TooLarge, Unimplemented};
-        *self == Error::Closed
-            || matches!(self.kind(), BadArguments | InvalidAcl | MarshallingError | TooLarge | Unimplemented)
+        self.recovery() == Recovery::Never
     }
 
     /// Returns whether retrying the call is safe and may succeed.
     pub fn is_retryable(&self) -> bool {
-        match self {
-            Error::Refused { error, .. } => error.kind.is_retryable(),
-            Error::TooManyRequests { .. } | Error::Connect(_) | Error::Overtaken => true,
-            _ => false,
-        }
+        self.recovery() == Recovery::Retry
     }
 }
 

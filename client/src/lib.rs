@@ -74,7 +74,7 @@ pub use watch::{NodeEvent, OneShot, Watch, WatchEvent};
 
 pub use quorate_core::access::acl::{AclEntry, Identity, Permissions};
 pub use quorate_core::codec::released::WriteResult;
-pub use quorate_core::error::{Error as Rejection, ErrorKind};
+pub use quorate_core::error::{Error as Rejection, ErrorCause, ErrorKind, Recovery};
 pub use quorate_core::id::{MemberId, Position, SessionId, Timestamp, Zxid};
 pub use quorate_core::operations::reply::{Child, SessionInfo};
 pub use quorate_core::operations::request::Consistency;

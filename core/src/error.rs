@@ -114,9 +114,72 @@ impl ErrorKind {
 
     /// Returns whether the error is transient, so that the same request may succeed when retried.
     pub fn is_retryable(self) -> bool {
-        use ErrorKind::*;
-        matches!(self, Throttled | Overloaded | MemberBehind | Unavailable)
+        self.recovery() == Recovery::Retry
     }
+
+    /// Returns what can make a request succeed after this error. Every decision on a retry starts here.
+    pub fn recovery(self) -> Recovery {
+        use ErrorKind::*;
+        match self {
+            Throttled | Overloaded | MemberBehind | Unavailable => Recovery::Retry,
+            OutcomeUnknown => Recovery::RetryIfIdempotent,
+            SessionExpired | SessionMoved => Recovery::NewSession,
+            NoNode | NodeExists | BadVersion | GuardFailed => Recovery::ReadAgain,
+            AuthFailed | NoAuth | QuotaExceeded => Recovery::AwaitAccess,
+            BadArguments | InvalidAcl | MarshallingError | TooLarge | Unimplemented => Recovery::Never,
+            NotEmpty
+            | NoChildrenForEphemerals
+            | NoWatcher
+            | RuntimeInconsistency
+            | NotReadOnly
+            | ReconfigDisabled
+            | ReconfigInProgress
+            | NewConfigNoQuorum
+            | WatchGap
+            | Internal => Recovery::Unknown,
+        }
+    }
+}
+
+/// What can make a failed request succeed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Recovery {
+    /// Sending it again. It had no effect.
+    Retry,
+    /// Sending it again, if it does no harm that it may have taken effect.
+    RetryIfIdempotent,
+    /// Sending it in a new session.
+    NewSession,
+    /// Reading what another client has changed, and adapting the request.
+    ReadAgain,
+    /// A renewed credential, a restored right or a raised budget.
+    AwaitAccess,
+    /// Nothing, because the request itself is wrong.
+    Never,
+    /// That depends on the request.
+    Unknown,
+}
+
+impl Recovery {
+    /// Returns whether an idempotent request may succeed later, or at another member.
+    pub fn is_transient(self) -> bool {
+        matches!(self, Recovery::Retry | Recovery::RetryIfIdempotent)
+    }
+}
+
+/// Tells apart errors of one kind to which a client reacts differently.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ErrorCause {
+    /// The kind says all that is known.
+    Other,
+    /// `AuthFailed`: the credential may have been valid, but has expired or was revoked.
+    CredentialExpired,
+    /// `AuthFailed`: the token or password is wrong.
+    CredentialInvalid,
+    /// `QuotaExceeded`: the caller may have no further watch.
+    WatchLimit,
 }
 
 /// A rejected request: the kind of error, a human-readable detail, and the failing operation of a multi.

@@ -112,12 +112,13 @@ pub fn with_cause(failure: Failure, client: &Client) -> Failure {
 /// Returns the failure of a command that has lost `what` it held: a denial, or else an outage.
 pub fn loss(what: &str, error: &quorate::Error) -> Failure {
     match Failure::from_client(error, "") {
-        Failure::Message { kind, code: DENIED, message, hint, denied } => Failure::Message {
+        Failure::Message { kind, code: DENIED, message, hint, denied, cause } => Failure::Message {
             kind,
             code: DENIED,
             message: format!("{what} is lost: {message}"),
             hint,
             denied,
+            cause,
         },
         _ => Failure::unavailable(format!("{what} is lost: {error}")),
     }
@@ -140,7 +141,7 @@ pub async fn contend<T>(
         has_waited |= match error.kind() {
             ErrorKind::SessionExpired | ErrorKind::OutcomeUnknown | ErrorKind::AuthFailed => true,
             // Only a queued waiter needs a watch.
-            ErrorKind::QuotaExceeded => error.to_string().contains(" watches"),
+            ErrorKind::QuotaExceeded => error.error_cause() == quorate::ErrorCause::WatchLimit,
             // A waiter whose right is withdrawn cannot leave the queue, and so gives up its session.
             ErrorKind::NoAuth => client.sync("/").await.is_err() || client.state().borrow().is_over(),
             _ => false,

@@ -42,6 +42,8 @@ pub enum Failure {
         hint: Option<String>,
         /// The node to which access was denied.
         denied: Option<Box<str>>,
+        /// The cause that the cluster has given.
+        cause: quorate::ErrorCause,
     },
     /// Exits with this code without a message, for example to pass on a child command's exit code.
     Silent(u8),
@@ -54,7 +56,14 @@ pub type Outcome<T = ()> = Result<T, Failure>;
 
 impl Failure {
     fn new(kind: &'static str, code: u8, message: impl Into<String>) -> Failure {
-        Failure::Message { kind, code, message: message.into(), hint: None, denied: None }
+        Failure::Message {
+            kind,
+            code,
+            message: message.into(),
+            hint: None,
+            denied: None,
+            cause: quorate::ErrorCause::Other,
+        }
     }
 
     /// Creates a usage error (exit code 2).
@@ -128,6 +137,7 @@ impl Failure {
                 .map(Into::into),
             denied: (error.kind == ErrorKind::NoAuth && quorate_core::tree::path::validate(about).is_ok())
                 .then(|| about.into()),
+            cause: quorate::ErrorCause::of(error),
         }
     }
 

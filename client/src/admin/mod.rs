@@ -116,11 +116,17 @@ impl Admin {
         self.credentials.push(credential);
     }
 
-    /// Returns whether the `AuthFailed` error with this message can pass while the process runs. It cannot if the
-    /// credential itself has ended, and has no file from which a new one could come.
+    /// Returns whether no retry can succeed after an error with this cause, because the credential itself has ended, and
+    /// has no file from which a new one could come.
+    pub fn is_locked_out_by(&self, cause: crate::ErrorCause) -> bool {
+        use crate::ErrorCause::{CredentialExpired, CredentialInvalid};
+        matches!(cause, CredentialExpired | CredentialInvalid) && !self.can_renew_credentials()
+    }
+
+    /// Returns whether the `AuthFailed` error with this message can pass. Prefer [`Admin::is_locked_out_by`], which does
+    /// not depend on the wording.
     pub fn may_recover_from(&self, message: &str) -> bool {
-        self.can_renew_credentials()
-            || !["revoked", "password", "(exp)"].iter().any(|cause| message.contains(cause))
+        !self.is_locked_out_by(crate::ErrorCause::from_released_text(ErrorKind::AuthFailed, message))
     }
 
     /// Returns whether a credential comes from a file, so that a later call may succeed after `AuthFailed`.

@@ -88,7 +88,7 @@ pub fn classify(status: &Status) -> Rejection {
 
 /// Returns whether another member, or a later attempt, may serve a read or a stream that failed with `error`.
 pub fn is_transient(error: &Rejection) -> bool {
-    error.kind.is_retryable() || error.kind == ErrorKind::OutcomeUnknown
+    error.kind.recovery().is_transient()
 }
 
 /// The retry state of one call, across all its attempts.

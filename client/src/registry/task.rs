@@ -99,19 +99,14 @@ impl RegistrationTask {
             };
             match error.kind() {
                 _ if error.is_final() => return RegistrationState::Failed(error),
-                // Another client has changed the node meanwhile.
-                ErrorKind::NodeExists
-                | ErrorKind::NoNode
-                | ErrorKind::BadVersion
-                | ErrorKind::GuardFailed => {}
-                ErrorKind::AuthFailed | ErrorKind::NoAuth | ErrorKind::QuotaExceeded => {
+                _ if error.recovery() == crate::Recovery::AwaitAccess => {
                     if !matches!(*self.state.borrow(), RegistrationState::Rejected(_)) {
                         tracing::warn!(service = %self.service, id = self.instance.id, %error, "the registration is rejected; retrying");
                     }
                     self.publish(RegistrationState::Rejected(error.clone()));
                 }
-                // A full budget of sessions or connections is retried until the connect timeout, which quotes it.
-                _ if matches!(&error, Error::Connect(cause) if cause.starts_with("Overloaded")) => {
+                // A full budget of sessions or connections is retried until the connect timeout.
+                _ if self.registry.client.handle.lacks_room(&error) => {
                     self.publish(RegistrationState::Rejected(error.clone()));
                 }
                 ErrorKind::SessionExpired | ErrorKind::OutcomeUnknown | ErrorKind::Unavailable => {

@@ -62,6 +62,12 @@ impl Handle {
         self.factory.connector.failover()
     }
 
+    /// Returns whether `error` says that members have had no room for a replacement session.
+    pub(crate) fn lacks_room(&self, error: &Error) -> bool {
+        matches!(error, Error::Connect(_))
+            && *locked(&self.factory.connector.last_failure) == Some(crate::ErrorKind::Overloaded)
+    }
+
     /// Returns the configured credentials, and those added to the session since.
     pub(crate) fn credentials(&self) -> Vec<Credential> {
         locked(&self.shared.credentials).clone()

@@ -156,6 +156,7 @@ impl Task {
         let connection = loop {
             let left = give_up.saturating_duration_since(Instant::now());
             if left.is_zero() {
+                *crate::sync::locked(&self.connector.last_failure) = last.as_ref().map(|last| last.kind);
                 return Err(Error::Connect(last.map_or_else(
                     || "the connect timeout elapsed before any member was contacted".into(),
                     |last| last.to_string(),

@@ -125,10 +125,10 @@ impl Token {
         (is_hex(id, 16) && is_hex(secret, 32)).then_some(id)
     }
 
-    /// Returns whether `text` is this token, and has not expired at the time `now`.
-    pub(crate) fn accepts(&self, text: &[u8], now: Timestamp) -> bool {
+    /// Returns whether `text` is this token.
+    pub(crate) fn matches(&self, text: &[u8]) -> bool {
         // The comparison is of hashes, so its duration reveals nothing about the token.
-        self.hash == BASE64_STANDARD.encode(fingerprint(&[text])) && now < self.expiry
+        self.hash == BASE64_STANDARD.encode(fingerprint(&[text]))
     }
 }
 

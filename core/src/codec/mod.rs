@@ -4,7 +4,7 @@
 //! - [`record`]: the stored state, and the files that carry it; [`state_header`]: their metadata;
 //! - [`released`]: the result of a write as it is stored, and as the SDK exports it;
 //! - `reply`: encodes cached replies;
-//! - [`reason`]: what an error says beyond its kind; `error_texts`: the wording of older cluster versions;
+//! - [`reason`], `cause`: what an error says beyond its kind; `error_texts`: the wording of older cluster versions;
 //! - `registry`: the records of instances and policies; `instance_state`: an instance's state within its record;
 //! - `attributes`: an instance's tags, checks and alias, stored as metadata;
 //! - `primitives`: integers and byte strings.
@@ -13,6 +13,7 @@
 
 pub(crate) mod attributes;
 pub mod batch;
+mod cause;
 mod command;
 pub(crate) mod error_texts;
 pub(crate) mod instance_state;

@@ -5,7 +5,7 @@ use crate::access::ROOT;
 use crate::access::accounts::{CREDENTIAL, TOKEN, TOKENS, Token, USERS, User, check_name, identities};
 use crate::access::acl::Identity;
 use crate::access::jwt::Proof;
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorCause, ErrorKind};
 use crate::id::Timestamp;
 
 impl State {
@@ -21,13 +21,31 @@ impl State {
     /// # Errors
     /// [`ErrorKind::AuthFailed`] if the token is unknown, revoked or expired.
     pub fn authenticate_token(&self, text: &[u8], now: Timestamp) -> Result<Vec<Identity>, Error> {
-        let valid = || {
-            let id = Token::id_in(text).filter(|_| self.cluster_version().supports_access_policy())?;
-            let (data, changed) = self.system_node(&format!("{TOKENS}/{id}"))?;
-            let token = Token::decode(data)?;
-            token.accepts(text, now).then(|| identities(TOKEN, &token.name, &format!("tokens/{id}"), changed))
+        // Clients of release 0.7.0 look for "revoked" in the text.
+        let rejected = |cause| {
+            Error::new(ErrorKind::AuthFailed, "the token is invalid, revoked or expired").with_cause(cause)
         };
-        valid().ok_or_else(|| Error::new(ErrorKind::AuthFailed, "the token is invalid, revoked or expired"))
+        let Some(id) = Token::id_in(text).filter(|_| self.cluster_version().supports_access_policy()) else {
+            return Err(rejected(ErrorCause::CredentialInvalid));
+        };
+        let Some((data, changed)) = self.system_node(&format!("{TOKENS}/{id}")) else {
+            // An expired or revoked token leaves no record, so any well-formed token may have been one.
+            return Err(rejected(match self.has_deleted_tokens() {
+                true => ErrorCause::CredentialExpired,
+                false => ErrorCause::CredentialInvalid,
+            }));
+        };
+        match Token::decode(data).filter(|token| token.matches(text)) {
+            None => Err(rejected(ErrorCause::CredentialInvalid)),
+            Some(token) if now >= token.expiry => Err(rejected(ErrorCause::CredentialExpired)),
+            Some(token) => Ok(identities(TOKEN, &token.name, &format!("tokens/{id}"), changed)),
+        }
+    }
+
+    fn has_deleted_tokens(&self) -> bool {
+        // `cversion` counts creations and deletions.
+        let stat = self.tree.lookup(TOKENS).map(|slot| self.tree.stat(slot));
+        stat.is_some_and(|stat| stat.cversion != stat.num_children)
     }
 
     /// Checks that the passwords and tokens behind these identities are still valid at the time `now`.
@@ -50,7 +68,7 @@ impl State {
                 (true, _) => "the token was revoked or has expired",
                 (false, None) => "the user was removed, or the user's password was changed",
             };
-            return Err(Error::new(ErrorKind::AuthFailed, problem));
+            return Err(Error::new(ErrorKind::AuthFailed, problem).with_cause(ErrorCause::CredentialExpired));
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use super::{WatcherId, Watches};
 use crate::access::teams::{Payer, Resource, Teams};
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorCause, ErrorKind};
 
 /// The approximate memory in bytes that one watch takes in the by-path and by-connection indexes together,
 /// excluding its path.
@@ -83,7 +83,9 @@ impl Watches {
         let Some(payer @ Payer::Team(team)) = self.memory.payers.get(&watcher) else { return Ok(()) };
         let used = self.memory.by_payer.get(payer).map_or(0, |used| used.count);
         match teams.limit(team, Resource::Watches) {
-            Some(limit) if (used + more) as u64 > limit => Err(Resource::Watches.exceeded(team, limit)),
+            Some(limit) if (used + more) as u64 > limit => {
+                Err(Resource::Watches.exceeded(team, limit).with_cause(ErrorCause::WatchLimit))
+            }
             _ => Ok(()),
         }
     }

@@ -2,7 +2,7 @@
 
 use super::Watches;
 use crate::access::tenants::{Tenants, covering, exceeded};
-use crate::error::Error;
+use crate::error::{Error, ErrorCause};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SubtreeQuota {
@@ -34,7 +34,9 @@ impl Watches {
     /// [`ErrorKind::QuotaExceeded`](crate::error::ErrorKind::QuotaExceeded) if the subtree is at its limit.
     pub fn check_quota(&self, path: &str) -> Result<(), Error> {
         match covering(&self.below, path, Some).find(|(_, below)| below.count >= below.max) {
-            Some((tenant, below)) => Err(exceeded(tenant, below.max, "watches on a member")),
+            Some((tenant, below)) => {
+                Err(exceeded(tenant, below.max, "watches on a member").with_cause(ErrorCause::WatchLimit))
+            }
             None => Ok(()),
         }
     }

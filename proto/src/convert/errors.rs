@@ -2,7 +2,7 @@
 //! carry them.
 
 use prost::Message;
-use quorate_core::error::{Error, ErrorKind};
+use quorate_core::error::{Error, ErrorCause, ErrorKind};
 use tonic::{Code, Status};
 
 use super::WireError;
@@ -111,7 +111,14 @@ pub fn name_of(code: Code) -> &'static str {
 
 impl From<Error> for v1::ErrorDetail {
     fn from(error: Error) -> v1::ErrorDetail {
+        let cause = match ErrorCause::of(&error) {
+            ErrorCause::CredentialExpired => v1::ErrorCause::CredentialExpired,
+            ErrorCause::CredentialInvalid => v1::ErrorCause::CredentialInvalid,
+            ErrorCause::WatchLimit => v1::ErrorCause::WatchLimit,
+            _ => v1::ErrorCause::Other,
+        };
         v1::ErrorDetail {
+            cause: cause.into(),
             kind: v1::ErrorKind::from(error.kind).into(),
             zookeeper_code: error.kind.zookeeper_code(),
             detail: error.detail,
@@ -127,7 +134,15 @@ impl TryFrom<v1::ErrorDetail> for Error {
     fn try_from(detail: v1::ErrorDetail) -> Result<Error, WireError> {
         let kind = v1::ErrorKind::try_from(detail.kind)
             .map_err(|_| WireError::UnknownValue { field: "error.kind", value: detail.kind })?;
-        Ok(Error { kind: kind.try_into()?, detail: detail.detail, operation: detail.operation })
+        let kind = kind.try_into()?;
+        let cause = match v1::ErrorCause::try_from(detail.cause) {
+            Ok(v1::ErrorCause::Unspecified) => ErrorCause::from_released_text(kind, &detail.detail),
+            Ok(v1::ErrorCause::CredentialExpired) => ErrorCause::CredentialExpired,
+            Ok(v1::ErrorCause::CredentialInvalid) => ErrorCause::CredentialInvalid,
+            Ok(v1::ErrorCause::WatchLimit) => ErrorCause::WatchLimit,
+            Ok(v1::ErrorCause::Other) | Err(_) => ErrorCause::Other,
+        };
+        Ok(Error { kind, detail: detail.detail, operation: detail.operation }.with_cause(cause))
     }
 }
 
@@ -170,4 +185,31 @@ fn detail_of(status: &Status) -> Option<Error> {
     let rpc = RpcStatus::decode(status.details()).ok()?;
     let any = rpc.details.into_iter().find(|any| any.type_url == DETAIL_TYPE)?;
     v1::ErrorDetail::decode(any.value.as_slice()).ok()?.try_into().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_text_decides_on_a_cause_only_if_the_member_sends_none() {
+        let received = |cause: i32, text: &str| {
+            let sent = v1::ErrorDetail { cause, ..Error::new(ErrorKind::AuthFailed, text).into() };
+            ErrorCause::of(&sent.try_into().expect("a valid error"))
+        };
+        assert_eq!(
+            received(v1::ErrorCause::CredentialExpired.into(), "reworded"),
+            ErrorCause::CredentialExpired
+        );
+        assert_eq!(received(v1::ErrorCause::Other.into(), "a password is required"), ErrorCause::Other);
+        assert_eq!(received(99, "the token was revoked"), ErrorCause::Other);
+        assert_eq!(received(0, "wrong user name or password"), ErrorCause::CredentialInvalid);
+    }
+
+    #[test]
+    fn a_cause_survives_a_status() {
+        let error = Error::new(ErrorKind::QuotaExceeded, "no room").with_cause(ErrorCause::WatchLimit);
+        assert_eq!(v1::ErrorDetail::from(error.clone()).cause(), v1::ErrorCause::WatchLimit);
+        assert_eq!(error_from_status(&status_from_error(&error)), error);
+    }
 }

@@ -16,7 +16,7 @@ use quorate_core::access::accounts::{CREDENTIAL, TOKEN, USER, User};
 use quorate_core::access::acl::{self, ID_BYTES_MAX, Identity};
 use quorate_core::access::jwt::{GROUP, Proof, is_jwt};
 use quorate_core::access::roles;
-use quorate_core::error::{Error, ErrorKind};
+use quorate_core::error::{Error, ErrorCause, ErrorKind};
 use quorate_core::id::Timestamp;
 use quorate_core::operations::request::Consistency;
 use quorate_core::text;
@@ -282,10 +282,12 @@ async fn verify_password(
     known: &[Identity],
     credential: &[u8],
 ) -> Result<Vec<Identity>, Error> {
+    let invalid =
+        |detail| Error::new(ErrorKind::AuthFailed, detail).with_cause(ErrorCause::CredentialInvalid);
     let Some((name, password)) =
         split_password(credential).filter(|_| credential.len() <= CREDENTIAL_BYTES_MAX)
     else {
-        return Err(Error::new(ErrorKind::AuthFailed, "credential: must be name:password"));
+        return Err(invalid("credential: must be name:password"));
     };
     coordinator.authorizer().note_revocable_caller();
     let user = find_user(coordinator, credential);
@@ -296,7 +298,7 @@ async fn verify_password(
     let identities = user.filter(|_| is_right).map(|user| user.identities());
     identities
         .filter(|identities| coordinator.authorizer().check_credentials(identities).is_ok())
-        .ok_or_else(|| Error::new(ErrorKind::AuthFailed, "wrong user name or password"))
+        .ok_or_else(|| invalid("wrong user name or password"))
 }
 
 /// Counts, logs and audits a failed login. The user name is audited only if such an account exists, because

@@ -297,8 +297,7 @@ impl Reports {
 /// conflicts and unknown outcomes are safe to retry, because each attempt first rereads the instance's
 /// record.
 fn may_be_written_later(kind: ErrorKind) -> bool {
-    use ErrorKind::{BadVersion, GuardFailed, OutcomeUnknown};
-    kind.is_retryable() || matches!(kind, OutcomeUnknown | BadVersion | GuardFailed)
+    kind.recovery().is_transient() || matches!(kind, ErrorKind::BadVersion | ErrorKind::GuardFailed)
 }
 
 struct DueReport {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use quorate_core::access::acl::{ID_BYTES_MAX, Identity};
 use quorate_core::access::jwt::{GROUP, Proof, SUBJECT, check_size};
-use quorate_core::error::Error;
+use quorate_core::error::{Error, ErrorCause};
 use quorate_core::id::Timestamp;
 use quorate_core::text::human::duration;
 use quorate_core::text::is_control;
@@ -56,7 +56,11 @@ impl<'a> Token<'a> {
         if header.crit.is_some() {
             return Err(rejected("it has a critical header that is not supported"));
         }
-        let issuer = claims["iss"].as_str().unwrap_or_default().into();
+        let issuer = match claims.get("iss") {
+            None => String::new(),
+            Some(Value::String(issuer)) => issuer.clone(),
+            Some(_) => return Err(rejected("its claim iss is not a string")),
+        };
         let expiry = time(&claims, "exp")?.ok_or_else(|| rejected("it has no expiry (exp)"))?;
         check_expiry(expiry, now)?;
         if let Some(start) = time(&claims, "nbf")?.filter(|start| start.0 > now.0 + CLOCK_SKEW_MS) {
@@ -139,7 +143,8 @@ pub(crate) fn check_expiry(expiry: Timestamp, now: Timestamp) -> Result<(), Erro
     if now < expiry {
         return Ok(());
     }
-    Err(rejected(&format!("it expired (exp) {} ago", duration(now.0.abs_diff(expiry.0)))))
+    let reason = format!("it expired (exp) {} ago", duration(now.0.abs_diff(expiry.0)));
+    Err(rejected(&reason).with_cause(ErrorCause::CredentialExpired))
 }
 
 /// Shortens and escapes untrusted text for a message.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quorate_core::access::accounts::TOKEN;
-use quorate_core::error::{Error, ErrorKind};
+use quorate_core::error::{Error, ErrorCause, ErrorKind};
 use quorate_core::id::SessionId;
 
 use crate::requests::DecodedRequest;
@@ -53,8 +53,9 @@ impl Replay {
         if scheme != TOKEN || self.session.is_none() {
             return false;
         }
-        let is_invalid = error.is_some_and(|error| {
-            error.kind == ErrorKind::AuthFailed && (!self.is_new_session || error.detail.contains(" expired"))
+        let is_invalid = error.is_some_and(|error| match self.is_new_session {
+            true => ErrorCause::of(error) == ErrorCause::CredentialExpired,
+            false => error.kind == ErrorKind::AuthFailed,
         });
         self.has_valid_token |= error.is_none();
         self.has_invalid_token |= is_invalid;

@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::path::Path;
 
 use quorate::admin;
+use quorate::{ErrorCause, Recovery};
 use quorate_core::error::{Error as Rejection, ErrorKind};
 
 pub type Result<T = (), E = Error> = std::result::Result<T, E>;
@@ -115,22 +116,23 @@ impl Error {
 
     /// Returns whether a retry may succeed, if need be in a new session.
     pub fn is_unavailable(&self) -> bool {
-        self.kind().is_some_and(is_transient)
+        let recovery = self.kind().map(ErrorKind::recovery);
+        recovery.is_some_and(|recovery| recovery.is_transient() || recovery == Recovery::NewSession)
     }
 
     /// Returns whether long-running work that has once succeeded should report this error and try again. See
     /// [`quorate::Error::is_final`].
     pub fn is_outage(&self) -> bool {
-        self.is_unavailable()
-            || matches!(
-                self.kind(),
-                Some(ErrorKind::AuthFailed | ErrorKind::NoAuth | ErrorKind::QuotaExceeded)
-            )
+        self.is_unavailable() || self.kind().map(ErrorKind::recovery) == Some(Recovery::AwaitAccess)
     }
 
     /// Returns whether the credential of `admin` has ended and cannot be renewed, so that no retry can succeed.
     pub fn locks_out(&self, admin: &admin::Admin) -> bool {
-        self.is(ErrorKind::AuthFailed) && !admin.may_recover_from(&self.to_string())
+        admin.is_locked_out_by(match &*self.cause {
+            Cause::Rejected { error } | Cause::Admin(admin::Error::Rejected(error)) => ErrorCause::of(error),
+            Cause::Client { error, .. } => error.error_cause(),
+            _ => ErrorCause::Other,
+        })
     }
 
     /// Returns how a request failed, if that is the cause.
@@ -143,10 +145,4 @@ impl Error {
             _ => None,
         }
     }
-}
-
-/// Returns whether a tool that resumes from what it reads may try again after `kind`.
-fn is_transient(kind: ErrorKind) -> bool {
-    use ErrorKind::{OutcomeUnknown, SessionExpired, SessionMoved};
-    kind.is_retryable() || matches!(kind, OutcomeUnknown | SessionExpired | SessionMoved)
 }

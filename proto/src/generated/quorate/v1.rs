@@ -220,6 +220,9 @@ pub struct ErrorDetail {
     /// The zxid of the rejected write, if it was assigned one.
     #[prost(uint64, optional, tag = "5")]
     pub zxid: ::core::option::Option<u64>,
+    /// The cause within the kind. Decide by `kind` and `cause`, because `detail` may be reworded in any release.
+    #[prost(enumeration = "ErrorCause", tag = "6")]
+    pub cause: i32,
 }
 /// The kind of node to create. The name of a sequential node gets its parent's create counter as a ten-digit
 /// suffix.
@@ -497,6 +500,47 @@ impl ErrorKind {
             "ERROR_KIND_MEMBER_BEHIND" => Some(Self::MemberBehind),
             "ERROR_KIND_UNAVAILABLE" => Some(Self::Unavailable),
             "ERROR_KIND_INTERNAL" => Some(Self::Internal),
+            _ => None,
+        }
+    }
+}
+/// Tells apart errors of one kind to which a client reacts differently.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ErrorCause {
+    /// The member is older than 0.8.0, and sends no causes.
+    Unspecified = 0,
+    /// The kind says all that is known. Treat an unknown cause like this one.
+    Other = 1,
+    /// With ERROR_KIND_AUTH_FAILED: the credential has expired or was revoked. Only a new one helps.
+    CredentialExpired = 2,
+    /// With ERROR_KIND_AUTH_FAILED: the token or password is wrong. Only another credential helps.
+    CredentialInvalid = 3,
+    /// With ERROR_KIND_QUOTA_EXCEEDED: the caller may have no further watch. Requests without a watch still work.
+    WatchLimit = 4,
+}
+impl ErrorCause {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "ERROR_CAUSE_UNSPECIFIED",
+            Self::Other => "ERROR_CAUSE_OTHER",
+            Self::CredentialExpired => "ERROR_CAUSE_CREDENTIAL_EXPIRED",
+            Self::CredentialInvalid => "ERROR_CAUSE_CREDENTIAL_INVALID",
+            Self::WatchLimit => "ERROR_CAUSE_WATCH_LIMIT",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ERROR_CAUSE_UNSPECIFIED" => Some(Self::Unspecified),
+            "ERROR_CAUSE_OTHER" => Some(Self::Other),
+            "ERROR_CAUSE_CREDENTIAL_EXPIRED" => Some(Self::CredentialExpired),
+            "ERROR_CAUSE_CREDENTIAL_INVALID" => Some(Self::CredentialInvalid),
+            "ERROR_CAUSE_WATCH_LIMIT" => Some(Self::WatchLimit),
             _ => None,
         }
     }
@@ -7313,6 +7357,236 @@ pub mod ring_server {
                         Method::Unary(|service, request| Box::pin(async move {
                             Ok(
                                 service.locate(decode(request)?).await?.map(Outgoing::new),
+                            )
+                        }))
+                    }
+                    _ => return None,
+                },
+            )
+        }
+    }
+}
+/// The request for Routing.Watch.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WatchRoutingRequest {
+    /// The namespace. Empty means `default`.
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    /// The service, which need not exist yet.
+    #[prost(string, tag = "2")]
+    pub service: ::prost::alloc::string::String,
+    /// The caller's zone. Empty means an unknown zone.
+    #[prost(string, tag = "3")]
+    pub zone: ::prost::alloc::string::String,
+    /// The last version that the caller received on an earlier stream. If the cluster has been restored since, the
+    /// first response waits until the instances have had time to register again.
+    #[prost(uint64, optional, tag = "4")]
+    pub known_version: ::core::option::Option<u64>,
+    /// Credentials of the caller.
+    #[prost(message, repeated, tag = "15")]
+    pub credentials: ::prost::alloc::vec::Vec<Credential>,
+}
+/// An update of a routing table. Apply it as a whole.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WatchRoutingResponse {
+    /// The service's version after this update.
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    /// True for a stream's first response, which replaces everything received earlier.
+    #[prost(bool, tag = "2")]
+    pub snapshot: bool,
+    /// New or changed targets, sorted by id.
+    #[prost(message, repeated, tag = "3")]
+    pub put: ::prost::alloc::vec::Vec<RoutingTarget>,
+    /// The ids of removed targets.
+    #[prost(string, repeated, tag = "4")]
+    pub removed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The plan, in a snapshot or when it has changed.
+    #[prost(message, optional, tag = "5")]
+    pub plan: ::core::option::Option<RoutingPlan>,
+}
+/// An instance, as a caller needs it. Every instance of the service is a target, because one that gets no new
+/// requests may still hold shards.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RoutingTarget {
+    /// The instance id.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// The `address:port` to call, with the policy's port, and IPv6 in brackets.
+    #[prost(string, tag = "2")]
+    pub endpoint: ::prost::alloc::string::String,
+    /// Whether to connect with TLS, because the service has an identity or the instance's protocol uses TLS.
+    #[prost(bool, tag = "3")]
+    pub tls: bool,
+    /// The instance's weight.
+    #[prost(uint32, tag = "4")]
+    pub weight: u32,
+    /// The release that the instance runs.
+    #[prost(string, tag = "5")]
+    pub release: ::prost::alloc::string::String,
+    /// An opaque number that all equally near targets share. 0 means that the target belongs to no tier.
+    #[prost(uint64, tag = "6")]
+    pub group: u64,
+    /// The reported load, in thousandths. Set only for BALANCING_LEAST_LOAD.
+    #[prost(uint32, optional, tag = "7")]
+    pub load: ::core::option::Option<u32>,
+    /// The rings of which the target is a member.
+    #[prost(message, repeated, tag = "8")]
+    pub rings: ::prost::alloc::vec::Vec<RingPoints>,
+    /// The text that rings hash instead of `endpoint`, if they hash ids. Otherwise empty.
+    #[prost(string, tag = "9")]
+    pub hash_key: ::prost::alloc::string::String,
+    /// The instance's protocol.
+    #[prost(string, tag = "10")]
+    pub protocol: ::prost::alloc::string::String,
+}
+/// A target's points on a ring: the hashes of "<endpoint>\_<number>", for each number below `points`. Equal hashes are
+/// ordered by id. BALANCING_MAGLEV builds its table from the ring's members instead.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RingPoints {
+    /// An opaque number for the ring. 0 is the service's own ring, on which Ring.Locate finds owners.
+    #[prost(uint64, tag = "1")]
+    pub ring: u64,
+    /// The number of points, which can be 0.
+    #[prost(uint32, tag = "2")]
+    pub points: u32,
+}
+/// The part of a routing table that does not depend on single instances.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RoutingPlan {
+    /// The routes in order, followed by one rule that matches every request.
+    #[prost(message, repeated, tag = "1")]
+    pub rules: ::prost::alloc::vec::Vec<RoutingRule>,
+    /// The policy, for its algorithm, timeout, limits, retries and ejection. Its routes are left out. Absent if the
+    /// service has none, or the caller may not read it.
+    #[prost(message, optional, tag = "2")]
+    pub policy: ::core::option::Option<Policy>,
+    /// A request with a key goes only to the key's owner: treat all targets as available when choosing it.
+    #[prost(bool, tag = "3")]
+    pub enforces_ownership: bool,
+    /// The names of which a target's certificate must have one. Without names, no target may be called. If absent, a
+    /// target that uses TLS must have `server_name`.
+    #[prost(message, optional, tag = "4")]
+    pub identity: ::core::option::Option<ServiceIdentity>,
+    /// The name to send with SNI.
+    #[prost(string, tag = "5")]
+    pub server_name: ::prost::alloc::string::String,
+}
+/// Where the requests go that meet some conditions.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RoutingRule {
+    /// The text that the request's path must start with.
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+    /// The headers that the request must have. Join the values of a repeated header with commas.
+    #[prost(message, repeated, tag = "2")]
+    pub headers: ::prost::alloc::vec::Vec<HeaderMatch>,
+    /// The failover tiers, in the order in which to try them.
+    #[prost(message, repeated, tag = "3")]
+    pub tiers: ::prost::alloc::vec::Vec<RoutingTier>,
+}
+/// The targets that get a rule's requests while no earlier tier is available.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RoutingTier {
+    /// The groups from which the pools take their targets.
+    #[prost(uint64, repeated, tag = "1")]
+    pub groups: ::prost::alloc::vec::Vec<u64>,
+    /// The pools. Each has at least one target.
+    #[prost(message, repeated, tag = "2")]
+    pub pools: ::prost::alloc::vec::Vec<RoutingPool>,
+    /// Consecutive ranges of a key's hash, modulo their total length. Set only if the policy balances by key.
+    #[prost(message, repeated, tag = "3")]
+    pub key_ranges: ::prost::alloc::vec::Vec<KeyRange>,
+}
+/// Some targets of a tier, which together get a share of its requests.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RoutingPool {
+    /// The release that the pool's targets run. Absent means all targets of the tier.
+    #[prost(string, optional, tag = "1")]
+    pub release: ::core::option::Option<::prost::alloc::string::String>,
+    /// The pool's share, relative to the tier's other pools. Never 0.
+    #[prost(uint32, tag = "2")]
+    pub weight: u32,
+    /// If the policy balances by key, a ring that has all the pool's targets, and possibly others.
+    #[prost(uint64, tag = "3")]
+    pub ring: u64,
+}
+/// A range of keys that belongs to a pool.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyRange {
+    /// The pool's index in its tier.
+    #[prost(uint32, tag = "1")]
+    pub pool: u32,
+    /// The length of the range.
+    #[prost(uint32, tag = "2")]
+    pub length: u32,
+}
+/// The client of Routing.
+pub mod routing_client {
+    use crate::rpc::prelude::*;
+    /// Marker type that selects this service for [`Client`].
+    #[derive(Debug)]
+    pub enum RoutingMethods {}
+    ///Serves the routing tables of services.
+    pub type RoutingClient<T> = Client<RoutingMethods, T>;
+    impl<T> Client<RoutingMethods, T>
+    where
+        T: GrpcService<Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: HttpBody<Data = Bytes> + Send + 'static,
+        <T::ResponseBody as HttpBody>::Error: Into<StdError> + Send,
+    {
+        ///Streams a service's routing table: first all of it, then the changes. The caller must be allowed to read all
+        ///instances. Members before 0.8.0 fail with UNIMPLEMENTED.
+        pub async fn watch(
+            &mut self,
+            request: impl IntoRequest<super::WatchRoutingRequest>,
+        ) -> Result<Response<Streaming<super::WatchRoutingResponse>>, Status> {
+            const AT: Path = Path {
+                service: "quorate.v1.Routing",
+                method: "Watch",
+                path: "/quorate.v1.Routing/Watch",
+            };
+            self.server_streaming(AT, request).await
+        }
+    }
+}
+/// The server side of Routing.
+pub mod routing_server {
+    use crate::rpc::prelude::*;
+    /// The service's full name.
+    pub const SERVICE_NAME: &str = "quorate.v1.Routing";
+    ///Serves the routing tables of services.
+    #[async_trait]
+    pub trait Routing: Send + Sync + 'static {
+        /// The response stream of [`Routing::watch`].
+        type WatchStream: Stream<Item = Result<super::WatchRoutingResponse, Status>>
+            + Send
+            + 'static;
+        ///Streams a service's routing table: first all of it, then the changes. The caller must be allowed to read all
+        ///instances. Members before 0.8.0 fail with UNIMPLEMENTED.
+        async fn watch(
+            &self,
+            request: Request<super::WatchRoutingRequest>,
+        ) -> Result<Response<Self::WatchStream>, Status>;
+    }
+    /// Serves an implementation of [`Routing`].
+    pub type RoutingServer<T> = Server<RoutingMethods, T>;
+    /// The table of the service's methods.
+    #[derive(Debug)]
+    pub enum RoutingMethods {}
+    impl<T: Routing> Methods<T> for RoutingMethods {
+        const NAME: &'static str = SERVICE_NAME;
+        fn find(path: &str) -> Option<Method<T>> {
+            Some(
+                match path {
+                    "/quorate.v1.Routing/Watch" => {
+                        Method::ServerStreaming(|service, request| Box::pin(async move {
+                            Ok(
+                                service
+                                    .watch(decode(request)?)
+                                    .await?
+                                    .map(OutgoingStream::new),
                             )
                         }))
                     }

@@ -61,6 +61,10 @@ impl Bucket {
         let location = format!("s3://{name}/{prefix}");
         // rustls requires the application to install a crypto provider. Ignore the error, which only means
         // that a provider is already installed.
+        #[allow(
+            deprecated,
+            reason = "ring lacks post-quantum key exchange, but its alternative needs a far longer build"
+        )]
         let _ = rustls::crypto::ring::default_provider().install_default();
         let retry = RetryConfig {
             max_retries: RETRIES_MAX as usize,
