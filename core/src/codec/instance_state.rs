@@ -1,7 +1,7 @@
 //! Stores an [`InstanceState`] in the fields of the released [`Instance`].
 //!
-//! The record has no field for an instance that has never passed its checks, so fixed sentences in its `reason` stand
-//! for those states. They are part of the stored format, and must not be reworded.
+//! The record has no field for an instance that has never passed its checks or that departs, so fixed sentences in its
+//! `reason` stand for those states. They are part of the stored format, and must not be reworded.
 //!
 //! Older SDKs build the hash ring from the stored records, and must map keys to the same instances as newer ones. They
 //! know nothing of withholding, but [`Mode::Maintenance`] has the same effect. So a withheld instance is stored in that
@@ -16,7 +16,7 @@
 use std::borrow::Cow;
 
 use super::attributes;
-use crate::registry::{Health, HealthState, Instance, InstanceState, Mode};
+use crate::registry::{Departure, Health, HealthState, Instance, InstanceState, Mode, source};
 
 /// Stands for [`HealthState::Unchecked`].
 const UNCHECKED: &str = "has not passed a check yet";
@@ -34,7 +34,24 @@ impl From<&Instance> for InstanceState {
             (Health::Critical, STARTING) => HealthState::Starting,
             (Health::Critical, _) => HealthState::Failing,
         };
-        InstanceState { health, mode: instance.mode, allows_panic: instance.allows_panic() }
+        let is_stored = |departure: &Departure| {
+            health == HealthState::Failing && instance.reason == departure_reason(*departure)
+        };
+        InstanceState {
+            health,
+            mode: instance.mode,
+            allows_panic: instance.allows_panic(),
+            departure: [Departure::Terminating, Departure::Replaced].into_iter().find(is_stored),
+            has_source: source::of(instance).is_some(),
+        }
+    }
+}
+
+/// Returns the `reason` that stores `departure`.
+pub(crate) fn departure_reason(departure: Departure) -> &'static str {
+    match departure {
+        Departure::Terminating => "is shutting down",
+        Departure::Replaced => "is unreachable, and a later instance has its id",
     }
 }
 

@@ -28,7 +28,7 @@
 //! - [`import`] stores the instances copied from linked clusters, and [`source`] marks those from Kubernetes.
 //! - [`locality`] ranks instances by their distance from a caller.
 //! - [`selection`] decides which instances receive a caller's traffic, and [`routes`] routes by path and
-//!   header.
+//!   header. [`routing`] puts the result into a table for callers in other languages.
 //! - [`filter`] filters instances, and [`configuration`] stores named values with a history.
 //!
 //! The server, not this module, runs the health checks and manages leases.
@@ -56,6 +56,7 @@ pub mod policy;
 pub mod probe;
 pub mod registration;
 pub mod routes;
+pub mod routing;
 pub mod selection;
 pub mod service;
 pub mod shards;
@@ -76,4 +77,4 @@ pub use policy::{Balancing, Policy};
 pub use probe::{HttpProbe, Probe, ProbeTls};
 pub use selection::Selection;
 pub use service::{Delta, Entry, PolicyEntry, Service, ServiceRing};
-pub use state::{HealthState, InstanceState};
+pub use state::{Departure, HealthState, InstanceState, Phase};

@@ -17,8 +17,7 @@ use std::sync::Arc;
 
 use super::locality::{Locale, Rank, rank};
 use super::policy::Split;
-use super::{Entry, Policy, Service};
-use super::{Mode, source};
+use super::{Entry, InstanceState, Policy, Service};
 
 /// The instances that receive a caller's traffic.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,6 +44,13 @@ pub struct Pool<'a> {
     pub weight: u32,
     /// The instances that receive the traffic, sorted by id. Never empty.
     pub entries: Vec<&'a Arc<Entry>>,
+}
+
+impl<'a> Pool<'a> {
+    /// Returns the only pool of a tier whose traffic is not split.
+    pub(super) fn of_all(tier: &[&'a Arc<Entry>]) -> Pool<'a> {
+        Pool { version: None, weight: 1, entries: tier.to_vec() }
+    }
 }
 
 /// A group of instances that are equally near to the caller, based on their cluster, failover priority and
@@ -77,17 +83,14 @@ impl Service {
         for entry in entries {
             let instance = &entry.instance;
             let has_port = policy.port.is_empty() || instance.ports.contains_key(&policy.port);
-            // An unready pod leaves its share to its group, although it gets no traffic in panic mode. Other such
-            // instances, like a database's replicas, fail their checks by design.
-            let is_expected =
-                instance.is_in_rotation() || instance.mode == Mode::Serving && source::of(instance).is_some();
-            if !is_expected || !has_port || self.is_shadowed(entry) {
+            let state = InstanceState::from(instance);
+            if !state.counts_for_failover() || !has_port || self.is_shadowed(entry) {
                 continue;
             }
             let group = groups.entry(rank(entry, policy, locale)).or_default();
             group.size += 1;
             let is_healthy = instance.status().is_usable();
-            if (is_healthy || is_panicking && instance.is_in_rotation()) && is_reachable(entry) {
+            if state.may_serve(is_panicking) && is_reachable(entry) {
                 group.available.push(entry);
                 group.healthy += usize::from(is_healthy);
             }
@@ -172,10 +175,10 @@ fn tiers(groups: BTreeMap<Rank, Group<'_>>) -> Vec<Vec<&Arc<Entry>>> {
 
 /// Groups the instances in `tier` by software version, with the weights of the policy's traffic split.
 /// Returns a single pool of all the instances if the split matches none of them.
-fn pools<'a>(policy: &Policy, tier: &[&'a Arc<Entry>]) -> Vec<Pool<'a>> {
+pub(super) fn pools<'a>(policy: &Policy, tier: &[&'a Arc<Entry>]) -> Vec<Pool<'a>> {
     let mut pools = split_pools(&policy.split, tier);
     if pools.is_empty() {
-        pools.push(Pool { version: None, weight: 1, entries: tier.to_vec() });
+        pools.push(Pool::of_all(tier));
     }
     pools
 }

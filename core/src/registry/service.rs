@@ -323,22 +323,26 @@ impl Service {
     /// - whether the service is in panic mode, in which unhealthy instances receive traffic too.
     fn failover_limit(&self, policy: &Policy) -> (Option<ClusterRank>, bool) {
         let permille = u64::from(policy.panic_permille);
-        // For each cluster, count the usable instances, and the instances that are meant to be serving. Released
-        // SDKs build the ring by the same rule, so its result must not change.
-        let mut clusters: BTreeMap<ClusterRank, (u64, u64)> = BTreeMap::new();
+        let mut clusters: BTreeMap<ClusterRank, ClusterHealth> = BTreeMap::new();
         for entry in self.parsed_entries() {
-            let (usable, could_be) = clusters.entry(cluster(entry, policy)).or_default();
-            *usable += u64::from(entry.state().status().is_usable());
-            *could_be += u64::from(entry.state().is_in_rotation());
+            let health = clusters.entry(cluster(entry, policy)).or_default();
+            health.usable += u64::from(entry.state().status().is_usable());
+            health.in_rotation += u64::from(entry.state().is_in_rotation());
+            health.size += u64::from(entry.state().counts_for_failover());
         }
-        let is_enough = |usable: u64, could_be: u64| usable * 1000 >= permille * could_be;
-        if let [(usable, could_be)] = clusters.values().collect::<Vec<_>>()[..] {
-            return (None, !is_enough(*usable, *could_be));
+        let is_enough = |usable: u64, total: u64| usable * 1000 >= permille * total;
+        // Released SDKs build the ring too, so the rule for panic mode must not change: it decides which of this
+        // cluster's instances own keys.
+        if let [only] = clusters.values().collect::<Vec<_>>()[..] {
+            return (None, !is_enough(only.usable, only.in_rotation));
         }
-        let enough =
-            clusters.iter().find(|(_, (usable, could_be))| *usable > 0 && is_enough(*usable, *could_be));
-        let have_others = clusters.iter().any(|(rank, (usable, _))| *rank != OWN && *usable > 0);
-        (enough.map(|(rank, _)| *rank), enough.is_none() && !have_others && !clusters.is_empty())
+        let prevents_panic = |(rank, health): (&ClusterRank, &ClusterHealth)| {
+            health.usable > 0 && (*rank != OWN || is_enough(health.usable, health.in_rotation))
+        };
+        let is_panicking = !clusters.is_empty() && !clusters.iter().any(prevents_panic);
+        let last =
+            clusters.iter().find(|(_, health)| health.usable > 0 && is_enough(health.usable, health.size));
+        (last.map(|(rank, _)| *rank), is_panicking)
     }
 
     /// Returns a hash ring that contains every instance in `entries`. Reuses the service's own ring, which
@@ -481,6 +485,16 @@ impl ServiceRing {
         let owners = self.ring.replicas(crate::ring::hash_key(key), count);
         owners.into_iter().map(|owner| &self.entries[owner]).collect()
     }
+}
+
+/// Counts the instances of one cluster.
+#[derive(Default)]
+struct ClusterHealth {
+    usable: u64,
+    /// Those that would get traffic in panic mode.
+    in_rotation: u64,
+    /// Those that count for failover.
+    size: u64,
 }
 
 /// A sort key that orders clusters for failover; lower is preferred. It consists of whether the cluster is

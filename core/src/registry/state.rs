@@ -12,7 +12,7 @@ use std::fmt;
 
 use super::health_check::{CheckState, HealthCheck};
 use super::{Health, Instance, Mode, Status};
-use crate::codec::instance_state::set_health;
+use crate::codec::instance_state::{departure_reason, set_health};
 
 /// An instance's [`Health`], with the three cases of `Critical` told apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,6 +32,28 @@ pub enum HealthState {
     Failing,
 }
 
+/// Where an instance is in its life. Failover, the ring and autoscaling count only `Failed` instances as failures.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    /// It has never been healthy.
+    Starting,
+    /// It is healthy, or only degraded.
+    Serving,
+    /// It has been healthy, and is critical.
+    Failed,
+    /// It drains, shuts down, is in maintenance, or has been replaced.
+    Leaving,
+}
+
+/// Why a critical instance is not expected to recover.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Departure {
+    /// Its source, such as Kubernetes, is ending it.
+    Terminating,
+    /// It is unreachable, and a later instance has its id in Consul's API. That is a guess, so the record stays.
+    Replaced,
+}
+
 /// Everything in an instance's record that decides whether it may get traffic. It displays as a clause for operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InstanceState {
@@ -41,6 +63,10 @@ pub struct InstanceState {
     pub mode: Mode,
     /// Whether the instance gets traffic in panic mode while it is critical.
     pub allows_panic: bool,
+    /// Set only while the instance is critical.
+    pub departure: Option<Departure>,
+    /// Whether a [source](super::source) reports the instance's health.
+    pub has_source: bool,
 }
 
 impl From<HealthState> for Health {
@@ -76,6 +102,24 @@ impl InstanceState {
     /// Returns whether the instance is expected to serve, and so counts towards the panic threshold.
     pub fn is_in_rotation(self) -> bool {
         self.mode == Mode::Serving && !self.is_withheld()
+    }
+
+    /// Returns where the instance is in its life.
+    pub fn phase(self) -> Phase {
+        match self.health {
+            _ if self.mode != Mode::Serving || self.departure.is_some() => Phase::Leaving,
+            HealthState::Unchecked | HealthState::Starting => Phase::Starting,
+            HealthState::Passing | HealthState::Warning => Phase::Serving,
+            HealthState::Failing => Phase::Failed,
+        }
+    }
+
+    /// Returns whether the instance counts towards the size of its zone, priority and cluster. Traffic fails over when
+    /// too few of those that count are healthy.
+    pub fn counts_for_failover(self) -> bool {
+        // A failed pod leaves its share to its group, although it gets no traffic in panic mode. Other such instances,
+        // like a database's replicas, fail their checks by design.
+        self.is_in_rotation() || self.has_source && self.phase() == Phase::Failed
     }
 
     /// Returns whether the instance may get new requests.
@@ -150,6 +194,22 @@ impl Instance {
             set_health(self, HealthState::Starting);
         }
         is_due
+    }
+
+    /// Makes an instance without checks critical, because it has never been ready.
+    #[doc(hidden)]
+    pub fn set_starting(&mut self) {
+        set_health(self, HealthState::Starting);
+    }
+
+    /// Makes the instance critical for this reason. With `None`, its checks give the reason again.
+    #[doc(hidden)]
+    pub fn set_departure(&mut self, departure: Option<Departure>) {
+        set_health(self, HealthState::Failing);
+        match departure {
+            Some(departure) => self.reason = departure_reason(departure).into(),
+            None => self.set_checks(&self.checks()),
+        }
     }
 
     /// Returns whether the instance is critical, and receives no traffic even in panic mode.

@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_core::registry::instance::{PORTS_MAX, TEXT_BYTES_MAX, WEIGHT_MAX};
 use quorate_core::registry::names::{check_text, scoped_label, to_label};
 use quorate_core::registry::source::SOURCE_KEY;
-use quorate_core::registry::{Health, Instance, Mode, RingKey, ServiceName, registration};
+use quorate_core::registry::{
+    Departure, Health, Instance, InstanceState, Mode, RingKey, ServiceName, registration,
+};
 
 use crate::Options;
 use crate::objects::{ANNOTATION_PREFIX, Endpoint, ObjectName, Service, Slice};
@@ -82,6 +84,10 @@ pub(crate) fn registry_name(name: &ObjectName, service: &Service) -> Option<Serv
 /// Returns `desired` with what operators and the instance itself have set in its `stored` record.
 pub(crate) fn merge(desired: &Instance, stored: &Instance) -> Instance {
     let mut merged = Instance { load: stored.load, ..desired.clone() };
+    // An EndpointSlice does not say whether a pod has ever been ready. Only the stored record does.
+    if desired.has_never_passed() && has_been_ready(desired, stored) {
+        merged.reason = "the pod is not ready".into();
+    }
     match stored.mode {
         Mode::Maintenance => merged.set_mode(Mode::Maintenance, stored.maintenance_reason()),
         // An operator's drain lasts as long as the pod. After a window, the instance would be deleted and come back.
@@ -95,6 +101,13 @@ pub(crate) fn merge(desired: &Instance, stored: &Instance) -> Instance {
         Mode::Draining { .. } | Mode::Serving => {}
     }
     merged
+}
+
+/// Returns whether `stored` is the same pod as `desired`, and has served. A StatefulSet reuses the names of its pods.
+fn has_been_ready(desired: &Instance, stored: &Instance) -> bool {
+    let state = InstanceState::from(stored);
+    let was_terminating = state.departure.is_some() || stored.reason == TERMINATING;
+    stored.address == desired.address && !was_terminating && !state.has_never_passed()
 }
 
 impl Desired {
@@ -225,10 +238,11 @@ fn instance(source: &str, endpoint: &Endpoint, mut instance: Instance, has_ready
     instance.locality.zone = label_or_empty(&endpoint.zone);
     instance.metadata.insert(SOURCE_KEY.into(), source.into());
     instance.metadata.extend(endpoint.pod.clone().map(|pod| ("pod".into(), pod)));
-    if !endpoint.is_serving() {
-        // Such a pod does not drain even if it terminates. Its node may be dead, and no key must wait for it.
-        instance.health = Health::Critical;
-        instance.reason = "the pod is not ready".into();
+    if !endpoint.is_serving() && endpoint.is_terminating {
+        // Such a pod does not drain. Its node may be dead, and no key must wait for it.
+        instance.set_departure(Some(Departure::Terminating));
+    } else if !endpoint.is_serving() {
+        instance.set_starting();
     } else if endpoint.is_terminating && has_ready {
         // As in kube-proxy, terminating pods are the last resort. Kubernetes decides when the drain ends.
         instance.mode = Mode::Draining { window_ms: 0 };
@@ -239,4 +253,45 @@ fn instance(source: &str, endpoint: &Endpoint, mut instance: Instance, has_ready
 
 fn label_or_empty(text: &str) -> String {
     if text.is_empty() { String::new() } else { to_label(text) }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_core::registry::Phase::{Failed, Leaving, Serving, Starting};
+
+    use super::*;
+
+    #[test]
+    fn only_a_pod_that_has_been_ready_and_stays_counts_as_failed() {
+        let mut template = Instance::new("", "", 80);
+        template.set_allows_panic(false);
+        let mut stored: Option<Instance> = None;
+        // Whether the pod is ready, and whether it terminates. The last is a new pod with the same name.
+        let life = [
+            (false, false, Starting),
+            (false, false, Starting),
+            (true, false, Serving),
+            (false, false, Failed),
+            (false, false, Failed),
+            (true, true, Leaving),
+            (false, true, Leaving),
+            (false, false, Starting),
+        ];
+        for (is_ready, is_terminating, phase) in life {
+            let endpoint = Endpoint {
+                address: "10.0.0.1".into(),
+                serving: Some(is_ready),
+                is_terminating,
+                ..Endpoint::default()
+            };
+            let desired = instance("east", &endpoint, template.clone(), true);
+            let written = stored.map_or(desired.clone(), |stored| merge(&desired, &stored));
+            let read = Instance::decode(&written.encode()).expect("a valid record");
+            assert_eq!(read, written, "the syncer would write it again");
+            let state = InstanceState::from(&read);
+            assert_eq!(state.phase(), phase);
+            assert_eq!(state.counts_for_failover(), matches!(phase, Serving | Failed));
+            stored = Some(read);
+        }
+    }
 }
