@@ -11,6 +11,7 @@
 //! - [`results`] and [`replies`]: responses;
 //! - [`events`]: watch events;
 //! - [`registry`], [`ring`](mod@ring): service instances, traffic policies and consistent hash rings;
+//! - [`routing`]: routing tables, and the changes between two of them;
 //! - [`health`]: the members' health reports, and their evaluation;
 //! - [`errors`]: errors, as `ErrorDetail` messages and as gRPC statuses.
 //!
@@ -29,6 +30,7 @@ pub mod requests;
 pub mod results;
 pub mod ring;
 mod routes;
+pub mod routing;
 pub mod values;
 pub mod writes;
 

@@ -6,11 +6,9 @@ use crate::v1;
 
 impl From<&[Route]> for v1::RouteList {
     fn from(routes: &[Route]) -> v1::RouteList {
-        let header =
-            |header: &HeaderMatch| v1::HeaderMatch { name: header.name.clone(), value: header.value.clone() };
         let route = |route: &Route| v1::Route {
             prefix: route.prefix.clone(),
-            headers: route.headers.iter().map(header).collect(),
+            headers: route.headers.iter().map(Into::into).collect(),
             split: route
                 .split
                 .iter()
@@ -18,6 +16,12 @@ impl From<&[Route]> for v1::RouteList {
                 .collect(),
         };
         v1::RouteList { routes: routes.iter().map(route).collect() }
+    }
+}
+
+impl From<&HeaderMatch> for v1::HeaderMatch {
+    fn from(header: &HeaderMatch) -> v1::HeaderMatch {
+        v1::HeaderMatch { name: header.name.clone(), value: header.value.clone() }
     }
 }
 

@@ -3,7 +3,7 @@
 //! - [`session`]: one bidirectional stream for each client session;
 //! - [`znodes`]: the same operations as individual calls;
 //! - [`leases`], [`locks`], [`elections`]: locks and leader election for callers without a session stream;
-//! - [`registry`], [`ring`]: service discovery and consistent hashing;
+//! - [`registry`], [`ring`], [`routing`]: service discovery, consistent hashing and load balancing;
 //! - [`shards`]: one renewal for a registration, its locks and its shards;
 //! - [`linkerd`], [`scaler`]: the APIs that Linkerd's proxies and KEDA call;
 //! - [`prober`]: the network I/O of health checks;
@@ -41,6 +41,7 @@ pub mod reject;
 pub mod request_metrics;
 pub mod ring;
 mod ring_watch;
+pub mod routing;
 pub mod scaler;
 mod service_watch;
 pub mod session;
@@ -84,6 +85,7 @@ use self::registry::RegistryService;
 use self::reject::reject_plaintext;
 use self::request_metrics::RequestMetricsLayer;
 use self::ring::RingService;
+use self::routing::RoutingService;
 use self::session::SessionService;
 use self::shards::ShardsService;
 use self::stale_streams::EndStaleStreams;
@@ -109,7 +111,7 @@ const STREAMS_MAX: u32 = 4096;
 /// The HTTP/2 receive window of a client's stream: the most that is buffered while the stream is not read.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// The names for which health is reported: the whole server, and each service.
-const HEALTH_SERVICES: [&str; 10] = [
+const HEALTH_SERVICES: [&str; 11] = [
     "",
     v1::session_server::SERVICE_NAME,
     v1::znodes_server::SERVICE_NAME,
@@ -117,6 +119,7 @@ const HEALTH_SERVICES: [&str; 10] = [
     v1::elections_server::SERVICE_NAME,
     v1::registry_server::SERVICE_NAME,
     v1::ring_server::SERVICE_NAME,
+    v1::routing_server::SERVICE_NAME,
     v1::shards_server::SERVICE_NAME,
     v1::links_server::SERVICE_NAME,
     v1::cluster_server::SERVICE_NAME,
@@ -163,6 +166,7 @@ pub async fn serve(
         ))
         .add_service(limited!(v1::registry_server::RegistryServer, RegistryService::new(context.clone())))
         .add_service(limited!(v1::ring_server::RingServer, RingService::new(context.clone())))
+        .add_service(limited!(v1::routing_server::RoutingServer, RoutingService::new(context.clone())))
         .add_service(limited!(v1::shards_server::ShardsServer, ShardsService { context: context.clone() }))
         .add_service(limited!(v1::bulk_server::BulkServer, BulkService { context: context.clone() }))
         .add_service(DestinationServer::new(linkerd.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX))

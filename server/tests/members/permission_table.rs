@@ -204,6 +204,7 @@ fn registry(lease: &v1::Lease) -> Vec<Row> {
     vec![
         row("Ring/GetRing", PathRole, of_web!(GetRingRequest)),
         row("Ring/WatchRing", PathRole, of_web!(WatchRingRequest)),
+        row("Routing/Watch", PathRole, of_web!(WatchRoutingRequest)),
         row("Shards/Renew", Lease, message!(RenewRequest, lease: lease.clone())),
         row("Shards/Watch", PathRole, of_web!(WatchShardsRequest)),
         row("Ring/Locate", PathRole, of_web!(LocateRequest)),

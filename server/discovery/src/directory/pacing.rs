@@ -32,6 +32,8 @@ pub enum Api {
     Watch,
     /// `Ring.WatchRing`.
     Ring,
+    /// `Routing.Watch`.
+    Routing,
     /// Endpoints over xDS.
     Xds,
     /// Linkerd's destinations and policies.
