@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::registry::{Health, ParsedEntry, ServiceName, Status};
+use quorate_core::registry::{Departure, Health, ParsedEntry, ServiceName, Status};
 use serde::Serialize;
 use serde_json::json;
 
@@ -157,6 +157,12 @@ impl Query {
     pub fn selects(&self, entry: &ParsedEntry) -> bool {
         match &self.selection {
             _ if self.needs_node_meta => false,
+            // Clients such as Spring call critical instances too. Monitoring still finds the failed check.
+            Selection::Service { shape: Shape::Health | Shape::Catalog, .. }
+                if entry.state().departure == Some(Departure::Replaced) =>
+            {
+                false
+            }
             Selection::Service { tags, is_passing_only, .. } => {
                 tags.iter().all(|tag| entry.has_tag(tag))
                     && (!is_passing_only || entry.instance.status() == Status::Passing)

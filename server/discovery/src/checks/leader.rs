@@ -10,13 +10,14 @@ use quorate_coordination::outages::{Contact, OutageDetector};
 use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
-use quorate_core::registry::{Entry, HealthCheck, ParsedEntry, plan};
+use quorate_core::registry::{Departure, Entry, HealthCheck, ParsedEntry, plan};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::probe_queue::ProbeQueue;
 use super::probing::Confirmations;
 use super::scheduler::{Scheduler, Update};
 use super::{InstanceKey, Prober, tracked};
+use crate::directory::feed::{ChangeFeed, Changed};
 use crate::writer::Writer;
 
 /// How often the leader scans the registry for changes and overdue instances.
@@ -61,12 +62,13 @@ impl LeaderTerm {
     pub(super) async fn run(self, confirmations: &Confirmations, prober: Arc<dyn Prober>, probes_max: usize) {
         let (mut probes, mut writes) = (FuturesUnordered::new(), FuturesUnordered::new());
         let mut queue = ProbeQueue::new(probes_max);
-        let (mut next_scan, mut changes_seen) = (Instant::now(), None);
+        let mut next_scan = Instant::now();
+        let mut changes = ChangeFeed::default();
         let (mut outages, mut quorum_round) = (OutageDetector::start(), FuturesUnordered::new());
         loop {
             let now = Instant::now();
             if now >= next_scan {
-                self.scan(&mut changes_seen, &mut outages, now);
+                self.scan(&mut changes, &mut outages, now);
                 next_scan = now + SCAN_INTERVAL;
             }
             let wake = self.scheduler.with(|scheduler| {
@@ -126,16 +128,18 @@ impl LeaderTerm {
 
     /// Runs one periodic scan: passes changed services to the scheduler, and queues the writes that are due,
     /// such as the removal of an instance that has been failing for too long.
-    fn scan(&self, changes_seen: &mut Option<u64>, outages: &mut OutageDetector, now: Instant) {
+    fn scan(&self, changes: &mut ChangeFeed, outages: &mut OutageDetector, now: Instant) {
         let contact = Contact::latest(self.writer.coordinator.replica());
         let outage = outages.observe(contact);
         self.scheduler.with(|scheduler| {
             if let Some(outage) = outage {
                 scheduler.postpone(outage);
             }
-            let changes = self.writer.directory.changes();
-            if changes.is_some() && changes != std::mem::replace(changes_seen, changes) {
-                scheduler.sync(&self.writer.directory.services(), now);
+            match changes.poll(&self.writer.directory) {
+                Changed::All(services) => scheduler.sync(&services, now),
+                Changed::Only(services) => {
+                    services.iter().for_each(|service| scheduler.sync_service(service, now))
+                }
             }
             // A removal that is proposed during an outage would commit after it.
             if contact.is_recent() || outage.is_some() {
@@ -148,6 +152,9 @@ impl LeaderTerm {
         let written = match update {
             Update::States(target, states) => self.write_states(&key, &target, &states).await,
             Update::Removal(decided_at) => self.remove_if_unchanged(&key, decided_at).await,
+            Update::Departure(decided_at, departure) => {
+                self.write_departure(&key, decided_at, departure).await
+            }
         };
         // No retry is needed here, because the next result or scan queues the update again.
         if let Err(error) = written {
@@ -192,6 +199,27 @@ impl LeaderTerm {
         Ok(())
     }
 
+    async fn write_departure(
+        &self,
+        (service, id): &InstanceKey,
+        decided_at: Zxid,
+        departure: Option<Departure>,
+    ) -> Result<(), Error> {
+        let change = |entry: &ParsedEntry| {
+            if entry.changed != decided_at {
+                return Ok(None);
+            }
+            let mut instance = entry.instance.clone();
+            instance.set_departure(departure);
+            plan::update(service, entry, &instance).map(Some)
+        };
+        if self.writer.change_entry(service, id, &[Identity::superuser()], change).await? != Zxid(0) {
+            let hidden = departure.is_some();
+            tracing::info!(%service, instance = id, hidden, "changed whether Consul's API lists an unreachable instance");
+        }
+        Ok(())
+    }
+
     /// Removes an instance unless its record has changed since the removal was decided.
     async fn remove_if_unchanged(&self, (service, id): &InstanceKey, decided_at: Zxid) -> Result<(), Error> {
         let removal = || {
@@ -202,7 +230,7 @@ impl LeaderTerm {
         if self.writer.commit(&[Identity::superuser()], None, removal).await? == Zxid(0) {
             return Ok(());
         }
-        tracing::info!(%service, instance = id, "removed an instance that was drained, replaced, or critical for too long");
+        tracing::info!(%service, instance = id, "removed an instance that was drained, or critical for too long");
         Ok(())
     }
 }

@@ -28,6 +28,7 @@ mod probing;
 mod removal;
 mod results;
 mod scheduler;
+mod successors;
 #[cfg(test)]
 mod tests;
 mod tracked;

@@ -1,17 +1,15 @@
 //! Decides when the leader removes a service instance: when it has been draining (shutting down) for longer
 //! than its `window_ms`, or when one of its health checks has been critical for that check's
-//! `remove_after_ms`. A dead instance also gives way to its [successor](Successors).
+//! `remove_after_ms`.
 //!
 //! When most instances fail at once, the network or a shared dependency is the likelier cause. Removing the
 //! instances would do lasting harm, because persistent instances do not register again by themselves. So
 //! during such a mass failure, removal is suspended for a long time and then proceeds slowly. When the mass
 //! failure eases or ends, the removal timers restart.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_core::id::Zxid;
-use quorate_core::registry::{Health, Mode, Service, ServiceName};
+use quorate_core::registry::{Health, Mode, ServiceName};
 use tokio::time::Instant;
 
 use super::scheduler::milliseconds;
@@ -30,44 +28,6 @@ const TOTAL_FAILURE_DELAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// The minimum time between two removals from a service during a mass failure.
 const REMOVAL_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How long all checks of an instance must be critical before a successor replaces it. It outlasts a long pause.
-const REPLACEMENT_DELAY: Duration = Duration::from_secs(15);
-
-/// The healthy registrations of one service through Consul's API, each as its id there and its zxid.
-///
-/// Replicas on different hosts may share an id, so a registration does not replace another host's. But a container that
-/// has crashed returns as another host. It is recognized by having registered after the old one's last sign of life.
-pub(super) struct Successors<'a>(BTreeSet<(&'a str, Zxid)>);
-
-impl Successors<'_> {
-    pub(super) fn of(service: &Service) -> Successors<'_> {
-        let healthy = service
-            .parsed_entries()
-            .filter(|entry| !entry.is_imported() && entry.state().status().is_usable());
-        Successors(healthy.filter_map(|entry| Some((entry.alias()?.id.as_str(), entry.registered))).collect())
-    }
-
-    /// Returns whether `dead` has a successor, and records that in `replaced`. Each replaces only one instance, or a new
-    /// replica would remove all that are cut off by a partition.
-    pub(super) fn replace(&self, dead: &TrackedInstance, replaced: &mut BTreeMap<Zxid, Zxid>) -> bool {
-        let Some(id) = dead.entry.alias().map(|alias| alias.id.as_str()) else { return false };
-        let mut later = self.0.range((id, Zxid(dead.alive_at.0 + 1))..=(id, Zxid(u64::MAX)));
-        later.any(|(_, successor)| {
-            *replaced.entry(*successor).or_insert(dead.entry.registered) == dead.entry.registered
-        })
-    }
-}
-
-impl TrackedInstance {
-    /// Returns whether an instance that once worked is now unreachable. One that never worked may be starting.
-    pub(super) fn is_dead(&self, now: Instant) -> bool {
-        let has_failed = |check: &TrackedCheck| {
-            check.is_failing() && check.critical_since.is_some_and(|since| now >= since + REPLACEMENT_DELAY)
-        };
-        self.is_established() && self.is_unreachable && self.checks.iter().all(has_failed)
-    }
-}
-
 /// Instance counts for detecting a mass failure. They include only instances that have passed their health
 /// checks at least once.
 #[derive(Clone, Copy, Debug, Default)]
@@ -81,9 +41,9 @@ pub(super) struct Failures {
 
 impl Failures {
     /// Returns the failure counts for a single instance, so each count is 0 or 1. All are 0 if the instance
-    /// has never passed its health checks.
+    /// has never passed its health checks, or has been replaced.
     pub(super) fn of(instance: &TrackedInstance) -> Failures {
-        if !instance.is_established() {
+        if !instance.is_established() || instance.is_replaced() {
             return Failures::default();
         }
         let is_failing =

@@ -15,12 +15,13 @@ use quorate_coordination::outages::{OnOutage, Outage};
 use quorate_core::id::Zxid;
 use quorate_core::registry::plan::is_state_change;
 use quorate_core::registry::{
-    CheckState, Entry, Health, HealthCheck, Mode, ParsedEntry, Service, ServiceName,
+    CheckState, Departure, Entry, Health, HealthCheck, Mode, ParsedEntry, Service, ServiceName,
 };
 use quorate_core::ring::hash_key;
 use tokio::time::Instant;
 
-use super::removal::{Failures, RemovalGuard, Successors};
+use super::removal::{Failures, RemovalGuard};
+use super::successors::Successors;
 use super::tracked::{TrackedCheck, TrackedInstance, is_same_target};
 use super::{InstanceKey, ProbeResult};
 
@@ -36,14 +37,14 @@ const OVERLOAD_BACKOFF: Duration = Duration::from_secs(1);
 pub(super) struct Scheduler {
     services: BTreeMap<ServiceName, TrackedService>,
     due: DueChecks,
-    /// The instances whose record must be written: `None` requests an update, and `Some(zxid)` a removal. The
-    /// zxid is that of the record's last change. The removal is skipped if the record has changed again
-    /// since.
-    updates: VecDeque<(InstanceKey, Option<Zxid>)>,
+    /// The instances whose record must be written. `None` stands for the latest states of their checks.
+    updates: VecDeque<(InstanceKey, Option<Update>)>,
     /// After a write was rejected as `Overloaded`, updates are paused until the first scan after this time.
     backoff_until: Option<Instant>,
-    /// Whether the last scan had no instance to examine, and no instance has changed or had a result since.
-    is_idle: bool,
+    /// The services that the next scan examines: those with a change or a result since the last one, or with a timer.
+    active: BTreeSet<ServiceName>,
+    /// The failures of all services, as of the last scan.
+    failures: Failures,
 }
 
 /// Checks in the order of their due times, each with its index among the instance's checks.
@@ -73,6 +74,8 @@ struct TrackedService {
     /// The counts of this service's failing instances, which are used to detect that most of them fail at
     /// once.
     failures: Failures,
+    /// This service's part of [`Scheduler::failures`].
+    scanned_failures: Failures,
     guard: RemovalGuard,
     /// The registration that each [successor](Successors) has replaced.
     replaced: BTreeMap<Zxid, Zxid>,
@@ -94,6 +97,8 @@ pub(super) enum Update {
     States(Arc<Entry>, Vec<HealthCheck>),
     /// Removes the instance, unless its record has changed since the given zxid.
     Removal(Zxid),
+    /// Sets or clears the instance's departure, under the same condition.
+    Departure(Zxid, Option<Departure>),
 }
 
 impl Scheduler {
@@ -132,13 +137,14 @@ impl Scheduler {
             instances: BTreeMap::new(),
             watched: BTreeSet::new(),
             failures: Failures::default(),
+            scanned_failures: Failures::default(),
             guard: RemovalGuard::default(),
             replaced: BTreeMap::new(),
         });
         if Arc::ptr_eq(&tracked.synced, service) {
             return;
         }
-        self.is_idle = false;
+        self.active.insert(name.clone());
         let delta = service.since(&tracked.synced);
         for gone in delta.removed.iter().filter_map(|id| tracked.synced.entry(id)) {
             tracked.replaced.remove(&gone.registered);
@@ -166,6 +172,7 @@ impl Scheduler {
             tracked.recount(&entry.instance.id);
         }
         if !service.has_instances() {
+            self.failures.subtract(tracked.scanned_failures);
             self.services.remove(name);
         }
     }
@@ -190,7 +197,7 @@ impl Scheduler {
             check.on_outage = OnOutage::Pause;
             schedule(&mut self.due, &key, index, check, is_change.then(|| now + EXPIRY_RETRY));
             service.recount(&key.1);
-            self.is_idle = false;
+            self.active.insert(key.0.clone());
             self.queue_unwritten(&key);
         }
     }
@@ -245,7 +252,7 @@ impl Scheduler {
         check.unwritten = check.results.count(&check.stored, result).then(|| state.clone());
         check.last = Some((state, now));
         service.recount(&probe.key.1);
-        self.is_idle = false;
+        self.active.insert(probe.key.0.clone());
         self.queue_unwritten(&probe.key);
     }
 
@@ -264,7 +271,7 @@ impl Scheduler {
         check.on_outage = OnOutage::default();
         schedule(&mut self.due, key, index, check, Some(now + milliseconds(ttl_ms)));
         service.recount(&key.1);
-        self.is_idle = false;
+        self.active.insert(key.0.clone());
     }
 
     /// Postpones the expiry of TTL checks and the removal of their instances, because no heartbeat could
@@ -291,28 +298,44 @@ impl Scheduler {
     /// panic mode.
     pub(super) fn queue_overdue(&mut self, may_withhold: bool, now: Instant) {
         self.backoff_until.take_if(|until| *until <= now);
-        if std::mem::replace(&mut self.is_idle, true) {
-            return;
+        let active = std::mem::take(&mut self.active);
+        for name in &active {
+            let Some(service) = self.services.get_mut(name) else { continue };
+            self.failures.subtract(std::mem::replace(&mut service.scanned_failures, service.failures));
+            self.failures.add(service.failures);
         }
-        let mut total = Failures::default();
-        self.services.values().for_each(|service| total.add(service.failures));
-        for (name, service) in &mut self.services {
-            service.guard.update(name, service.failures, total, now);
-            self.is_idle &= service.watched.is_empty();
+        for name in active {
+            let Some(service) = self.services.get_mut(&name) else { continue };
+            service.guard.update(&name, service.failures, self.failures, now);
             let successors = LazyCell::new(|| Successors::of(&service.synced));
+            let mut stays_active = false;
             for id in &service.watched {
                 let Some(instance) = service.instances.get_mut(id) else { continue };
+                stays_active |= instance.needs_attention() || instance.has_pending_update;
                 if instance.has_pending_update {
                     continue;
                 }
                 let is_replaced =
                     instance.is_dead(now) && successors.replace(instance, &mut service.replaced);
-                let removal =
-                    (is_replaced || service.guard.admit(instance, now)).then_some(instance.entry.changed);
-                if removal.is_some() || may_withhold && instance.awaits_withholding() {
-                    instance.has_pending_update = true;
-                    self.updates.push_back(((name.clone(), id.clone()), removal));
-                }
+                let update = if service.guard.admit(instance, now) {
+                    Some(Update::Removal(instance.entry.changed))
+                } else if is_replaced != instance.is_replaced() {
+                    Some(Update::Departure(
+                        instance.entry.changed,
+                        is_replaced.then_some(Departure::Replaced),
+                    ))
+                } else if may_withhold && instance.awaits_withholding() {
+                    None
+                } else {
+                    continue;
+                };
+                // The next scan repeats an update that fails.
+                stays_active = true;
+                instance.has_pending_update = true;
+                self.updates.push_back(((name.clone(), id.clone()), update));
+            }
+            if stays_active {
+                self.active.insert(name);
             }
         }
     }
@@ -323,10 +346,10 @@ impl Scheduler {
             return None;
         }
         loop {
-            let (key, removal) = self.updates.pop_front()?;
+            let (key, decided) = self.updates.pop_front()?;
             let Some(instance) = self.instance_mut(&key) else { continue };
-            if let Some(decided_at) = removal {
-                return Some((key, Update::Removal(decided_at)));
+            if let Some(update) = decided {
+                return Some((key, update));
             }
             let states = instance.checks.iter_mut().filter_map(|check| {
                 let state = check.unwritten.take()?;
@@ -382,7 +405,7 @@ impl TrackedService {
         self.failures.subtract(instance.counted);
         instance.counted = Failures::of(instance);
         self.failures.add(instance.counted);
-        if instance.needs_attention() {
+        if instance.needs_attention() || instance.is_replaced() {
             self.watched.insert(id.to_owned());
         } else {
             self.watched.remove(id);

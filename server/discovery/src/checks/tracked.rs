@@ -133,7 +133,7 @@ impl TrackedInstance {
     pub(super) fn needs_attention(&self) -> bool {
         self.draining_since.is_some()
             || self.awaits_withholding()
-            || self.is_unreachable && self.entry.alias().is_some()
+            || self.is_unreachable && self.entry.alias().is_some() && !self.is_replaced()
             || self.checks.iter().any(|check| check.is_failing() && check.stored.remove_after_ms > 0)
     }
 }

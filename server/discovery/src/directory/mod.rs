@@ -13,6 +13,7 @@
 //! - The catalog's lock is always taken before the state machine's lock.
 
 mod aliases;
+pub(crate) mod feed;
 pub mod pacing;
 pub mod readers;
 mod rings;
