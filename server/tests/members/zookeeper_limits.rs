@@ -263,7 +263,7 @@ fn a_client_that_has_missed_its_ping_gets_no_events_and_expires() {
     idle.send_request(2, ADD_WATCH, &add_watch("/ephemeral", RECURSIVE));
     assert_eq!([(); 2].map(|()| idle.receive().expect("a response").error), [0, 0]);
     // Be idle until the ping is overdue.
-    std::thread::sleep(Duration::from_millis(session.timeout_ms.unsigned_abs().into()) * 2 / 5);
+    std::thread::sleep(Duration::from_millis(session.timeout_ms.unsigned_abs().into()) * 3 / 4);
     member.wait_until("the session expires despite its busy watch", |member| {
         let (mut writer, _) = member.session();
         writer.send_request(1, SET_DATA, &set("/ephemeral", b"changed"));

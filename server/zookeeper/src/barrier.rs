@@ -26,13 +26,21 @@ pub(super) struct ResponseBarrier {
     pub(super) last_packet: LastPacket,
 }
 
-/// The time at which the client last sent a packet.
+/// When the client has sent its packets.
 #[derive(Clone)]
-pub(super) struct LastPacket(Arc<Mutex<Instant>>);
+pub(super) struct LastPacket(Arc<Mutex<PacketTimes>>);
+
+struct PacketTimes {
+    last: Instant,
+    longest_pause: Duration,
+}
 
 impl LastPacket {
     pub(super) fn record(&self) {
-        *self.0.lock() = Instant::now();
+        let now = Instant::now();
+        let mut times = self.0.lock();
+        times.longest_pause = times.longest_pause.max(now - times.last);
+        times.last = now;
     }
 }
 
@@ -42,7 +50,8 @@ impl ResponseBarrier {
         session_timeout: Duration,
         send_heartbeat: impl Fn() + Send + Sync + 'static,
     ) -> ResponseBarrier {
-        let last_packet = LastPacket(Arc::new(Mutex::new(Instant::now())));
+        let times = PacketTimes { last: Instant::now(), longest_pause: Duration::ZERO };
+        let last_packet = LastPacket(Arc::new(Mutex::new(times)));
         ResponseBarrier {
             confirmed_at,
             session_timeout,
@@ -56,15 +65,23 @@ impl ResponseBarrier {
         self.confirmed_at.borrow_and_update().elapsed() < self.session_timeout / 3
     }
 
+    fn is_ping_overdue(&self, is_requested: bool) -> bool {
+        let times = self.last_packet.0.lock();
+        // Known clients ping after at most two thirds of the timeout. Any other is judged by its earlier pauses.
+        let interval = times.longest_pause.max(self.session_timeout * 2 / 3);
+        // While responses are pending, the client's pings may be left unread.
+        let silence_max =
+            if is_requested { self.session_timeout } else { self.session_timeout.min(interval * 9 / 8) };
+        times.last.elapsed() >= silence_max
+    }
+
     /// Waits until a response may be sent, for at most a third of the session timeout. That limit leaves the
     /// client time to reconnect. Returns false if the wait times out or the session has detached; the
     /// connection must then close.
     pub(super) async fn wait_open(&mut self, is_requested: bool) -> bool {
-        // Clients ping after a third of the timeout. While responses are pending, their pings may be left unread.
-        let silence_max = if is_requested { self.session_timeout } else { self.session_timeout * 2 / 5 };
         let mut deadline = None;
         while !self.is_open() {
-            if self.last_packet.0.lock().elapsed() < silence_max {
+            if !self.is_ping_overdue(is_requested) {
                 (self.send_heartbeat)();
             }
             let deadline = *deadline.get_or_insert_with(|| Instant::now() + self.session_timeout / 3);
@@ -103,16 +120,22 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_event_does_not_renew_the_session_of_a_client_that_has_missed_its_ping() {
+    async fn an_event_renews_a_session_only_until_the_clients_ping_is_overdue() {
         let second = Duration::from_secs(1);
-        let (confirm, confirmed_at) = watch::channel(Instant::now());
-        let mut barrier =
-            ResponseBarrier::new(confirmed_at, 6 * second, move || _ = confirm.send_replace(Instant::now()));
-        for expected in [true, false] {
-            advance(2 * second).await;
-            assert_eq!(barrier.wait_open(false).await, expected);
+        // With a timeout of 30 s: the client's earlier pause, its silence before the event, and whether it gets that.
+        for (pause, silence, expected) in
+            [(0, 19, true), (10, 21, true), (10, 23, false), (27, 28, true), (29, 30, false)]
+        {
+            let (confirm, confirmed_at) = watch::channel(Instant::now());
+            let mut barrier = ResponseBarrier::new(confirmed_at, 30 * second, move || {
+                _ = confirm.send_replace(Instant::now())
+            });
+            advance(pause * second).await;
+            barrier.last_packet.record();
+            advance(silence * second).await;
+            assert_eq!(barrier.wait_open(false).await, expected, "{pause} s, then {silence} s");
+            barrier.last_packet.record();
+            assert!(barrier.wait_open(false).await);
         }
-        barrier.last_packet.record();
-        assert!(barrier.wait_open(false).await);
     }
 }
