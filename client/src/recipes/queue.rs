@@ -15,11 +15,11 @@ use super::turn::Turn;
 use crate::client::Client;
 use crate::error::{Result, if_exists};
 use crate::watch::OneShot;
-use crate::{ErrorKind, SessionState};
+use crate::{Child, ErrorKind, SessionState};
 
 const PREFIX: &str = "item-";
-/// How many races a consumer may lose after its deadline. A distant one could lose them all to nearer ones.
-const LATE_ATTEMPTS_MAX: u32 = 3;
+/// The most items for which a consumer bids in one round trip.
+const BIDS_MAX: u32 = 256;
 
 /// A queue at a path. Every item is a node, so use it for thousands of items, not millions.
 ///
@@ -106,7 +106,7 @@ impl Queue {
         Ok(self.take_until(None).await?.expect("only a deadline ends the wait without an item"))
     }
 
-    /// Like [`Queue::take`], but returns `None` if it has got no item after `limit` and a few more round trips. Unlike
+    /// Like [`Queue::take`], but returns `None` if the queue is empty, or unreachable, after `limit`. Unlike
     /// a timeout around `take`, this loses no item, because it does not interrupt a removal.
     pub async fn take_within(&self, limit: Duration) -> Result<Option<Item>> {
         self.take_until(Instant::now().checked_add(limit)).await
@@ -126,7 +126,7 @@ impl Queue {
         // At its deadline a consumer tries out of turn, so that it does not report a queue with items as empty.
         let _place = until(deadline, Place::wait(&self.client, Recipe::Queue, &self.path, None)).await;
         let mut turn: Option<Turn> = None;
-        let mut late_attempts = 0;
+        let mut bids = 4;
         loop {
             match self.next(deadline).await? {
                 Next::Item(item) => {
@@ -142,16 +142,16 @@ impl Queue {
                     }
                 }
                 // The change may have been another consumer's turn. Turns end at their deadlines, so one would cause the next.
-                Next::Missed if deadline.is_some() && !has_passed(deadline) => continue,
+                Next::Missed if deadline.is_some() => continue,
                 Next::Missed => {}
                 Next::TimedOut => return Ok(None),
             }
             // Another consumer took the item first.
             if has_passed(deadline) {
-                late_attempts += 1;
-                if late_attempts == LATE_ATTEMPTS_MAX {
-                    return Ok(None);
+                if let Some(item) = self.bid(bids).await? {
+                    return Ok(Some(item));
                 }
+                bids = BIDS_MAX.min(4 * bids);
             } else if turn.is_none() {
                 turn = Some(
                     until(deadline, Turn::wait(&self.client, &self.path, Some(PREFIX)))
@@ -160,6 +160,41 @@ impl Queue {
                 );
             }
         }
+    }
+
+    /// Takes the first of the next `count` items that is still there, if any. A distant consumer that tried one item in
+    /// each round trip could lose every race to nearer ones.
+    async fn bid(&self, count: u32) -> Result<Option<Item>> {
+        // Each bid also deletes this node, so that only one can succeed. Without it, the consumer keeps racing.
+        let Ok(stake) = Turn::create_node(&self.client, &self.path).await else { return Ok(None) };
+        let stake_path = join(&self.path, stake.name());
+        let list = self.client.list(&self.path).after(PREFIX).limit(count).with_stat().with_data();
+        // The race for a single item reports any error that matters.
+        let Ok(list) = list.await else { return Ok(None) };
+        let mut bids = Vec::new();
+        for item in list.children.into_iter().filter_map(|child| self.item(child)) {
+            let same_item = self.client.transaction().guard_created(&item.path, item.token);
+            bids.push((same_item.delete(&item.path).delete(&stake_path).send(), item));
+        }
+        let mut outcome = Ok(None);
+        for (bid, item) in bids {
+            match bid.await {
+                Ok(_) => return Ok(Some(item)),
+                Err(error) if error.kind() == ErrorKind::OutcomeUnknown => outcome = Err(error),
+                Err(_) => {}
+            }
+        }
+        outcome
+    }
+
+    /// Returns `None` if the child is no item, or this client may not read it.
+    fn item(&self, child: Child) -> Option<Item> {
+        let stat = child.stat.filter(|_| child.name.starts_with(PREFIX))?;
+        Some(Item {
+            path: join(&self.path, &child.name),
+            token: stat.czxid,
+            data: child.data.unwrap_or_default(),
+        })
     }
 
     /// Returns the first item. If there is none, waits for one change of the queue.
@@ -200,9 +235,7 @@ impl Queue {
                 if !child.name.starts_with(PREFIX) {
                     return Ok((None, changed));
                 }
-                if let Some(stat) = child.stat {
-                    let path = join(&self.path, &child.name);
-                    let item = Item { path, token: stat.czxid, data: child.data.unwrap_or_default() };
+                if let Some(item) = self.item(child) {
                     return Ok((Some(item), changed));
                 }
             }

@@ -50,9 +50,14 @@ impl Turn {
         }
     }
 
+    /// Joins the line at `path` without waiting.
+    pub(super) async fn create_node(client: &Client, path: &str) -> Result<Contender> {
+        Contender::create(client, path, PREFIX, Bytes::new()).await
+    }
+
     async fn try_wait(client: &Client, path: &str, items: Option<&str>) -> Result<Turn> {
         let began = Instant::now();
-        let node = Contender::create(client, path, PREFIX, Bytes::new()).await?;
+        let node = Turn::create_node(client, path).await?;
         // On a slow cluster, a healthy turn takes several round trips.
         let timeout = STALL_TIMEOUT.max(began.elapsed() * 8);
         let overtaken = tokio::select! {
