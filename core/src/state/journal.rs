@@ -333,6 +333,7 @@ impl State {
         let hash = element_hash(scratch);
         let weighed = acls.map(|acl| (acl, self.acls.weight(acl)));
         self.changes.append(&scratch[1..], hash, change.position, weighed);
+        self.changes.index_last(&change.path);
         self.journal.add(hash);
         for acl in acls {
             self.acls.retain(acl);

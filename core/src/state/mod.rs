@@ -289,6 +289,12 @@ impl State {
         self.changes.block_before(position, &self.acls, matches_path)
     }
 
+    /// Returns the retained changes to one node of the registry, newest first. The cost does not depend on the changes to
+    /// other nodes.
+    pub fn registry_history<'a>(&'a self, path: &'a str) -> impl Iterator<Item = Change> + 'a {
+        self.changes.registry_history(path, &self.acls)
+    }
+
     /// Returns a counter of ACL changes. These changes trigger no watch, so a cache of permissions must check
     /// this counter, along with [`State::access`], to notice that it is stale.
     ///

@@ -7,7 +7,7 @@
 //! A change refers to ACLs by id, which keeps those ACLs in memory. Therefore each ACL's size also counts
 //! towards the size limit, once for every block that refers to the ACL.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use crate::access::acl_table::{AclId, AclTable};
 use crate::codec::primitives::{DecodeError, Reader};
@@ -15,6 +15,8 @@ use crate::id::Position;
 use crate::injected_bugs::{InjectedBug, is_injected};
 use crate::record::PART_BYTES;
 use crate::record::change::{Encoded, decode};
+use crate::registry::layout;
+use crate::ring::hash_key;
 use crate::tree::path::PATH_BYTES_MAX;
 use crate::watches::change::Change;
 
@@ -41,6 +43,8 @@ pub(crate) struct Block {
     acls: Vec<(AclId, u64)>,
     /// The estimated total size in bytes of the ACLs that the block's changes refer to.
     acl_weight: u64,
+    /// Whether [`ChangeLog::registry_index`] refers to this block.
+    is_indexed: bool,
 }
 
 /// An ACL id and the estimated size of the ACL in bytes.
@@ -87,6 +91,10 @@ impl Block {
     }
 }
 
+fn index_key(path: &str) -> Option<u64> {
+    path.starts_with(layout::ROOT).then(|| hash_key(path))
+}
+
 /// The blocks of recent changes, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct ChangeLog {
@@ -98,6 +106,8 @@ pub(crate) struct ChangeLog {
     count: u64,
     /// The position of the newest change that has been evicted.
     pub floor: Position,
+    /// The hash of each changed path in the registry, with the number of each block that has it. It is not stored.
+    registry_index: BTreeSet<(u64, u64)>,
 }
 
 impl ChangeLog {
@@ -150,6 +160,30 @@ impl ChangeLog {
         self.count += 1;
     }
 
+    /// Records that the last block has a change to `path`.
+    pub fn index_last(&mut self, path: &str) {
+        if let Some(key) = index_key(path)
+            && let Some(block) = self.blocks.back_mut()
+        {
+            block.is_indexed = true;
+            self.registry_index.insert((key, self.numbers().end - 1));
+        }
+    }
+
+    /// Returns the changes to one node of the registry, newest first. Reads only the blocks that have some.
+    pub fn registry_history<'a>(
+        &'a self,
+        path: &'a str,
+        acls: &'a AclTable,
+    ) -> impl Iterator<Item = Change> + 'a {
+        let key = hash_key(path);
+        let numbers = self.registry_index.range((key, 0)..=(key, u64::MAX)).rev();
+        numbers.filter_map(|(_, number)| self.block(*number)).flat_map(move |block| {
+            let own = Vec::from_iter(block.changes().filter(|(encoded, _)| encoded.path == path));
+            own.into_iter().rev().map(|(encoded, _)| encoded.open(acls))
+        })
+    }
+
     /// Removes the oldest block if the log is larger than `bytes_max`, and returns the block with its number.
     /// If `with_acls` is true, the log's size includes the ACLs that its changes refer to.
     pub fn evict(&mut self, bytes_max: u64, with_acls: bool) -> Option<(u64, Block)> {
@@ -163,6 +197,11 @@ impl ChangeLog {
         self.acl_weight -= block.acl_weight;
         self.count -= u64::from(block.count);
         self.floor = block.last;
+        if block.is_indexed {
+            for key in block.changes().filter_map(|(encoded, _)| index_key(encoded.path)) {
+                self.registry_index.remove(&(key, number));
+            }
+        }
         Some((number, block))
     }
 
@@ -216,6 +255,10 @@ impl ChangeLog {
                 return Err(reader.error());
             }
             last = change.position;
+            if let Some(key) = index_key(change.path) {
+                block.is_indexed = true;
+                self.registry_index.insert((key, number));
+            }
             let (Some(own), Some(parents)) = (weigh(change.acl), weigh(change.parent_acl)) else {
                 return Err(reader.error());
             };

@@ -138,7 +138,7 @@ impl Registrar {
         check_supported(self.writer.cluster_version(), &instance)?;
         let resumes = matches!(lifetime, Lifetime::Leased { resumes: true, .. });
         if resumes && authorized.is_ok() {
-            resumption::carry_over(&self.writer, service, &mut instance).await?;
+            resumption::carry_over(&self.writer, service, &mut instance)?;
         }
         // Check for a conflicting registration first, to avoid opening a session for a registration that
         // would fail.
@@ -159,7 +159,7 @@ impl Registrar {
             Lifetime::Leased { ttl_ms, .. } => {
                 let resume = self.sessions.open_once(ttl_ms, request.as_ref(), &identities).await?;
                 if let Some((session, password)) = resume
-                    && self.sessions.has_written(session)
+                    && self.sessions.earlier_write(session).is_some()
                 {
                     let resumed = self.resume(service, &instance, (session, password), &identities).await?;
                     return resumed.ok_or_else(|| removed(service, &instance.id));

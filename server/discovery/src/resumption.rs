@@ -4,7 +4,7 @@
 //! registration has a second ephemeral node: an expiry deletes both at once, and a deregistration only the instance's.
 
 use quorate_core::error::Error;
-use quorate_core::id::{Position, SessionId, Zxid};
+use quorate_core::id::SessionId;
 use quorate_core::registry::layout::{RegistryPath, classify};
 use quorate_core::registry::{Instance, Mode, ServiceName};
 use quorate_core::tree::path::parent;
@@ -15,7 +15,7 @@ use crate::writer::Writer;
 
 /// Returns the path of a registration's second node. The generation identifies the process.
 pub(crate) fn marker_path(service: &ServiceName, session: SessionId, instance: &Instance) -> String {
-    format!("{}/owner-{:x}{}", service.path(), session.0, marker_suffix(instance))
+    format!("{}/owner-{:x}-g{:x}", service.path(), session.0, instance.generation)
 }
 
 /// Returns whether `path` is that of a registration's second node.
@@ -27,7 +27,7 @@ pub(crate) fn is_marker(path: &str) -> bool {
 ///
 /// # Errors
 /// `NoNode` if that registration was deregistered or replaced.
-pub(crate) async fn carry_over(
+pub(crate) fn carry_over(
     writer: &Writer,
     service: &ServiceName,
     instance: &mut Instance,
@@ -37,47 +37,24 @@ pub(crate) async fn carry_over(
         return Err(removed(service, &instance.id));
     }
     let path = service.instance_path(&instance.id);
-    let prefix = format!("{}/owner-", service.path());
-    let suffix = marker_suffix(instance);
-    let is_relevant =
-        |changed: &str| changed == path || changed.starts_with(&prefix) && changed.ends_with(&suffix);
     let view = writer.coordinator.view();
-    let mut position = Position::after(Zxid(u64::MAX));
-    // The deletions of markers so far. The scan goes from the newest change to the oldest.
-    let mut expiries: Vec<Change> = Vec::new();
-    let mut previous = None;
-    while let Some((start, changes)) = view.with_state(|state| state.changes_before(position, is_relevant)) {
-        position = start;
-        let (own, markers): (Vec<_>, Vec<_>) = changes.into_iter().partition(|change| *change.path == *path);
-        expiries.extend(markers.into_iter().filter(|change| change.kind == ChangeKind::Deleted));
-        for change in own.into_iter().rev() {
-            let session = change.stat.ephemeral_owner;
-            if change.kind != ChangeKind::Deleted {
-                previous = record(&change);
-                break;
-            }
-            let expired_later = |expiry: &Change| {
-                expiry.stat.ephemeral_owner == session && expiry.position.zxid > change.position.zxid
-            };
-            if expiries.iter().any(expired_later)
-                || writer.directory.stat(&marker_path(service, session, instance)).is_some()
-            {
-                return Err(removed(service, &instance.id));
-            }
+    // The node's last record is in its last change, or in the one before its deletion.
+    let history = view.with_state(|state| Vec::from_iter(state.registry_history(&path).take(2)));
+    if let Some(deletion) = history.first().filter(|change| change.kind == ChangeKind::Deleted) {
+        let marker = marker_path(service, deletion.stat.ephemeral_owner, instance);
+        let has_outlasted = writer.directory.stat(&marker).is_some()
+            || view
+                .with_state(|state| state.registry_history(&marker).next())
+                .is_some_and(|expiry| expiry.position.zxid > deletion.position.zxid);
+        if has_outlasted {
+            return Err(removed(service, &instance.id));
         }
-        if previous.is_some() {
-            break;
-        }
-        tokio::task::yield_now().await;
     }
+    let previous = history.iter().find(|change| change.kind != ChangeKind::Deleted).and_then(record);
     if let Some(previous) = previous.filter(|previous| previous.generation == instance.generation) {
         inherit(instance, &previous);
     }
     Ok(())
-}
-
-fn marker_suffix(instance: &Instance) -> String {
-    format!("-g{:x}", instance.generation)
 }
 
 fn record(change: &Change) -> Option<Instance> {

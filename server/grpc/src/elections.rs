@@ -37,9 +37,9 @@ impl v1::elections_server::Elections for ElectionsService {
         request: Request<v1::ProclaimRequest>,
     ) -> Result<Response<v1::ProclaimResponse>, Status> {
         let (message, identities) = self.context.open(request, |message| &message.credentials)?;
-        // The guard below reports a lost leadership, so the renewal names no node.
+        // The guard below reports a lost leadership.
         leases::lease(&self.context, message.lease.as_ref(), &identities)?
-            .extend("")
+            .keep_alive()
             .await
             .map_err(to_status)?;
         let zxid = async {

@@ -1,6 +1,6 @@
 //! The `Locks` service: locks with fencing tokens.
 
-use quorate_core::error::Error;
+use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_discovery::leases::{IfDeleted, Wait};
 use quorate_proto::v1;
@@ -47,7 +47,13 @@ impl v1::locks_server::Locks for LocksService {
         &self,
         request: Request<v1::ExtendRequest>,
     ) -> Result<Response<v1::ExtendResponse>, Status> {
-        let ttl_ms = leases::extend(&self.context, request.get_ref().lease.as_ref()).await?;
+        let wire = request.get_ref().lease.as_ref();
+        let extended = lease(&self.context, wire, &[])?.extend(wire.map_or("", |lease| &lease.path)).await;
+        // This call has one error for every loss, whereas `Registry.Heartbeat` reports a removal as such.
+        let ttl_ms = extended.map_err(|error| match error.kind {
+            ErrorKind::NoNode => to_status(Error { kind: ErrorKind::SessionExpired, ..error }),
+            _ => to_status(error),
+        })?;
         Ok(Response::new(v1::ExtendResponse { ttl_ms }))
     }
 

@@ -3,6 +3,7 @@
 //! If a call has a request id, its retries use the same session, on any member. An interrupted call therefore leaves the
 //! session open, and it expires unless a retry continues. Without an id, the session is closed at once.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -69,7 +70,7 @@ impl NewLease<'_> {
     pub async fn create(self, create: Create) -> Result<(Granted, Stat), Error> {
         let sessions = &self.discovery.registrar().sessions;
         let resume = sessions.open_once(self.ttl_ms, self.request.as_ref(), self.identities).await?;
-        let has_created = resume.is_some_and(|(session, _)| sessions.has_written(session));
+        let has_created = resume.is_some_and(|(session, _)| sessions.earlier_write(session).is_some());
         let (mut connection, guard) = sessions.connect(resume, self.ttl_ms, self.identities).await?;
         let lease = self.lease(&connection);
         // A retry must neither create a second node, nor undo the deletion of the first.
@@ -103,6 +104,16 @@ impl NewLease<'_> {
         let resume = sessions.open_once(self.ttl_ms, self.request.as_ref(), self.identities).await?;
         let (mut connection, guard) = sessions.connect(resume, self.ttl_ms, self.identities).await?;
         let lease = self.lease(&connection);
+        // A retry must not undo the deletion of the first attempt's contender.
+        if let Some(token) = sessions.earlier_write(lease.session)
+            && lease.contender(path).is_none()
+            && !wait.is_some_and(|wait| lease.may_rejoin(path, token, wait))
+        {
+            if lease.nodes().is_empty() {
+                lease.close(&mut connection).await;
+            }
+            return Err(lost());
+        }
         let contender = loop {
             let joined = lease.join_queue(&mut connection, path, data.clone()).await;
             let contender = lease.close_if_rejected(&mut connection, joined).await?;
@@ -126,10 +137,8 @@ impl NewLease<'_> {
                 };
                 return Err(Error::new(ErrorKind::NodeExists, detail));
             }
-            // An operator who deletes only this contender wants it out of the queue.
-            let queue = self.discovery.directory().stat(path);
-            if wait.if_deleted == IfDeleted::Fail || queue.is_some_and(|queue| queue.czxid <= contender.token)
-            {
+            if !lease.may_rejoin(path, contender.token, wait) {
+                let queue = self.discovery.directory().stat(path);
                 let error = if queue.is_none() { Error::new(ErrorKind::NoNode, path) } else { lost() };
                 return lease.close_if_rejected(&mut connection, Err(error)).await;
             }
@@ -146,6 +155,13 @@ impl NewLease<'_> {
 }
 
 impl Lease<'_> {
+    /// Returns whether a caller whose contender with this `token` was deleted joins the queue again.
+    fn may_rejoin(&self, path: &str, token: Zxid, wait: Wait) -> bool {
+        // An operator who deletes only this contender wants it out of the queue.
+        let is_same_queue = self.discovery.directory().stat(path).is_some_and(|queue| queue.czxid <= token);
+        wait.if_deleted == IfDeleted::Rejoin && !is_same_queue
+    }
+
     /// Waits until `contender` holds its lock, and sends heartbeats meanwhile. Returns false if the deadline passes first,
     /// or the contender is deleted.
     async fn wait_for_lock(
@@ -156,9 +172,10 @@ impl Lease<'_> {
     ) -> Result<bool, Error> {
         let ttl = Duration::from_millis(connection.attachment.timeout_ms.into());
         let mut heartbeat_at = Instant::now() + ttl / 3;
+        let own_changes = self.coordinator().local().own_changes(self.session);
         loop {
+            let mut own_change = pin!(own_changes.notified());
             let mut changes = Changes::new(self.coordinator(), self.identities);
-            changes.watch(&contender.path)?;
             let restored_at = self.restore_delay(ttl).map(|delay| Instant::now() + delay);
             if restored_at.is_none() && self.is_holder(contender, &mut changes)? {
                 return Ok(true);
@@ -166,6 +183,7 @@ impl Lease<'_> {
             if !self.owns(&contender.path) || deadline.is_some_and(|deadline| Instant::now() >= deadline) {
                 return Ok(false);
             }
+            changes.check_complete()?;
             let wake_at = restored_at.into_iter().chain(deadline).min();
             // A heartbeat is no reason to read the queue again.
             loop {
@@ -174,6 +192,7 @@ impl Lease<'_> {
                     // This fails when a retry takes the session over.
                     taken = connection.outbox.take(EVENTS_MAX) => drop(taken?),
                     changed = changes.next() => break changed?,
+                    () = &mut own_change => break,
                     () = sleep_until(wake_at.unwrap_or(heartbeat_at)), if wake_at.is_some() => break,
                     () = sleep_until(heartbeat_at) => {
                         heartbeat_at = Instant::now() + ttl / 3;
@@ -191,10 +210,7 @@ impl Lease<'_> {
         connection: &mut Connection,
         outcome: Result<T, Error>,
     ) -> Result<T, Error> {
-        if outcome
-            .as_ref()
-            .is_err_and(|error| !error.kind.is_retryable() && error.kind != ErrorKind::OutcomeUnknown)
-        {
+        if outcome.as_ref().is_err_and(|error| !error.kind.recovery().is_transient()) {
             self.close(connection).await;
         }
         outcome

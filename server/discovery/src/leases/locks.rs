@@ -21,6 +21,9 @@ use quorate_core::tree::znode::CreateMode;
 
 use super::{Changes, Lease};
 
+/// How many places before its own a waiter searches before it reads the whole queue.
+const NEIGHBOURS: u32 = 16;
+
 /// A lease's node in the queue of a lock.
 pub(super) struct Contender {
     lock: String,
@@ -121,7 +124,7 @@ impl Lease<'_> {
         Ok(())
     }
 
-    fn contender(&self, lock: &str) -> Option<Contender> {
+    pub(super) fn contender(&self, lock: &str) -> Option<Contender> {
         self.contenders().find(|contender| contender.lock == lock)
     }
 
@@ -132,11 +135,22 @@ impl Lease<'_> {
         })
     }
 
+    /// Returns a contender shortly before this one, or `None` if this one is first.
     fn predecessor(&self, contender: &Contender) -> Result<Option<String>, Error> {
-        let list = ReadRequest::list(&contender.lock, ChildFields::NAME);
+        let near = format!("{CONTENDER}{:010}", contender.number.saturating_sub(NEIGHBOURS + 1));
+        let neighbours =
+            ReadRequest::list_page(contender.lock.clone(), ChildFields::NAME, Some(near), NEIGHBOURS);
+        match self.last_before(contender, &neighbours)? {
+            // Other recipes name their contenders differently, so only the whole queue shows who is first.
+            None => self.last_before(contender, &ReadRequest::list(&contender.lock, ChildFields::NAME)),
+            found => Ok(found),
+        }
+    }
+
+    fn last_before(&self, contender: &Contender, list: &ReadRequest) -> Result<Option<String>, Error> {
         let caller = Caller { identities: self.identities, session: Some(self.session) };
         let children =
-            children_or_empty(self.coordinator().view().with_state(|state| state.read(&list, &caller)))?;
+            children_or_empty(self.coordinator().view().with_state(|state| state.read(list, &caller)))?;
         let queued = children.iter().filter_map(|child| Some((queue_number(&child.name)?, &child.name)));
         Ok(queued
             .filter(|(number, _)| *number < contender.number)

@@ -177,6 +177,11 @@ impl Lease<'_> {
                 }
             }
         }
+        if let Some(shortage) = changes.shortage {
+            holdings
+                .warning
+                .get_or_insert_with(|| format!("locks and shards move only at each renewal: {shortage}"));
+        }
         // An expiry during the wait must not look like a deregistration.
         self.authenticate().await?;
         Ok(holdings)
@@ -190,7 +195,7 @@ impl Lease<'_> {
     /// - `NoNode` if it holds nothing any more.
     /// - `GuardFailed` while it keeps a revoked shard for too long.
     pub async fn extend(self, path: &str) -> Result<u32, Error> {
-        let ttl_ms = self.sessions().renew(self.key(), None).await?;
+        let ttl_ms = self.keep_alive().await?;
         if self.owns(path) {
             return Ok(ttl_ms);
         }
@@ -204,6 +209,11 @@ impl Lease<'_> {
             return Err(Error::new(ErrorKind::NoNode, "the lease's instance or node was removed"));
         }
         Ok(ttl_ms)
+    }
+
+    /// Renews the lease whatever it holds, and returns the TTL in milliseconds.
+    pub async fn keep_alive(self) -> Result<u32, Error> {
+        self.sessions().renew(self.key(), None).await
     }
 
     /// Ends the lease with all that it holds. Returns the zxid, or 0 if it had already ended.
@@ -254,20 +264,36 @@ impl Lease<'_> {
 struct Changes {
     watcher: Watcher,
     paths: BTreeSet<String>,
+    /// The limit that has kept a subtree from being watched.
+    shortage: Option<Error>,
 }
 
 impl Changes {
     fn new(coordinator: &Coordinator, identities: &[Identity]) -> Changes {
-        Changes { watcher: Watcher::new(coordinator, identities.to_vec()), paths: BTreeSet::new() }
+        Changes {
+            watcher: Watcher::new(coordinator, identities.to_vec()),
+            paths: BTreeSet::new(),
+            shortage: None,
+        }
     }
 
-    /// Adds a subtree.
+    /// Adds a subtree, if the caller has room for a watch. A renewal must work without one.
     fn watch(&mut self, path: &str) -> Result<(), Error> {
         if !self.paths.insert(path.into()) {
             return Ok(());
         }
         let id = WatchId(self.paths.len() as u64);
-        self.watcher.add_subtree(id, path).map(drop)
+        let Err(error) = self.watcher.add_subtree(id, path) else { return Ok(()) };
+        if !matches!(error.kind, ErrorKind::QuotaExceeded | ErrorKind::TooLarge | ErrorKind::Overloaded) {
+            return Err(error);
+        }
+        self.shortage = Some(error);
+        Ok(())
+    }
+
+    /// Fails unless all subtrees are watched. A call that has no deadline would otherwise never wake.
+    fn check_complete(&self) -> Result<(), Error> {
+        self.shortage.clone().map_or(Ok(()), Err)
     }
 
     /// Waits for a change, but skips those that leave `taker` with nothing to do.

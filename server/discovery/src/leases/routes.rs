@@ -50,6 +50,7 @@ impl RouteWatch {
         directory.with_shards(&directory.service(&service), &identities, |_| ()).await?;
         let mut changes = Changes::new(discovery.coordinator(), &identities);
         changes.watch(&service.shards_path())?;
+        changes.check_complete()?;
         let instances = directory.subscribe(&service);
         Ok(RouteWatch { discovery, service, identities, changes, instances, has_started: false, known: None })
     }

@@ -42,11 +42,11 @@ impl LeaseSessions {
         self.coordinator.sessions().open_session_once(ttl_ms, identities.to_vec(), request).await.map(Some)
     }
 
-    /// Returns whether an earlier attempt has made its write in `session`.
-    pub fn has_written(&self, session: SessionId) -> bool {
+    /// Returns the zxid of the write that an earlier attempt has made in `session`.
+    pub fn earlier_write(&self, session: SessionId) -> Option<Zxid> {
         let replies =
             self.coordinator.view().with_state(|state| state.replies_after(session, WriteNumber(0)));
-        replies.iter().any(|(_, reply)| reply.result.is_ok())
+        replies.iter().rfind(|(_, reply)| reply.result.is_ok()).map(|(_, reply)| reply.zxid)
     }
 
     /// Connects to the session `resume`, or else to a new one, which the guard closes. A retry may need a resumed session,
