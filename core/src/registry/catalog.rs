@@ -356,7 +356,8 @@ impl Catalog {
         let service = Arc::new(service);
         tracked.current = service.clone();
         if old.version() > Zxid(0) {
-            tracked.history.push_back((old, pending.first));
+            // A ring takes far more memory than its instances, and callers seldom ask for an earlier one.
+            tracked.history.push_back((Arc::new(old.without_rings()), pending.first));
         }
         if tracked.history.len() > HISTORY {
             tracked.history.pop_front();
