@@ -3,7 +3,6 @@
 //! If the stream fails, the command resumes after the last event that it printed. If the cluster's change log
 //! no longer contains the events since then, the command prints a "gap" line.
 
-use std::process::Stdio;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,12 +13,14 @@ use quorate_core::operations::request::WatchKind;
 use quorate_proto::v1;
 use quorate_proto::v1::watch_response::News;
 use serde::Serialize;
-use tokio::io::AsyncWriteExt;
+use tokio::sync::Semaphore;
 
 use super::stat::read_stat;
 use crate::api::stream_failure;
+use crate::child;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
+use crate::job::Signals;
 use crate::outage::Outage;
 use crate::output::human::excerpt;
 use crate::output::json::{DataJson, StatJson};
@@ -37,8 +38,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(4);
 #[derive(Args, Debug, Default)]
 pub struct WatchArguments {
     /// Path of the node, which does not have to exist yet.
-    #[arg(value_parser = parse_node_path)]
-    path: String,
+    #[arg(value_parser = parse_node_path, required_unless_present = "command")]
+    path: Option<String>,
     /// Also watch all descendants.
     #[arg(short, long)]
     recursive: bool,
@@ -60,7 +61,7 @@ pub struct WatchArguments {
 impl WatchArguments {
     /// Returns the arguments for watching the node at `path`, ignoring changes to its children.
     pub fn of(path: String) -> WatchArguments {
-        WatchArguments { path, without_children: true, ..WatchArguments::default() }
+        WatchArguments { path: Some(path), without_children: true, ..WatchArguments::default() }
     }
 }
 
@@ -80,8 +81,46 @@ struct EventJson {
     stat: Option<StatJson>,
 }
 
-pub async fn run(arguments: WatchArguments, context: &mut Context) -> Outcome {
-    let WatchArguments { path, recursive, since, count, command, without_children } = arguments;
+/// The command that runs for each event.
+struct Handler {
+    command: Vec<String>,
+    /// Taken while the command runs.
+    idle: Semaphore,
+}
+
+pub async fn run(mut arguments: WatchArguments, context: &mut Context) -> Outcome {
+    let mut command = std::mem::take(&mut arguments.command);
+    let Ok(path) = match arguments.path.take() {
+        Some(path) => Ok(path),
+        // Before the path, `--` only ends the options.
+        None if command.len() == 1 => parse_node_path(&command.remove(0)),
+        None => return Err(Failure::usage("the path must come first: quorate watch PATH -- COMMAND")),
+    };
+    if command.is_empty() {
+        return follow(path, arguments, None, context).await;
+    }
+    let handler = Handler { command, idle: Semaphore::new(1) };
+    let mut signals = Signals::new()?;
+    let stopped = async {
+        let signal = signals.next().await;
+        // The command gets the signal too. If it outlived this process, it could overwrite the work of the next one.
+        let _idle = handler.idle.acquire().await;
+        Failure::Silent(signal.exit_code())
+    };
+    tokio::select! {
+        biased;
+        failure = stopped => Err(failure),
+        outcome = follow(path, arguments, Some(&handler), context) => outcome,
+    }
+}
+
+async fn follow(
+    path: String,
+    arguments: WatchArguments,
+    handler: Option<&Handler>,
+    context: &mut Context,
+) -> Outcome {
+    let WatchArguments { recursive, since, count, without_children, .. } = arguments;
     let kind = if recursive { WatchKind::Recursive } else { WatchKind::Persistent };
     let mut position = since.map(|zxid| Position::after(Zxid(zxid)));
     let mut left = count.unwrap_or(u64::MAX);
@@ -140,7 +179,7 @@ pub async fn run(arguments: WatchArguments, context: &mut Context) -> Outcome {
                 News::Started(reached) => {
                     position = position.max(Some(reached.into()));
                     if let Some(gap_start) = missed.take() {
-                        gap(context, &path, gap_start, &command).await?;
+                        gap(context, &path, gap_start, handler).await?;
                     }
                     if !has_started {
                         context.output.note(&format!("watching {path} (press Ctrl-C to stop)"));
@@ -158,7 +197,7 @@ pub async fn run(arguments: WatchArguments, context: &mut Context) -> Outcome {
                     if without_children && event.kind() == v1::EventKind::NodeChildrenChanged {
                         continue;
                     }
-                    show(context, event, &command).await?;
+                    show(context, event, handler).await?;
                     left -= 1;
                     if left == 0 {
                         return Ok(());
@@ -178,11 +217,16 @@ pub async fn run(arguments: WatchArguments, context: &mut Context) -> Outcome {
     }
 }
 
-async fn gap(context: &mut Context, path: &str, position: Option<Position>, command: &[String]) -> Outcome {
+async fn gap(
+    context: &mut Context,
+    path: &str,
+    position: Option<Position>,
+    handler: Option<&Handler>,
+) -> Outcome {
     let Position { zxid, ordinal } = position.unwrap_or_default();
     let line = EventJson { event: "gap", path: path.into(), zxid: zxid.0, ordinal, ..EventJson::default() };
-    if !command.is_empty() {
-        return handle(context, command, &line, None).await;
+    if let Some(handler) = handler {
+        return handle(context, handler, &line, None).await;
     }
     context.output.show(&line, |style| {
         let text = format!("events after transaction {zxid} are no longer available: read the nodes again");
@@ -190,7 +234,7 @@ async fn gap(context: &mut Context, path: &str, position: Option<Position>, comm
     })
 }
 
-async fn show(context: &mut Context, event: v1::WatchEvent, command: &[String]) -> Outcome {
+async fn show(context: &mut Context, event: v1::WatchEvent, handler: Option<&Handler>) -> Outcome {
     let (name, colour): (&str, fn(&Style, &str) -> String) = match event.kind() {
         v1::EventKind::NodeCreated => ("created", Style::good),
         v1::EventKind::NodeDeleted => ("deleted", Style::bad),
@@ -212,8 +256,8 @@ async fn show(context: &mut Context, event: v1::WatchEvent, command: &[String]) 
         data_not_kept: !is_kept,
         stat: event.stat.map(|stat| (&quorate_core::tree::znode::Stat::from(stat)).into()),
     };
-    if !command.is_empty() {
-        return handle(context, command, &line, data).await;
+    if let Some(handler) = handler {
+        return handle(context, handler, &line, data).await;
     }
     context.output.show(&line, |style| {
         let value = match (&data, is_kept) {
@@ -228,7 +272,7 @@ async fn show(context: &mut Context, event: v1::WatchEvent, command: &[String]) 
 /// Runs `command` for one event. Its failure does not end the watch.
 async fn handle(
     context: &mut Context,
-    command: &[String],
+    Handler { command, idle }: &Handler,
     event: &EventJson,
     mut data: Option<Bytes>,
 ) -> Outcome {
@@ -258,19 +302,12 @@ async fn handle(
         ("QUORATE_EVENT_PATH", event.path.clone()),
         ("QUORATE_EVENT_ZXID", event.zxid.to_string()),
     ];
-    let mut child = tokio::process::Command::new(&command[0])
-        .args(&command[1..])
-        .envs(context.child_environment(&variables))
-        .stdin(Stdio::piped())
-        .spawn()
-        .map_err(|error| Failure::other(format!("cannot run {}: {error}", command[0])))?;
-    if let Some(mut input) = child.stdin.take() {
-        // The command need not read its input.
-        let _ = input.write_all(&data.unwrap_or_default()).await;
-    }
-    let status = child.wait().await?;
-    if !status.success() {
-        context.output.warn(&format!("{} failed: {status}", command[0]));
+    let _running = idle.acquire().await;
+    let environment = context.child_environment(&variables);
+    let outcome =
+        child::run_with_input(&context.output, command, &environment, &data.unwrap_or_default()).await?;
+    if let Err(failure) = outcome {
+        context.output.warn(&format!("{} failed: {failure}", command[0]));
     }
     Ok(())
 }

@@ -6,9 +6,10 @@
 //! the session that holds the lock can expire.
 
 use std::future::Future;
-use std::process::ExitStatus;
+use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, Command};
 
 use crate::failure::{Failure, Outcome};
@@ -22,6 +23,9 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often to poll whether the command's process group is empty.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+const UNCONFIRMED: &str =
+    "the session is about to expire: the cluster did not acknowledge a heartbeat in time";
+
 /// Runs `command` with the extra variables in `environment` and waits for it to exit. Terminates the command
 /// early if `lost` resolves to an error saying why the lock was lost, or if `fence` signals that the session
 /// is about to expire.
@@ -34,16 +38,48 @@ pub async fn run(
     command: &[String],
     environment: &[(&str, String)],
     lost: impl Future<Output = Failure>,
-    mut fence: Option<Fence>,
+    fence: Option<Fence>,
 ) -> Outcome {
-    const UNCONFIRMED: &str =
-        "the session is about to expire: the cluster did not acknowledge a heartbeat in time";
     if fence.as_ref().is_some_and(Fence::is_due) {
         return Err(Failure::unavailable(UNCONFIRMED));
     }
-    let mut signals = Signals::for_job()?;
-    let mut child = spawn(output, command, environment)?;
-    let program = &command[0];
+    let signals = Signals::for_job()?;
+    let child = spawn(output, command, environment)?;
+    supervise(output, &command[0], child, signals, lost, fence).await
+}
+
+/// Runs `command` with `input` on its standard input, and returns its outcome as [`run`] does.
+///
+/// # Errors
+/// The command cannot be started.
+pub async fn run_with_input(
+    output: &Output,
+    command: &[String],
+    environment: &[(&str, String)],
+    input: &[u8],
+) -> Outcome<Outcome> {
+    let signals = Signals::for_job()?;
+    let spawned = prepare(command, environment)?.stdin(Stdio::piped()).spawn();
+    let mut child = spawned.map_err(|error| Failure::other(format!("cannot run {}: {error}", command[0])))?;
+    let pipe = child.stdin.take();
+    let feed = async {
+        if let Some(mut pipe) = pipe {
+            // The command need not read its input.
+            let _ = pipe.write_all(input).await;
+        }
+        std::future::pending().await
+    };
+    Ok(supervise(output, &command[0], child, signals, feed, None).await)
+}
+
+async fn supervise(
+    output: &Output,
+    program: &str,
+    mut child: Child,
+    mut signals: Signals,
+    lost: impl Future<Output = Failure>,
+    mut fence: Option<Fence>,
+) -> Outcome {
     if let (Some(fence), Some(group)) = (&mut fence, child.id()) {
         fence.attach(group);
     }
@@ -99,16 +135,20 @@ pub async fn run(
 /// Fails with exit code 127 if the program is not found, and with 126 if it cannot be started for another
 /// reason. Shells use the same codes.
 pub fn spawn(output: &Output, command: &[String], environment: &[(&str, String)]) -> Outcome<Child> {
+    prepare(command, environment)?.spawn().map_err(|error| {
+        output.warn(&format!("cannot run {}: {error}", command[0]));
+        Failure::Silent(if error.kind() == std::io::ErrorKind::NotFound { 127 } else { 126 })
+    })
+}
+
+fn prepare(command: &[String], environment: &[(&str, String)]) -> Outcome<Command> {
     let (program, arguments) =
         command.split_first().ok_or_else(|| Failure::usage("no command to run; specify one after --"))?;
     let mut starting = Command::new(program);
     starting.args(arguments).kill_on_drop(true);
     starting.envs(environment.iter().map(|(name, value)| (name, value)));
     starting.process_group(0);
-    starting.spawn().map_err(|error| {
-        output.warn(&format!("cannot run {program}: {error}"));
-        Failure::Silent(if error.kind() == std::io::ErrorKind::NotFound { 127 } else { 126 })
-    })
+    Ok(starting)
 }
 
 async fn due(fence: &mut Option<Fence>) {

@@ -30,6 +30,11 @@ use crate::failure::Outcome;
 pub struct Signal(Kind);
 
 impl Signal {
+    /// Returns the exit code by which shells report that this signal has ended a process.
+    pub fn exit_code(self) -> u8 {
+        128 + self.0.as_raw() as u8
+    }
+
     /// Returns whether the signal asks a process to end.
     pub fn is_termination(self) -> bool {
         matches!(self.0, Kind::HUP | Kind::INT | Kind::TERM)
