@@ -72,6 +72,10 @@ pub struct GlobalArguments {
     /// they use the same cluster as this process.
     #[arg(skip)]
     pub child_environment: Vec<(&'static str, String)>,
+
+    /// Whether an option or a variable has chosen the cluster, as opposed to a default.
+    #[arg(skip)]
+    pub is_cluster_chosen: bool,
 }
 
 /// TLS options. Setting any of them implies https:// for endpoints without a scheme.

@@ -28,6 +28,7 @@ use crate::values::AuthArgument;
 
 /// Fills in unset global options from the cluster selected by `--cluster` or by `current` in the file.
 pub fn apply_config_file(global: &mut GlobalArguments, given: &ArgMatches) -> Outcome {
+    global.is_cluster_chosen = global.cluster.is_some() || is_given(given, "endpoints");
     if is_flag(given, "tls_key")
         && global.tls.tls_cert.is_none()
         && global.cluster.is_none()
@@ -71,8 +72,8 @@ pub fn apply_config_file(global: &mut GlobalArguments, given: &ArgMatches) -> Ou
 }
 
 /// Returns the environment variables that make a child command use the cluster named by `--cluster`. Without
-/// them, the command of `quorate --cluster prod lock` would inherit `QUORATE_ENDPOINTS` and could write to a
-/// different cluster from the one that holds the lock.
+/// them, the command of `quorate --cluster prod lock` would use `QUORATE_ENDPOINTS` or the file's `current`, and could
+/// write to a different cluster from the one that holds the lock.
 fn child_environment(
     global: &GlobalArguments,
     given: &ArgMatches,
@@ -80,7 +81,7 @@ fn child_environment(
 ) -> Vec<(&'static str, String)> {
     let is_exported = |name: &str| given.value_source(name) == Some(ValueSource::EnvVariable);
     let Some(name) = &global.cluster else { return Vec::new() };
-    if !is_flag(given, "named_cluster") || !is_exported("endpoints") {
+    if !is_flag(given, "named_cluster") {
         return Vec::new();
     }
     let tls = &global.tls;
@@ -95,6 +96,8 @@ fn child_environment(
     ];
     // The name lets a nested `quorate` read the settings that are not exported from the file.
     let mut environment = vec![("QUORATE_CLUSTER", name.clone())];
+    // With either variable, a nested `quorate` would not take the credential from the file.
+    let auth_file = auth_file.filter(|_| is_exported("endpoints") || is_exported("auth"));
     environment.extend(auth_file.map(|path| ("QUORATE_AUTH", format!("@{}", path.display()))));
     for (option, variable, value) in replacements {
         if is_exported(option) {

@@ -65,6 +65,11 @@ impl Context {
         self.global.cluster.as_ref().or(self.global.endpoints.first()).map_or("", String::as_str)
     }
 
+    /// Returns whether an option or a variable has chosen the cluster.
+    pub fn is_cluster_chosen(&self) -> bool {
+        self.global.is_cluster_chosen
+    }
+
     /// Returns the TLS options.
     pub fn tls(&self) -> &TlsArguments {
         &self.global.tls

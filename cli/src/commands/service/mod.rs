@@ -7,6 +7,7 @@
 
 mod check_options;
 mod checks;
+mod cluster_label;
 mod command;
 mod demand;
 mod own_address;

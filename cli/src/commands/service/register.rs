@@ -164,6 +164,7 @@ pub async fn run(arguments: RegisterArguments, context: &mut Context) -> Outcome
             .warn("of several ports with one name, only the last counts; name them with --port NAME=PORT");
     }
     let RegisterArguments { service, id, ttl, persistent, drain, command, .. } = arguments;
+    super::cluster_label::check(context, &service, &instance).await?;
     let request = v1::RegisterRequest {
         namespace: service.namespace().into(),
         service: service.service().into(),
