@@ -84,22 +84,37 @@ enum LineGuard {
 ///
 /// # Errors
 /// Returns a usage error with the line number and the cause.
-pub fn parse(text: &str) -> Outcome<Vec<MultiOperation>> {
+pub fn parse(mut text: &str) -> Outcome<Vec<MultiOperation>> {
     let mut operations = Vec::new();
     let mut grammar = Line::command();
-    for (index, line) in text.lines().enumerate() {
-        let wrong = |problem: &str| Failure::usage(format!("line {}: {problem}", index + 1));
-        let words = words::split(line).map_err(|why| wrong(&why))?;
-        if words.is_empty() {
-            continue;
+    let mut number = 1;
+    while !text.is_empty() {
+        let wrong = |problem: String| Failure::usage(format!("line {number}: {problem}"));
+        let line = words::first_line(text).map_err(wrong)?;
+        if !line.words.is_empty() {
+            operations.push(parse_line(&mut grammar, &line).map_err(wrong)?);
         }
-        let parsed =
-            grammar.try_get_matches_from_mut(&words).and_then(|found| Line::from_arg_matches(&found));
-        let parsed = parsed.map_err(|error| wrong(&first_sentence(&error)))?;
-        let operation = operation(parsed.operation).map_err(|failure| wrong(&failure.to_string()))?;
-        operations.push(operation);
+        number += text[..text.len() - line.rest.len()].matches('\n').count();
+        text = line.rest;
     }
     Ok(operations)
+}
+
+fn parse_line(grammar: &mut clap::Command, line: &words::Line<'_>) -> Result<MultiOperation, String> {
+    let mut parse = |words: &[String]| {
+        let parsed = grammar.try_get_matches_from_mut(words).and_then(|found| Line::from_arg_matches(&found));
+        operation(parsed.map_err(|error| first_sentence(&error))?.operation)
+            .map_err(|failure| failure.to_string())
+    };
+    // A generated file may quote its options too, so a quoted word is the value only if it is no valid option.
+    parse(&line.words).or_else(|problem| {
+        let Some(&index) = line.quoted.iter().find(|index| line.words[**index].starts_with('-')) else {
+            return Err(problem);
+        };
+        let mut words = line.words.clone();
+        words[index].insert_str(0, "--text=");
+        parse(&words).map_err(|_| problem)
+    })
 }
 
 fn operation(line: LineOperation) -> Outcome<MultiOperation> {
@@ -223,6 +238,20 @@ mod tests {
             assert!(message.starts_with("line 3: "), "{message}");
             assert!(message.contains(mentions), "{message}");
             assert!(!message.contains('\n'), "{message}");
+        }
+    }
+
+    #[test]
+    fn a_quoted_value_is_text() {
+        for value in ["-Xmx1g", "-", "--", "one\n# two\n"] {
+            let expected =
+                MultiOperation::SetData { path: "/a".into(), data: Some(value.into()), version: 3 };
+            assert_eq!(parse(&format!("# it's\nset /a '{value}' --version 3\n")).expect(value), [expected]);
+        }
+        for (text, line) in
+            [("set /a 'x\ny'\nset /a -Xmx1g", "line 3"), ("set /a it's\nset /b it's", "line 1")]
+        {
+            assert!(parse(text).expect_err(text).to_string().starts_with(line), "{text}");
         }
     }
 }

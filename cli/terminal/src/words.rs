@@ -13,8 +13,30 @@ use serde::de::IgnoredAny;
 /// - A JSON object or array is one word, and keeps its quotes.
 /// - A `\` before a letter or digit is kept.
 /// - An unquoted word such as `#ff0000` is an error, not a comment, where the command expects a value.
-pub fn split(line: &str) -> Result<Vec<String>, String> {
+pub fn split(mut line: &str) -> Result<Vec<String>, String> {
     let mut words = Vec::new();
+    while !line.is_empty() {
+        let first = first_line(line)?;
+        words.extend(first.words);
+        line = first.rest;
+    }
+    Ok(words)
+}
+
+/// The words up to a line break outside quotes.
+pub struct Line<'a> {
+    /// The words, without their quotes.
+    pub words: Vec<String>,
+    /// The indexes of the words that began with a quote.
+    pub quoted: Vec<usize>,
+    /// The text after the line break.
+    pub rest: &'a str,
+}
+
+/// Like [`split`], for the first line of a file. A word that begins with a quote may span lines.
+pub fn first_line(line: &str) -> Result<Line<'_>, String> {
+    let mut words = Vec::new();
+    let mut quoted = Vec::new();
     let mut word: Option<String> = None;
     // Whether the current word starts with an unquoted bracket, so that quotes in it are part of the value.
     let mut is_structured = false;
@@ -32,8 +54,13 @@ pub fn split(line: &str) -> Result<Vec<String>, String> {
         let Some(c) = characters.next() else { break };
         if word.is_none() {
             is_structured = matches!(c, '{' | '[' | '<');
+            quoted.extend(matches!(c, '\'' | '"').then_some(words.len()));
         }
+        // Otherwise the apostrophes of two lines would silently join them.
+        let is_multiline = quoted.last() == Some(&words.len());
+        let continues = |c: &char| *c != '\n' || is_multiline;
         match c {
+            '\n' => break,
             c if c.is_whitespace() => words.extend(word.take()),
             '#' if word.is_none() => {
                 let text = rest.split_whitespace().next().unwrap_or_default();
@@ -43,6 +70,7 @@ pub fn split(line: &str) -> Result<Vec<String>, String> {
                          or put a space after # if it is a comment"
                     ));
                 }
+                characters.find(|c| *c == '\n');
                 break;
             }
             '"' if is_structured => {
@@ -62,7 +90,7 @@ pub fn split(line: &str) -> Result<Vec<String>, String> {
             '\'' => {
                 let word = word.get_or_insert_default();
                 loop {
-                    match characters.next() {
+                    match characters.next().filter(continues) {
                         Some('\'') => break,
                         Some(c) => word.push(c),
                         None => return Err("unterminated single quote".into()),
@@ -72,7 +100,7 @@ pub fn split(line: &str) -> Result<Vec<String>, String> {
             '"' => {
                 let word = word.get_or_insert_default();
                 loop {
-                    match characters.next() {
+                    match characters.next().filter(continues) {
                         Some('"') => break,
                         Some('\\') if matches!(peek(&characters), Some('"' | '\\')) => {
                             word.extend(characters.next());
@@ -82,7 +110,7 @@ pub fn split(line: &str) -> Result<Vec<String>, String> {
                     }
                 }
             }
-            '\\' => match characters.next() {
+            '\\' => match characters.next().filter(|c| *c != '\n') {
                 Some(c) => word.get_or_insert_default().push(c),
                 None => return Err("the line ends with a backslash that has no character to escape".into()),
             },
@@ -90,7 +118,7 @@ pub fn split(line: &str) -> Result<Vec<String>, String> {
         }
     }
     words.extend(word);
-    Ok(words)
+    Ok(Line { words, quoted, rest: characters.as_str() })
 }
 
 /// Returns the JSON object or array at the start of `text`, if whitespace or the end of the text follows it.
