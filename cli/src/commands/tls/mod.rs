@@ -1,6 +1,7 @@
 //! `quorate tls`: a CA for teams that have none, and an offline check of any TLS files.
 
 mod check;
+mod predecessors;
 mod renew;
 
 use std::path::{Path, PathBuf};
@@ -62,7 +63,7 @@ pub struct CreateCertArguments {
 /// are given, the command creates an empty list or renews the existing one.
 #[derive(Args, Debug)]
 pub struct RevokeArguments {
-    /// Certificates to revoke (PEM files).
+    /// Certificates to revoke (PEM files). Those that they have replaced in renewals are revoked too.
     certificates: Vec<PathBuf>,
     /// Days until the revocation list should be renewed. An overdue list stays in force.
     #[arg(long, default_value_t = 3650, value_parser = clap::value_parser!(u32).range(1..=36_500))]
@@ -117,6 +118,7 @@ struct FilesJson {
 struct RevokedJson {
     list: PathBuf,
     revoked: Vec<PathBuf>,
+    predecessors: Vec<PathBuf>,
 }
 
 pub fn run(command: TlsCommand, tls: &TlsArguments, output: &Output) -> Outcome {
@@ -173,19 +175,36 @@ fn revoke(arguments: RevokeArguments, output: &Output) -> Outcome {
     let previous = path.try_exists()?.then(|| read_text(&path)).transpose()?;
     let mut list =
         ca.revoke(previous.as_deref(), &[], arguments.days).map_err(|error| about(&path, error))?;
+    let mut predecessors = Vec::new();
     for certificate in &arguments.certificates {
         let longer = ca.revoke(Some(&list), &[&read_text(certificate)?], arguments.days);
         list = longer.map_err(|error| about(certificate, error))?;
+        for earlier in predecessors::of(&arguments.dir, certificate)? {
+            match ca.revoke(Some(&list), &[&read_text(&earlier)?], arguments.days) {
+                Ok(longer) => {
+                    list = longer;
+                    predecessors.push(earlier);
+                }
+                Err(_) => output.warn(&format!(
+                    "the predecessor {} is another CA's, and stays valid while members trust that CA; revoke it there",
+                    earlier.display()
+                )),
+            }
+        }
     }
     // Replace the file in one step, because members may be reading it.
     let partial = arguments.dir.join("crl.pem.partial");
     std::fs::write(&partial, list)?;
     std::fs::File::open(&partial)?.sync_all()?;
     std::fs::rename(&partial, &path)?;
-    let document = RevokedJson { list: path, revoked: arguments.certificates };
+    let document = RevokedJson { list: path, revoked: arguments.certificates, predecessors };
     output.show(&document, |style| {
         let list = ("revocation list", Cell::text(document.list.to_string_lossy()));
-        let revoked = document.revoked.iter().map(|path| ("revoked", Cell::text(path.to_string_lossy())));
+        let revoked = document
+            .revoked
+            .iter()
+            .chain(&document.predecessors)
+            .map(|path| ("revoked", Cell::text(path.to_string_lossy())));
         Table::facts(style, &std::iter::once(list).chain(revoked).collect::<Vec<_>>())
     })
 }

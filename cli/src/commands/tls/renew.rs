@@ -58,6 +58,13 @@ pub fn run(arguments: RenewArguments, output: &Output) -> Outcome {
         issued.push((FilesJson { certificate: certificate.clone(), key, identity: None }, old, pair));
     }
     for (files, old, pair) in &issued {
+        // A CA's directory may be read-only, and an expiring certificate must still be renewed.
+        if let Err(error) = super::predecessors::record(&arguments.dir, old, &pair.certificate) {
+            output.warn(&format!(
+                "cannot record the renewal in {}: {error}; a later revocation will find only the last predecessor",
+                arguments.dir.display()
+            ));
+        }
         install(files, old, pair)?;
     }
     let renewed: Vec<FilesJson> = issued.into_iter().map(|(files, ..)| files).collect();
