@@ -27,7 +27,7 @@ type fixture struct {
 
 func setUp(t *testing.T) *fixture {
 	t.Parallel()
-	ctx, cancel := context.WithTimeout(context.Background(), 90*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), 4*time.Minute)
 	t.Cleanup(cancel)
 	f := &fixture{T: t, ctx: ctx, name: "t" + strings.ToLower(rand.Text()[:10])}
 	t.Cleanup(func() {

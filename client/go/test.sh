@@ -14,6 +14,7 @@ trap 'jobs -p | xargs --no-run-if-empty kill || true; wait; rm -rf "$work"' EXIT
 cd "$root/client/go"
 gofmt -d . | diff /dev/null -
 go vet ./...
+go test -race -vet=off -count=1 ./internal/... ./quoratetest
 go test -race -vet=off -c -o "$work/tests" .
 
 start_dev --consul-port 0
