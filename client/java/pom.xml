@@ -40,7 +40,14 @@
       <groupId>io.grpc</groupId>
       <artifactId>grpc-netty-shaded</artifactId>
       <version>${grpc.version}</version>
-      <scope>runtime</scope>
+    </dependency>
+    <!-- Only QuorateExtension needs it, and the tests that use that have JUnit. -->
+    <dependency>
+      <groupId>org.junit.jupiter</groupId>
+      <artifactId>junit-jupiter-api</artifactId>
+      <version>5.11.4</version>
+      <scope>provided</scope>
+      <optional>true</optional>
     </dependency>
     <dependency>
       <groupId>org.junit.jupiter</groupId>
@@ -73,7 +80,7 @@
               <target>
                 <copy todir="${project.build.directory}/proto" encoding="UTF-8">
                   <fileset dir="${project.basedir}/../../proto/proto" includes="quorate/v1/*.proto"
-                           excludes="**/access.proto **/bulk.proto **/links.proto **/session.proto"/>
+                           excludes="**/access.proto **/bulk.proto **/links.proto"/>
                   <filterchain>
                     <replacestring from="package quorate.v1;" to='package quorate.v1;
                         option java_package = "quorate.client.v1"; option java_multiple_files = true;'/>
@@ -123,6 +130,14 @@
       <plugin>
         <artifactId>maven-dependency-plugin</artifactId>
         <version>3.8.1</version>
+      </plugin>
+      <plugin>
+        <artifactId>maven-source-plugin</artifactId>
+        <version>3.3.1</version>
+      </plugin>
+      <plugin>
+        <artifactId>maven-deploy-plugin</artifactId>
+        <version>3.1.3</version>
       </plugin>
       <plugin>
         <artifactId>maven-javadoc-plugin</artifactId>

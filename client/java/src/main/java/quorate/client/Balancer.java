@@ -1,121 +1,121 @@
 package quorate.client;
 
-import io.grpc.CallOptions;
 import io.grpc.ConnectivityState;
-import io.grpc.EquivalentAddressGroup;
 import io.grpc.LoadBalancer;
 import io.grpc.LoadBalancerProvider;
-import io.grpc.Metadata;
 import io.grpc.Status;
-import java.util.HashMap;
 import java.util.HashSet;
-import java.util.List;
 import java.util.Map;
-import java.util.concurrent.ThreadLocalRandom;
-import java.util.concurrent.atomic.AtomicInteger;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
 
-/** Sends a call with a key to that key's owner, and other calls to the connected instances in turn. */
+/** Connects a gRPC channel to a service's instances, and sends each call where the {@link Selection} says. */
 final class Balancer extends LoadBalancer {
   static final String NAME = "quorate";
-  static final CallOptions.Key<String> KEY = CallOptions.Key.create("quorate-key");
-  private static final Metadata.Key<String> HEADER = Metadata.Key.of("quorate-key", Metadata.ASCII_STRING_MARSHALLER);
 
-  // gRPC serialises all calls of a balancer. Only pickers run concurrently, and they get copies.
+  // gRPC serialises all calls of a balancer. Only picks run concurrently.
   private final Helper helper;
-  private final Map<String, Subchannel> subchannels = new HashMap<>();
-  private final Map<String, PickResult> picks = new HashMap<>();
-  private final AtomicInteger turn = new AtomicInteger(ThreadLocalRandom.current().nextInt());
-  private Routes routes = Routes.EMPTY;
+  private final Runnable wakeCalls;
+  private final Router router;
+  private final Map<Target, Dialer> dialers = new ConcurrentHashMap<>();
+  private final Set<Dialer> unconnected = new HashSet<>();
 
   private Balancer(Helper helper) {
     this.helper = helper;
+    wakeCalls = new Coalesced(helper.getSynchronizationContext(), this::publish);
+    router = new Router(Target.State.CONNECTING, wakeCalls);
   }
 
   @Override
   public Status acceptResolvedAddresses(ResolvedAddresses resolved) {
-    routes = resolved.getAttributes().get(Resolver.ROUTES);
-    var removed = new HashSet<>(subchannels.keySet());
-    for (var group : resolved.getAddresses()) {
-      String endpoint = group.getAttributes().get(Resolver.ENDPOINT);
-      if (removed.remove(endpoint)) {
-        subchannels.get(endpoint).updateAddresses(List.of(group));
-      } else {
-        connect(endpoint, group);
+    Resolver.Update update = resolved.getAttributes().get(Resolver.UPDATE);
+    router.update(update.routes(), update.securities());
+    var targets = router.selection().targets;
+    for (Target target : dialers.keySet()) {
+      if (targets.get(target.id) != target) {
+        dialers.remove(target).close();
       }
     }
-    picks.keySet().removeAll(removed);
-    publish();
-    removed.forEach(endpoint -> subchannels.remove(endpoint).shutdown());
+    targets.values().forEach(target -> connect(target, update));
+    wakeCalls.run();
     return Status.OK;
   }
 
   @Override
   public void handleNameResolutionError(Status error) {
-    publish(ConnectivityState.TRANSIENT_FAILURE, List.of(PickResult.withError(error)));
+    var failing = new FixedResultPicker(PickResult.withError(error));
+    helper.updateBalancingState(ConnectivityState.TRANSIENT_FAILURE, failing);
   }
 
   @Override
   public void shutdown() {
-    subchannels.values().forEach(Subchannel::shutdown);
-    subchannels.clear();
+    dialers.values().forEach(Dialer::close);
+    router.endEjections();
   }
 
-  private void connect(String endpoint, EquivalentAddressGroup group) {
-    var subchannel = helper.createSubchannel(CreateSubchannelArgs.newBuilder().setAddresses(group).build());
-    subchannels.put(endpoint, subchannel);
-    picks.put(endpoint, PickResult.withNoResult());
-    subchannel.start(change -> {
-      if (subchannels.get(endpoint) != subchannel) {
-        return;
-      }
-      switch (change.getState()) {
-        case READY -> picks.put(endpoint, PickResult.withSubchannel(subchannel));
-        case IDLE -> {
-          picks.put(endpoint, PickResult.withNoResult());
-          subchannel.requestConnection();
-        }
-        case TRANSIENT_FAILURE -> {
-          picks.put(endpoint, PickResult.withError(change.getStatus()));
-          helper.refreshNameResolution();
-        }
-        // An instance that has failed keeps failing its calls while gRPC reconnects.
-        default -> {}
-      }
-      publish();
-    });
-    subchannel.requestConnection();
-  }
-
-  private void publish() {
-    var all = routes.members.stream().map(member -> picks.get(member.endpoint())).toList();
-    var ready = all.stream().filter(pick -> pick.getSubchannel() != null).toList();
-    if (!ready.isEmpty()) {
-      publish(ConnectivityState.READY, ready);
-    } else if (all.contains(PickResult.withNoResult())) {
-      publish(ConnectivityState.CONNECTING, List.of(PickResult.withNoResult()));
-    } else {
-      var none = PickResult.withError(Status.UNAVAILABLE.withDescription("the service has no usable instance"));
-      publish(ConnectivityState.TRANSIENT_FAILURE, all.isEmpty() ? List.of(none) : all);
+  private void connect(Target target, Resolver.Update update) {
+    String obstacle = target.security.obstacle(update.options());
+    if (obstacle == null) {
+      dialers.computeIfAbsent(target, added -> new Dialer(helper, router, added, update.addresses(), unconnected))
+          .update(update.groups().get(target.id));
+    } else if (target.state != Target.State.FAILED) {
+      target.failure = Status.UNAUTHENTICATED.withDescription(obstacle);
+      router.setState(target, Target.State.FAILED);
     }
   }
 
-  private void publish(ConnectivityState state, List<PickResult> rotation) {
-    Routes current = routes;
-    var byEndpoint = Map.copyOf(picks);
-    // A shard without a holder is about to get one, unless there is no instance to take it.
-    var unowned = current.members.isEmpty() ? rotation.get(0) : PickResult.withNoResult();
-    helper.updateBalancingState(state, new SubchannelPicker() {
+  /** Sets a new picker, with which gRPC picks again for the calls that are waiting. */
+  private void publish() {
+    helper.updateBalancingState(state(), new SubchannelPicker() {
       @Override
-      public PickResult pickSubchannel(PickSubchannelArgs call) {
-        String option = call.getCallOptions().getOption(KEY);
-        String key = option == null ? call.getHeaders().get(HEADER) : option;
-        if (key == null) {
-          return rotation.get(Math.floorMod(turn.getAndIncrement(), rotation.size()));
-        }
-        // Only the registry moves a key: no other instance stands in for an unreachable owner.
-        return current.owner(key).map(owner -> byEndpoint.get(owner.endpoint())).orElse(unowned);
+      public PickResult pickSubchannel(PickSubchannelArgs args) {
+        RoutedCall call = args.getCallOptions().getOption(RoutedCall.OPTION);
+        Status admission = call.admit(router, args);
+        return admission.isOk() ? pick(call) : PickResult.withDrop(admission);
       }
     });
+  }
+
+  private ConnectivityState state() {
+    if (unconnected.size() < dialers.size()) {
+      return ConnectivityState.READY;
+    }
+    boolean hasFailed = dialers.keySet().stream().allMatch(target -> target.state == Target.State.FAILED);
+    return hasFailed ? ConnectivityState.TRANSIENT_FAILURE : ConnectivityState.CONNECTING;
+  }
+
+  private PickResult pick(RoutedCall call) {
+    Selection selection = router.selection();
+    Selection.Choice choice = selection.reserve(call, call.lastTarget());
+    Target target = choice.target();
+    return switch (choice.verdict()) {
+      case RESERVED -> send(call, target);
+      case PENDING -> PickResult.withNoResult();
+      case BUSY -> enqueue(call);
+      // The instance may have failed after the selection was made, and the next one may have an alternative.
+      case FAILED -> !router.isCurrent(selection)
+          ? pick(call)
+          : PickResult.withError(target == null ? selection.failure() : target.failure);
+    };
+  }
+
+  private PickResult send(RoutedCall call, Target target) {
+    Dialer dialer = dialers.get(target);
+    // The instance was removed just now, so a new picker follows.
+    if (dialer == null) {
+      router.release(target);
+      return PickResult.withNoResult();
+    }
+    return PickResult.withSubchannel(dialer.subchannel, call.begin(new InFlight(router, target), dialer));
+  }
+
+  private PickResult enqueue(RoutedCall call) {
+    if (call.isQueued()) {
+      return PickResult.withNoResult();
+    }
+    // A request that ended before this one joined the queue has not woken it, so pick once more.
+    Status status = call.enqueue();
+    return status.isOk() ? pick(call) : PickResult.withDrop(status);
   }
 
   static final class Provider extends LoadBalancerProvider {

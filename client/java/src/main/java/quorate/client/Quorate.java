@@ -1,10 +1,7 @@
 package quorate.client;
 
 import com.google.protobuf.ByteString;
-import io.grpc.CallOptions;
-import io.grpc.Channel;
 import io.grpc.ChannelCredentials;
-import io.grpc.ClientCall;
 import io.grpc.ClientInterceptor;
 import io.grpc.ManagedChannelBuilder;
 import io.grpc.MethodDescriptor;
@@ -15,7 +12,6 @@ import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Consumer;
-import java.util.function.Supplier;
 import quorate.client.QuorateException.Kind;
 import quorate.client.v1.Child;
 import quorate.client.v1.CreateMode;
@@ -60,7 +56,12 @@ public final class Quorate implements AutoCloseable {
   /** The largest unsigned ordinal, which is after all events of a transaction. */
   private static final int END_OF_TRANSACTION = -1;
 
+  static {
+    GrpcProviders.registerMissing();
+  }
+
   final Calls calls;
+  final RouteFeeds feeds;
   private final Chroot chroot;
   private final String namespace;
 
@@ -68,6 +69,7 @@ public final class Quorate implements AutoCloseable {
     this.calls = calls;
     this.chroot = chroot;
     this.namespace = namespace;
+    feeds = new RouteFeeds(calls);
   }
 
   /** Starts to configure a client of these members. A chroot may follow the last, as in {@code a:7400,b:7400/app}. */
@@ -239,31 +241,45 @@ public final class Quorate implements AutoCloseable {
     return new Registration(calls, name, instance, new HeldShards(name, shards, placement, listener));
   }
 
-  /** Keeps a local copy of a service's owners, for protocols other than gRPC. The service need not exist yet. */
+  /** Returns all instances of a service, whatever their status, sorted by id. An unknown service has none. */
+  public List<Instance> instances(String service) {
+    return Instances.list(calls, serviceName(service));
+  }
+
+  /** Reports a service's {@link #instances}, and again after each change. Changes in quick succession are combined. */
+  public Watch watchInstances(String service, Consumer<List<Instance>> listener) {
+    return Instances.watch(calls, serviceName(service), listener);
+  }
+
+  /** Follows a service's routing table, for protocols other than gRPC. The service need not exist yet. */
   public Service follow(String service) {
-    return new Service(calls, serviceName(service), () -> {});
+    return follow(service, CallerOptions.DEFAULT);
+  }
+
+  /** Follows the routing table for a caller with these options, such as its zone. */
+  public Service follow(String service, CallerOptions options) {
+    return new Service(feeds, serviceName(service), options);
   }
 
   /**
-   * Configures a channel to {@code quorate:///SERVICE}, whose instances it reaches with {@code credentials}. A call
-   * with a {@link #key} goes to that key's owner, and others go round robin. Shut the channel down before the client.
+   * Configures a channel to {@code quorate:///SERVICE}, which follows the service's policy. A call with a {@link #key}
+   * goes to that key's owner. Shut the channel down before the client.
    */
+  public ManagedChannelBuilder<?> channelBuilder(String target, CallerOptions options) {
+    return Resolver.channelBuilder(this, target, options);
+  }
+
+  /** Configures a channel that reaches all instances with {@code credentials}. */
   public ManagedChannelBuilder<?> channelBuilder(String target, ChannelCredentials credentials) {
-    return Resolver.channelBuilder(this, target, credentials);
+    return channelBuilder(target, CallerOptions.DEFAULT.withCredentials(credentials));
   }
 
   /**
    * Returns an interceptor that gives a stub's calls a key. While the key's shard has no holder, a call waits until its
-   * deadline. A unary call that gets a {@link Registration#rejection} is sent again for up to 5 s.
+   * deadline. A call with a single request that gets a {@link Registration#rejection} is sent again for up to 5 s.
    */
   public static ClientInterceptor key(String key) {
-    return new ClientInterceptor() {
-      @Override
-      public <Q, R> ClientCall<Q, R> interceptCall(MethodDescriptor<Q, R> method, CallOptions options, Channel next) {
-        Supplier<ClientCall<Q, R>> attempts = () -> next.newCall(method, options.withOption(Balancer.KEY, key));
-        return method.getType() == MethodDescriptor.MethodType.UNARY ? new ResendingCall<>(attempts) : attempts.get();
-      }
-    };
+    return ResendingCall.withKey(key);
   }
 
   /**

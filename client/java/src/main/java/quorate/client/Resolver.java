@@ -2,128 +2,166 @@ package quorate.client;
 
 import io.grpc.Attributes;
 import io.grpc.ChannelCredentials;
-import io.grpc.Context;
 import io.grpc.EquivalentAddressGroup;
 import io.grpc.Grpc;
+import io.grpc.InsecureChannelCredentials;
 import io.grpc.LoadBalancerRegistry;
 import io.grpc.ManagedChannelBuilder;
 import io.grpc.NameResolver;
-import io.grpc.NameResolverProvider;
-import io.grpc.NameResolverRegistry;
 import io.grpc.Status;
 import io.grpc.StatusOr;
-import java.net.InetSocketAddress;
 import java.net.URI;
 import java.util.ArrayList;
-import java.util.concurrent.CompletableFuture;
+import java.util.HashMap;
+import java.util.HashSet;
+import java.util.IdentityHashMap;
+import java.util.Map;
+import java.util.Objects;
+import java.util.Set;
 import java.util.concurrent.TimeUnit;
+import java.util.function.Function;
+import quorate.client.QuorateException.Kind;
+import quorate.client.v1.RoutingTarget;
 
 /** Resolves {@code quorate:///SERVICE}, and passes the service's {@link Routes} to the {@link Balancer}. */
 final class Resolver extends NameResolver {
-  static final Attributes.Key<Routes> ROUTES = Attributes.Key.create("quorate-routes");
-  static final Attributes.Key<String> ENDPOINT = Attributes.Key.create("quorate-endpoint");
-  private static final Args.Key<Quorate> CLIENT = Args.Key.create("quorate-client");
+  static final Attributes.Key<Update> UPDATE = Attributes.Key.create("quorate-routes");
+  private static final String PREFIX = "quorate:///";
 
   static {
-    NameResolverRegistry.getDefaultRegistry().register(new Provider());
     LoadBalancerRegistry.getDefaultRegistry().register(new Balancer.Provider());
   }
 
-  private final Calls calls;
-  private final ServiceName name;
-  private final Context.CancellableContext context = Context.ROOT.withCancellation();
-  private volatile CompletableFuture<Void> changed = new CompletableFuture<>();
+  /** What the balancer needs. {@code groups} has the addresses that are known, by instance id. */
+  record Update(Routes routes, CallerOptions options, Function<RoutingTarget, InstanceSecurity> securities,
+      Map<String, EquivalentAddressGroup> groups, Addresses addresses) {}
 
-  private Resolver(Quorate client, String service) {
-    calls = client.calls;
-    name = client.serviceName(service);
+  private final RouteFeeds feeds;
+  private final ServiceName name;
+  private final CallerOptions options;
+  private final IdentityFilter filter;
+  private final Runnable onChange;
+  private final Addresses addresses;
+  private Listener2 listener;
+  private RouteFeed feed;
+  private Kind reportedError;
+  private boolean hasPublished;
+
+  private Resolver(RouteFeeds feeds, ServiceName name, CallerOptions options, IdentityFilter filter, Args args) {
+    this.feeds = feeds;
+    this.name = name;
+    this.options = options;
+    this.filter = filter;
+    onChange = new Coalesced(args.getSynchronizationContext(), this::publish);
+    addresses = new Addresses(args.getSynchronizationContext(), onChange);
   }
 
-  static ManagedChannelBuilder<?> channelBuilder(Quorate client, String target, ChannelCredentials credentials) {
-    if (!target.matches("quorate:///([a-z0-9-]+/)?[a-z0-9-]+")) {
+  // The replacement for nameResolverFactory, setNameResolverArg, is missing from gRPC 1.68.
+  @SuppressWarnings("deprecation")
+  static ManagedChannelBuilder<?> channelBuilder(Quorate client, String target, CallerOptions options) {
+    if (!target.matches(PREFIX + "([a-z0-9-]+/)?[a-z0-9-]+")) {
       throw new IllegalArgumentException("the target \"" + target + "\" is not quorate:///[NAMESPACE/]SERVICE");
     }
-    return Grpc.newChannelBuilder(target, credentials)
-        .setNameResolverArg(CLIENT, client)
+    ServiceName name = client.serviceName(target.substring(PREFIX.length()));
+    var filter = new IdentityFilter(client.feeds, name);
+    var factory = new Factory() {
+      @Override
+      public NameResolver newNameResolver(URI uri, Args args) {
+        return new Resolver(client.feeds, name, options, filter, args);
+      }
+
+      @Override
+      public String getDefaultScheme() {
+        return "quorate";
+      }
+    };
+    ChannelCredentials credentials = options.tls != null
+        ? InstanceNegotiator.credentials(options.tls)
+        : Objects.requireNonNullElseGet(options.credentials, InsecureChannelCredentials::create);
+    ManagedChannelBuilder<?> builder = Grpc.newChannelBuilder(target, credentials)
+        .nameResolverFactory(factory)
         .defaultLoadBalancingPolicy(Balancer.NAME)
+        .intercept(ResendingCall.interceptor(options.isIdempotent))
         // An idle channel would drop its copy, and could not get another during an outage. 30 days mean never.
         .idleTimeout(30, TimeUnit.DAYS);
+    return options.credentials == null ? builder : builder.addTransportFilter(filter);
   }
 
   @Override
   public String getServiceAuthority() {
-    return name.service() + "." + name.namespace();
+    return name.host();
   }
 
   @Override
   public void start(Listener2 listener) {
-    Task.THREADS.execute(context.wrap(() -> {
-      while (!context.isCancelled()) {
-        try (var service = new Service(calls, name, this::refresh)) {
-          while (true) {
-            changed = new CompletableFuture<>();
-            listener.onResult(resolve(service.routes()));
-            Waits.await(Waits.never(), changed);
-          }
-        } catch (QuorateException error) {
-          changed = new CompletableFuture<>();
-          if (!context.isCancelled()) {
-            listener.onError(Status.UNAVAILABLE.withDescription(error.getMessage()).withCause(error));
-            // gRPC calls refresh after its backoff.
-            changed.join();
-          }
-        }
-      }
-    }));
+    this.listener = listener;
+    feed = feeds.subscribe(name, options.zone, onChange);
+    onChange.run();
   }
 
   @Override
   public void refresh() {
-    changed.complete(null);
+    addresses.refreshAll();
   }
 
   @Override
   public void shutdown() {
-    context.cancel(null);
-    refresh();
+    if (feed != null) {
+      feeds.unsubscribe(feed, onChange);
+      feed = null;
+      addresses.retain(Set.of());
+    }
   }
 
-  private static ResolutionResult resolve(Routes routes) {
-    var groups = new ArrayList<EquivalentAddressGroup>();
-    for (String endpoint : routes.endpoints()) {
-      int colon = endpoint.lastIndexOf(':');
-      int port = Integer.parseInt(endpoint.substring(colon + 1));
-      // A host name that does not resolve fails only the connection to that instance.
-      var address = new InetSocketAddress(endpoint.substring(0, colon), port);
-      groups.add(new EquivalentAddressGroup(address, Attributes.newBuilder().set(ENDPOINT, endpoint).build()));
+  private void publish() {
+    if (feed != null) {
+      feed.routes().ifPresentOrElse(this::publish, () -> feed.failure().ifPresent(this::report));
     }
-    return ResolutionResult.newBuilder()
-        .setAddressesOrError(StatusOr.fromValue(groups))
-        .setAttributes(Attributes.newBuilder().set(ROUTES, routes).build())
-        .build();
   }
 
-  private static final class Provider extends NameResolverProvider {
-    @Override
-    public NameResolver newNameResolver(URI target, Args args) {
-      Quorate client = args.getArg(CLIENT);
-      return client == null ? null : new Resolver(client, target.getPath().substring(1));
+  private void publish(Routes routes) {
+    filter.plan = routes.plan;
+    var securities = InstanceSecurity.of(routes, name, options);
+    var attributes = new IdentityHashMap<InstanceSecurity, Attributes>();
+    var groups = new HashMap<String, EquivalentAddressGroup>();
+    var endpoints = new HashSet<String>();
+    // These serve a caller who has chosen one of gRPC's own balancers.
+    var members = new ArrayList<EquivalentAddressGroup>();
+    for (var instance : routes.callable()) {
+      endpoints.add(instance.getEndpoint());
+      InstanceSecurity security = securities.apply(instance);
+      var group = addresses.of(instance.getEndpoint(), attributes.computeIfAbsent(security, this::attributes));
+      groups.put(instance.getId(), group);
+      if (group != null && Routes.isOnOwnRing(instance) && security.obstacle(options) == null) {
+        members.add(group);
+      }
     }
+    addresses.retain(endpoints);
+    // Those balancers fail calls without an address, so wait for the first host name.
+    if (!hasPublished && !groups.isEmpty() && groups.values().stream().allMatch(Objects::isNull)) {
+      return;
+    }
+    hasPublished = true;
+    var update = new Update(routes, options, securities, groups, addresses);
+    listener.onResult(ResolutionResult.newBuilder()
+        .setAddressesOrError(StatusOr.fromValue(members))
+        .setAttributes(Attributes.newBuilder().set(UPDATE, update).build())
+        .build());
+  }
 
-    @Override
-    public String getDefaultScheme() {
-      return "quorate";
+  private void report(QuorateException error) {
+    // gRPC logs each report, and the feed tries again every second.
+    if (error.kind() != reportedError) {
+      reportedError = error.kind();
+      listener.onError(Status.UNAVAILABLE.withDescription(error.getMessage()).withCause(error));
     }
+  }
 
-    @Override
-    protected boolean isAvailable() {
-      return true;
+  private Attributes attributes(InstanceSecurity security) {
+    var attributes = Attributes.newBuilder().set(InstanceSecurity.KEY, security);
+    if (options.tls != null && security.usesTls()) {
+      attributes.set(EquivalentAddressGroup.ATTR_AUTHORITY_OVERRIDE, security.serverName());
     }
-
-    /** Ranks below DNS, which must remain the resolver for targets without a scheme. */
-    @Override
-    protected int priority() {
-      return 0;
-    }
+    return attributes.build();
   }
 }

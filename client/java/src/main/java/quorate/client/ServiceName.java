@@ -12,6 +12,11 @@ record ServiceName(String namespace, String service) {
     return new ServiceName(slash < 0 ? defaultNamespace : name.substring(0, slash), name.substring(slash + 1));
   }
 
+  /** Returns the authority of calls, and the name that certificates have by default. */
+  String host() {
+    return service + "." + namespace;
+  }
+
   String shardPath(int shard) {
     return "/quorate/registry/" + this + "/shards/" + shard;
   }

@@ -4,7 +4,7 @@ import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
 import java.nio.charset.StandardCharsets;
 
-/** The XXH64 hash with seed 0, which places keys in all of Quorate's clients. */
+/** The XXH64 hash, which places keys in all of Quorate's clients. */
 final class Xxh64 {
   private static final long PRIME_1 = 0x9E3779B185EBCA87L;
   private static final long PRIME_2 = 0xC2B2AE3D27D4EB4FL;
@@ -15,8 +15,12 @@ final class Xxh64 {
   private Xxh64() {}
 
   static long hash(String text) {
+    return hash(text, 0);
+  }
+
+  static long hash(String text, long seed) {
     var input = ByteBuffer.wrap(text.getBytes(StandardCharsets.UTF_8)).order(ByteOrder.LITTLE_ENDIAN);
-    long hash = (input.remaining() >= 32 ? consumeStripes(input) : PRIME_5) + input.limit();
+    long hash = (input.remaining() >= 32 ? consumeStripes(input, seed) : seed + PRIME_5) + input.limit();
     while (input.remaining() >= 8) {
       hash = Long.rotateLeft(hash ^ round(0, input.getLong()), 27) * PRIME_1 + PRIME_4;
     }
@@ -31,8 +35,8 @@ final class Xxh64 {
     return hash ^ (hash >>> 32);
   }
 
-  private static long consumeStripes(ByteBuffer input) {
-    long[] lanes = {PRIME_1 + PRIME_2, PRIME_2, 0, -PRIME_1};
+  private static long consumeStripes(ByteBuffer input, long seed) {
+    long[] lanes = {seed + PRIME_1 + PRIME_2, seed + PRIME_2, seed, seed - PRIME_1};
     while (input.remaining() >= 32) {
       for (int lane = 0; lane < lanes.length; lane++) {
         lanes[lane] = round(lanes[lane], input.getLong());

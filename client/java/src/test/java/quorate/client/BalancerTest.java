@@ -2,45 +2,19 @@ package quorate.client;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertNotEquals;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
-import com.google.protobuf.ByteString;
-import com.google.protobuf.StringValue;
-import io.grpc.CallOptions;
-import io.grpc.Channel;
-import io.grpc.ClientInterceptor;
-import io.grpc.ClientInterceptors;
 import io.grpc.InsecureChannelCredentials;
 import io.grpc.Metadata;
-import io.grpc.MethodDescriptor;
-import io.grpc.ServerServiceDefinition;
 import io.grpc.Status;
-import io.grpc.StatusRuntimeException;
-import io.grpc.netty.shaded.io.grpc.netty.NettyServerBuilder;
-import io.grpc.protobuf.ProtoUtils;
-import io.grpc.stub.ClientCalls;
-import io.grpc.stub.MetadataUtils;
-import io.grpc.stub.ServerCalls;
-import java.io.IOException;
-import java.net.InetSocketAddress;
 import java.net.URI;
 import java.time.Duration;
 import java.util.List;
-import java.util.concurrent.BlockingQueue;
-import java.util.concurrent.LinkedBlockingQueue;
+import java.util.Map;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
-import quorate.client.v1.Instance;
-import quorate.client.v1.LocateRequest;
-import quorate.client.v1.RingGrpc;
 
-class BalancerTest extends ClusterFixture {
-  private static final MethodDescriptor.Marshaller<StringValue> TEXT = ProtoUtils.marshaller(StringValue.of(""));
-  private static final MethodDescriptor<StringValue, StringValue> METHOD = MethodDescriptor.newBuilder(TEXT, TEXT)
-      .setFullMethodName("test.Web/Get").setType(MethodDescriptor.MethodType.UNARY).build();
-
-  /** The errors with which the instances respond to the next requests. */
-  private final BlockingQueue<StatusRuntimeException> errors = new LinkedBlockingQueue<>();
-
+class BalancerTest extends RoutingFixture {
   @Test
   void keysReachTheirOwnersAndOtherCallsRotateDuringAnOutage() throws Exception {
     var channel = channel(connect(relayed()));
@@ -50,10 +24,8 @@ class BalancerTest extends ClusterFixture {
     relay.cut();
     for (int number = 0; number < 30; number++) {
       String key = "key-" + number;
-      var headers = new Metadata();
-      headers.put(Metadata.Key.of("quorate-key", Metadata.ASCII_STRING_MARSHALLER), key);
       assertEquals(locate(key), call(channel, Quorate.key(key)));
-      assertEquals(locate(key), call(channel, MetadataUtils.newAttachHeadersInterceptor(headers)));
+      assertEquals(locate(key), call(channel, header("quorate-key", key)));
       assertNotEquals(call(channel), call(channel));
     }
   }
@@ -101,40 +73,36 @@ class BalancerTest extends ClusterFixture {
     assertEquals("UNAVAILABLE", call(channel, Quorate.key("key")));
   }
 
-  private Instance serve(String id) throws IOException {
-    var service = ServerServiceDefinition.builder("test.Web");
-    service.addMethod(METHOD, ServerCalls.asyncUnaryCall((request, response) -> {
-      if (errors.isEmpty()) {
-        response.onNext(StringValue.of(id));
-        response.onCompleted();
-      } else {
-        response.onError(errors.remove());
-      }
-    }));
-    var address = new InetSocketAddress("127.0.0.1", 0);
-    var server = NettyServerBuilder.forAddress(address).addService(service.build()).build();
-    resources.add(server::shutdownNow);
-    return instance(id, server.start().getPort());
+  @Test
+  void anErrorThatOnlyCarriesAnotherRejectionIsFinal() throws Exception {
+    var holder = client.register("web", serve("a"), 4, new ShardListener() {});
+    var channel = channel(client);
+    eventually(() -> holder.shards().size() == 4 && client.follow("web").owner("key").isPresent());
+    var others = Stream.iterate("k", each -> each + "k").filter(each -> Shard.of(each, 4) != Shard.of("key", 4));
+    errors.add(holder.rejection(others.findFirst().get()));
+    assertEquals("UNAVAILABLE", call(channel, Quorate.key("key")));
+    for (String details : List.of("the token", "another error")) {
+      var error = holder.rejection("key");
+      error.getTrailers().put(Metadata.Key.of("quorate-rejection", Metadata.ASCII_STRING_MARSHALLER), "token");
+      var detailsKey = Metadata.Key.of("grpc-status-details-bin", Metadata.BINARY_BYTE_MARSHALLER);
+      error.getTrailers().put(detailsKey, details.getBytes());
+      errors.add(error);
+    }
+    assertEquals("UNAVAILABLE", call(channel, Quorate.key("key")));
+    assertTrue(errors.isEmpty());
   }
 
-  private Channel channel(Quorate caller) {
-    var channel = caller.channelBuilder("quorate:///web", InsecureChannelCredentials.create()).build();
-    resources.add(channel::shutdownNow);
-    return channel;
-  }
-
-  private String locate(String key) {
-    var request = LocateRequest.newBuilder().setNamespace(name).setService("web").setKey(ByteString.copyFromUtf8(key));
-    return client.call(RingGrpc.getLocateMethod(), request.build()).getOwners(0).getId();
-  }
-
-  /** Returns the id of the instance that has responded, or the status code. */
-  private static String call(Channel channel, ClientInterceptor... interceptors) {
-    try {
-      var intercepted = ClientInterceptors.intercept(channel, interceptors);
-      return ClientCalls.blockingUnaryCall(intercepted, METHOD, CallOptions.DEFAULT, StringValue.of("")).getValue();
-    } catch (StatusRuntimeException error) {
-      return error.getStatus().getCode().name();
+  @Test
+  void theCallersServiceConfigApplies() throws Exception {
+    client.register("web", serve("a").toBuilder().setAddress("localhost").build());
+    var retries = Map.of("maxAttempts", 2.0, "initialBackoff", "0.01s", "maxBackoff", "0.01s", "backoffMultiplier", 1.0,
+        "retryableStatusCodes", List.of("ABORTED"));
+    var methods = List.of(Map.of("name", List.of(Map.of()), "retryPolicy", retries));
+    for (String balancer : List.of("quorate", "round_robin")) {
+      var builder = client.channelBuilder("quorate:///web", InsecureChannelCredentials.create());
+      builder.defaultServiceConfig(Map.of("methodConfig", methods, "loadBalancingPolicy", balancer));
+      errors.add(Status.ABORTED.asRuntimeException());
+      assertEquals("a", call(build(builder)));
     }
   }
 }

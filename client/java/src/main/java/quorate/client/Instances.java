@@ -1,0 +1,40 @@
+package quorate.client;
+
+import java.util.List;
+import java.util.TreeMap;
+import java.util.concurrent.atomic.AtomicReference;
+import java.util.function.Consumer;
+import quorate.client.v1.DiscoverRequest;
+import quorate.client.v1.Instance;
+import quorate.client.v1.RegistryGrpc;
+import quorate.client.v1.WatchServiceRequest;
+
+/** Lists and follows the registered instances of a service. */
+final class Instances {
+  private Instances() {}
+
+  static List<Instance> list(Calls calls, ServiceName name) {
+    var request = DiscoverRequest.newBuilder().setNamespace(name.namespace()).setService(name.service());
+    return calls.idempotent(RegistryGrpc.getDiscoverMethod(), request.build()).getInstancesList();
+  }
+
+  static Watch watch(Calls calls, ServiceName name, Consumer<List<Instance>> listener) {
+    var request = WatchServiceRequest.newBuilder().setNamespace(name.namespace()).setService(name.service());
+    var byId = new TreeMap<String, Instance>();
+    var reported = new AtomicReference<List<Instance>>();
+    var method = RegistryGrpc.getWatchServiceMethod();
+    return new Watch(calls, "the instances of " + name, method, request::build, response -> {
+      request.setSinceVersion(response.getVersion());
+      if (response.getSnapshot()) {
+        byId.clear();
+      }
+      response.getRemovedList().forEach(byId::remove);
+      response.getPutList().forEach(instance -> byId.put(instance.getId(), instance));
+      // The stream also reports changes of the policy, and a new stream may repeat the current state.
+      var instances = List.copyOf(byId.values());
+      if (!instances.equals(reported.getAndSet(instances))) {
+        listener.accept(instances);
+      }
+    });
+  }
+}

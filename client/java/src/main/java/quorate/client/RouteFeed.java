@@ -1,0 +1,204 @@
+package quorate.client;
+
+import com.google.protobuf.Descriptors.EnumValueDescriptor;
+import com.google.protobuf.Message;
+import io.grpc.Context;
+import io.grpc.MethodDescriptor;
+import java.time.Duration;
+import java.util.Collection;
+import java.util.List;
+import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.function.Consumer;
+import java.util.function.Supplier;
+import quorate.client.QuorateException.Kind;
+import quorate.client.v1.GetFeaturesRequest;
+import quorate.client.v1.RegistryGrpc;
+import quorate.client.v1.RingGrpc;
+import quorate.client.v1.RoutingGrpc;
+import quorate.client.v1.ShardsGrpc;
+import quorate.client.v1.WatchRingRequest;
+import quorate.client.v1.WatchRoutingRequest;
+import quorate.client.v1.WatchShardsRequest;
+
+/** Keeps the {@link Routes} of one service current, and keeps the last ones during an outage. */
+final class RouteFeed {
+  record Key(ServiceName name, String zone) {}
+
+  final Key key;
+  final List<Runnable> listeners = new CopyOnWriteArrayList<>();
+  private final Calls calls;
+  private final Consumer<String> warnOnce;
+  private final Context.CancellableContext context = Context.ROOT.withCancellation();
+  private final List<Watch> watches = new CopyOnWriteArrayList<>();
+  /** The outcome of the current attempt to get the first copy. */
+  private volatile CompletableFuture<Void> loading = new CompletableFuture<>();
+  private volatile boolean isLoaded;
+  private volatile Routes routes = Routes.EMPTY;
+  private volatile long version;
+  private volatile QuorateException fault;
+
+  RouteFeed(Calls calls, Key key, Consumer<String> warnOnce) {
+    this.calls = calls;
+    this.key = key;
+    this.warnOnce = warnOnce;
+    Task.THREADS.execute(context.wrap(this::run));
+  }
+
+  /** Returns the copy, once both the table and the shard holders have arrived. */
+  Optional<Routes> routes() {
+    return isLoaded ? Optional.of(routes) : Optional.empty();
+  }
+
+  void awaitLoaded() {
+    Waits.await(Waits.never(), loading);
+  }
+
+  /** Returns why the streams could not be opened. */
+  Optional<QuorateException> failure() {
+    return Optional.ofNullable(fault);
+  }
+
+  /** Returns why the copy is not current. */
+  Optional<QuorateException> fault() {
+    return failure().or(() -> watches.stream().flatMap(watch -> watch.fault().stream()).findFirst());
+  }
+
+  void close() {
+    context.cancel(null);
+  }
+
+  private void run() {
+    int failures = 0;
+    while (fault == null || fault.kind() != Kind.CANCELLED) {
+      try {
+        if (fault != null) {
+          Waits.backOff(failures);
+        }
+        follow();
+        failures = 0;
+        fault = new QuorateException(Kind.UNAVAILABLE, "the watch of " + key.name() + " was interrupted");
+      } catch (QuorateException error) {
+        failures++;
+        failed(error);
+      }
+    }
+  }
+
+  /** Follows the service until the streams must be opened again, because the member's release may have changed. */
+  private void follow() {
+    var ended = new CompletableFuture<Void>();
+    try {
+      watchTable(ended);
+      var shards = WatchShardsRequest.newBuilder().setNamespace(key.name().namespace());
+      shards.setService(key.name().service());
+      watch(ShardsGrpc.getWatchMethod(), () -> afterRestore(shards.build()), ended, response -> {
+        routes = routes.withShards(response);
+      });
+      isLoaded = true;
+      fault = null;
+      loading.complete(null);
+      listeners.forEach(Runnable::run);
+      Waits.await(Waits.never(), ended);
+    } finally {
+      ended.complete(null);
+      watches.forEach(Watch::close);
+      watches.clear();
+    }
+  }
+
+  private void watchTable(CompletableFuture<Void> ended) {
+    var request = WatchRoutingRequest.newBuilder().setZone(key.zone());
+    request.setNamespace(key.name().namespace()).setService(key.name().service());
+    Supplier<WatchRoutingRequest> requests = () -> (isLoaded ? request.setKnownVersion(version) : request).build();
+    try {
+      watch(RoutingGrpc.getWatchMethod(), requests, ended, response -> {
+        routes = routes.withRouting(response);
+        version = response.getVersion();
+        if (hasUnknownSettings(response.getPlan())) {
+          warnOnce.accept("the policy of " + key.name() + " has settings that this library ignores; upgrade it");
+        }
+      });
+    } catch (QuorateException error) {
+      if (error.kind() != Kind.UNIMPLEMENTED) {
+        throw error;
+      }
+      warnOnce.accept("the member is older than 0.8.0, so calls follow only a service's ring, and not its policy");
+      watchRing(ended);
+    }
+  }
+
+  private void watchRing(CompletableFuture<Void> ended) {
+    var request = WatchRingRequest.newBuilder().setNamespace(key.name().namespace()).setService(key.name().service());
+    var hasResponded = new AtomicBoolean();
+    Supplier<WatchRingRequest> requests = () -> {
+      // The stream was interrupted, and the next member may serve the whole table.
+      if (hasResponded.get()) {
+        ended.complete(null);
+      }
+      return afterRestore(request.build());
+    };
+    watch(RingGrpc.getWatchRingMethod(), requests, ended, response -> {
+      hasResponded.set(true);
+      routes = routes.withRing(response);
+      version = response.getVersion();
+    });
+  }
+
+  /** Applies a stream's responses until {@code ended} completes, and waits for the first. */
+  private <Q, R> void watch(
+      MethodDescriptor<Q, R> method, Supplier<Q> requests, CompletableFuture<Void> ended, Consumer<R> apply) {
+    var applied = new CompletableFuture<Void>();
+    var watch = new Watch(calls, "the service " + key.name(), method, requests, response -> {
+      synchronized (this) {
+        // A late response must not change the table to which the next stream's changes apply.
+        if (ended.isDone()) {
+          applied.completeExceptionally(new QuorateException(Kind.UNAVAILABLE, "the stream was interrupted"));
+          return;
+        }
+        apply.accept(response);
+      }
+      applied.complete(null);
+      listeners.forEach(Runnable::run);
+    });
+    watches.add(watch);
+    watch.ended().whenComplete((result, error) -> {
+      applied.completeExceptionally(new QuorateException(Kind.UNAVAILABLE, "the stream has ended", error));
+      ended.complete(null);
+    });
+    Waits.await(Waits.never(), applied);
+  }
+
+  /** Delays a request while a restored cluster may lack instances, because the old copy is then the better one. */
+  private <Q> Q afterRestore(Q request) {
+    if (isLoaded) {
+      var features = calls.idempotent(RegistryGrpc.getGetFeaturesMethod(), GetFeaturesRequest.getDefaultInstance());
+      Waits.await(Waits.after(Duration.ofMillis(features.getRestoreGraceMs())));
+    }
+    return request;
+  }
+
+  private void failed(QuorateException error) {
+    fault = error;
+    var attempt = loading;
+    if (!isLoaded && error.kind() != Kind.CANCELLED) {
+      loading = new CompletableFuture<>();
+    }
+    attempt.completeExceptionally(error);
+    listeners.forEach(Runnable::run);
+  }
+
+  /** Returns whether a field's value contains a field or an enum constant of a later release. */
+  static boolean hasUnknownSettings(Object value) {
+    if (value instanceof Message message) {
+      return !message.getUnknownFields().asMap().isEmpty() || hasUnknownSettings(message.getAllFields().values());
+    }
+    if (value instanceof Collection<?> values) {
+      return values.stream().anyMatch(RouteFeed::hasUnknownSettings);
+    }
+    return value instanceof EnumValueDescriptor constant
+        && constant.getType().findValueByNumber(constant.getNumber()) == null;
+  }
+}

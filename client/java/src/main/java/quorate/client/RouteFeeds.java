@@ -1,0 +1,38 @@
+package quorate.client;
+
+import java.lang.System.Logger.Level;
+import java.util.HashMap;
+import java.util.Map;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+
+/** The routing tables that a client follows. All channels and {@link Service}s of one service and zone share one. */
+final class RouteFeeds {
+  private final Calls calls;
+  private final Map<RouteFeed.Key, RouteFeed> feeds = new HashMap<>();
+  private final Set<String> warnings = ConcurrentHashMap.newKeySet();
+
+  RouteFeeds(Calls calls) {
+    this.calls = calls;
+  }
+
+  /** Returns the feed, which runs {@code listener} after each later change or error. The listener must not block. */
+  synchronized RouteFeed subscribe(ServiceName name, String zone, Runnable listener) {
+    var feed = feeds.computeIfAbsent(new RouteFeed.Key(name, zone), key -> new RouteFeed(calls, key, this::warnOnce));
+    feed.listeners.add(listener);
+    return feed;
+  }
+
+  /** Removes a listener, and closes the feed's streams if that was the last one. */
+  synchronized void unsubscribe(RouteFeed feed, Runnable listener) {
+    if (feed.listeners.remove(listener) && feed.listeners.isEmpty()) {
+      feeds.remove(feed.key).close();
+    }
+  }
+
+  void warnOnce(String warning) {
+    if (warnings.add(warning)) {
+      Task.LOG.log(Level.WARNING, warning);
+    }
+  }
+}

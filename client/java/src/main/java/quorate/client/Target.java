@@ -1,0 +1,73 @@
+package quorate.client;
+
+import io.grpc.Status;
+import java.util.concurrent.atomic.AtomicInteger;
+import quorate.client.v1.RoutingTarget;
+
+/** What one caller knows about an instance that a member cannot: its connection, its requests and their outcomes. */
+final class Target {
+  /** The time constant of the average latency. */
+  private static final double DECAY_NANOS = 10e9;
+
+  enum State {
+    /** The first attempt to connect is in progress. Requests wait for it instead of failing over. */
+    CONNECTING,
+    /** That attempt is overdue. Only requests without an alternative still wait for it. */
+    OVERDUE,
+    READY,
+    FAILED
+  }
+
+  final String id;
+  final String endpoint;
+  final InstanceSecurity security;
+  final AtomicInteger inFlight = new AtomicInteger();
+  /** The numbers of consecutive failures, and of consecutive timeouts. */
+  final AtomicInteger failures = new AtomicInteger();
+  final AtomicInteger timeouts = new AtomicInteger();
+  final Ejection ejection = new Ejection();
+  volatile State state;
+  /** Why the state is {@code FAILED}. */
+  volatile Status failure;
+  private double latencyNanos = Double.NaN;
+  private long measuredAt;
+
+  Target(RoutingTarget instance, InstanceSecurity security, State state) {
+    id = instance.getId();
+    endpoint = instance.getEndpoint();
+    this.security = security;
+    this.state = state;
+  }
+
+  /** Counts a request as in flight, unless the limit is reached. */
+  boolean tryBegin(int limit) {
+    while (true) {
+      int count = inFlight.get();
+      if (count >= limit) {
+        return false;
+      }
+      if (inFlight.compareAndSet(count, count + 1)) {
+        return true;
+      }
+    }
+  }
+
+  /** Returns the peak EWMA of the latency, or NaN before the first response. It decays even without requests. */
+  synchronized double latencyNanos() {
+    return latencyNanos * decay();
+  }
+
+  /** Records a latency. A request without an outcome would have taken longer, so it cannot lower the average. */
+  synchronized void measure(long nanos, boolean isLowerBound) {
+    if (isLowerBound && nanos <= latencyNanos()) {
+      return;
+    }
+    double kept = decay();
+    latencyNanos = nanos < latencyNanos ? latencyNanos * kept + nanos * (1 - kept) : nanos;
+    measuredAt = System.nanoTime();
+  }
+
+  private double decay() {
+    return Math.exp((measuredAt - System.nanoTime()) / DECAY_NANOS);
+  }
+}

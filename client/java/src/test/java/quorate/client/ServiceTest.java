@@ -1,0 +1,92 @@
+package quorate.client;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertNotSame;
+import static org.junit.jupiter.api.Assertions.assertSame;
+
+import java.time.Duration;
+import java.util.List;
+import java.util.Optional;
+import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.TimeUnit;
+import org.junit.jupiter.api.Test;
+import quorate.client.QuorateException.Kind;
+import quorate.client.v1.Instance;
+import quorate.client.v1.Locality;
+
+class ServiceTest extends RoutingFixture {
+  @Test
+  void picksStayInTheZoneUntilItsInstanceIsEjected() throws Exception {
+    register("near", instance -> instance.setLocality(Locality.newBuilder().setZone("east")));
+    register("far", instance -> instance.setLocality(Locality.newBuilder().setZone("west")));
+    policy("--zone-aware true --eject-after 2 --eject-for 5m");
+    var service = client.follow("web", CallerOptions.DEFAULT.withZone("east"));
+    service.pick().close();
+    assertEquals("near", succeed(service.pick()));
+    service.pick().close();
+    assertEquals("near", succeed(service.pick()));
+    service.pick().close();
+    service.pick().close();
+    assertEquals("far", succeed(service.pick()));
+    policy("--eject-after 0");
+    eventually(() -> succeed(service.pick()).equals("near"));
+  }
+
+  @Test
+  void picksObeyTheLimits() throws Exception {
+    var service = client.follow("web");
+    assertFails(Kind.UNAVAILABLE, service::pick);
+    policy("--circuit-breaker 1:0 --request-timeout 2s");
+    client.register("web", instance("a", 1));
+    eventually(() -> !service.instances().isEmpty());
+    try (var pick = service.pick()) {
+      assertEquals(Optional.of(Duration.ofSeconds(2)), pick.timeout());
+      assertFails(Kind.THROTTLED, service::pick);
+    }
+    assertEquals("a", succeed(service.pick()));
+  }
+
+  @Test
+  void theLastUserReleasesTheSharedCopy() throws Exception {
+    client.register("web", serve("a"));
+    var channel = channel(client);
+    assertEquals("a", call(channel));
+    var service = client.follow("web");
+    RouteFeed shared = currentFeed();
+    channel.shutdown().awaitTermination(60, TimeUnit.SECONDS);
+    client.register("web", serve("b"));
+    eventually(() -> service.instances().size() == 2);
+    assertSame(shared, currentFeed());
+    service.close();
+    eventually(() -> shared.fault().map(QuorateException::kind).equals(Optional.of(Kind.CANCELLED)));
+    assertNotSame(shared, currentFeed());
+  }
+
+  @Test
+  void instancesAreListedAndFollowedAcrossAnOutage() throws Exception {
+    var seen = new LinkedBlockingQueue<List<Instance>>();
+    connect(relayed()).watchInstances("web", seen::add);
+    assertEquals(List.of(), seen.take());
+    policy("--balancing random");
+    var first = client.register("web", instance("a", 1).toBuilder().addTags("blue").build());
+    assertEquals(List.of("blue"), seen.take().get(0).getTagsList());
+    relay.cut();
+    first.close();
+    client.register("web", instance("b", 2));
+    relay.heal();
+    assertEquals(List.of("b"), client.instances("web").stream().map(Instance::getId).toList());
+    assertEquals(client.instances("web"), seen.take());
+  }
+
+  private RouteFeed currentFeed() {
+    Runnable listener = () -> {};
+    RouteFeed feed = client.feeds.subscribe(client.serviceName("web"), "", listener);
+    client.feeds.unsubscribe(feed, listener);
+    return feed;
+  }
+
+  private static String succeed(Pick pick) {
+    pick.succeeded();
+    return pick.id();
+  }
+}
