@@ -1,145 +1,191 @@
 package quorate.client;
 
-import io.grpc.ChannelCredentials;
-import io.grpc.Context;
+import io.grpc.CallOptions;
 import io.grpc.Deadline;
-import io.grpc.Grpc;
 import io.grpc.ManagedChannel;
-import io.grpc.Status;
-import io.grpc.StatusRuntimeException;
-import io.grpc.health.v1.HealthCheckRequest;
-import io.grpc.health.v1.HealthCheckResponse.ServingStatus;
-import io.grpc.health.v1.HealthGrpc;
-import java.io.IOException;
+import io.grpc.MethodDescriptor;
 import java.time.Duration;
-import java.util.ArrayList;
-import java.util.Collections;
+import java.util.HashSet;
+import java.util.LinkedHashSet;
 import java.util.List;
-import java.util.Map;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
-import java.util.function.Predicate;
-import javax.net.ssl.SSLException;
+import java.util.function.Consumer;
 import quorate.client.QuorateException.Kind;
+import quorate.client.v1.LocksGrpc;
+import quorate.client.v1.RegistryGrpc;
+import quorate.client.v1.SessionGrpc;
+import quorate.client.v1.ShardsGrpc;
 
 /**
- * Keeps one channel to a healthy member.
+ * Keeps one channel to a healthy member, and starts calls on it.
  *
- * <p>gRPC keeps using a connection whose peer is frozen or gone. So this class probes the member, and after any failure
- * closes the channel, which makes all its calls fail over. It dials again even if there is only one address, because
- * that may lead to another member.
+ * <p>gRPC keeps using a connection whose peer is frozen or gone. So the {@link Session} checks the member, and after
+ * any failure has the channel replaced, which makes all its calls fail over.
  */
 final class Connection {
-  private static final int RESPONSE_BYTES_MAX = 64 << 20;
-  /** A channel that delivers this much during a probe is busy, and not dead. */
-  private static final int BUSY_BYTES = 16 << 10;
+  /** A member serves 4,096 calls on a connection. Streams leave some to unary calls, and both leave some to upkeep. */
+  private static final int STREAMS_MAX = 3584;
+  private static final int CALLS_MAX = 3968;
+  private static final Set<MethodDescriptor<?, ?>> UPKEEP = Set.of(
+      SessionGrpc.getOpenMethod(),
+      ShardsGrpc.getRenewMethod(),
+      LocksGrpc.getExtendMethod(),
+      LocksGrpc.getReleaseMethod(),
+      RegistryGrpc.getDeregisterMethod());
 
-  /** A channel that has passed a probe. Completing {@code abandoned} replaces it. */
-  record Member(ManagedChannel channel, CompletableFuture<Void> abandoned) {}
-
-  /** Loads the TLS settings. It runs for each connection, so that renewed certificates apply. */
-  interface Security {
-    ChannelCredentials load() throws IOException;
-  }
-
-  private final List<String> addresses;
-  private final Security security;
-  private final Duration probeTimeout;
-  private final ReceivedBytes received = new ReceivedBytes();
-  private final Context.CancellableContext context = Context.ROOT.withCancellation();
-  private volatile CompletableFuture<Member> healthy = new CompletableFuture<>();
-  private volatile QuorateException lastFailure;
+  /** Completes when a member first serves the client, and fails if its settings are wrong. */
+  final CompletableFuture<Void> worked = new CompletableFuture<>();
+  final Set<Consumer<ConnectionState>> observers = new HashSet<>();
+  private final Loop loop;
+  private final MemberDialer dialer;
+  private final Login login;
+  private final Set<CompletableFuture<Void>> pauses = new LinkedHashSet<>();
+  private Runnable onOpened;
+  private Consumer<QuorateException> onLost;
+  private ManagedChannel channel;
+  private int openCalls;
   private int failures;
+  private volatile ConnectionState state = ConnectionState.RECONNECTING;
+  private volatile QuorateException fault = new QuorateException(Kind.UNAVAILABLE, "no member has responded yet");
 
-  Connection(List<String> addresses, Security security, Duration ttl) {
-    this.addresses = new ArrayList<>(addresses);
-    this.security = security;
-    // A lease must outlast the detection of a fault, and another attempt that reaches the faulty member.
-    probeTimeout = Duration.ofMillis(Math.max(1000, Math.min(ttl.toMillis() / 5, 8000)));
-    Collections.shuffle(this.addresses);
+  /** {@code login} may be null. */
+  Connection(Loop loop, MemberDialer dialer, Login login) {
+    this.loop = loop;
+    this.dialer = dialer;
+    this.login = login;
   }
 
-  /** Starts to connect. A failure that is {@code fatal} ends the attempts, and is thrown by {@link #member}. */
-  void start(Predicate<QuorateException> fatal) {
-    Task.THREADS.execute(context.wrap(() -> {
-      try {
-        while (true) {
-          lastFailure = useUntilFailure(addresses.get(0));
-          if (fatal.test(lastFailure)) {
-            throw lastFailure;
-          }
-          Collections.rotate(addresses, -1);
-          Waits.backOff(failures++);
+  void start(Runnable onOpened, Consumer<QuorateException> onLost) {
+    this.onOpened = onOpened;
+    this.onLost = onLost;
+    dial(Duration.ZERO);
+  }
+
+  ConnectionState state() {
+    return state;
+  }
+
+  /** Returns why no member serves the client, or null. */
+  QuorateException fault() {
+    return fault;
+  }
+
+  boolean isOpen() {
+    return channel != null;
+  }
+
+  boolean isClosed() {
+    return state == ConnectionState.CLOSED;
+  }
+
+  long receivedBytes() {
+    return dialer.received.bytes();
+  }
+
+  /** Returns the header that new calls carry, or null. */
+  String credential() {
+    return login == null ? null : login.header();
+  }
+
+  Pending<Void> probe() {
+    return dialer.probe(channel, Duration.ofMinutes(5));
+  }
+
+  /** Starts a call, which fails at once and without effect if there is no channel. The deadline may be null. */
+  <Q, R> Rpc<Q, R> call(MethodDescriptor<Q, R> method, Q request, Deadline deadline, Consumer<R> onMessage) {
+    var rpc = new Rpc<Q, R>(loop);
+    int limit = onMessage == null ? CALLS_MAX : STREAMS_MAX;
+    if (channel == null) {
+      rpc.giveUp(fault);
+    } else if (openCalls >= limit && !UPKEEP.contains(method)) {
+      rpc.giveUp(new QuorateException(Kind.OVERLOADED, "the client has reached its limit of " + limit + " open calls"));
+    } else {
+      ManagedChannel used = channel;
+      openCalls++;
+      var options = CallOptions.DEFAULT.withCallCredentials(login).withDeadline(deadline);
+      rpc.start(used, method, options, request, onMessage);
+      rpc.then(response -> openCalls--, error -> {
+        openCalls--;
+        // Another member may accept the credential, for example if this one lacks the issuer's new key.
+        if (channel == used && (error.isTransportFailure() || error.kind() == Kind.AUTH_FAILED)) {
+          replace(error);
         }
-      } catch (RuntimeException error) {
-        healthy.completeExceptionally(error);
-      }
-    }));
+      });
+    }
+    return rpc;
   }
 
-  /** Waits for a healthy member. A request that fails here has not been sent. */
-  Member member(Deadline deadline) {
-    if (context.isCancelled()) {
-      throw new QuorateException(Kind.CANCELLED, "the client is closed");
+  /** Runs {@code retry} after a backoff, or as soon as there is a new channel. */
+  void backOff(int failuresOfWork, Runnable retry) {
+    var pause = loop.delay(Retries.backOff(failuresOfWork));
+    pauses.add(pause);
+    pause.thenRun(() -> {
+      pauses.remove(pause);
+      loop.execute(retry);
+    });
+  }
+
+  void onServing() {
+    fault = null;
+    enter(ConnectionState.CONNECTED);
+    worked.complete(null);
+  }
+
+  /** Records that the channel has lasted for a heartbeat, so that its successor is dialled promptly. */
+  void onStable() {
+    failures = 0;
+  }
+
+  void replace(QuorateException reason) {
+    if (channel != null) {
+      record(reason);
+      drop(ConnectionState.RECONNECTING);
+      dial(Retries.backOff(failures++));
     }
-    var next = healthy;
-    if (!Waits.await(deadline, next)) {
-      throw new QuorateException(Kind.UNAVAILABLE, "no member is reachable and has a quorum", lastFailure);
-    }
-    return next.join();
   }
 
   void close() {
-    context.cancel(null);
+    fault = QuorateException.closed();
+    dialer.stop();
+    drop(ConnectionState.CLOSED);
+    endPauses();
   }
 
-  private QuorateException useUntilFailure(String address) {
-    ManagedChannel channel;
-    try {
-      String target = "dns:///" + address.replace("[", "%5B").replace("]", "%5D");
-      var builder = Grpc.newChannelBuilder(target, security.load());
-      // A name may have several addresses, of which the first belongs to a frozen member.
-      var shuffled = Map.of("pick_first", Map.of("shuffleAddressList", true));
-      builder.defaultServiceConfig(Map.of("loadBalancingConfig", List.of(shuffled)));
-      channel = builder.maxInboundMessageSize(RESPONSE_BYTES_MAX).intercept(received).build();
-    } catch (IOException | IllegalArgumentException error) {
-      return new QuorateException(Kind.AUTH_FAILED, "cannot set up a channel to " + address + ": " + error, error);
+  private void dial(Duration delay) {
+    dialer.start(delay, found -> {
+      channel = found;
+      onOpened.run();
+      endPauses();
+    }, this::record);
+  }
+
+  private void record(QuorateException error) {
+    // Once the client has worked, a misconfigured member is only a reason to try the next one.
+    if (Retries.isFinal(error, Retries.Phase.CONNECTING)) {
+      worked.completeExceptionally(error);
     }
-    var member = new Member(channel, new CompletableFuture<>());
-    try {
-      while (isServing(channel)) {
-        healthy.complete(member);
-        if (Waits.await(Waits.after(probeTimeout.dividedBy(4)), member.abandoned())) {
-          break;
-        }
-        failures = 0;
-      }
-      return new QuorateException(Kind.UNAVAILABLE, address + " does not serve requests");
-    } catch (StatusRuntimeException error) {
-      for (Throwable cause = error; cause != null; cause = cause.getCause()) {
-        if (cause instanceof SSLException) {
-          return new QuorateException(Kind.AUTH_FAILED, "TLS with " + address + " failed", cause);
-        }
-      }
-      return QuorateException.from(error);
-    } finally {
-      if (healthy.isDone()) {
-        healthy = new CompletableFuture<>();
-      }
+    Kind kind = Retries.isFinal(error, Retries.Phase.CALLING) || error.isAmbiguous() ? Kind.UNAVAILABLE : error.kind();
+    fault = new QuorateException(kind, "no member serves the client; last failure: " + error.getMessage(), error);
+  }
+
+  private void drop(ConnectionState next) {
+    if (channel != null) {
       channel.shutdownNow();
+      channel = null;
+    }
+    enter(next);
+    onLost.accept(fault);
+  }
+
+  private void enter(ConnectionState next) {
+    if (state != next) {
+      state = next;
+      List.copyOf(observers).forEach(observer -> observer.accept(next));
     }
   }
 
-  private boolean isServing(ManagedChannel channel) {
-    var health = HealthGrpc.newBlockingStub(channel).withDeadline(Waits.after(probeTimeout));
-    long before = received.bytes();
-    try {
-      return health.check(HealthCheckRequest.getDefaultInstance()).getStatus() == ServingStatus.SERVING;
-    } catch (StatusRuntimeException error) {
-      // On a slow link, the probe waits behind a large response, which would do the same on any new channel.
-      if (error.getStatus().getCode() == Status.Code.DEADLINE_EXCEEDED && received.bytes() - before >= BUSY_BYTES) {
-        return true;
-      }
-      throw error;
-    }
+  private void endPauses() {
+    List.copyOf(pauses).forEach(pause -> pause.complete(null));
   }
 }

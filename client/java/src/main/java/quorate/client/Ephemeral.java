@@ -1,45 +1,39 @@
 package quorate.client;
 
-import quorate.client.QuorateException.Kind;
-import quorate.client.v1.CreateRequest;
+import quorate.client.v1.Create;
 import quorate.client.v1.Guard;
-import quorate.client.v1.Lease;
 import quorate.client.v1.NodeAtZxid;
-import quorate.client.v1.RenewResponse;
-import quorate.client.v1.ZnodesGrpc;
+import quorate.client.v1.Request;
 
 /** An ephemeral node. If it expires or another client deletes it, it is lost, and is not created again. */
 public final class Ephemeral extends LeasedNode {
   private final Chroot chroot;
-  private final CreateRequest.Builder request;
+  private final Create request;
 
-  Ephemeral(Calls calls, Chroot chroot, CreateRequest.Builder request) {
-    super(calls, "the ephemeral node " + request.getPath());
+  Ephemeral(Session session, Chroot chroot, Create request) {
+    super(session, "the ephemeral node " + request.getPath());
     this.chroot = chroot;
-    this.request = request.setTtlMs(calls.ttl.toMillis());
+    this.request = request;
   }
 
   /** Returns the node's path, which includes the number of a sequential node. */
   public String path() {
-    return chroot.toClient(lease.getPath());
+    return chroot.toClient(granted.join().getPath());
   }
 
   @Override
-  Lease create() {
-    // Creating the node again would undo another client's deletion.
-    if (lease != null) {
-      throw new QuorateException(Kind.NO_NODE, path() + " was deleted right after its creation");
-    }
-    return calls.write(ZnodesGrpc.getCreateMethod(), id -> request.setRequestId(id).build()).getLease();
+  void join() {
+    create(Request.newBuilder().setCreate(request), error -> retry(error, this::join));
   }
 
   @Override
-  boolean isHeld(RenewResponse response) {
-    return response.getRegistered();
+  void onCreated() {
+    grant(this::onCreated);
   }
 
   @Override
   Guard guard() {
-    return Guard.newBuilder().setCreated(NodeAtZxid.newBuilder().setPath(lease.getPath()).setZxid(token())).build();
+    var own = NodeAtZxid.newBuilder().setPath(granted.join().getPath()).setZxid(token());
+    return Guard.newBuilder().setCreated(own).build();
   }
 }

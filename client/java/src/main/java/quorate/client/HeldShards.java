@@ -12,12 +12,18 @@ import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import quorate.client.v1.RenewRequest;
+import quorate.client.v1.RenewResponse;
 import quorate.client.v1.ShardGrant;
 import quorate.client.v1.ShardPlacement;
 
 /** Turns the grants in renewals into calls of a {@link ShardListener}, and their results into the next request. */
 final class HeldShards {
+  /** How long a revoked shard stays valid. */
+  private static final Duration REVOCATION_TIMEOUT = Duration.ofSeconds(10);
+  private static final ThreadLocal<HeldShards> CALLING = new ThreadLocal<>();
+
   final int count;
+  private final Loop loop;
   private final ServiceName service;
   private final ShardPlacement placement;
   private final ShardListener listener;
@@ -26,9 +32,9 @@ final class HeldShards {
   /** The end of each shard's last unloading, for which its next loading waits. */
   private final Map<Integer, CompletableFuture<Void>> unloaded = new HashMap<>();
   private Set<Shard> listed = Set.of();
-  private volatile CompletableFuture<Void> changed = new CompletableFuture<>();
 
-  HeldShards(ServiceName service, int count, ShardPlacement placement, ShardListener listener) {
+  HeldShards(Loop loop, ServiceName service, int count, ShardPlacement placement, ShardListener listener) {
+    this.loop = loop;
     this.service = service;
     this.count = count;
     this.placement = placement;
@@ -43,18 +49,23 @@ final class HeldShards {
     return latest.values().stream().filter(Shard::isServing).sorted(Comparator.comparingInt(Shard::number)).toList();
   }
 
-  /** Returns a future that completes when there is more to report. Call it before {@link #report}. */
-  CompletableFuture<Void> nextChange() {
-    changed = new CompletableFuture<>();
-    return changed;
+  /** Returns whether the listener runs on this thread, which therefore must not wait for the shards. */
+  boolean isCalling() {
+    return CALLING.get() == this;
   }
 
-  void wake() {
-    changed.complete(null);
+  boolean areReleased() {
+    return listed.stream().allMatch(shard -> shard.isReleased);
   }
 
-  RenewRequest.Builder report() {
+  void revokeAll() {
+    listed.forEach(shard -> shard.stopping.complete(null));
+  }
+
+  RenewRequest.Builder report(Duration ttl) {
     var request = RenewRequest.newBuilder().setShardCount(count).setPlacement(placement);
+    // The client enforces the timeout itself, and may need a failover to report the release.
+    request.setRevocationTimeoutMs((int) REVOCATION_TIMEOUT.plus(ttl).toMillis());
     for (Shard shard : listed) {
       if (shard.isReleased) {
         request.addReleased(shard.grant);
@@ -65,9 +76,9 @@ final class HeldShards {
     return request;
   }
 
-  void update(Renewer.Renewal renewal) {
+  void update(RenewResponse held, Renewer renewer) {
     var current = new HashSet<Shard>();
-    for (ShardGrant grant : renewal.held().getShardsList()) {
+    for (ShardGrant grant : held.getShardsList()) {
       Shard known = latest.get(grant.getShard());
       boolean isNew = known == null || known.token() < grant.getToken();
       Shard shard = isNew ? new Shard(service, grant) : known;
@@ -75,12 +86,11 @@ final class HeldShards {
         continue;
       }
       current.add(shard);
-      shard.extend(renewal.validUntil());
       if (grant.getRevoked()) {
         shard.stopping.complete(null);
       }
       if (isNew) {
-        start(shard);
+        start(shard, renewer);
       }
     }
     listed.stream().filter(shard -> !current.contains(shard)).forEach(Shard::end);
@@ -95,38 +105,61 @@ final class HeldShards {
     return CompletableFuture.allOf(unloaded.values().toArray(CompletableFuture<?>[]::new));
   }
 
-  private void start(Shard shard) {
+  private void start(Shard shard, Renewer renewer) {
+    shard.begin(renewer.validity());
     latest.put(shard.number(), shard);
+    var loaded = new CompletableFuture<Void>();
     var previous = unloaded.getOrDefault(shard.number(), CompletableFuture.completedFuture(null));
-    var loaded = previous.thenRunAsync(() -> load(shard), Task.THREADS);
-    unloaded.put(shard.number(), loaded.runAfterBothAsync(shard.stopping, () -> unload(shard), Task.THREADS));
+    previous.thenRunAsync(() -> load(shard, 0, loaded), Callbacks.HOLDERS);
+    loaded.thenRunAsync(renewer::wake, loop);
+    var returned = loaded.runAfterBothAsync(shard.stopping, () -> unload(shard), Callbacks.HOLDERS);
+    unloaded.put(shard.number(), returned);
+
+    // The cluster stops renewing a lease whose release is overdue. So a slow listener loses this shard instead of all.
+    shard.stopping.thenCompose(revoked -> loop.atMost(REVOCATION_TIMEOUT, shard.ended)).thenRun(shard::end);
+    Duration timeToStop = renewer.ttl().dividedBy(10);
+    var stopped =
+        shard.ended.thenCompose(lost -> loop.atMost(timeToStop, CompletableFuture.allOf(returned, shard.end())));
+    stopped.thenRunAsync(() -> {
+      shard.isReleased = true;
+      renewer.wake();
+    }, loop);
   }
 
-  private void load(Shard shard) {
-    for (int failures = 0; shard.isValid() && !shard.stopping.isDone(); failures++) {
-      try {
-        listener.load(shard);
-        shard.isLoaded = true;
-        wake();
+  private void load(Shard shard, int failures, CompletableFuture<Void> done) {
+    if (shard.isValid() && !shard.stopping.isDone()) {
+      shard.isLoaded = call("load", shard, listener::load);
+      if (!shard.isLoaded) {
+        var pause = loop.atMost(Duration.ofSeconds(1L << Math.min(failures, 5)), shard.stopping);
+        pause.thenRunAsync(() -> load(shard, failures + 1, done), Callbacks.HOLDERS);
         return;
-      } catch (Exception | Error error) {
-        // An Error would vanish in the future, and the shard would never be released.
-        Task.LOG.log(Level.ERROR, "cannot load shard " + shard.number() + " of " + service, error);
-        Waits.awaitQuietly(Duration.ofSeconds(1L << Math.min(failures, 5)), shard.stopping);
       }
     }
+    done.complete(null);
   }
 
   private void unload(Shard shard) {
-    try {
-      if (shard.isLoaded) {
-        listener.unload(shard);
-      }
-    } catch (Exception | Error error) {
-      Task.LOG.log(Level.ERROR, "cannot unload shard " + shard.number() + " of " + service, error);
+    if (shard.isLoaded) {
+      call("unload", shard, listener::unload);
     }
     shard.end();
-    shard.isReleased = true;
-    wake();
+  }
+
+  private boolean call(String verb, Shard shard, Step step) {
+    CALLING.set(this);
+    try {
+      step.run(shard);
+      return true;
+    } catch (Exception | Error error) {
+      // An Error would vanish in the future.
+      Task.LOG.log(Level.ERROR, "cannot " + verb + " shard " + shard.number() + " of " + service, error);
+      return false;
+    } finally {
+      CALLING.remove();
+    }
+  }
+
+  private interface Step {
+    void run(Shard shard) throws Exception;
   }
 }

@@ -1,9 +1,7 @@
 package quorate.client;
 
-import io.grpc.Deadline;
 import java.time.Duration;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.TimeUnit;
 import quorate.client.v1.Guard;
 
 /**
@@ -12,10 +10,11 @@ import quorate.client.v1.Guard;
  * {@link #token}.
  */
 public abstract sealed class Holding permits LeasedNode, Shard {
-  private final CompletableFuture<Void> lost = new CompletableFuture<>();
-  /** Null until the first grant. */
-  private Deadline validUntil;
-  private boolean hasEnded;
+  /** The library's own counterpart of {@link #lost}. Any thread may complete it. */
+  final CompletableFuture<Void> ended = new CompletableFuture<>();
+  private final Signal lost = new Signal(Callbacks.HOLDERS, this::remaining);
+  /** Null until the grant. */
+  private volatile Validity validity;
 
   Holding() {}
 
@@ -28,42 +27,37 @@ public abstract sealed class Holding permits LeasedNode, Shard {
   }
 
   /** Returns how long this is held without a further renewal, or zero if it is lost. */
-  public final synchronized Duration remaining() {
-    if (hasEnded || validUntil == null) {
+  public final Duration remaining() {
+    if (lost.hasFired() || validity == null) {
       return Duration.ZERO;
     }
-    return Duration.ofNanos(Math.max(0, validUntil.timeRemaining(TimeUnit.NANOSECONDS)));
+    Duration remaining = validity.remaining();
+    if (remaining.isZero()) {
+      end();
+    }
+    return remaining;
   }
 
-  /** Returns a future that completes when this is lost or released. */
+  /**
+   * Returns a future that completes when this is lost or released. It is done as soon as {@link #isValid} is false, and
+   * polling it takes no memory.
+   */
   public final CompletableFuture<Void> lost() {
-    // Each caller gets its own thread, so that a slow callback delays no other.
-    return lost.thenRunAsync(() -> {}, Task.THREADS);
+    return lost.future();
   }
 
   abstract Guard guard();
 
-  final synchronized void extend(Deadline deadline) {
-    if (validUntil == null) {
-      validUntil = deadline;
-      Waits.schedule(remaining(), this::checkExpiry);
-    } else if (isValid() && validUntil.isBefore(deadline)) {
-      validUntil = deadline;
-    }
+  final void begin(Validity period) {
+    validity = period;
+    period.add(this);
+    ended.thenRun(() -> period.remove(this));
   }
 
-  final void end() {
-    synchronized (this) {
-      hasEnded = true;
-    }
-    lost.complete(null);
-  }
-
-  private void checkExpiry() {
-    if (isValid()) {
-      Waits.schedule(remaining(), this::checkExpiry);
-    } else {
-      end();
-    }
+  /** Ends the holding. The result completes when the callbacks of {@link #lost} have returned. */
+  final CompletableFuture<Void> end() {
+    var reported = lost.fire(null);
+    ended.complete(null);
+    return reported;
   }
 }

@@ -1,115 +1,248 @@
 package quorate.client;
 
 import io.grpc.Deadline;
-import java.time.Duration;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
+import java.util.function.Consumer;
 import quorate.client.QuorateException.Kind;
-import quorate.client.v1.Lease;
-import quorate.client.v1.RenewRequest;
-import quorate.client.v1.RenewResponse;
+import quorate.client.v1.Created;
+import quorate.client.v1.Request;
 
-/** A node that exists while this client renews its lease: an ephemeral node, or a place in a lock's queue. */
+/** A node that exists while this client renews it: an ephemeral node, or a place in a lock's queue. */
 public abstract sealed class LeasedNode extends Holding implements AutoCloseable permits Ephemeral, Lock {
-  final Calls calls;
-  volatile Lease lease;
-  private final Task task;
-  private final CompletableFuture<Void> granted = new CompletableFuture<>();
-  private final CompletableFuture<Void> closed = new CompletableFuture<>();
+  final Session session;
+  final Task task;
+  /** Completes with the node that is held, and fails if the handle ends before that. */
+  final CompletableFuture<Created> granted = new CompletableFuture<>();
+  /** The node, while it is known to exist. */
+  Created node;
+  private final Loop loop;
+  /** Completes when the holder has stopped working. */
+  private final CompletableFuture<Void> stopped = new CompletableFuture<>();
+  private Operation creation;
+  private boolean isReleasing;
+  private QuorateException failure;
+  /** When a denial that continues ends the handle's claim, or null. */
+  private Deadline deniedUntil;
 
-  LeasedNode(Calls calls, String name) {
-    this.calls = calls;
-    task = new Task(calls, name);
+  LeasedNode(Session session, String name) {
+    this.session = session;
+    loop = session.calls.loop;
+    task = new Task(session.calls, this, name);
   }
 
   @Override
   public final long token() {
-    return lease.getToken();
+    return granted.join().getStat().getCzxid();
   }
 
   /** Returns the error from which the renewals are trying to recover. */
   public final Optional<QuorateException> fault() {
-    return task.fault();
+    return task.fault().or(() -> ended.isDone() ? Optional.empty() : session.fault());
   }
 
-  /** Deletes the node, and waits for that for at most half the TTL. During an outage, it expires instead. */
+  /**
+   * Deletes the node, and waits for that for at most half the TTL. The callbacks of {@link #lost} run first, and get a
+   * tenth of the TTL. During an outage, the node expires instead.
+   */
   @Override
   public final void close() {
-    Waits.awaitQuietly(calls.ttl.dividedBy(2), task.stop());
+    // The caller may be such a callback.
+    if (ended.isDone()) {
+      stopped.complete(null);
+    }
+    Waits.awaitQuietly(session.calls.ttl.dividedBy(2), task.stop());
   }
 
-  /** Creates the node with a new lease. */
-  abstract Lease create();
+  /** Starts an attempt to create the node. */
+  abstract void join();
 
-  abstract boolean isHeld(RenewResponse response);
+  /** Continues when the node exists. */
+  abstract void onCreated();
+
+  /** Stops waiting for a grant. */
+  void onLeft() {}
+
+  /** Handles a denial that has lasted for a TTL. */
+  void onDenied() {}
+
+  final void start() {
+    task.start(() -> {
+      session.nodes.add(this);
+      rejoin();
+      // The release lets the next holder start. So this one first gets the time to stop that an expiry would leave it.
+      ended.thenRunAsync(() -> loop.atMost(session.ttl().dividedBy(10), stopped).thenRun(this::release), loop);
+    }, this::stop);
+  }
 
   /** Returns whether the node is held by {@code heldBy}. Fails unless the cluster responds by {@code startedBy}. */
   final boolean acquire(Deadline startedBy, Deadline heldBy) {
-    lost().thenRun(task::cancel);
-    task.start(this::run, () -> {
-      end();
-      closed.complete(null);
-      task.cancel();
-    });
-    task.awaitEstablished(startedBy);
+    Waits.checkCancelled();
+    start();
+    task.awaitEstablished(startedBy, this::fault);
     try {
-      if (!Waits.await(heldBy, granted, task.finished)) {
+      if (!Waits.await(heldBy, granted)) {
         close();
         return false;
       }
-      if (!granted.isDone()) {
-        throw new QuorateException(Kind.CANCELLED, "the client is closed");
-      }
       return true;
-    } catch (RuntimeException error) {
+    } catch (QuorateException error) {
       task.stop();
-      throw error;
+      throw error.rethrown();
     }
   }
 
-  private void run() {
-    // A waiter that loses its place has promised nothing yet, so it joins the queue again.
-    while (!granted.isDone() && !Waits.isCancelled()) {
-      try {
-        keep(new Renewer(calls, this::create));
-      } catch (QuorateException error) {
-        if (error.kind() != Kind.SESSION_EXPIRED) {
-          task.failed(error);
-        }
+  /** Returns whether the application may still rely on the node. */
+  final boolean isInUse() {
+    return granted.isDone() && !isReleasing;
+  }
+
+  final void rejoin() {
+    if (!ended.isDone()) {
+      join();
+    }
+  }
+
+  /** Sends a write whose last result is the node. It has no deadline: only its reply lets the client delete it. */
+  final void create(Request.Builder request, Consumer<QuorateException> onRejected) {
+    creation = session.submit(new Operation(Operation.Origin.HOLDER, request));
+    creation.then(reply -> {
+      creation = null;
+      var results = reply.getWrite().getMulti().getResultsList();
+      node = (results.isEmpty() ? reply.getWrite() : results.get(results.size() - 1)).getCreated();
+      if (isReleasing) {
+        release();
+      } else {
+        onCreated();
+      }
+    }, error -> {
+      creation = null;
+      if (isReleasing) {
+        finish();
+      } else {
+        onRejected.accept(error);
+      }
+    });
+  }
+
+  /** Gives the node to the application, or runs {@code retry} later if the session may have expired. */
+  final void grant(Runnable retry) {
+    if (session.validity().hasEnded()) {
+      retry(new QuorateException(Kind.UNAVAILABLE, "the session's renewal is overdue"), retry);
+    } else if (!ended.isDone()) {
+      begin(session.validity());
+      granted.complete(node);
+      task.succeeded();
+    }
+  }
+
+  /** Runs {@code step} after a backoff, unless the error is final or the node has changed by then. */
+  final void retry(QuorateException error, Runnable step) {
+    Created before = node;
+    task.failed(error, () -> {
+      if (node == before && !ended.isDone()) {
+        step.run();
+      }
+    }, this::fail);
+  }
+
+  final void fail(QuorateException error) {
+    failure = error;
+    stop();
+  }
+
+  /** Reads the node, to notice its deletion or a withdrawn right. */
+  final CompletableFuture<?> check() {
+    Created checked = node;
+    if (checked == null || ended.isDone()) {
+      return CompletableFuture.completedFuture(null);
+    }
+    var request = Request.newBuilder().setConsistency(Session.LOCAL_READ);
+    request.getExistsBuilder().setPath(checked.getPath());
+    return session.submit(new Operation(Operation.Origin.HOLDER, request)).result.whenComplete((reply, error) -> {
+      if (node != checked) {
+        return;
+      }
+      if (error != null) {
+        onCheckFailed((QuorateException) error);
+      } else if (reply.getRead().getExists().getCzxid() != checked.getStat().getCzxid()) {
+        onNodeGone();
+      } else if (deniedUntil != null) {
+        deniedUntil = null;
+        task.interrupted(null);
+      }
+    });
+  }
+
+  final void onNodeGone() {
+    if (node == null) {
+      return;
+    }
+    node = null;
+    deniedUntil = null;
+    onLeft();
+    if (granted.isDone() || ended.isDone()) {
+      finish();
+    } else {
+      // A waiter that loses its place has promised nothing yet, so it joins the queue again.
+      loop.execute(this::rejoin);
+    }
+  }
+
+  private void onCheckFailed(QuorateException error) {
+    if (error.kind() == Kind.NO_NODE) {
+      onNodeGone();
+    } else if (error.kind() == Kind.NO_AUTH) {
+      task.interrupted(error);
+      session.calls.retryLog.report(error);
+      if (deniedUntil == null) {
+        deniedUntil = Waits.after(session.validity().remaining());
+      } else if (deniedUntil.isExpired()) {
+        onDenied();
       }
     }
   }
 
-  private void keep(Renewer renewer) {
-    lease = renewer.lease;
-    try {
-      while (true) {
-        try {
-          var renewal = renewer.renew(RenewRequest.newBuilder(), new CompletableFuture<>()).orElseThrow();
-          boolean isHeld = isHeld(renewal.held());
-          if (!renewal.held().getRegistered() || (granted.isDone() && !isHeld)) {
-            return;
-          }
-          // A response that is read after a long pause grants nothing.
-          if (renewal.validUntil().isExpired()) {
-            continue;
-          }
-          if (isHeld) {
-            extend(renewal.validUntil());
-            granted.complete(null);
-          }
-          task.succeeded();
-        } catch (QuorateException error) {
-          task.failed(error);
-        }
-      }
-    } finally {
-      // The release lets the next holder start. So this one first gets the time to stop that an expiry would leave it.
-      if (granted.isDone()) {
-        end();
-        Waits.awaitQuietly(Duration.ofMillis(lease.getTtlMs() / 10), closed);
-      }
-      renewer.release();
+  private void stop() {
+    end().thenRun(() -> stopped.complete(null));
+    if (!granted.isDone()) {
+      // The caller need not wait for the clean-up, which an outage can delay.
+      loop.execute(() -> {
+        var error = failure != null ? failure : QuorateException.closed();
+        granted.completeExceptionally(error);
+        task.established.completeExceptionally(error);
+      });
     }
+  }
+
+  private void release() {
+    isReleasing = true;
+    onLeft();
+    if (node != null) {
+      session.nodes.release(node).then(reply -> finish(), this::onReleaseFailed);
+    } else if (creation == null) {
+      finish();
+    } else if (!creation.mayHaveApplied) {
+      creation.giveUp(QuorateException.closed());
+    }
+  }
+
+  private void onReleaseFailed(QuorateException error) {
+    if (node == null) {
+      return;
+    }
+    if (error.kind() == Kind.NO_AUTH) {
+      session.nodes.onReleaseDenied(this);
+    }
+    // The session outlives the handle, so the node would never expire. A failed guard shows that it is gone.
+    task.failed(error, this::release, gone -> finish());
+  }
+
+  private void finish() {
+    node = null;
+    end();
+    stopped.complete(null);
+    session.nodes.remove(this);
+    task.finish(task.established.isDone() ? null : failure);
   }
 }

@@ -1,20 +1,24 @@
 package quorate.client;
 
 import io.grpc.CallCredentials;
+import io.grpc.Deadline;
 import io.grpc.Metadata;
 import java.io.IOException;
 import java.lang.System.Logger.Level;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.time.Duration;
 import java.util.Base64;
 import java.util.concurrent.Executor;
 
-/** Sends a token or a password with each call. A file is read each time, so that a renewal applies at once. */
+/** Sends a token or a password with each call. A file is read again regularly, so that a renewal applies. */
 final class Login extends CallCredentials {
   private static final Metadata.Key<String> HEADER = Metadata.Key.of("authorization", Metadata.ASCII_STRING_MARSHALLER);
+  private static final Duration READ_INTERVAL = Duration.ofMillis(200);
 
   private final Path file;
+  private volatile Deadline nextRead = Waits.after(Duration.ZERO);
   private volatile String header;
 
   Login(String credential) {
@@ -30,14 +34,21 @@ final class Login extends CallCredentials {
 
   @Override
   public void applyRequestMetadata(RequestInfo request, Executor executor, MetadataApplier applier) {
-    Task.THREADS.execute(() -> {
-      var headers = new Metadata();
-      headers.put(HEADER, current());
-      applier.apply(headers);
-    });
+    var headers = new Metadata();
+    headers.put(HEADER, header);
+    applier.apply(headers);
   }
 
-  private String current() {
+  /** Returns the last header that was read. The next read runs in the background, because a disk can stall. */
+  String header() {
+    if (file != null && nextRead.isExpired()) {
+      nextRead = Waits.never();
+      Task.THREADS.execute(this::read);
+    }
+    return header;
+  }
+
+  void read() {
     try {
       if (file != null) {
         header = headerFor(Files.readString(file));
@@ -46,7 +57,7 @@ final class Login extends CallCredentials {
       // The file may be missing or empty while it is rewritten.
       Task.LOG.log(Level.DEBUG, "keeping the previous credential", error);
     }
-    return header;
+    nextRead = Waits.after(READ_INTERVAL);
   }
 
   private static String headerFor(String credential) {

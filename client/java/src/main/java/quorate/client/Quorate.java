@@ -1,6 +1,5 @@
 package quorate.client;
 
-import com.google.protobuf.ByteString;
 import io.grpc.ChannelCredentials;
 import io.grpc.ClientInterceptor;
 import io.grpc.ManagedChannelBuilder;
@@ -10,32 +9,29 @@ import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;
 import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicReference;
+import java.util.function.BiConsumer;
 import java.util.function.Consumer;
+import java.util.stream.Stream;
 import quorate.client.QuorateException.Kind;
-import quorate.client.v1.Child;
+import quorate.client.v1.Acl;
+import quorate.client.v1.Create;
 import quorate.client.v1.CreateMode;
-import quorate.client.v1.CreateRequest;
-import quorate.client.v1.DeleteRequest;
 import quorate.client.v1.ElectionsGrpc;
-import quorate.client.v1.ExistsRequest;
-import quorate.client.v1.GetRequest;
 import quorate.client.v1.GetResponse;
 import quorate.client.v1.Holder;
 import quorate.client.v1.Instance;
 import quorate.client.v1.LeaderRequest;
 import quorate.client.v1.LeaderResponse;
-import quorate.client.v1.ListRequest;
+import quorate.client.v1.Lease;
+import quorate.client.v1.NodeAcl;
 import quorate.client.v1.ObserveLeaderRequest;
-import quorate.client.v1.Position;
-import quorate.client.v1.SetRequest;
 import quorate.client.v1.ShardPlacement;
 import quorate.client.v1.Stat;
-import quorate.client.v1.SyncRequest;
 import quorate.client.v1.WatchEvent;
 import quorate.client.v1.WatchKind;
-import quorate.client.v1.WatchRequest;
-import quorate.client.v1.ZnodesGrpc;
 
 /**
  * A client of a Quorate cluster, which all threads of a process can share.
@@ -48,13 +44,14 @@ import quorate.client.v1.ZnodesGrpc;
  *
  * <p>Calls block, and fail over between members until the {@linkplain QuorateBuilder#timeout timeout}. Reads are
  * linearizable, and each write takes effect once. Failures throw {@link QuorateException}. To cancel a call, interrupt
- * its thread, which stays interrupted, or cancel its gRPC context. A cancelled call leaves no lease behind.
+ * its thread, which stays interrupted, or cancel its gRPC context. A cancelled call leaves no lock behind.
+ *
+ * <p>An asynchronous call ignores interrupts and contexts: cancel its future instead. Unfinished calls can take effect
+ * in any order, because each is retried by itself. Their callbacks run on shared threads, and may call the client.
  */
 public final class Quorate implements AutoCloseable {
   /** The version that matches any version of a node. */
   public static final int ANY_VERSION = -1;
-  /** The largest unsigned ordinal, which is after all events of a transaction. */
-  private static final int END_OF_TRANSACTION = -1;
 
   static {
     GrpcProviders.registerMissing();
@@ -62,11 +59,19 @@ public final class Quorate implements AutoCloseable {
 
   final Calls calls;
   final RouteFeeds feeds;
+  private final Session session;
+  private final Nodes nodes;
+  private final ConfigValues configValues;
+  private final AtomicBoolean isClosing = new AtomicBoolean();
+  private final CompletableFuture<Void> closed = new CompletableFuture<>();
   private final Chroot chroot;
   private final String namespace;
 
-  Quorate(Calls calls, Chroot chroot, String namespace) {
-    this.calls = calls;
+  Quorate(Session session, Chroot chroot, String namespace) {
+    this.session = session;
+    calls = session.calls;
+    nodes = new Nodes(session, chroot);
+    configValues = new ConfigValues(nodes);
     this.chroot = chroot;
     this.namespace = namespace;
     feeds = new RouteFeeds(calls);
@@ -79,30 +84,22 @@ public final class Quorate implements AutoCloseable {
 
   /** Returns a node's data and metadata, and the zxid from which to watch it. */
   public GetResponse get(String path) {
-    return calls.idempotent(ZnodesGrpc.getGetMethod(), GetRequest.newBuilder().setPath(chroot.toServer(path)).build());
+    return nodes.get(path).await();
   }
 
   /** Returns a node's metadata, if it exists. */
   public Optional<Stat> exists(String path) {
-    var request = ExistsRequest.newBuilder().setPath(chroot.toServer(path)).build();
-    var response = calls.idempotent(ZnodesGrpc.getExistsMethod(), request);
-    return response.hasStat() ? Optional.of(response.getStat()) : Optional.empty();
+    return nodes.exists(path).await();
   }
 
   /** Returns the sorted names of a node's children. */
   public List<String> children(String path) {
-    var request = ListRequest.newBuilder().setPath(chroot.toServer(path)).build();
-    return calls.retry(Waits.after(calls.timeout), false, deadline -> {
-      var children = new ArrayList<Child>();
-      calls.stream(ZnodesGrpc.getListMethod(), request, deadline, part -> children.addAll(part.getChildrenList()));
-      return children.stream().map(Child::getName).toList();
-    });
+    return nodes.children(path).await();
   }
 
   /** Returns the current zxid. A watch from it reports every change that later reads do not show yet. */
   public long sync() {
-    var request = SyncRequest.newBuilder().setPath(chroot.root()).build();
-    return calls.idempotent(ZnodesGrpc.getSyncMethod(), request).getZxid();
+    return nodes.sync().await();
   }
 
   /** Creates a persistent node, whose parent must exist. */
@@ -112,67 +109,152 @@ public final class Quorate implements AutoCloseable {
 
   /** Creates a persistent, sequential or container node, and returns its path. */
   public String create(String path, byte[] data, CreateMode mode) {
-    var request = createRequest(path, data, mode);
-    return chroot.toClient(calls.write(ZnodesGrpc.getCreateMethod(), id -> request.setRequestId(id).build()).getPath());
+    return nodes.create(path, data, mode).await();
   }
 
   /** Creates an empty node and its ancestors below the chroot, unless they exist. */
   public void ensurePath(String path) {
-    if (exists(path).isPresent()) {
-      return;
-    }
-    try {
-      create(path, new byte[0]);
-    } catch (QuorateException error) {
-      int slash = path.lastIndexOf('/');
-      if (error.kind() == Kind.NO_NODE && slash > 0) {
-        ensurePath(path.substring(0, slash));
-        ensurePath(path);
-      } else if (error.kind() != Kind.NODE_EXISTS) {
-        throw error;
-      }
-    }
+    nodes.ensurePath(path);
   }
 
   /** Sets a node's data if it has this version, which may be {@link #ANY_VERSION}. Returns its new metadata. */
   public Stat set(String path, byte[] data, int version) {
-    var request = SetRequest.newBuilder().setPath(chroot.toServer(path)).setVersion(version);
-    request.setData(ByteString.copyFrom(data));
-    return calls.write(ZnodesGrpc.getSetMethod(), id -> request.setRequestId(id).build()).getStat();
+    return nodes.set(path, data, version).await();
   }
 
   /** Deletes a node without children if it has this version, which may be {@link #ANY_VERSION}. */
   public void delete(String path, int version) {
-    var request = DeleteRequest.newBuilder().setPath(chroot.toServer(path)).setVersion(version);
-    calls.write(ZnodesGrpc.getDeleteMethod(), id -> request.setRequestId(id).build());
+    nodes.delete(path, version).await();
+  }
+
+  /** Creates a persistent node, and its missing ancestors as empty nodes. */
+  public void createWithParents(String path, byte[] data) {
+    nodes.createWithParents(path, data);
+  }
+
+  /** Sets a node's data, or creates it as {@link #createWithParents} does. Returns its metadata. */
+  public Stat put(String path, byte[] data) {
+    return nodes.put(path, data);
+  }
+
+  /** Deletes a subtree of up to 100,000 nodes in one transaction, and returns their number. */
+  public int deleteRecursive(String path) {
+    return nodes.deleteRecursive(path).await();
+  }
+
+  /** Returns a node's access control list and metadata. */
+  public NodeAcl acl(String path) {
+    return nodes.acl(path).await();
+  }
+
+  /** Sets a node's access control list if that has this version, which may be {@link #ANY_VERSION}. */
+  public Stat setAcl(String path, Acl acl, int version) {
+    return nodes.setAcl(path, acl, version).await();
+  }
+
+  /** Returns a subtree with its values, each node before its descendants. The read is not atomic. */
+  public List<Node> tree(String path) {
+    return nodes.tree(path);
+  }
+
+  /** Does the same as {@link #get}, without blocking. */
+  public CompletableFuture<GetResponse> getAsync(String path) {
+    return nodes.get(path).async();
+  }
+
+  /** Does the same as {@link #exists}, without blocking. */
+  public CompletableFuture<Optional<Stat>> existsAsync(String path) {
+    return nodes.exists(path).async();
+  }
+
+  /** Does the same as {@link #children}, without blocking. */
+  public CompletableFuture<List<String>> childrenAsync(String path) {
+    return nodes.children(path).async();
+  }
+
+  /** Does the same as {@link #create(String, byte[])}, without blocking. */
+  public CompletableFuture<String> createAsync(String path, byte[] data) {
+    return nodes.create(path, data, CreateMode.CREATE_MODE_PERSISTENT).async();
+  }
+
+  /** Does the same as {@link #create(String, byte[], CreateMode)}, without blocking. */
+  public CompletableFuture<String> createAsync(String path, byte[] data, CreateMode mode) {
+    return nodes.create(path, data, mode).async();
+  }
+
+  /** Does the same as {@link #set}, without blocking. */
+  public CompletableFuture<Stat> setAsync(String path, byte[] data, int version) {
+    return nodes.set(path, data, version).async();
+  }
+
+  /** Does the same as {@link #delete}, without blocking. */
+  public CompletableFuture<Void> deleteAsync(String path, int version) {
+    return nodes.delete(path, version).async();
   }
 
   /** Starts a transaction. */
   public Transaction transaction() {
-    return new Transaction(calls, chroot);
+    return new Transaction(nodes);
   }
 
   /**
-   * Reports each change of a node or of its list of children after a zxid, once and in order. An event may omit a value
-   * above 1 KiB, and then has {@code getValue().getNotKept()} set.
+   * Reports each change of a node or of its list of children after a zxid, once and in order. An event lacks a value
+   * above 1 KiB if the node has since changed or been deleted, and then has {@code getValue().getNotKept()} set.
    */
   public Watch watch(String path, long afterZxid, Consumer<WatchEvent> listener) {
-    return watch(path, WatchKind.WATCH_KIND_PERSISTENT, afterZxid, listener);
+    return NodeEvents.watch(nodes, path, WatchKind.WATCH_KIND_PERSISTENT, afterZxid, listener);
   }
 
   /** Reports each creation, change and deletion in a subtree, as {@link #watch} does for one node. */
   public Watch watchTree(String path, long afterZxid, Consumer<WatchEvent> listener) {
-    return watch(path, WatchKind.WATCH_KIND_RECURSIVE, afterZxid, listener);
+    return NodeEvents.watch(nodes, path, WatchKind.WATCH_KIND_RECURSIVE, afterZxid, listener);
+  }
+
+  /** Loads a subtree, which need not exist yet, and keeps the copy current. */
+  public TreeCache cache(String path) {
+    return cache(path, (changed, node) -> {});
+  }
+
+  /**
+   * Does the same, and passes each loaded, changed or deleted node to the listener, one at a time. The copy waits for
+   * the listener, whose exceptions are logged.
+   */
+  public TreeCache cache(String path, BiConsumer<String, Optional<Node>> listener) {
+    return new TreeCache(nodes, path, true, listener);
+  }
+
+  /** Returns a configuration value, if it is set. Neither the chroot nor the namespace applies to its name. */
+  public Optional<ConfigValue> config(String name) {
+    return configValues.get(name);
+  }
+
+  /** Sets a configuration value of up to 64 KiB, and returns its revision. */
+  public int putConfig(String name, byte[] value) {
+    return configValues.put(name, value);
+  }
+
+  /**
+   * Reports a configuration value before it returns, and then its changes. It may skip a revision that has been
+   * replaced. Neither a gap nor the listener's exception ends this watch.
+   */
+  public Watch watchConfig(String name, Consumer<Optional<ConfigValue>> listener) {
+    return configValues.watch(name, listener);
   }
 
   /** Creates a node that exists until it is closed or lost. */
   public Ephemeral ephemeral(String path, byte[] data) {
-    return ephemeral(createRequest(path, data, CreateMode.CREATE_MODE_EPHEMERAL));
+    return ephemeral(nodes.creation(path, data, CreateMode.CREATE_MODE_EPHEMERAL));
   }
 
   /** Creates an ephemeral node whose path is the prefix and a sequence number. */
   public Ephemeral ephemeralSequential(String prefix, byte[] data) {
-    return ephemeral(createRequest(prefix, data, CreateMode.CREATE_MODE_EPHEMERAL_SEQUENTIAL));
+    return ephemeral(nodes.creation(prefix, data, CreateMode.CREATE_MODE_EPHEMERAL_SEQUENTIAL));
+  }
+
+  /** Creates an ephemeral node that returns whenever it is lost. Fails if the path is taken at first. */
+  public KeptEphemeral keepEphemeral(String path, byte[] data) {
+    Create request = nodes.creation(path, data, CreateMode.CREATE_MODE_EPHEMERAL);
+    return new KeptEphemeral(calls, path, () -> new Ephemeral(session, chroot, request));
   }
 
   /** Waits for a lock without a time limit, also through outages. */
@@ -185,16 +267,22 @@ public final class Quorate implements AutoCloseable {
    * responded within {@code wait} or half the TTL, whichever is longer.
    */
   public Optional<Lock> tryLock(String path, Duration wait) {
-    var lock = new Lock(calls, chroot.toServer(path), new byte[0]);
+    var lock = new Lock(nodes, chroot.toServer(path), new byte[0]);
     Duration start = Collections.max(List.of(wait, calls.ttl.dividedBy(2)));
     return lock.acquire(Waits.after(start), Waits.after(wait)) ? Optional.of(lock) : Optional.empty();
   }
 
   /** Waits to become the leader. An election is a lock whose holder publishes a value, such as its address. */
   public Lock campaign(String path, byte[] value) {
-    var lock = new Lock(calls, chroot.toServer(path), value);
+    var lock = new Lock(nodes, chroot.toServer(path), value);
     lock.acquire(Waits.never(), Waits.never());
     return lock;
+  }
+
+  /** Joins an election, and runs the job in the background whenever this candidate leads. */
+  public LeaderLoop lead(String path, byte[] value, LeaderLoop.Job job) {
+    byte[] published = value.clone();
+    return new LeaderLoop(calls, path, () -> new Lock(nodes, chroot.toServer(path), published), job);
   }
 
   /** Returns the leader of an election, or the holder of a lock. */
@@ -238,7 +326,7 @@ public final class Quorate implements AutoCloseable {
   public Registration register(
       String service, Instance instance, int shards, ShardPlacement placement, ShardListener listener) {
     ServiceName name = serviceName(service);
-    return new Registration(calls, name, instance, new HeldShards(name, shards, placement, listener));
+    return new Registration(calls, name, instance, new HeldShards(calls.loop, name, shards, placement, listener));
   }
 
   /** Returns all instances of a service, whatever their status, sorted by id. An unknown service has none. */
@@ -287,48 +375,70 @@ public final class Quorate implements AutoCloseable {
    * or the namespace. Fails with {@link Kind#OUTCOME_UNKNOWN} if the response is lost.
    */
   public <Q, R> R call(MethodDescriptor<Q, R> method, Q request) {
-    try {
-      return calls.once(method, request, Waits.after(calls.timeout));
-    } catch (QuorateException error) {
-      boolean isLost = error.isAmbiguous() && (error.kind() == Kind.UNAVAILABLE || error.kind() == Kind.CANCELLED);
-      throw isLost ? new QuorateException(Kind.OUTCOME_UNKNOWN, "the call got no response", error) : error;
+    return calls.await(() -> calls.once(method, request));
+  }
+
+  /** Returns whether a member serves the client. */
+  public ConnectionState state() {
+    return calls.connection.state();
+  }
+
+  /** Returns why the client is not connected, or can get no locks and ephemeral nodes. */
+  public Optional<QuorateException> fault() {
+    return session.fault();
+  }
+
+  /** Reports the state, and then its changes until the client closes. A slow listener gets only the latest. */
+  public Watch watchState(Consumer<ConnectionState> listener) {
+    return StateWatch.start(calls, listener);
+  }
+
+  /**
+   * Closes all of the client's watches, locks, nodes and registrations, and waits for that for at most the timeout.
+   * Listeners and shutdown hooks may call this. In a {@link ShardListener}, it does not wait.
+   */
+  @Override
+  public void close() {
+    List<Task> open = calls.tasks.close();
+    if (isClosing.compareAndSet(false, true)) {
+      var released = new ArrayList<CompletableFuture<?>>();
+      var listeners = new ArrayList<CompletableFuture<?>>();
+      open.forEach(task -> (task.owner instanceof Watch ? listeners : released).add(task.stop()));
+      // A listener may be the caller, or wait for it in System.exit.
+      if (!Callbacks.LISTENERS.ownsCurrentThread()) {
+        released.add(calls.loop.atMost(calls.ttl.dividedBy(10), Waits.all(listeners)));
+      }
+      calls.loop.atMost(calls.timeout, Waits.all(released))
+          .thenComposeAsync(stopped -> session.close(), calls.loop)
+          .thenRun(() -> closed.complete(null));
+    }
+    if (registrations().noneMatch(registration -> registration.shards.isCalling())) {
+      // The last step follows the timeout at once.
+      Waits.awaitQuietly(calls.timeout.plusMillis(100), closed);
     }
   }
 
-  /** Closes all of the client's watches, locks, nodes and registrations, and waits for that for at most the timeout. */
-  @Override
-  public void close() {
-    calls.close();
+  /** Returns the session and the registrations' leases, as the loop sees them between two of its actions. */
+  List<Lease> leases() {
+    return CompletableFuture.supplyAsync(() -> {
+      var ofInstances = registrations().flatMap(registration -> registration.registrar.lease().stream());
+      return Stream.concat(session.lease().stream(), ofInstances).toList();
+    }, calls.loop).join();
   }
 
   ServiceName serviceName(String service) {
     return ServiceName.parse(service, namespace);
   }
 
-  private CreateRequest.Builder createRequest(String path, byte[] data, CreateMode mode) {
-    var request = CreateRequest.newBuilder().setPath(chroot.toServer(path, mode));
-    return request.setData(ByteString.copyFrom(data)).setMode(mode);
+  private Stream<Registration> registrations() {
+    var handles = calls.tasks.list().stream().map(task -> task.owner);
+    return handles.filter(Registration.class::isInstance).map(Registration.class::cast);
   }
 
-  private Ephemeral ephemeral(CreateRequest.Builder request) {
-    var node = new Ephemeral(calls, chroot, request);
+  private Ephemeral ephemeral(Create request) {
+    var node = new Ephemeral(session, chroot, request);
     node.acquire(Waits.after(calls.timeout), Waits.never());
     return node;
-  }
-
-  private Watch watch(String path, WatchKind kind, long afterZxid, Consumer<WatchEvent> listener) {
-    var request = WatchRequest.newBuilder().setPath(chroot.toServer(path)).setKind(kind).setWithValue(true);
-    request.setSince(Position.newBuilder().setZxid(afterZxid).setOrdinal(END_OF_TRANSACTION));
-    return new Watch(calls, path, ZnodesGrpc.getWatchMethod(), request::build, response -> {
-      if (response.hasEvent()) {
-        WatchEvent event = response.getEvent();
-        request.setSince(event.getPosition());
-        listener.accept(event.toBuilder().setPath(chroot.toClient(event.getPath())).build());
-      } else if (response.hasDeliveredThrough()) {
-        // Otherwise the position of a quiet node would fall out of the change log.
-        request.setSince(response.getDeliveredThrough());
-      }
-    });
   }
 
   private Optional<Holder> leaderOf(LeaderResponse response) {

@@ -1,18 +1,25 @@
 package quorate.client;
 
 import io.grpc.ChannelCredentials;
+import io.grpc.ClientInterceptor;
+import io.grpc.Deadline;
 import io.grpc.InsecureChannelCredentials;
+import io.grpc.ManagedChannelBuilder;
 import io.grpc.TlsChannelCredentials;
 import java.io.IOException;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.List;
 import java.util.Objects;
+import java.util.function.Consumer;
 
 /** The settings of a client. Malformed settings throw {@link IllegalArgumentException}. */
 public final class QuorateBuilder {
   private final Endpoints endpoints;
   private Chroot chroot;
-  private Connection.Security security;
+  private MemberDialer.Security security;
+  private Consumer<ManagedChannelBuilder<?>> configure = channel -> {};
+  private boolean mayHaveCertificate;
   private Login login;
   private String namespace = "default";
   private Duration timeout = Duration.ofSeconds(15);
@@ -46,18 +53,20 @@ public final class QuorateBuilder {
     return this;
   }
 
-  /** Uses TLS with a client certificate and its PKCS #8 key. Each new connection reads the PEM files again. */
+  /** Uses TLS with a client certificate and its PKCS #8, PKCS #1 or SEC 1 key. Each connection reads them again. */
   public QuorateBuilder tls(Path ca, Path certificate, Path key) {
     security = () -> TlsChannelCredentials.newBuilder()
         .trustManager(ca.toFile())
-        .keyManager(certificate.toFile(), key.toFile())
+        .keyManager(new ClientCertificate(certificate, key))
         .build();
+    mayHaveCertificate = true;
     return this;
   }
 
   /** Uses other transport security, such as TLS with a key store. */
   public QuorateBuilder tls(ChannelCredentials credentials) {
     security = () -> credentials;
+    mayHaveCertificate = true;
     return this;
   }
 
@@ -89,11 +98,44 @@ public final class QuorateBuilder {
     return this;
   }
 
+  /** Adds interceptors to the client's gRPC calls. They must not block. All requests for nodes share one stream. */
+  public QuorateBuilder intercept(ClientInterceptor... interceptors) {
+    var added = List.of(interceptors);
+    return configureChannel(channel -> channel.intercept(added));
+  }
+
+  /** Adjusts each channel to a member, for example with {@code GrpcOpenTelemetry.configureChannelBuilder}. */
+  public QuorateBuilder configureChannel(Consumer<ManagedChannelBuilder<?>> adjustment) {
+    configure = configure.andThen(adjustment);
+    return this;
+  }
+
   /** Waits until a member serves the client. A rejected credential or certificate fails at once. */
   public Quorate connect() {
-    var calls = new Calls(new Connection(endpoints.addresses(), security, ttl), login, timeout, ttl);
-    calls.connect();
-    return new Quorate(calls, chroot, namespace);
+    Deadline deadline = Waits.after(timeout);
+    if (login != null) {
+      login.read();
+    }
+    var loop = new Loop();
+    var connection = new Connection(loop, new MemberDialer(loop, endpoints.addresses(), security, configure), login);
+    var calls = new Calls(loop, connection, timeout, ttl);
+    var session = new Session(calls, new SessionBudget(calls, namespace, login != null || mayHaveCertificate));
+    loop.execute(session::start);
+    try {
+      Waits.await(deadline, connection.worked);
+      QuorateException fault = connection.fault();
+      if (!connection.worked.isDone() && fault != null) {
+        throw fault;
+      }
+      // A member that has refused the session may also refuse calls.
+      if (session.lease().isEmpty()) {
+        calls.readClock(deadline).await(loop);
+      }
+    } catch (QuorateException error) {
+      loop.execute(session::close);
+      throw error.rethrown();
+    }
+    return new Quorate(session, chroot, namespace);
   }
 
   private static Duration checked(String name, Duration value, Duration max) {

@@ -1,10 +1,12 @@
 package quorate.client;
 
 import com.google.protobuf.InvalidProtocolBufferException;
+import io.grpc.Status;
 import io.grpc.StatusRuntimeException;
 import io.grpc.protobuf.StatusProto;
 import java.util.Arrays;
 import java.util.OptionalInt;
+import java.util.OptionalLong;
 import quorate.client.v1.ErrorDetail;
 import quorate.client.v1.ErrorKind;
 
@@ -44,7 +46,7 @@ public final class QuorateException extends RuntimeException {
     WATCH_GAP,
     /** No member served the request in time. It had no effect. */
     UNAVAILABLE,
-    /** The cluster was too busy, or this client has used up its request ids. The request had no effect. */
+    /** The cluster was too busy, or the client or its team has reached a limit. The request had no effect. */
     OVERLOADED,
     /** The caller exceeds its rate limit. The request had no effect. */
     THROTTLED,
@@ -85,9 +87,38 @@ public final class QuorateException extends RuntimeException {
     return detail != null && detail.hasOperation() ? OptionalInt.of(detail.getOperation()) : OptionalInt.empty();
   }
 
+  /** Returns the zxid at which a request for nodes was rejected. After {@code NO_NODE}, watch from it for the node. */
+  public OptionalLong zxid() {
+    return detail != null && detail.getZxid() != 0 ? OptionalLong.of(detail.getZxid()) : OptionalLong.empty();
+  }
+
+  /** Returns a copy with the caller's stack trace. The original comes from the client's thread, and may be shared. */
+  QuorateException rethrown() {
+    return new QuorateException(kind, getMessage().substring((kind + ": ").length()), getCause(), detail);
+  }
+
+  boolean isTransportFailure() {
+    return detail == null
+        && getCause() instanceof StatusRuntimeException cause
+        && cause.getStatus().getCode() == Status.Code.UNAVAILABLE;
+  }
+
   /** Returns whether a request was sent, and no member has responded that it had no effect. */
   boolean isAmbiguous() {
     return kind == Kind.OUTCOME_UNKNOWN || (detail == null && getCause() instanceof StatusRuntimeException);
+  }
+
+  static QuorateException closed() {
+    return new QuorateException(Kind.CANCELLED, "the client is closed");
+  }
+
+  static QuorateException from(ErrorDetail detail, long zxid) {
+    var withZxid = detail.toBuilder().setZxid(zxid).build();
+    return new QuorateException(kindOf(detail.getKind()), detail.getDetail(), null, withZxid);
+  }
+
+  static QuorateException from(Throwable error) {
+    return error instanceof QuorateException own ? own : new QuorateException(Kind.INTERNAL, error.toString(), error);
   }
 
   static QuorateException from(StatusRuntimeException error) {
@@ -102,7 +133,7 @@ public final class QuorateException extends RuntimeException {
       case UNIMPLEMENTED -> Kind.UNIMPLEMENTED;
       case OUT_OF_RANGE -> Kind.TOO_LARGE;
       // A broken connection can surface with almost any other code.
-      default -> Waits.isCancelled() ? Kind.CANCELLED : Kind.UNAVAILABLE;
+      default -> Kind.UNAVAILABLE;
     };
     return new QuorateException(kind, error.getStatus().getDescription(), error);
   }

@@ -1,22 +1,21 @@
 package quorate.client;
 
-import io.grpc.Deadline;
 import io.grpc.Metadata;
 import io.grpc.Status;
 import io.grpc.StatusRuntimeException;
-import java.lang.System.Logger.Level;
 import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.TimeUnit;
+import java.util.function.Function;
 import quorate.client.QuorateException.Kind;
-import quorate.client.v1.DeregisterRequest;
+import quorate.client.v1.Health;
 import quorate.client.v1.Instance;
-import quorate.client.v1.Lease;
+import quorate.client.v1.InstanceReport;
 import quorate.client.v1.Mode;
-import quorate.client.v1.RegisterRequest;
 import quorate.client.v1.RegistryGrpc;
+import quorate.client.v1.ReportRequest;
+import quorate.client.v1.RequestId;
 import quorate.client.v1.SetModeRequest;
 
 /**
@@ -24,42 +23,37 @@ import quorate.client.v1.SetModeRequest;
  * again. If an operator removes it or a higher generation replaces it, it hands its shards over and ends.
  */
 public final class Registration implements AutoCloseable {
+  final Registrar registrar;
+  final HeldShards shards;
   private final Calls calls;
-  private final RegisterRequest request;
-  private final HeldShards shards;
+  private final ServiceName name;
+  private final String id;
   private final Task task;
-  private volatile Deadline validUntil = Waits.after(Duration.ZERO);
-  private volatile boolean isLeaving;
 
   Registration(Calls calls, ServiceName name, Instance instance, HeldShards shards) {
     this.calls = calls;
+    this.name = name;
     this.shards = shards;
-    long generation = instance.getGeneration() == 0 ? System.currentTimeMillis() : instance.getGeneration();
-    request = RegisterRequest.newBuilder()
-        .setNamespace(name.namespace())
-        .setService(name.service())
-        .setInstance(instance.toBuilder().setGeneration(generation))
-        .setTtlMs((int) calls.ttl.toMillis())
-        .setResume(true)
-        .build();
-    task = new Task(calls, "the instance " + instance.getId() + " of " + name);
-    task.start(this::run, this::leave);
+    id = instance.getId();
+    task = new Task(calls, this, "the instance " + id + " of " + name);
+    registrar = new Registrar(calls, task, name, instance, shards);
+    task.start(registrar::register, () -> calls.loop.execute(registrar::leave));
     task.awaitEstablished(Waits.after(calls.timeout));
   }
 
   /** Returns whether the instance is known to be registered. It turns true again after an outage. */
   public boolean isValid() {
-    return !validUntil.isExpired();
+    return !remaining().isZero();
   }
 
   /** Returns how long the instance stays registered without a further renewal. */
   public Duration remaining() {
-    return Duration.ofNanos(Math.max(0, validUntil.timeRemaining(TimeUnit.NANOSECONDS)));
+    return registrar.remaining();
   }
 
   /** Returns a future that completes once the instance is closed, removed or replaced, or fails with a final error. */
   public CompletableFuture<Void> ended() {
-    return task.finished.copy();
+    return task.ended.future();
   }
 
   /** Returns the error from which the registration is trying to recover. */
@@ -84,25 +78,48 @@ public final class Registration implements AutoCloseable {
     return Status.UNAVAILABLE.withDescription("this instance lacks the key's shard").asRuntimeException(trailers);
   }
 
-  /** Stops new traffic, and moves shards as their successors get ready. The instance is removed after the window. */
-  public void drain(Duration window) {
-    // The id may belong to a successor by now.
-    if (!isValid()) {
-      throw new QuorateException(Kind.SESSION_EXPIRED, "cannot drain an instance that is not registered");
-    }
-    var drain = SetModeRequest.newBuilder()
-        .setNamespace(request.getNamespace())
-        .setService(request.getService())
-        .setInstanceId(request.getInstance().getId())
-        .setMode(Mode.MODE_DRAINING)
-        .setDrainWindowMs(Math.toIntExact(window.toMillis()));
-    calls.write(RegistryGrpc.getSetModeMethod(), id -> drain.setRequestId(id).build());
+  /** Reports the health of an instance that has no health check. Callers avoid a critical instance. */
+  public void reportHealth(Health health, String reason) {
+    report(InstanceReport.newBuilder().setHealth(health).setReason(reason));
   }
 
-  /** Deregisters the instance and hands its shards over. Those that remain after the client's timeout are lost. */
+  /** Reports the load, in thousandths of the instance's capacity. The cluster stores it at most every five seconds. */
+  public void reportLoad(int thousandths) {
+    if (thousandths < 0) {
+      throw new QuorateException(Kind.BAD_ARGUMENTS, "the load must not be negative");
+    }
+    report(InstanceReport.newBuilder().setLoad(thousandths));
+  }
+
+  /** Stops new traffic, and moves shards as their successors get ready. The instance is removed after the window. */
+  public void drain(Duration window) {
+    checkRegistered();
+    var drain = SetModeRequest.newBuilder()
+        .setNamespace(name.namespace())
+        .setService(name.service())
+        .setInstanceId(id)
+        .setMode(Mode.MODE_DRAINING)
+        .setDrainWindowMs(Math.toIntExact(window.toMillis()));
+    Function<RequestId, SetModeRequest> withId = requestId -> drain.setRequestId(requestId).build();
+    calls.await(() -> calls.write(RegistryGrpc.getSetModeMethod(), withId, Waits.after(calls.timeout)));
+    calls.loop.execute(registrar::onDraining);
+  }
+
+  /**
+   * Returns a future that completes once the instance has no shard left after {@link #drain}, or has ended. Callers
+   * notice a drain with a short delay, so let the server finish its requests afterwards.
+   */
+  public CompletableFuture<Void> drained() {
+    return registrar.drained.future();
+  }
+
+  /**
+   * Deregisters the instance and hands its shards over. Those that remain after the client's timeout are lost. If the
+   * instance's {@link ShardListener} calls this, it does not wait.
+   */
   @Override
   public void close() {
-    Waits.awaitQuietly(calls.timeout, task.stop());
+    Waits.awaitQuietly(shards.isCalling() ? Duration.ZERO : calls.timeout, task.stop());
   }
 
   private int numberOf(String key) {
@@ -112,79 +129,24 @@ public final class Registration implements AutoCloseable {
     return Shard.of(key, shards.count);
   }
 
-  private void leave() {
-    isLeaving = true;
-    shards.wake();
-    Waits.schedule(shards.count == 0 ? Duration.ZERO : calls.timeout, task::cancel);
+  private void report(InstanceReport.Builder report) {
+    checkRegistered();
+    var request = ReportRequest.newBuilder().setNamespace(name.namespace()).setService(name.service());
+    request.addReports(report.setInstanceId(id));
+    if (calls.idempotent(RegistryGrpc.getReportMethod(), request.build()).getUnknown() > 0) {
+      throw notRegistered();
+    }
+    calls.loop.execute(() -> registrar.onReported(report.build()));
   }
 
-  private void run() {
-    boolean mayHaveOrphan = false;
-    while (!isLeaving) {
-      try {
-        var renewer = new Renewer(calls, this::register);
-        mayHaveOrphan = false;
-        keep(renewer);
-        return;
-      } catch (QuorateException error) {
-        // The instance was removed or replaced while it was cut off.
-        if (error.kind() == Kind.NO_NODE && task.established.isDone()) {
-          return;
-        }
-        // An attempt whose response was lost occupies the id until its lease expires.
-        mayHaveOrphan |= error.kind() == Kind.OUTCOME_UNKNOWN;
-        boolean isOccupied = error.kind() == Kind.NODE_EXISTS && mayHaveOrphan;
-        boolean needsLease = isOccupied || error.kind() == Kind.SESSION_EXPIRED;
-        task.failed(needsLease ? new QuorateException(Kind.UNAVAILABLE, "the lease has ended", error) : error);
-      }
+  /** The id may belong to a successor by now. */
+  private void checkRegistered() {
+    if (!isValid()) {
+      throw notRegistered();
     }
   }
 
-  private Lease register() {
-    var response = calls.write(RegistryGrpc.getRegisterMethod(), id -> request.toBuilder().setRequestId(id).build());
-    response.getWarningsList().forEach(warning -> Task.LOG.log(Level.WARNING, warning));
-    return response.getLease();
-  }
-
-  /** Renews one lease until it holds neither the instance nor a shard. */
-  private void keep(Renewer renewer) {
-    boolean isRegistered = true;
-    boolean hasShards = false;
-    try {
-      while (isRegistered || hasShards) {
-        try {
-          var wake = shards.nextChange();
-          if (isLeaving && isRegistered) {
-            deregister(renewer.lease);
-            isRegistered = false;
-          }
-          var renewal = renewer.renew(shards.report(), wake).orElse(null);
-          if (renewal != null) {
-            isRegistered = renewal.held().getRegistered();
-            hasShards = renewal.held().getShardsCount() > 0;
-            validUntil = isRegistered ? renewal.validUntil() : Waits.after(Duration.ZERO);
-            shards.update(renewal);
-            task.succeeded();
-          }
-        } catch (QuorateException error) {
-          task.failed(error);
-        }
-      }
-    } finally {
-      validUntil = Waits.after(Duration.ZERO);
-      // A listener that is still working keeps the time that the last renewal has promised it.
-      Waits.awaitQuietly(Duration.ofMillis(renewer.lease.getTtlMs()), shards.loseAll());
-      renewer.release();
-    }
-  }
-
-  /** Removes the instance, which revokes its shards. The lease keeps the call from removing a successor. */
-  private void deregister(Lease lease) {
-    var removal = DeregisterRequest.newBuilder()
-        .setNamespace(request.getNamespace())
-        .setService(request.getService())
-        .setInstanceId(request.getInstance().getId())
-        .setLease(lease);
-    calls.idempotent(RegistryGrpc.getDeregisterMethod(), removal.build());
+  private QuorateException notRegistered() {
+    return new QuorateException(Kind.SESSION_EXPIRED, "the instance " + id + " of " + name + " is not registered");
   }
 }

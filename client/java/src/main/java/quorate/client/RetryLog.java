@@ -19,8 +19,13 @@ final class RetryLog {
     if (error.kind() == Kind.UNAVAILABLE || error.kind() == Kind.OUTCOME_UNKNOWN) {
       return;
     }
+    report("retrying a rejected request", error);
+  }
+
+  void report(String situation, QuorateException error) {
     if (tryStartInterval(error.kind())) {
-      Task.LOG.log(Level.WARNING, "retrying a rejected request: " + error.getMessage());
+      // A logger may block, and the caller is the thread that sends heartbeats.
+      Callbacks.LISTENERS.execute(() -> Task.LOG.log(Level.WARNING, situation + ": " + error.getMessage()));
     }
   }
 

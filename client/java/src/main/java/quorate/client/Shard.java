@@ -9,7 +9,7 @@ import quorate.client.v1.ShardGrant;
 public final class Shard extends Holding {
   final ShardGrant grant;
   /** Completes when the shard must move, or is lost. */
-  final CompletableFuture<Void> stopping = lost();
+  final CompletableFuture<Void> stopping = ended.copy();
   volatile boolean isLoaded;
   volatile boolean isReleased;
   private final String path;

@@ -10,7 +10,8 @@ public interface ShardListener {
 
   /**
    * Stops serving a loaded shard. Returning releases it. If the shard is still {@linkplain Holding#isValid valid},
-   * finish its requests and save its state within 10 s. Otherwise it is lost: discard its state.
+   * finish its requests and save its state within 10 s. Otherwise it is lost: discard its state. A call that takes
+   * longer loses this shard, and no other.
    */
   default void unload(Shard shard) throws Exception {}
 }

@@ -1,20 +1,21 @@
 package quorate.client;
 
 import com.google.protobuf.ByteString;
+import java.util.concurrent.CompletableFuture;
+import quorate.client.v1.Acl;
 import quorate.client.v1.CreateMode;
-import quorate.client.v1.MultiRequest;
+import quorate.client.v1.Multi;
 import quorate.client.v1.MultiResponse;
-import quorate.client.v1.ZnodesGrpc;
 
 /** Collects operations that take effect together or not at all. Use each transaction from one thread. */
 public final class Transaction {
-  private final Calls calls;
+  private final Nodes nodes;
   private final Chroot chroot;
-  private final MultiRequest.Builder request = MultiRequest.newBuilder();
+  private final Multi.Builder request = Multi.newBuilder();
 
-  Transaction(Calls calls, Chroot chroot) {
-    this.calls = calls;
-    this.chroot = chroot;
+  Transaction(Nodes nodes) {
+    this.nodes = nodes;
+    chroot = nodes.chroot;
   }
 
   /** Requires that the cluster still grants this lock, shard or ephemeral node. */
@@ -60,8 +61,13 @@ public final class Transaction {
 
   /** Creates a persistent, sequential or container node. */
   public Transaction create(String path, byte[] data, CreateMode mode) {
-    var create = request.addOperationsBuilder().getCreateBuilder();
-    create.setPath(chroot.toServer(path, mode)).setData(ByteString.copyFrom(data)).setMode(mode);
+    request.addOperationsBuilder().setCreate(nodes.creation(path, data, mode));
+    return this;
+  }
+
+  /** Creates such a node with an access control list, so that it is never open to all clients. */
+  public Transaction create(String path, byte[] data, CreateMode mode, Acl acl) {
+    request.addOperationsBuilder().setCreate(nodes.creation(path, data, mode).toBuilder().setAcl(acl));
     return this;
   }
 
@@ -80,12 +86,11 @@ public final class Transaction {
 
   /** Returns one result for each operation. After a failure, {@link QuorateException#operation} names the cause. */
   public MultiResponse commit() {
-    var response = calls.write(ZnodesGrpc.getMultiMethod(), id -> request.setRequestId(id).build()).toBuilder();
-    for (var result : response.getResultsBuilderList()) {
-      if (result.hasCreated()) {
-        result.getCreatedBuilder().setPath(chroot.toClient(result.getCreated().getPath()));
-      }
-    }
-    return response.build();
+    return nodes.commit(request.build()).await();
+  }
+
+  /** Does the same as {@link #commit}, without blocking. */
+  public CompletableFuture<MultiResponse> commitAsync() {
+    return nodes.commit(request.build()).async();
   }
 }

@@ -4,9 +4,9 @@ import io.grpc.Context;
 import io.grpc.Deadline;
 import java.time.Duration;
 import java.util.Arrays;
+import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
-import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 import quorate.client.QuorateException.Kind;
@@ -25,6 +25,29 @@ final class Waits {
 
   static boolean isCancelled() {
     return Thread.currentThread().isInterrupted() || Context.current().isCancelled();
+  }
+
+  static void checkCancelled() {
+    if (isCancelled()) {
+      throw new QuorateException(Kind.CANCELLED, "the wait was cancelled");
+    }
+  }
+
+  /** Waits until a short-lived future has completed in any way. This is the cheapest wait, because it has no timer. */
+  static void await(CompletableFuture<?> future) {
+    CompletableFuture<Void> done = future.handle((result, error) -> null);
+    Context.CancellationListener listener = context -> done.complete(null);
+    Context.current().addListener(listener, Runnable::run);
+    try {
+      done.get();
+    } catch (InterruptedException interrupted) {
+      Thread.currentThread().interrupt();
+    } catch (ExecutionException impossible) {
+      throw new IllegalStateException(impossible);
+    } finally {
+      Context.current().removeListener(listener);
+    }
+    checkCancelled();
   }
 
   /** Returns whether any of the futures completes by the deadline, or throws the exception with which it fails. */
@@ -47,21 +70,35 @@ final class Waits {
       Context.current().removeListener(listener);
       abandoned.complete(null);
     }
-    if (isCancelled()) {
-      throw new QuorateException(Kind.CANCELLED, "the wait was cancelled");
-    }
+    checkCancelled();
     return true;
   }
 
   /** Waits for a clean-up, which neither a cancellation nor its own failure may turn into an exception. */
   static void awaitQuietly(Duration limit, CompletableFuture<?> future) {
-    future.handle((result, error) -> null).completeOnTimeout(null, limit.toNanos(), TimeUnit.NANOSECONDS).join();
+    Deadline deadline = after(limit);
+    boolean wasInterrupted = false;
+    while (!future.isDone()) {
+      try {
+        future.get(deadline.timeRemaining(TimeUnit.NANOSECONDS), TimeUnit.NANOSECONDS);
+      } catch (InterruptedException interrupted) {
+        wasInterrupted = true;
+      } catch (ExecutionException | TimeoutException over) {
+        break;
+      }
+    }
+    if (wasInterrupted) {
+      Thread.currentThread().interrupt();
+    }
   }
 
-  /** Sleeps for up to a second. The jitter keeps clients from returning together after an outage. */
+  /** Sleeps for up to a second. */
   static void backOff(int failures) {
-    long millis = 16L << Math.min(failures, 6);
-    await(after(Duration.ofMillis(ThreadLocalRandom.current().nextLong(millis / 2, millis))));
+    await(after(Retries.backOff(failures)));
+  }
+
+  static CompletableFuture<Void> all(List<? extends CompletableFuture<?>> futures) {
+    return CompletableFuture.allOf(futures.toArray(CompletableFuture<?>[]::new));
   }
 
   /** Runs a short action on the JDK's timer thread. */

@@ -2,8 +2,9 @@
  * A client for Quorate. Start with {@link quorate.client.Quorate}. Messages, such as a node's metadata, are the
  * generated classes in {@code quorate.client.v1}.
  *
- * <p>To read the source, begin with {@code Connection}, which finds a healthy member, and {@code Calls}, which retries.
- * Each long-lived object runs one {@code Task} on top of them. There is no session: each lock, ephemeral node and
- * registration has a lease of its own, so threads exclude each other, and a late request cannot revive anything.
+ * <p>To read the source, begin with {@code Session}, which carries the requests for nodes, watches and locks. Its rules
+ * are in {@code Pipeline}, {@code WatchTable} and {@code Heartbeats}, which do no I/O. {@code Connection} keeps the
+ * channel, and {@code Calls} makes unary calls, such as those for a registration's own lease. One {@code Loop} thread
+ * owns all of that state, and {@code Callbacks} run the application's code.
  */
 package quorate.client;

@@ -5,6 +5,7 @@ import java.net.InetAddress;
 import java.net.ServerSocket;
 import java.net.Socket;
 import java.net.URI;
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
@@ -14,9 +15,16 @@ final class Relay implements AutoCloseable {
   private final ServerSocket listener = new ServerSocket(0, 50, InetAddress.getByName("127.0.0.1"));
   private final List<Socket> sockets = new ArrayList<>();
   private volatile CompletableFuture<Void> responses = CompletableFuture.completedFuture(null);
+  private final Duration startDelay;
   private boolean isCut;
 
   Relay(String member) throws IOException {
+    this(member, Duration.ZERO);
+  }
+
+  /** Holds back the responses of each new connection for {@code startDelay}. */
+  Relay(String member, Duration startDelay) throws IOException {
+    this.startDelay = startDelay;
     Task.THREADS.execute(() -> {
       try {
         while (true) {
@@ -62,7 +70,7 @@ final class Relay implements AutoCloseable {
     var member = new Socket(address.getHost(), address.getPort());
     sockets.addAll(List.of(client, member));
     Task.THREADS.execute(() -> copy(client, member, () -> {}));
-    Task.THREADS.execute(() -> copy(member, client, () -> responses.join()));
+    Waits.schedule(startDelay, () -> Task.THREADS.execute(() -> copy(member, client, () -> responses.join())));
   }
 
   private static void copy(Socket from, Socket to, Runnable gate) {

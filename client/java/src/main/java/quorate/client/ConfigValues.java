@@ -1,0 +1,66 @@
+package quorate.client;
+
+import java.util.Locale;
+import java.util.Optional;
+import java.util.function.Consumer;
+import java.util.regex.Pattern;
+import quorate.client.QuorateException.Kind;
+
+/** Reads and writes configuration values. Each is a node, whose children are its latest revisions. */
+final class ConfigValues {
+  private static final String ROOT = "/quorate/config";
+  private static final String LABEL = "[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?";
+  private static final Pattern NAME = Pattern.compile(LABEL + "(\\." + LABEL + ")*");
+  private static final int NAME_LENGTH_MAX = 253;
+  private static final int VALUE_BYTES_MAX = 64 << 10;
+  private static final int REVISIONS = 32;
+
+  private final Nodes nodes;
+
+  ConfigValues(Nodes nodes) {
+    this.nodes = nodes.withoutChroot();
+  }
+
+  Optional<ConfigValue> get(String name) {
+    return nodes.find(pathOf(name)).await().map(ConfigValues::valueOf);
+  }
+
+  Watch watch(String name, Consumer<Optional<ConfigValue>> listener) {
+    return TreeCache.ofNode(nodes, pathOf(name), node -> listener.accept(node.map(ConfigValues::valueOf)));
+  }
+
+  int put(String name, byte[] value) {
+    String path = pathOf(name);
+    if (value.length > VALUE_BYTES_MAX) {
+      throw new QuorateException(Kind.TOO_LARGE, "the value exceeds " + VALUE_BYTES_MAX + " bytes");
+    }
+    return nodes.untilNoConflict(() -> {
+      var transaction = new Transaction(nodes);
+      var current = nodes.exists(path).await();
+      if (current.isEmpty()) {
+        nodes.ensurePath(ROOT);
+        transaction.create(path, value);
+      } else {
+        transaction.guardModified(path, current.get().getMzxid()).set(path, value);
+        var kept = nodes.children(path).await().stream().filter(child -> child.matches("\\d+")).toList();
+        var oldest = kept.subList(0, Math.max(0, kept.size() + 1 - REVISIONS));
+        oldest.forEach(child -> transaction.delete(path + "/" + child));
+      }
+      int revision = current.map(stat -> stat.getVersion() + 2).orElse(1);
+      transaction.create(String.format(Locale.ROOT, "%s/%010d", path, revision), value).commit();
+      return revision;
+    }, Kind.GUARD_FAILED, Kind.NODE_EXISTS, Kind.NO_NODE);
+  }
+
+  private static ConfigValue valueOf(Node node) {
+    return new ConfigValue(node.data(), node.stat().getVersion() + 1);
+  }
+
+  private static String pathOf(String name) {
+    if (name.length() > NAME_LENGTH_MAX || !NAME.matcher(name).matches()) {
+      String rule = "must be DNS labels in lower case, separated by dots, with at most 253 characters";
+      throw new QuorateException(Kind.BAD_ARGUMENTS, "the name \"" + name + "\" " + rule);
+    }
+    return ROOT + "/" + name;
+  }
+}

@@ -1,0 +1,80 @@
+package quorate.client;
+
+import java.lang.System.Logger.Level;
+import java.time.Duration;
+import java.util.Queue;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentLinkedQueue;
+import java.util.concurrent.Executor;
+import java.util.concurrent.Future;
+import java.util.concurrent.ScheduledThreadPoolExecutor;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicBoolean;
+
+/**
+ * The thread that owns a client's state, which therefore needs no locks. It never blocks, and runs no listener. It
+ * ends when it has nothing left to do, so a handle can still be closed after its client.
+ */
+final class Loop implements Executor {
+  /** Timers get a turn after this many actions. */
+  private static final int BATCH_MAX = 1024;
+
+  private final ScheduledThreadPoolExecutor thread = new ScheduledThreadPoolExecutor(1, Task.daemons("quorate-loop"));
+  /** Many callers would contend for the lock of the executor's own queue. */
+  private final Queue<Runnable> actions = new ConcurrentLinkedQueue<>();
+  private final AtomicBoolean isAwake = new AtomicBoolean();
+
+  Loop() {
+    thread.setKeepAliveTime(1, TimeUnit.SECONDS);
+    thread.allowCoreThreadTimeOut(true);
+    thread.setRemoveOnCancelPolicy(true);
+  }
+
+  @Override
+  public void execute(Runnable action) {
+    actions.add(action);
+    wake();
+  }
+
+  Future<?> schedule(Duration delay, Runnable action) {
+    return thread.schedule(() -> execute(action), delay.toNanos(), TimeUnit.NANOSECONDS);
+  }
+
+  /** Returns a future that completes after {@code delay}. Completing it earlier cancels the timer. */
+  CompletableFuture<Void> delay(Duration delay) {
+    var due = new CompletableFuture<Void>();
+    var timer = schedule(delay, () -> due.complete(null));
+    due.whenComplete((result, error) -> timer.cancel(false));
+    return due;
+  }
+
+  /** Returns a future that succeeds when {@code future} has completed in any way, or after {@code limit}. */
+  CompletableFuture<Void> atMost(Duration limit, CompletableFuture<?> future) {
+    if (future.isDone()) {
+      return CompletableFuture.completedFuture(null);
+    }
+    var due = delay(limit);
+    future.whenCompleteAsync((result, error) -> due.complete(null), this);
+    return due;
+  }
+
+  private void wake() {
+    if (isAwake.compareAndSet(false, true)) {
+      thread.execute(this::drain);
+    }
+  }
+
+  private void drain() {
+    for (int count = 0; count < BATCH_MAX && !actions.isEmpty(); count++) {
+      try {
+        actions.remove().run();
+      } catch (RuntimeException | Error error) {
+        Task.LOG.log(Level.ERROR, "unexpected failure on the client's thread", error);
+      }
+    }
+    isAwake.set(false);
+    if (!actions.isEmpty()) {
+      wake();
+    }
+  }
+}

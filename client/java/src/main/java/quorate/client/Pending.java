@@ -1,0 +1,68 @@
+package quorate.client;
+
+import java.lang.System.Logger.Level;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
+import java.util.function.Consumer;
+import quorate.client.QuorateException.Kind;
+
+/** A request that has no result yet. Only the {@link Loop} changes it. */
+class Pending<R> {
+  final CompletableFuture<R> result = new CompletableFuture<>();
+  /** Whether this is a write that was sent, and not rejected. */
+  boolean mayHaveApplied;
+  int failures;
+  Consumer<QuorateException> onHindered = error -> {};
+  private QuorateException obstacle;
+
+  /** Calls one of the handlers as soon as there is a result, and so in the order of the session's messages. */
+  final void then(Consumer<R> onSuccess, Consumer<QuorateException> onFailure) {
+    result.handle((value, error) -> {
+      if (error == null) {
+        onSuccess.accept(value);
+      } else {
+        onFailure.accept((QuorateException) error);
+      }
+      return null;
+    }).exceptionally(bug -> {
+      Task.LOG.log(Level.ERROR, "cannot handle a response", bug);
+      return null;
+    });
+  }
+
+  /** Waits for the result on the caller's thread, and gives the request up if the wait is cancelled. */
+  final R await(Loop loop) {
+    try {
+      Waits.await(result);
+    } catch (QuorateException cancelled) {
+      // Only the loop knows whether the request was sent.
+      loop.execute(() -> giveUp(cancelled));
+    }
+    try {
+      return result.join();
+    } catch (CompletionException failure) {
+      throw ((QuorateException) failure.getCause()).rethrown();
+    }
+  }
+
+  /** Records why the request has to wait. A member's rejection explains more than a broken connection. */
+  final void hinder(QuorateException error) {
+    if (obstacle == null || obstacle.kind() == Kind.UNAVAILABLE || error.kind() != Kind.UNAVAILABLE) {
+      obstacle = error;
+      onHindered.accept(error);
+    }
+  }
+
+  final void timeOut() {
+    giveUp(obstacle != null ? obstacle : new QuorateException(Kind.UNAVAILABLE, "the member did not respond in time"));
+  }
+
+  void giveUp(QuorateException reason) {
+    if (mayHaveApplied) {
+      String message = "the write may have taken effect, and its attempts failed with " + reason.getMessage();
+      result.completeExceptionally(new QuorateException(Kind.OUTCOME_UNKNOWN, message, reason));
+    } else {
+      result.completeExceptionally(reason);
+    }
+  }
+}
