@@ -62,7 +62,7 @@ final class Heartbeats {
     }
   }
 
-  /** Records a reply, which shows that the heartbeat merely waits behind requests. */
+  /** Records the reply to a write, which shows that the heartbeat merely waits behind requests. */
   void onProgress(long now) {
     lastProgress = now;
   }

@@ -45,11 +45,18 @@ public final class LeaderLoop implements AutoCloseable {
 
   private static CompletableFuture<Void> startTerm(String path, Lock leadership, Job job) {
     var returned = new CompletableFuture<Void>();
-    // The release waits for this callback.
-    leadership.lost().thenRun(returned::join);
     Thread thread = Task.daemons("quorate-leader").newThread(() -> {
+      // The release waits for this callback. If the term is over already, it runs on this very thread.
+      Thread own = Thread.currentThread();
+      leadership.lost().thenRun(() -> {
+        if (Thread.currentThread() != own) {
+          returned.join();
+        }
+      });
       try {
-        job.run(leadership);
+        if (leadership.isValid()) {
+          job.run(leadership);
+        }
       } catch (Exception error) {
         Task.LOG.log(leadership.isValid() ? Level.ERROR : Level.DEBUG, "the job of " + path + " failed", error);
       } finally {

@@ -239,6 +239,7 @@ final class Nodes {
         String message = "the unfinished asynchronous calls exceed " + (ASYNC_BYTES_MAX >> 20) + " MiB; wait for some";
         return CompletableFuture.failedFuture(new QuorateException(Kind.OVERLOADED, message));
       }
+      operation.keepsOrder = true;
       var future = new CompletableFuture<T>();
       start().result.whenCompleteAsync((reply, error) -> {
         asyncBytes.release(bytes);

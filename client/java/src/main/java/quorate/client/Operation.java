@@ -23,6 +23,8 @@ final class Operation extends Pending<Reply> {
   final Origin origin;
   final Request request;
   final boolean isWrite;
+  /** Whether the caller can send a write before this read has returned, which should then not overtake it. */
+  boolean keepsOrder;
   /** The write number or the xid while the request is in flight, and otherwise 0. */
   long number;
   long deadlineNanos;

@@ -37,6 +37,7 @@ final class OwnedNodes {
   private CompletableFuture<?> checks = CompletableFuture.completedFuture(null);
   private Deadline nextCheck = Waits.after(Duration.ZERO);
   private Pending<Deadline> locksFrom;
+  private Deadline idleFrom = Waits.after(Duration.ZERO);
   private int repeats;
 
   OwnedNodes(Session session) {
@@ -47,12 +48,18 @@ final class OwnedNodes {
     return handles.isEmpty();
   }
 
+  /** Returns whether there has been no node for a moment, as opposed to between two locks of a loop. */
+  boolean isIdle() {
+    return isEmpty() && idleFrom.isExpired();
+  }
+
   void add(LeasedNode handle) {
     handles.add(handle);
   }
 
   void remove(LeasedNode handle) {
     handles.remove(handle);
+    idleFrom = Waits.after(Duration.ofMillis(300));
   }
 
   /** Deletes a node, but not a later one with its name. So the deletion is safe to repeat. */
@@ -95,9 +102,12 @@ final class OwnedNodes {
     List.copyOf(handles).forEach(LeasedNode::onNodeGone);
   }
 
-  void onTick() {
+  void repeatLateReleases() {
     var late = releases.entrySet().stream().takeWhile(release -> release.getValue().isExpired());
     late.limit(REPEATS_MAX - repeats).map(Map.Entry::getKey).toList().forEach(this::repeat);
+  }
+
+  void check() {
     if (checks.isDone() && nextCheck.isExpired()) {
       nextCheck = Waits.after(CHECK_INTERVAL);
       var due = handles.stream().limit(CHECKS_MAX).toList();

@@ -27,7 +27,7 @@ import quorate.client.v1.Reply;
  * </ul>
  */
 final class Pipeline {
-  static final int WINDOW_REQUESTS = 1024;
+  private static final int WINDOW_REQUESTS = 1024;
   private static final int WINDOW_BYTES = 2 << 20;
 
   private final Random random;
@@ -66,9 +66,17 @@ final class Pipeline {
     while (!releases.isEmpty() && inFlight.size() < 2 * WINDOW_REQUESTS) {
       send(releases.remove(), frame);
     }
-    while (!onlyReleases && !queued.isEmpty() && inFlight.size() < WINDOW_REQUESTS && bytesInFlight < WINDOW_BYTES) {
-      send(queued.remove(), frame);
+    // A listing waits for the writes before it, and holds up those after it. With reads last, writes share one commit.
+    var reads = new ArrayList<Operation>();
+    while (!onlyReleases && !queued.isEmpty() && hasRoomBeside(reads.size())) {
+      Operation operation = queued.remove();
+      if (operation.isWrite || operation.keepsOrder) {
+        send(operation, frame);
+      } else {
+        reads.add(operation);
+      }
     }
+    reads.forEach(read -> send(read, frame));
   }
 
   /** Removes and returns the next request that needs no session, or null. */
@@ -148,6 +156,10 @@ final class Pipeline {
 
   void failAll(QuorateException reason) {
     all(operation -> true).forEach(operation -> operation.giveUp(reason));
+  }
+
+  private boolean hasRoomBeside(int requests) {
+    return inFlight.size() + requests < WINDOW_REQUESTS && bytesInFlight < WINDOW_BYTES;
   }
 
   private List<Operation> all(Predicate<Operation> filter) {

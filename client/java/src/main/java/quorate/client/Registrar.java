@@ -196,6 +196,8 @@ final class Registrar {
     }
     renewer = null;
     ending.wake();
+    // A listener that is still working keeps the time that the last renewal has promised it.
+    Duration timeToStop = shards.areReleased() ? Duration.ZERO : ending.ttl();
     ending.validity().end();
     var unloaded = shards.loseAll();
     if (isDraining) {
@@ -206,8 +208,7 @@ final class Registrar {
       onLeaseFailed(error);
       return;
     }
-    // A listener that is still working keeps the time that the last renewal has promised it.
-    calls.loop.atMost(ending.ttl(), unloaded).thenCompose(stopped -> ending.release()).thenRun(() -> {
+    calls.loop.atMost(timeToStop, unloaded).thenCompose(stopped -> ending.release()).thenRun(() -> {
       if (error == null) {
         task.finish(null);
       } else {

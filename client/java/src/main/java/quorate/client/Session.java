@@ -168,7 +168,11 @@ final class Session {
     }
     checkWrites();
     budget.onTick();
-    nodes.onTick();
+    nodes.repeatLateReleases();
+    // A member without a quorum still serves these reads, and would look busy.
+    if (!heartbeats.isLate(now)) {
+      nodes.check();
+    }
     if (lease != null && !nodes.isEmpty() && (!isAttached || heartbeats.isLate(now))) {
       extend(now);
     }
@@ -178,9 +182,7 @@ final class Session {
       open();
     } else if (isAttached && (isDiscarding || isSurplus()) && !pipeline.hasWritesInFlight()) {
       discard();
-    } else if (stream == null && probe == null && wantsSession(now)) {
-      open();
-    } else if (stream == null && heartbeats.isDue(now)) {
+    } else if (stream == null && heartbeats.isDue(now) && !wantsSession(now)) {
       probe(now);
     }
     flush();
@@ -188,7 +190,7 @@ final class Session {
 
   /** Returns whether the team needs the session's place in its budget more than this client does. */
   private boolean isSurplus() {
-    return budget.isShort() && nodes.isEmpty();
+    return budget.isShort() && nodes.isIdle();
   }
 
   private boolean wantsSession(long now) {
@@ -237,7 +239,9 @@ final class Session {
     for (ServerMessage message : frame.getMessagesList()) {
       if (message.hasReply()) {
         lastZxid = Math.max(lastZxid, message.getReply().getZxid());
-        heartbeats.onProgress(now);
+        if (message.getReply().getWriteNumber() > 0) {
+          heartbeats.onProgress(now);
+        }
         pipeline.onReply(message.getReply(), now);
       } else if (message.hasEvent()) {
         lastZxid = Math.max(lastZxid, message.getEvent().getPosition().getZxid());
@@ -388,12 +392,15 @@ final class Session {
 
   private void flush() {
     isFlushDue = false;
+    long now = System.nanoTime();
     if (!isAttached) {
+      if (sessionless.isActive() && stream == null && probe == null && wantsSession(now)) {
+        open();
+      }
       sessionless.serve(pipeline);
       return;
     }
     var frame = ClientFrame.newBuilder();
-    long now = System.nanoTime();
     if (heartbeats.isDue(now)) {
       heartbeats.onSent(now, connection.receivedBytes());
       frame.getHeartbeatBuilder().setSequence(++lastHeartbeat);

@@ -21,6 +21,7 @@ final class SessionBudget {
   private final Calls calls;
   private final String namespace;
   private Deadline nextCheck;
+  private boolean hasTeam;
   private boolean isShort;
 
   SessionBudget(Calls calls, String namespace, boolean mayHaveTeam) {
@@ -43,6 +44,9 @@ final class SessionBudget {
     quotas.then(this::update, error -> {
       if (!Retries.isFinal(error, Retries.Phase.CALLING)) {
         nextCheck = Waits.after(calls.timeout);
+      } else if (!hasTeam) {
+        // Each further denial would add to the audit log.
+        nextCheck = Waits.never();
       }
     });
   }
@@ -53,7 +57,8 @@ final class SessionBudget {
         .toList();
     // A team sees only its own budget, unless it also has the role reader.
     var own = teams.stream().filter(quota -> teams.size() == 1 || quota.getPath().equals(TEAM + namespace)).findAny();
-    if (own.isEmpty()) {
+    hasTeam = own.isPresent();
+    if (!hasTeam) {
       isShort = false;
       return;
     }

@@ -4,6 +4,7 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import com.google.protobuf.ByteString;
 import java.time.Duration;
 import java.util.ArrayDeque;
 import java.util.ArrayList;
@@ -51,6 +52,20 @@ class SessionModelTest {
     var frame = ClientFrame.newBuilder();
     pipeline.fill(frame, false);
     assertEquals(List.of("/lock"), frame.getRequestsList().stream().map(each -> each.getDelete().getPath()).toList());
+  }
+
+  @Test
+  void concurrentLocksShareACommit() {
+    var pipeline = new Pipeline(new Random(0), error -> {});
+    for (String lock : List.of("/a", "/b")) {
+      var list = Request.newBuilder();
+      list.getListBuilder().setPath(lock);
+      pipeline.add(new Operation(Operation.Origin.HOLDER, Contenders.join(lock, ByteString.EMPTY, 0)));
+      pipeline.add(new Operation(Operation.Origin.HOLDER, list));
+    }
+    var frame = ClientFrame.newBuilder();
+    pipeline.fill(frame, false);
+    assertEquals(List.of(1L, 2L, 0L, 0L), frame.getRequestsList().stream().map(Request::getWriteNumber).toList());
   }
 
   @Test
