@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 
 use crate::blocking::{Wait, filter_mark};
 use crate::failure::{Failure, quoted};
+use crate::filter::schema;
 use crate::items::digest_of;
 use crate::node;
 use crate::record::Record;
@@ -31,7 +32,7 @@ const API_VERSION: &str = "1.8.0";
 /// Handles `agent/self`.
 pub fn describe(call: &Call<'_>) -> Result<Response, Failure> {
     let node = call.node()?;
-    let tags = json!({ "dc": call.datacenter(), "build": format!("{API_VERSION}:quorate") });
+    let tags = json!({ "role": "node", "dc": call.datacenter(), "build": format!("{API_VERSION}:quorate") });
     let servers = call.components.backend.admin.membership.members().len();
     let description = json!({
         "Config": {
@@ -43,7 +44,8 @@ pub fn describe(call: &Call<'_>) -> Result<Response, Failure> {
             "Version": API_VERSION,
         },
         "DebugConfig": {},
-        "Member": { "Name": node.name, "Addr": node.address, "Port": 0, "Status": 1, "Tags": tags },
+        "Member": gossip_member(&node.name, &node.address, 0, tags),
+        "Coord": { "Vec": ([0; 8]), "Error": 1.5, "Adjustment": 0, "Height": 1e-5 },
         "Meta": {},
         "Stats": { "consul": { "server": "false", "known_servers": servers.to_string() } },
     });
@@ -57,15 +59,30 @@ pub async fn members(call: &Call<'_>) -> Result<Response, Failure> {
         if call.flag("wan")? == Some(true) { format!(".{}", call.datacenter()) } else { String::new() };
     let members = call.components.backend.admin.membership.members().into_iter().map(|member| {
         let peer = HostPort::split(&member.address.peer).unwrap_or_default();
-        json!({
-            "Name": format!("member-{}{suffix}", member.id),
-            "Addr": peer.bare_host(),
-            "Port": peer.port_number().unwrap_or(0),
-            "Status": 1,
-            "Tags": { "role": "consul", "dc": call.datacenter(), "build": API_VERSION, "vsn": "2", "port": peer.port },
-        })
-});
+        let tags =
+            json!({ "role": "consul", "dc": call.datacenter(), "build": API_VERSION, "port": peer.port });
+        gossip_member(
+            &format!("member-{}{suffix}", member.id),
+            peer.bare_host(),
+            peer.port_number().unwrap_or(0),
+            tags,
+        )
+    });
     Ok(Json(members.collect::<Vec<_>>()).into_response())
+}
+
+/// Describes a live member of Consul's gossip pool. Quorate has no gossip, but typed clients require its versions.
+fn gossip_member(name: &str, address: &str, port: u16, mut tags: Value) -> Value {
+    for (key, value) in
+        [("id", &*node::id_of(name)), ("segment", ""), ("vsn", "2"), ("vsn_min", "2"), ("vsn_max", "3")]
+    {
+        tags[key] = value.into();
+    }
+    json!({
+        "Name": name, "Addr": address, "Port": port, "Status": 1, "Tags": tags,
+        "ProtocolMin": 1, "ProtocolMax": 5, "ProtocolCur": 2,
+        "DelegateMin": 2, "DelegateMax": 5, "DelegateCur": 4,
+    })
 }
 
 /// Handles `agent/health/service/id/ID` and `name/NAME`. The status code is that of the worst instance.
@@ -82,6 +99,10 @@ pub async fn health(call: &Call<'_>, name: &str, is_id: bool) -> Result<Response
     let (code, worst) = match records.iter().map(summary).max() {
         Some(worst) => worst,
         None if is_filtered => return Err(Failure::denied()),
+        None if call.nonempty("format") != Some("text") => {
+            let unknown = json!({ "AggregatedStatus": "critical", "Service": null, "Checks": null });
+            return Ok((StatusCode::NOT_FOUND, Json(if is_id { unknown } else { json!([]) })).into_response());
+        }
         None => return Err(Failure::not_found(format!("service {} not found on this node", quoted(name)))),
     };
     let mut items = records.iter().map(|record| {
@@ -97,10 +118,14 @@ pub async fn health(call: &Call<'_>, name: &str, is_id: bool) -> Result<Response
 
 /// Handles `agent/services`.
 pub async fn services(call: &Call<'_>) -> Result<Response, Failure> {
+    let filter = call.filter(&schema::SERVICE)?;
     let (found, is_filtered) = own_instances(call, None).await?;
     let records: Vec<_> = found.iter().map(|(service, entry)| Record::new(service, entry)).collect();
-    let services: BTreeMap<_, _> =
-        records.iter().map(|record| (&record.alias.id, record.service())).collect();
+    let services: BTreeMap<_, _> = records
+        .iter()
+        .map(|record| (&record.alias.id, record.service()))
+        .filter(|(_, service)| filter.selects(service))
+        .collect();
     Ok((filter_mark(call, is_filtered), Json(services)).into_response())
 }
 
@@ -143,6 +168,7 @@ fn with_hash((service, entry): &Found) -> (Value, String) {
 /// Handles `agent/checks`: lists the health checks that the calling host has registered. Each check's latest
 /// output is fetched from the leader, because outputs are not replicated.
 pub async fn checks(call: &Call<'_>) -> Result<Response, Failure> {
+    let filter = call.filter(&schema::CHECK)?;
     let (mut found, is_filtered) = own_instances(call, None).await?;
     found.sort_by(|(a, _), (b, _)| a.cmp(b));
     let latest = found.chunk_by(|(a, _), (b, _)| a == b).map(|of_service| async move {
@@ -162,6 +188,7 @@ pub async fn checks(call: &Call<'_>) -> Result<Response, Failure> {
         }
         checks.insert(check.check_id.clone(), check);
     }
+    checks.retain(|_, check| filter.selects(check));
     Ok((filter_mark(call, is_filtered), Json(checks)).into_response())
 }
 

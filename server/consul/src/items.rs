@@ -45,8 +45,6 @@ impl Items {
         self.0.retain(|item| added.remove(&Arc::as_ptr(item.entry.entry())).is_some());
         let selected = added.into_values().filter(|(_, entry)| query.selects(entry));
         self.0.extend(selected.map(|(service, entry)| Item::new(query, service, entry, datacenter)));
-        // An instance without checks adds nothing to a list of checks.
-        self.0.retain(|item| !item.json.is_empty());
         self.0.sort_by(|a, b| {
             a.order.cmp(&b.order).then_with(|| a.entry.instance.id.cmp(&b.entry.instance.id))
         });
@@ -59,7 +57,8 @@ impl Items {
         let length: usize = self.0.iter().map(|item| item.json.len() + 1).sum();
         let (mut body, mut digest) = (Vec::with_capacity(length + 2), Xxh3::new());
         body.push(b'[');
-        for item in &self.0 {
+        // An instance without checks, or one that the filter rejects, adds nothing. Its item saves encoding it again.
+        for item in self.0.iter().filter(|item| !item.json.is_empty()) {
             if body.len() > 1 {
                 body.push(b',');
             }
@@ -68,7 +67,7 @@ impl Items {
         }
         body.push(b']');
         let (body, mut start) = (Bytes::from(body), 1_usize);
-        for item in &mut self.0 {
+        for item in self.0.iter_mut().filter(|item| !item.json.is_empty()) {
             let end = start + item.json.len();
             (item.json, start) = (body.slice(start..end), end + 1);
         }

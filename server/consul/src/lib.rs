@@ -13,8 +13,9 @@
 //!   parts, [`views`] shares them between callers, [`blocking`] waits until they change, and [`pacing`] combines
 //!   rapid changes;
 //! - [`kv`] serves keys, transactions and sessions.
+//! - [`filter`] evaluates filter expressions.
 //!
-//! Connect and filter expressions are deliberately absent.
+//! Connect is deliberately absent.
 
 mod agent;
 mod blocking;
@@ -22,6 +23,7 @@ mod check_definition;
 mod duration;
 mod failure;
 mod fields;
+pub mod filter;
 mod items;
 mod kv;
 mod node;

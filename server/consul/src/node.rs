@@ -19,6 +19,7 @@ use crate::failure::{Failure, quoted};
 const SHARED: &str = "shared";
 
 /// A host that registers instances.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Node {
     /// The node's name. Service ids and check ids are unique within it.
     pub name: String,

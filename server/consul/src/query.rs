@@ -6,8 +6,9 @@ use quorate_core::registry::{Departure, Health, ParsedEntry, ServiceName, Status
 use serde::Serialize;
 use serde_json::json;
 
+use crate::filter::{Filter, schema};
 use crate::node;
-use crate::record::{CheckJson, NodeJson, Record, ServiceJson, health_name};
+use crate::record::{CheckJson, NodeJson, Record, ServiceJson, health_name, node_check};
 
 /// A Consul catalog or health query. Equal queries have the same result, given the same registry contents and
 /// caller permissions.
@@ -15,6 +16,9 @@ use crate::record::{CheckJson, NodeJson, Record, ServiceJson, health_name};
 pub struct Query {
     pub namespace: String,
     pub selection: Selection,
+    pub filter: Filter,
+    /// The caller's own node, if the query names it. As an agent's would, it exists even without instances.
+    pub own_node: Option<node::Node>,
     /// Whether the query filters by Consul node metadata. Quorate stores no such metadata, so nothing
     /// matches.
     pub needs_node_meta: bool,
@@ -28,10 +32,25 @@ pub enum Selection {
     Nodes,
     /// The instances of the node with this lowercase name or id.
     Node(String, NodeShape),
-    /// All checks, or those with this health.
-    State(Option<Health>),
+    /// All checks, or those with this status.
+    State(Option<&'static str>),
     /// The instances of one service that have all of the lowercase `tags`.
     Service { name: ServiceName, shape: Shape, tags: BTreeSet<String>, is_passing_only: bool },
+}
+
+impl Selection {
+    /// Returns the type of the items to which a filter applies.
+    pub fn item_type(&self) -> &'static schema::Type {
+        match self {
+            Selection::Services | Selection::Service { shape: Shape::Catalog, .. } => &schema::CATALOG,
+            Selection::Service { shape: Shape::Health, .. } => &schema::HEALTH,
+            Selection::Nodes => &schema::NODE,
+            Selection::Node(_, NodeShape::ById | NodeShape::List) => &schema::SERVICE,
+            Selection::Node(_, NodeShape::Checks)
+            | Selection::State(_)
+            | Selection::Service { shape: Shape::Checks, .. } => &schema::CHECK,
+        }
+    }
 }
 
 /// How the instances of one node are encoded.
@@ -76,11 +95,12 @@ impl Query {
 
     /// Returns the approximate size of the query in bytes.
     pub fn bytes(&self) -> usize {
-        match &self.selection {
+        let selection = match &self.selection {
             Selection::Service { tags, .. } => tags.iter().map(|tag| size_of::<String>() + tag.len()).sum(),
             Selection::Node(name, _) => name.len(),
             _ => 0,
-        }
+        };
+        selection + self.filter.bytes()
     }
 
     /// Removes from `entries` the instances that cannot affect this query's result, so that a small result
@@ -88,7 +108,8 @@ impl Query {
     /// instance for each combination of service name and tags.
     pub fn retain_relevant(&self, service: &ServiceName, entries: &mut Vec<ParsedEntry>) {
         match &self.selection {
-            Selection::Services => {
+            // A filter may tell apart instances that have the same tags.
+            Selection::Services if self.filter.is_empty() => {
                 let mut seen = BTreeSet::new();
                 entries.retain(|entry| {
                     seen.insert((Record::new(service, entry).alias.service.clone(), entry.tags().to_vec()))
@@ -98,10 +119,9 @@ impl Query {
                 entries.retain(|entry| is_named(&Record::new(service, entry).alias.node, name));
             }
             // Every instance is relevant to `passing`, because its node has a passing check.
-            Selection::State(Some(health @ (Health::Warning | Health::Critical))) => {
-                let status = health_name(*health);
+            Selection::State(Some(status)) if *status != health_name(Health::Passing) => {
                 entries.retain(|entry| {
-                    Record::new(service, entry).checks().iter().any(|check| check.status == status)
+                    Record::new(service, entry).checks().iter().any(|check| check.status == *status)
                 });
             }
             _ => {}
@@ -119,41 +139,59 @@ impl Query {
         records.sort_by(|a, b| (&a.alias.node, &a.alias.id).cmp(&(&b.alias.node, &b.alias.id)));
         let nodes = || records.chunk_by(|a, b| a.alias.node == b.alias.node);
         match &self.selection {
-            Selection::Services => to_json(&tags_by_service(&records)),
-            Selection::Nodes => list(nodes().map(|records| records[0].node(datacenter))),
+            Selection::Services => {
+                records.retain(|record| {
+                    self.filter.is_empty() || self.filter.selects(&record.catalog_item(datacenter))
+                });
+                to_json(&tags_by_service(&records))
+            }
+            Selection::Nodes => self.list(nodes().map(|records| records[0].node(datacenter))),
             Selection::Node(name, shape) => {
                 let found = nodes().find(|records| is_named(&records[0].alias.node, name));
-                match shape {
-                    NodeShape::ById => to_json(&found.map(|records| node_services(records, datacenter))),
-                    NodeShape::List => {
-                        let services =
-                            found.map(|records| Vec::from_iter(records.iter().map(Record::service)));
-                        to_json(
-                            &json!({ "Node": found.map(|records| records[0].node(datacenter)), "Services": services }),
-                        )
-                    }
-                    NodeShape::Checks => list(found.into_iter().flat_map(node_checks)),
-                }
+                self.encode_node(found.unwrap_or_default(), *shape, datacenter)
             }
-            Selection::State(health) => {
-                let checks = nodes().flat_map(node_checks);
-                list(checks.filter(|check| health.is_none_or(|health| health_name(health) == check.status)))
+            Selection::State(status) => {
+                let checks = nodes().flat_map(|records| node_checks(&records[0].alias.node, records));
+                self.list(checks.filter(|check| status.is_none_or(|status| status == check.status)))
             }
             Selection::Service { shape: Shape::Catalog, .. } => {
-                list(records.iter().map(|record| record.catalog_item(datacenter)))
+                self.list(records.iter().map(|record| record.catalog_item(datacenter)))
             }
-            Selection::Service { shape: Shape::Checks, .. } => list(records.iter().flat_map(Record::checks)),
+            Selection::Service { shape: Shape::Checks, .. } => {
+                self.list(records.iter().flat_map(Record::checks))
+            }
             Selection::Service { shape: Shape::Health, .. } => {
-                list(records.iter().map(|record| HealthJson {
+                self.list(records.iter().map(|record| HealthJson {
                     node: record.node(datacenter),
-                    service: record.service(),
-                    checks: std::iter::once(record.node_check()).chain(record.checks()).collect(),
+                    service: record.listed_service(),
+                    checks: std::iter::once(node_check(&record.alias.node)).chain(record.checks()).collect(),
                 }))
             }
         }
     }
 
-    /// Returns whether an instance passes the query's filters.
+    fn encode_node(&self, records: &[Record<'_>], shape: NodeShape, datacenter: &str) -> String {
+        let host = match records.first() {
+            Some(record) => Some((&record.alias.node, &record.alias.node_address)),
+            None => self.own_node.as_ref().map(|own| (&own.name, &own.address)),
+        };
+        let node = host.map(|(name, address)| NodeJson::new(name, address, datacenter));
+        match shape {
+            NodeShape::ById => to_json(&node.map(|node| node_services(node, records, &self.filter))),
+            NodeShape::List => {
+                let services =
+                    records.iter().map(Record::listed_service).filter(|service| self.filter.selects(service));
+                to_json(&json!({ "Node": node, "Services": host.map(|_| Vec::from_iter(services)) }))
+            }
+            NodeShape::Checks => self.list(host.into_iter().flat_map(|(name, _)| node_checks(name, records))),
+        }
+    }
+
+    fn list(&self, items: impl Iterator<Item = impl Serialize>) -> String {
+        to_json(&Vec::from_iter(items.filter(|item| self.filter.selects(item))))
+    }
+
+    /// Returns whether an instance passes the query's conditions, apart from its filter expression.
     pub fn selects(&self, entry: &ParsedEntry) -> bool {
         match &self.selection {
             _ if self.needs_node_meta => false,
@@ -174,12 +212,12 @@ impl Query {
 
 /// Returns whether `name` refers to the Consul node called `node`. `name` may be the node's name, ignoring
 /// case, or its UUID.
-fn is_named(node: &str, name: &str) -> bool {
+pub fn is_named(node: &str, name: &str) -> bool {
     node.eq_ignore_ascii_case(name) || node::id_of(node) == name
 }
 
-fn node_checks<'a>(records: &'a [Record<'a>]) -> impl Iterator<Item = CheckJson<'a>> {
-    std::iter::once(records[0].node_check()).chain(records.iter().flat_map(Record::checks))
+fn node_checks<'a>(node: &'a str, records: &'a [Record<'a>]) -> impl Iterator<Item = CheckJson<'a>> {
+    std::iter::once(node_check(node)).chain(records.iter().flat_map(Record::checks))
 }
 
 fn tags_by_service<'a>(records: &'a [Record<'a>]) -> BTreeMap<&'a str, BTreeSet<&'a str>> {
@@ -193,18 +231,15 @@ fn tags_by_service<'a>(records: &'a [Record<'a>]) -> BTreeMap<&'a str, BTreeSet<
 /// Builds the response that lists one Consul node's instances, keyed by id. Instances of different services
 /// can have the same id if they were not registered through Consul's API. A repeated id gets the key
 /// `SERVICE/ID`.
-fn node_services<'a>(records: &'a [Record<'a>], datacenter: &'a str) -> NodeServicesJson<'a> {
+fn node_services<'a>(node: NodeJson<'a>, records: &'a [Record<'a>], filter: &Filter) -> NodeServicesJson<'a> {
     let mut services = BTreeMap::new();
     for record in records {
         let (id, service) = (&record.alias.id, &record.alias.service);
         let key = if services.contains_key(id) { format!("{service}/{id}") } else { id.clone() };
-        services.insert(key, record.service());
+        services.insert(key, record.listed_service());
     }
-    NodeServicesJson { node: records[0].node(datacenter), services }
-}
-
-fn list(items: impl Iterator<Item = impl Serialize>) -> String {
-    to_json(&items.collect::<Vec<_>>())
+    services.retain(|_, service| filter.selects(service));
+    NodeServicesJson { node, services }
 }
 
 fn to_json(value: &impl Serialize) -> String {

@@ -19,6 +19,9 @@ pub const MAINTENANCE_PREFIX: &str = "_service_maintenance:";
 /// The id of the check that Consul reports for every node.
 pub const NODE_CHECK: &str = "serfHealth";
 
+/// Nodes are not stored, so they never change.
+const NODE_INDEX: u64 = 1;
+
 /// Parses the status of a check.
 pub fn parse_health(text: &str) -> Option<Health> {
     [Health::Passing, Health::Warning, Health::Critical]
@@ -52,12 +55,57 @@ pub struct NodeJson<'a> {
     datacenter: &'a str,
     tagged_addresses: NodeAddresses<'a>,
     meta: Empty,
+    create_index: u64,
+    modify_index: u64,
 }
 
-#[derive(Serialize)]
-struct NodeAddresses<'a> {
-    lan: &'a str,
-    wan: &'a str,
+type NodeAddresses<'a> = BTreeMap<&'static str, &'a str>;
+
+impl<'a> NodeJson<'a> {
+    pub fn new(node: &'a str, address: &'a str, datacenter: &'a str) -> NodeJson<'a> {
+        let tags = ["lan", "wan"].iter().chain(address_tags(address));
+        NodeJson {
+            id: node::id_of(node),
+            node,
+            address,
+            datacenter,
+            tagged_addresses: tags.map(|tag| (*tag, address)).collect(),
+            meta: Empty {},
+            create_index: NODE_INDEX,
+            modify_index: NODE_INDEX,
+        }
+    }
+}
+
+/// Returns the tags under which Consul repeats an IP address.
+fn address_tags(address: &str) -> &'static [&'static str] {
+    match address.parse::<IpAddr>().map(|address| address.to_canonical()) {
+        Ok(IpAddr::V4(_)) => &["lan_ipv4", "wan_ipv4"],
+        Ok(IpAddr::V6(_)) => &["lan_ipv6", "wan_ipv6"],
+        Err(_) => &[],
+    }
+}
+
+/// Returns the check that Consul reports for every live agent. Some clients expect it in each health result.
+pub fn node_check(node: &str) -> CheckJson<'_> {
+    CheckJson {
+        node,
+        check_id: NODE_CHECK.into(),
+        name: "Serf Health Status".into(),
+        status: health_name(Health::Passing),
+        output: "this check always passes, because Quorate does not monitor nodes".into(),
+        create_index: NODE_INDEX,
+        modify_index: NODE_INDEX,
+        ..CheckJson::default()
+    }
+}
+
+/// The empty settings of Connect, which Go programs dereference without a check.
+#[derive(Default, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct ProxyJson {
+    mesh_gateway: Empty,
+    expose: Empty,
 }
 
 #[derive(Default, Serialize)]
@@ -91,6 +139,10 @@ pub struct ServiceJson<'a> {
     port: u16,
     weights: Weights,
     enable_tag_override: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    proxy: Option<ProxyJson>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    connect: Option<Empty>,
     create_index: u64,
     modify_index: u64,
 }
@@ -118,6 +170,8 @@ pub struct CatalogJson<'a> {
     service_meta: BTreeMap<&'a String, &'a String>,
     service_port: u16,
     service_enable_tag_override: bool,
+    service_proxy: ProxyJson,
+    service_connect: Empty,
     create_index: u64,
     modify_index: u64,
 }
@@ -161,9 +215,7 @@ impl<'a> Record<'a> {
     }
 
     pub fn node(&'a self, datacenter: &'a str) -> NodeJson<'a> {
-        let (node, address) = (self.alias.node.as_str(), self.alias.node_address.as_str());
-        let tagged_addresses = NodeAddresses { lan: address, wan: address };
-        NodeJson { id: node::id_of(node), node, address, datacenter, tagged_addresses, meta: Empty {} }
+        NodeJson::new(&self.alias.node, &self.alias.node_address, datacenter)
     }
 
     pub fn tags(&self) -> Vec<&str> {
@@ -177,12 +229,7 @@ impl<'a> Record<'a> {
             if alias.uses_node_address { "" } else { alias.address.as_ref().unwrap_or(&instance.address) };
         let port = instance.port("").unwrap_or(0);
         // Consul derives these from an IP address, unless the registration sets them.
-        let derived: &[&str] = match address.parse::<IpAddr>().map(|address| address.to_canonical()) {
-            Ok(IpAddr::V4(_)) => &["lan_ipv4", "wan_ipv4"],
-            Ok(IpAddr::V6(_)) => &["lan_ipv6", "wan_ipv6"],
-            Err(_) => &[],
-        };
-        let derived = derived.iter().map(|tag| (*tag, AddressJson { address, port }));
+        let derived = address_tags(address).iter().map(|tag| (*tag, AddressJson { address, port }));
         let given = alias
             .tagged_addresses
             .iter()
@@ -197,6 +244,8 @@ impl<'a> Record<'a> {
             port,
             weights: Weights { passing: instance.weight, warning },
             enable_tag_override: alias.enables_tag_override,
+            proxy: None,
+            connect: None,
             create_index: self.entry.registered.0,
             modify_index: self.entry.changed.0,
         }
@@ -221,21 +270,16 @@ impl<'a> Record<'a> {
             service_meta: service.meta,
             service_port: service.port,
             service_enable_tag_override: service.enable_tag_override,
+            service_proxy: ProxyJson::default(),
+            service_connect: Empty {},
             create_index: service.create_index,
             modify_index: service.modify_index,
         }
     }
 
-    /// Returns the check that Consul reports for every live agent. Some clients expect it in each health result.
-    pub fn node_check(&self) -> CheckJson<'_> {
-        CheckJson {
-            node: &self.alias.node,
-            check_id: NODE_CHECK.into(),
-            name: "Serf Health Status".into(),
-            status: health_name(Health::Passing),
-            output: "this check always passes, because Quorate does not monitor nodes".into(),
-            ..CheckJson::default()
-        }
+    /// Returns the instance as the catalog lists it. An agent's own list omits Connect, and Nomad relies on that.
+    pub fn listed_service(&self) -> ServiceJson<'_> {
+        ServiceJson { proxy: Some(ProxyJson::default()), connect: Some(Empty {}), ..self.service() }
     }
 
     /// Returns the instance's checks in Consul's format. A synthetic check represents its health if no other

@@ -27,6 +27,7 @@ use quorate_transport::security::socket::Caller;
 use tokio::time::timeout;
 
 use crate::failure::{Failure, quoted, retry_transient};
+use crate::filter::{Filter, schema};
 use crate::node::Node;
 use crate::{Components, Shared, duration};
 
@@ -37,8 +38,7 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 /// The query parameters that are rejected, because ignoring them would give a wrong result. Each is paired
 /// with the name of the missing feature, for the error message.
-const UNSUPPORTED: [(&str, &str); 3] = [
-    ("filter", "filter expressions; use the tag or passing query parameter instead"),
+const UNSUPPORTED: [(&str, &str); 2] = [
     ("peer", "cluster peering; instances imported from linked clusters are listed with the local ones"),
     ("sameness-group", "sameness groups"),
 ];
@@ -103,6 +103,18 @@ impl<'a> Call<'a> {
                 self.datacenter()
             ))),
             _ => Ok(()),
+        }
+    }
+
+    /// Returns the request's filter for items of this type.
+    pub fn filter(&self, item: &'static schema::Type) -> Result<Filter, Failure> {
+        let mut given = self.values("filter").filter(|text| !text.is_empty());
+        match (given.next(), given.next()) {
+            (None, _) => Ok(Filter::default()),
+            (Some(text), None) => {
+                Filter::parse(text, item).map_err(|problem| Failure::invalid(format!("filter: {problem}")))
+            }
+            _ => Err(Failure::invalid("filter: give only one, and join its conditions with `and`")),
         }
     }
 
@@ -215,11 +227,11 @@ impl<'a> Call<'a> {
     pub fn flag(&self, name: &'static str) -> Result<Option<bool>, Failure> {
         match self.values(name).next() {
             None => Ok(None),
-            Some("" | "1" | "t" | "T" | "true" | "True" | "TRUE") => Ok(Some(true)),
-            Some("0" | "f" | "F" | "false" | "False" | "FALSE") => Ok(Some(false)),
-            Some(other) => {
-                Err(Failure::invalid(format!("{name} must be true or false, not {}", quoted(other))))
-            }
+            Some("") => Ok(Some(true)),
+            Some(text) => match parse_flag(text) {
+                None => Err(Failure::invalid(format!("{name} must be true or false, not {}", quoted(text)))),
+                flag => Ok(flag),
+            },
         }
     }
 
@@ -274,5 +286,14 @@ impl<'a> Call<'a> {
         // Terraform splits its state into chunks if the text has "too large".
         let message = format!("the request body is too large: the limit is {bytes_max} bytes");
         Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, message))
+    }
+}
+
+/// Accepts the same spellings as Go's `strconv.ParseBool`.
+pub fn parse_flag(text: &str) -> Option<bool> {
+    match text {
+        "1" | "t" | "T" | "true" | "True" | "TRUE" => Some(true),
+        "0" | "f" | "F" | "false" | "False" | "FALSE" => Some(false),
+        _ => None,
     }
 }

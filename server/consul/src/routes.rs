@@ -21,8 +21,8 @@ use quorate_transport::security::socket::Caller;
 use crate::failure::{Failure, quoted, retry_transient};
 use crate::fields::Fields;
 use crate::kv::session::{self, Scope};
-use crate::query::{NodeShape, Query, Selection, Shape};
-use crate::record::parse_health;
+use crate::query::{NodeShape, Query, Selection, Shape, is_named};
+use crate::record::{health_name, parse_health};
 use crate::request::Call;
 use crate::{Components, Shared, agent, blocking, kv, node, registration};
 
@@ -34,6 +34,16 @@ enum Endpoint {
     Read(Read),
     Write(Write),
     Store(Store),
+}
+
+impl Endpoint {
+    fn is_filtered(self) -> bool {
+        use Read::{Node, Nodes, OwnChecks, OwnServices, Service, Services, State};
+        matches!(
+            self,
+            Endpoint::Read(OwnServices | OwnChecks | Services | Nodes | Node(_) | Service(_) | State)
+        )
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -262,6 +272,10 @@ async fn serve(
         Endpoint::Read(_) => false,
     };
     let mut call = Call::new(shared, components, caller, head).await?;
+    // Ignoring a filter would give a wrong result.
+    if !endpoint.is_filtered() && call.values("filter").any(|text| !text.is_empty()) {
+        return Err(Failure::invalid("filter is not supported on this route"));
+    }
     // Writes are boxed, so that their large futures do not add to the memory of every blocking query.
     match endpoint {
         Endpoint::Read(endpoint) => retry_transient(|| read(&call, endpoint, name)).await,
@@ -322,7 +336,9 @@ async fn read(call: &Call<'_>, endpoint: Read, name: &str) -> Result<Response, F
         Read::Nodes => Selection::Nodes,
         Read::Node(shape) => Selection::Node(name.to_ascii_lowercase(), shape),
         Read::State if name == "any" => Selection::State(None),
-        Read::State => Selection::State(Some(parse_health(name).ok_or_else(|| {
+        // Consul still accepts this status, which no check has.
+        Read::State if name == "unknown" => Selection::State(Some("unknown")),
+        Read::State => Selection::State(Some(parse_health(name).map(health_name).ok_or_else(|| {
             Failure::invalid(format!(
                 "the state must be any, passing, warning or critical, not {}",
                 quoted(name)
@@ -339,11 +355,34 @@ async fn read(call: &Call<'_>, endpoint: Read, name: &str) -> Result<Response, F
         }
     };
     let needs_node_meta = call.nonempty("node-meta").is_some();
+    if needs_node_meta {
+        report_node_meta(call);
+    }
     let namespace = match &selection {
         Selection::Service { name, .. } => name.namespace().into(),
         _ => call.namespace.clone(),
     };
-    blocking::respond(call, &Query { namespace, selection, needs_node_meta }).await
+    let filter = call.filter(selection.item_type())?;
+    let own_node = match &selection {
+        Selection::Node(name, _) => call.node().ok().filter(|own| is_named(&own.name, name)),
+        _ => None,
+    };
+    blocking::respond(call, &Query { namespace, selection, filter, own_node, needs_node_meta }).await
+}
+
+/// Tells the operator why a client finds nothing. Clients have relied on the empty result, so it is no error.
+fn report_node_meta(call: &Call<'_>) {
+    let count =
+        call.coordinator().metrics().requests.with_label_values(&["consul", "node-meta", "unimplemented"]);
+    count.inc();
+    // Clients repeat their queries without end.
+    if count.get().is_power_of_two() {
+        tracing::warn!(
+            client = ?call.caller.address,
+            queries = count.get(),
+            "a Consul query with node-meta matches nothing, because nodes have no metadata; filter by the service's"
+        );
+    }
 }
 
 async fn write(call: &Call<'_>, endpoint: Write, id: &str, fields: Fields) -> Result<(), Failure> {
