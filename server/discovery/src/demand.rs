@@ -2,7 +2,7 @@
 //! that is scaled to zero, the callers are the only source of this number.
 //!
 //! Each caller has a TTL node below `/quorate/demand/NAMESPACE/SERVICE`, so every member reports the same
-//! total. One more node there holds the service's last load, which outlives the instances that reported it.
+//! total. Further nodes there hold the service's last load, which outlives the instances that reported it.
 
 use quorate_coordination::Coordinator;
 use quorate_core::access::acl::{AclEntry, Identity};
@@ -12,6 +12,7 @@ use quorate_core::operations::reply::children_or_empty;
 use quorate_core::operations::request::{ChildFields, Consistency, ReadRequest};
 use quorate_core::registry::ServiceName;
 use quorate_core::registry::names::check_label;
+use quorate_core::ring::hash_key;
 use quorate_core::tree::znode::CreateMode;
 
 use crate::Directory;
@@ -28,6 +29,8 @@ const CALLERS_MAX: usize = 1_000;
 const LAST_LOAD: &str = "last.load";
 /// How long the last load is kept after the autoscaler's last request, in milliseconds: a day.
 const LAST_LOAD_TTL_MS: i64 = 86_400_000;
+/// The most loads that are stored for one service. Each kind of trigger has two.
+const LAST_LOADS_MAX: usize = 128;
 
 fn demand_path(service: &ServiceName) -> String {
     format!("{ROOT}/{}/{}", service.namespace(), service.service())
@@ -38,6 +41,39 @@ fn demand_path(service: &ServiceName) -> String {
 pub struct Demand {
     coordinator: Coordinator,
     directory: Directory,
+}
+
+/// A load that outlives the instances that reported it.
+#[derive(Debug)]
+pub struct LastLoad<'a> {
+    demand: &'a Demand,
+    service: &'a ServiceName,
+    node: String,
+    stored_at: i64,
+    has_room: bool,
+    /// The stored load, or 0.
+    pub load: f64,
+}
+
+impl LastLoad<'_> {
+    /// Returns what `decide` makes of the new `load`, and stores that load if the decision differs from the last one.
+    pub async fn update<T: PartialEq>(self, load: f64, decide: impl Fn(f64) -> T) -> T {
+        let LastLoad { demand, service, .. } = self;
+        let permille = (load * 1000.0).round();
+        let decision = decide(permille / 1000.0);
+        let is_expiring = demand.coordinator.view().cluster_time().0 - self.stored_at > LAST_LOAD_TTL_MS / 2;
+        let is_due = decision != decide(self.load) || is_expiring && decision != decide(0.0);
+        if is_due && self.has_room {
+            let written = demand
+                .store(service, &self.node, permille as u32, LAST_LOAD_TTL_MS, &[Identity::superuser()])
+                .await;
+            // Scaling must go on while the cluster rejects writes. The next request tries again.
+            if let Err(error) = written {
+                tracing::debug!(%service, %error, "failed to store the service's last load");
+            }
+        }
+        decision
+    }
 }
 
 impl Demand {
@@ -60,7 +96,7 @@ impl Demand {
         check_label("caller", caller)?;
         self.directory.check_readable(service, identities)?;
         let mut known = self.reports_of(&demand_path(service))?;
-        known.retain(|(name, ..)| name != LAST_LOAD);
+        known.retain(|(name, ..)| !name.starts_with(LAST_LOAD));
         let now = self.coordinator.view().with_state(|state| state.time().0);
         let own = known.iter().find(|(name, ..)| name == caller);
         if own.is_some_and(|(_, reported, at)| *reported == waiting && now - at < REFRESH_INTERVAL_MS)
@@ -77,36 +113,29 @@ impl Demand {
         self.store(service, caller, waiting, REPORT_TTL_MS, identities).await
     }
 
-    /// Returns whether a service's load is above `threshold`. While no instance can report one, `load` is `None`, and the
-    /// last result stands. Otherwise a service whose instances have all crashed would look idle.
-    ///
-    /// The caller must have passed a read barrier.
+    /// Returns the load that an autoscaler has last stored for a service under `key`. The caller must have passed a read
+    /// barrier.
     ///
     /// # Errors
     /// The stored load cannot be read.
-    pub async fn is_loaded(
-        &self,
-        service: &ServiceName,
-        load: Option<f64>,
-        threshold: f64,
-    ) -> Result<bool, Error> {
-        let stored = self.reports_of(&demand_path(service))?.into_iter().find(|(name, ..)| name == LAST_LOAD);
-        let (last, stored_at) =
-            stored.map_or((0.0, 0), |(_, permille, at)| (f64::from(permille) / 1000.0, at));
-        let permille = (load.unwrap_or(last) * 1000.0).round();
-        let is_loaded = permille / 1000.0 > threshold;
-        // Only a new result, or the node's coming expiry, is worth a write.
-        let is_expiring = self.coordinator.view().cluster_time().0 - stored_at > LAST_LOAD_TTL_MS / 2;
-        if is_loaded != (last > threshold) || is_loaded && is_expiring {
-            let written = self
-                .store(service, LAST_LOAD, permille as u32, LAST_LOAD_TTL_MS, &[Identity::superuser()])
-                .await;
-            // Scaling must go on while the cluster rejects writes. The next request tries again.
-            if let Err(error) = written {
-                tracing::debug!(%service, %error, "failed to store the service's last load");
-            }
-        }
-        Ok(is_loaded)
+    pub fn last_load<'a>(
+        &'a self,
+        service: &'a ServiceName,
+        key: Option<String>,
+    ) -> Result<LastLoad<'a>, Error> {
+        let node = key.map_or(LAST_LOAD.into(), |key| format!("{LAST_LOAD}.{:x}", hash_key(key)));
+        let reports = self.reports_of(&demand_path(service))?;
+        let stored = reports.iter().find(|(name, ..)| *name == node);
+        let (load, stored_at) =
+            stored.map_or((0.0, 0), |(_, permille, at)| (f64::from(*permille) / 1000.0, *at));
+        let loads = reports.iter().filter(|(name, ..)| name.starts_with(LAST_LOAD)).count();
+        let has_room = stored.is_some() || loads < LAST_LOADS_MAX;
+        Ok(LastLoad { demand: self, service, node, stored_at, has_room, load })
+    }
+
+    /// Returns whether callers have waited for the service, or it has had load, not long ago.
+    pub fn is_known(&self, service: &ServiceName) -> bool {
+        self.directory.stat(&demand_path(service)).is_some_and(|stat| stat.num_children > 0)
     }
 
     async fn store(
@@ -156,7 +185,7 @@ impl Demand {
         let reports = self.reports_of(&demand_path(service))?;
         Ok(reports
             .iter()
-            .filter(|(name, _, at)| name != LAST_LOAD && now - at < REPORT_TTL_MS)
+            .filter(|(name, _, at)| !name.starts_with(LAST_LOAD) && now - at < REPORT_TTL_MS)
             .map(|(_, waiting, _)| u64::from(*waiting))
             .sum())
     }

@@ -37,7 +37,8 @@ const EXEMPT_STREAMS: [&str; 6] = [
     "/quorate.v1.Znodes/List",
 ];
 /// Unary methods that must be exempted by name, because they are not in Quorate's own protobuf descriptors.
-const EXEMPT_UNARY: [&str; 1] = ["/grpc.health.v1.Health/Check"];
+const EXEMPT_UNARY: [&str; 2] =
+    ["/grpc.health.v1.Health/Check", "/externalscaler.ExternalScaler/GetMetricSpec"];
 
 /// A tower layer that ends response streams when this member can no longer confirm that it is up to date.
 #[derive(Clone)]

@@ -38,6 +38,18 @@ pub struct ScaleArguments {
     /// Number of waiting requests above which the service is active. Default: 0.
     #[arg(long, value_name = "REQUESTS")]
     activation_waiting: Option<f64>,
+    /// Count only the pods of this Kubernetes source. Empty selects the instances without one.
+    #[arg(long)]
+    source: Option<String>,
+    /// Count only the instances of this release.
+    #[arg(long)]
+    release: Option<String>,
+    /// Count only the instances in this zone.
+    #[arg(long)]
+    zone: Option<String>,
+    /// Count only the instances with this tag.
+    #[arg(long)]
+    tag: Option<String>,
     /// Minimum number of instances.
     #[arg(long, default_value_t = 0)]
     min: u64,
@@ -63,7 +75,7 @@ struct MetricJson {
 }
 
 pub async fn run(arguments: ScaleArguments, context: &mut Context) -> Outcome {
-    let ScaleArguments { service, metric, min, max, .. } = arguments;
+    let ScaleArguments { service, metric, source, release, zone, tag, min, max, .. } = arguments;
     let given = [
         ("targetLoad", arguments.target_load),
         ("targetWaiting", arguments.target_waiting),
@@ -71,8 +83,9 @@ pub async fn run(arguments: ScaleArguments, context: &mut Context) -> Outcome {
         ("activationWaiting", arguments.activation_waiting),
     ];
     let given = given.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?.to_string())));
+    let texts = [("metric", metric), ("source", source), ("release", release), ("zone", zone), ("tag", tag)];
     let scaler_metadata: HashMap<String, String> = given
-        .chain(metric.map(|metric| ("metric".to_owned(), metric)))
+        .chain(texts.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))))
         .chain([("service".to_owned(), format!("{}/{}", service.namespace(), service.service()))])
         .collect();
     let trigger = keda::ScaledObjectRef { scaler_metadata, ..Default::default() };

@@ -9,19 +9,22 @@
 //! zero. KEDA then uses its fallback replica count, but only if `GetMetricSpec` still succeeds.
 //! `GetMetricSpec` therefore reads only the trigger's metadata, and needs no quorum.
 
-use std::collections::{BTreeSet, HashMap};
+mod load;
+
+use std::collections::HashMap;
 use std::time::Duration;
 
 use futures_util::stream::{BoxStream, unfold};
-use quorate_core::access::acl::Identity;
+use quorate_core::access::acl::{Identity, Permissions};
 use quorate_core::error::Error;
 use quorate_core::operations::request::Consistency;
+use quorate_core::registry::ServiceName;
 use quorate_core::registry::locality::Locale;
-use quorate_core::registry::{Instance, ServiceName, Status as InstanceStatus};
 use quorate_proto::keda;
 use tokio::time::sleep;
 use tonic::{Request, Response, Status};
 
+use self::load::{Selector, Workload};
 use crate::caller::{ServiceContext, to_status};
 
 /// A metric, and the keys of a trigger's metadata that concern it.
@@ -54,6 +57,8 @@ const WAITING: Metric = Metric {
     activation_key: "activationWaiting",
 };
 const METRICS: &[Metric] = &[LOAD, WAITING];
+/// Keeps the load of a whole number of instances from being rounded up to one more.
+const ROUNDING_ERROR: f64 = 1e-6;
 /// How often `StreamIsActive` checks for a change.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -64,62 +69,81 @@ pub struct ScalerService {
 }
 
 /// The current load of a service and its number of waiting requests.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
+#[derive(Debug)]
 struct Usage {
-    load: f64,
+    load: Result<f64, Error>,
     waiting: f64,
     is_active: bool,
 }
 
 impl ScalerService {
-    async fn usage(
-        &self,
-        metadata: &HashMap<String, String>,
-        identities: &[Identity],
-    ) -> Result<Usage, Error> {
-        let service = parse_service(metadata)?;
+    async fn usage(&self, trigger: &keda::ScaledObjectRef, identities: &[Identity]) -> Result<Usage, Error> {
+        let metadata = &trigger.scaler_metadata;
+        let named = parse_service(metadata)?;
         let (metrics, target) = (parse_metrics(metadata)?, parse_target(metadata, &LOAD)?);
         let discovery = &self.context.discovery;
         discovery.directory().wait_fresh(Consistency::Linearizable).await?;
+        let service = self.resolve(named, trigger, identities);
         discovery.directory().check_readable(&service, identities)?;
         let waiting = discovery.demand().waiting(&service).await? as f64;
         let known = discovery.directory().service(&service);
         discovery.directory().check_access(&known, identities)?;
-        let entries = discovery.directory().visible(&service, known.entries(), identities);
+        let entries = discovery.directory().visible(&service, known.parsed_entries(), identities);
         let stored = discovery.directory().visible_policy(&known, identities);
         let (policy, routes) = stored.map(|entry| (entry.policy.clone(), known.routes())).unwrap_or_default();
-        let selection = known.select(&policy, &Locale::default(), entries.iter().copied(), |_| true);
+        let selection =
+            known.select(&policy, &Locale::default(), entries.iter().map(|entry| entry.entry()), |_| true);
         let routed = routes.iter().flat_map(|route| route.pools(&selection)).flat_map(|pool| pool.entries);
-        let receiving: BTreeSet<&String> =
-            selection.entries().chain(routed).map(|entry| &entry.instance.id).collect();
-        // The autoscaler runs only this cluster's instances. If it counted those of a linked cluster, two clusters
-        // that import from each other would scale each other up.
-        let own: Vec<&Instance> =
-            entries.iter().filter(|entry| !entry.is_imported()).map(|entry| &entry.instance).collect();
-        // An instance that reports no load is assumed to be at the target load.
-        let add_load =
-            |sum: f64, one: &&Instance| sum + one.load.map_or(target, |load| f64::from(load) / 1000.0);
-        let load = own.iter().filter(|one| receiving.contains(&one.id)).fold(0.0, add_load);
-        // A failure of all checks must not scale a busy service to zero, even without panic mode.
-        let has_failed = |one: &Instance| one.status() == InstanceStatus::Critical && !one.has_never_passed();
-        let failed_load =
-            own.iter().filter(|one| has_failed(one) && !receiving.contains(&one.id)).fold(0.0, add_load);
-        // Instances that are starting or shutting down say nothing about the load.
-        let is_measured =
-            own.iter().any(|one| !one.has_never_passed() && one.status() != InstanceStatus::Draining);
-        let measured = is_measured.then_some(load + failed_load);
+        let selector = Selector::parse(metadata);
+        let workload = Workload {
+            instances: entries.iter().copied().filter(|entry| selector.matches(entry)).collect(),
+            receiving: selection.entries().chain(routed).map(|entry| entry.instance.id.as_str()).collect(),
+            target,
+        };
         let mut is_active = false;
         for metric in metrics {
             let threshold = parse_activation(metadata, metric)?;
             is_active |= match *metric == LOAD {
-                true => discovery.demand().is_loaded(&service, measured, threshold).await?,
+                true => {
+                    // Otherwise a service whose instances have all crashed would look idle.
+                    let last = discovery.demand().last_load(&service, selector.key())?;
+                    let load = workload.activity().unwrap_or(last.load);
+                    last.update(load, |load| load > threshold).await
+                }
                 false => waiting > threshold,
             };
         }
-        if own.iter().all(|one| one.has_never_passed()) && !is_active {
+        if workload.instances.iter().all(|entry| entry.state().has_never_passed()) && !is_active {
             discovery.directory().check_absence()?;
         }
+        let last = discovery.demand().last_load(&service, Some(format!("{:?} {target}", selector.key())))?;
+        let load = workload.load(if is_active { last.load } else { 0.0 });
+        if let Ok(load) = load {
+            last.update(load, |load| (load / target - ROUNDING_ERROR).ceil()).await;
+        }
         Ok(Usage { load, waiting, is_active })
+    }
+
+    /// Returns the service that a trigger means. Without a namespace, that is the one in `default` while it is in use,
+    /// because released triggers rely on that, and otherwise the one in the ScaledObject's namespace.
+    fn resolve(
+        &self,
+        named: ServiceName,
+        trigger: &keda::ScaledObjectRef,
+        identities: &[Identity],
+    ) -> ServiceName {
+        let value = |key: &str| trigger.scaler_metadata.get(key).map_or("", String::as_str);
+        if value("service").contains('/') || !value("serviceNamespace").is_empty() {
+            return named;
+        }
+        let Ok(own) = ServiceName::new(&trigger.namespace, named.service()) else { return named };
+        let discovery = &self.context.discovery;
+        let is_readable = |name: &ServiceName| {
+            self.context.coordinator.authorizer().roles_permit(&name.path(), Permissions::READ, identities)
+        };
+        let is_in_use =
+            discovery.directory().service(&named).has_instances() || discovery.demand().is_known(&named);
+        if is_in_use && is_readable(&named) || !is_readable(&own) { named } else { own }
     }
 }
 
@@ -168,7 +192,7 @@ impl keda::external_scaler_server::ExternalScaler for ScalerService {
         request: Request<keda::ScaledObjectRef>,
     ) -> Result<Response<keda::IsActiveResponse>, Status> {
         let (message, identities) = self.context.open(request, |_| &[])?;
-        let usage = self.usage(&message.scaler_metadata, &identities).await.map_err(to_status)?;
+        let usage = self.usage(&message, &identities).await.map_err(to_status)?;
         Ok(Response::new(keda::IsActiveResponse { result: usage.is_active }))
     }
 
@@ -188,7 +212,7 @@ impl keda::external_scaler_server::ExternalScaler for ScalerService {
                     if last_sent.is_some() {
                         sleep(POLL_INTERVAL).await;
                     }
-                    match frontend.usage(&message.scaler_metadata, &identities).await {
+                    match frontend.usage(&message, &identities).await {
                         Ok(usage) if last_sent == Some(usage.is_active) => {}
                         Ok(usage) => {
                             let response = keda::IsActiveResponse { result: usage.is_active };
@@ -225,7 +249,7 @@ impl keda::external_scaler_server::ExternalScaler for ScalerService {
         request: Request<keda::GetMetricsRequest>,
     ) -> Result<Response<keda::GetMetricsResponse>, Status> {
         let (message, identities) = self.context.open(request, |_| &[])?;
-        let metadata = message.scaled_object_ref.unwrap_or_default().scaler_metadata;
+        let trigger = message.scaled_object_ref.unwrap_or_default();
         let Some(metric) = METRICS.iter().find(|metric| metric.name == message.metric_name) else {
             let detail = format!(
                 "metricName: {:?} is neither {} nor {}",
@@ -233,9 +257,9 @@ impl keda::external_scaler_server::ExternalScaler for ScalerService {
             );
             return Err(to_status(Error::bad_arguments(detail)));
         };
-        parse_target(&metadata, metric).map_err(to_status)?;
-        let usage = self.usage(&metadata, &identities).await.map_err(to_status)?;
-        let value = if *metric == LOAD { usage.load } else { usage.waiting };
+        parse_target(&trigger.scaler_metadata, metric).map_err(to_status)?;
+        let usage = self.usage(&trigger, &identities).await.map_err(to_status)?;
+        let value = if *metric == LOAD { usage.load.map_err(to_status)? } else { usage.waiting };
         let metric_value = keda::MetricValue {
             metric_name: message.metric_name,
             metric_value: value.ceil() as i64,
