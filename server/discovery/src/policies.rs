@@ -11,6 +11,7 @@ use quorate_core::registry::{KeyOptions, PointsPerWeight, Policy, Service, Servi
 use quorate_core::ring::size::automatic_points_per_weight;
 
 use crate::admission::wait_first_upgrade;
+use crate::directory::feed::{ChangeFeed, Changed};
 use crate::writer::Writer;
 
 /// How often the leader looks for services whose points per weight it can fix.
@@ -99,16 +100,14 @@ impl Policies {
 
     /// Replaces [`PointsPerWeight::Current`] with a number once a service has instances. Runs on the leader.
     async fn fix_points_per_weight(self) {
-        let mut checked = None;
+        let mut changes = ChangeFeed::default();
         loop {
             self.writer.coordinator.replica().ticker().next(POLL_INTERVAL).await;
-            let changes = self.writer.directory.changes();
-            if !self.writer.cluster_version().supports_fixed_points()
-                || std::mem::replace(&mut checked, changes) == changes
-            {
+            if !self.writer.cluster_version().supports_fixed_points() {
                 continue;
             }
-            for service in self.writer.directory.services() {
+            let (Changed::All(services) | Changed::Only(services)) = changes.poll(&self.writer.directory);
+            for service in services {
                 let keys = with_fixed_points(service.key_options(), &service);
                 let Some(entry) = service.policy_entry().filter(|_| keys.is_some()) else { continue };
                 let (name, identities) = (service.name(), [Identity::superuser()]);
@@ -117,7 +116,7 @@ impl Policies {
                     self.set(name, &entry.policy, parts, Expected::Version(entry.version), &identities);
                 if let Err(error) = write.await {
                     tracing::debug!(service = %name, %error, "failed to fix the points per weight; retrying");
-                    checked = None;
+                    changes = ChangeFeed::default();
                 }
             }
         }
