@@ -93,6 +93,10 @@ async fn check_reachability(
              fail, except from callers with --no-instance-name-check",
             arguments.service.host()
         ));
+        context.output.warn(
+            "without the identity, Linkerd's proxies do not use TLS, so they cannot call the TLS instances; if the \
+             service has such callers, move its traffic to plaintext instances with --split in the same command",
+        );
     }
     Ok(())
 }
