@@ -31,6 +31,21 @@ const BUDGET_WINDOW: Duration = Duration::from_secs(10);
 /// The delays before a request is sent again to an instance that lacked its shard.
 const HAND_OVER: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(200));
 
+/// Returns whether an instance has rejected a request because it lacks `shard`.
+fn rejects_shard(headers: &http::HeaderMap, shard: u32) -> bool {
+    // A handler that lacks the shard of a second key may have acted on the first.
+    let is_named = headers.get_all(SHARD_HEADER).iter().any(|value| {
+        let number = value.to_str().ok().and_then(|text| text.parse::<u32>().ok());
+        number.is_none_or(|number| number == shard)
+    });
+    // A Go handler cannot take its metadata back. It marks the status too, in case it returns another one after all.
+    let marks =
+        Vec::from_iter(headers.get_all("quorate-rejection").iter().filter_map(|mark| mark.to_str().ok()));
+    let has_mark =
+        |status: Status| marks.iter().any(|mark| String::from_utf8_lossy(status.details()).contains(mark));
+    is_named && (marks.is_empty() || Status::from_header_map(headers).is_some_and(has_mark))
+}
+
 /// The counters that enforce the client-side limits of a service's policy: the retry budget, the rate limit,
 /// and the maximum number of requests that wait for an instance.
 #[derive(Default)]
@@ -225,9 +240,12 @@ impl Shared {
             };
             // A request that was rejected during a hand-over had no effect. Repeating it is part of the wait for
             // the holder, and so does not use the retry budget.
-            if failure.as_ref().is_ok_and(|response| response.headers().contains_key(SHARD_HEADER))
-                && hash.is_some()
-                && self.current.load().is_sharded()
+            if let (Ok(response), Some(hash)) = (&failure, hash)
+                && self
+                    .current
+                    .load()
+                    .shard_of(hash)
+                    .is_some_and(|shard| rejects_shard(response.headers(), shard))
                 && body.replay().is_some()
                 && first_rejected.get_or_insert_with(Instant::now).elapsed() < self.wait
             {
@@ -398,4 +416,19 @@ mod tests {
         drop(first);
         assert!(budgets.wait(breaker).is_ok());
     }
+}
+
+#[test]
+fn only_a_rejection_of_the_requests_own_shard_allows_a_resend() {
+    let rejects = |named: &str, mark: Option<&str>, details: &'static str| {
+        let mut headers = http::HeaderMap::new();
+        Status::with_details(Code::Unavailable, "", details.into()).add_header(&mut headers).expect("valid");
+        headers.insert(SHARD_HEADER, named.parse().expect("valid"));
+        if let Some(mark) = mark {
+            headers.insert("quorate-rejection", mark.parse().expect("valid"));
+        }
+        rejects_shard(&headers, 7)
+    };
+    assert!(rejects("7", None, "") && rejects("7", Some("abc"), "..abc.."));
+    assert!(!rejects("8", None, "") && !rejects("7", Some("abc"), ""));
 }

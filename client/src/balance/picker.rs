@@ -162,7 +162,8 @@ pub struct LeastRequest;
 
 impl Picker for LeastRequest {
     fn pick(&self, choice: &Choice<'_>) -> Option<usize> {
-        choice.better_of_two(|candidate| (candidate.in_flight() + 1) as f64 / candidate.weight as f64)
+        // Idle instances tie, so that the weighted sample decides. Otherwise the heaviest would get every request.
+        choice.better_of_two(|candidate| candidate.in_flight() as f64 / candidate.weight as f64)
     }
 }
 

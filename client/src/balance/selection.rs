@@ -200,8 +200,9 @@ impl Selection {
         })
     }
 
-    pub(super) fn is_sharded(&self) -> bool {
-        self.holders.is_some()
+    /// Returns the shard of a key's hash, if the service is sharded.
+    pub(super) fn shard_of(&self, hash: u64) -> Option<u32> {
+        Some((hash % u64::from(self.holders.as_ref()?.map.count())) as u32)
     }
 
     /// Returns the instances that may serve a request with this path and these headers. These are the

@@ -94,8 +94,10 @@ fn round_robin_spreads_picks_evenly_by_weight() {
 }
 
 #[test]
-fn only_the_weighted_random_picker_uses_weights() {
-    for (balancing, due) in [(Balancing::WeightedRandom, 0.7), (Balancing::Random, 1.0 / 3.0)] {
+fn idle_instances_are_picked_by_weight_except_by_the_random_picker() {
+    for (balancing, due) in
+        [(Balancing::WeightedRandom, 0.7), (Balancing::LeastRequest, 0.7), (Balancing::Random, 1.0 / 3.0)]
+    {
         let fixture = Fixture::new(with(balancing), instances(&[1, 2, 7]));
         let share = shares(&fixture.select(&Locale::default()), 20_000)["i02"] as f64 / 20_000.0;
         assert!((share - due).abs() < 0.03, "{balancing:?}: {share}");

@@ -45,6 +45,10 @@ impl InstanceTls {
     pub(super) fn new(files: TlsFiles) -> Result<InstanceTls> {
         let tls = InstanceTls {
             files,
+            #[allow(
+                deprecated,
+                reason = "ring lacks post-quantum key exchange, but its alternative needs a far longer build"
+            )]
             provider: Arc::new(ring::default_provider()),
             certificate: Mutex::default(),
         };
