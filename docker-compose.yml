@@ -12,6 +12,8 @@ x-member: &member
     QUORATE_HTTP_LISTEN: 0.0.0.0:7480
     QUORATE_CONSOLE_LISTEN: 0.0.0.0:7485
     QUORATE_ZOOKEEPER_LISTEN: 0.0.0.0:2181
+    # Curator on the host would adopt the members' inner addresses.
+    QUORATE_ZOOKEEPER_ADVERTISE: none
     QUORATE_CONSUL_LISTEN: 0.0.0.0:8500
     QUORATE_DNS_LISTEN: 0.0.0.0:8600
     # These guard against DNS rebinding.

@@ -185,6 +185,8 @@ pub fn run(options: Options) -> Result<(), ServerError> {
             client_advertise: Some(format!("127.0.0.1:{client}")),
             consul_listen: consul.filter(|_| index == 1).map(at),
             zookeeper_listen: consecutive_port(zookeeper_base, index)?.map(at),
+            // In a container, clients come through published ports. Curator would adopt the inner ones.
+            zookeeper_advertise: (!listen.is_loopback()).then(|| "none".into()),
             dns_listen: consecutive_port(dns_base, index)?.map(at),
             ..Settings::default()
         };

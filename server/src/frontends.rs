@@ -157,6 +157,11 @@ impl Frontends {
                 self.clients.next_server()
             }
         };
+        if let Some(address) = config.zookeeper_advertise.clone() {
+            let membership = backend.admin.membership.clone();
+            tasks
+                .push(TaskGuard::spawn("advertised address", membership.keep_own_address_published(address)));
+        }
         let xds_clients = administration.xds.clone();
         let xds = |context| quorate_xds::routes(context, xds_clients);
         let grpc =

@@ -47,6 +47,21 @@ impl Membership {
         }
     }
 
+    /// Keeps `address` published for this member's ZooKeeper clients, or no address if it is empty. The leader alone would
+    /// keep what was published before.
+    pub async fn keep_own_address_published(self, address: String) {
+        let id = self.coordinator.member().0;
+        let own = BTreeMap::from([(id, address.clone())]);
+        loop {
+            self.coordinator.replica().ticker().next(POLL_INTERVAL).await;
+            if clients_of(&self.published(), id).is_some_and(|published| published != address)
+                && let Err(error) = self.publish_members(&own).await
+            {
+                tracing::debug!(%error, "failed to publish this member's address; will retry");
+            }
+        }
+    }
+
     fn published(&self) -> String {
         self.coordinator.view().with_state(|state| state.published_members())
     }
@@ -96,7 +111,8 @@ impl Membership {
             // different port.
             let port = |address| HostPort::with_optional_host(address).port;
             let is_right = reported.is_none_or(|reported| known.map(port) == Some(port(reported)));
-            if let Some(clients) = if is_right { known } else { reported } {
+            let chosen = if is_right { known } else { reported };
+            if let Some(clients) = chosen.filter(|clients| !clients.is_empty()) {
                 text.push_str(&format!(";{clients}"));
             }
             text.push('\n');

@@ -282,8 +282,10 @@ pub(crate) fn check_addresses(config: &Config, warnings: &mut Vec<String>) -> Re
     }
     let own = &config.replica.advertise;
     let initial = config.replica.initial_members.values().flat_map(|member| [&member.peer, &member.client]);
+    let zookeeper = config.zookeeper_advertise.iter().filter(|address| !address.is_empty());
     let mut advertised = [("peer_advertise", &own.peer), ("client_advertise", &own.client)]
         .into_iter()
+        .chain(zookeeper.map(|address| ("zookeeper_advertise", address)))
         .chain(initial.map(|address| ("initial_cluster", address)));
     match advertised.find(|(_, address)| !is_host_and_port(address) || is_wildcard(address)) {
         Some((key, address)) => {

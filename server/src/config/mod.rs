@@ -82,6 +82,8 @@ pub struct Config {
     pub consul: Option<ConsulSettings>,
     /// The listen address for plaintext ZooKeeper clients, if enabled.
     pub zookeeper_listen: Option<String>,
+    /// The address that the operator wants published for ZooKeeper clients. Empty means none.
+    pub zookeeper_advertise: Option<String>,
     /// The listen address for ZooKeeper clients that use TLS, if enabled.
     pub zookeeper_tls_listen: Option<String>,
     /// The TLS mode of each port, and the certificate files.

@@ -86,7 +86,7 @@ impl Settings {
         let mut announced = AdvertisedAddress {
             peer: self.peer_advertise.clone().unwrap_or_default(),
             client: self.client_advertise.clone().unwrap_or_default(),
-            zookeeper: published.map(zookeeper_address).unwrap_or_default(),
+            zookeeper: self.zookeeper_advertise().or(published.map(zookeeper_address)).unwrap_or_default(),
             is_inferred: false,
         };
         if let Some(named) = named {
@@ -95,6 +95,11 @@ impl Settings {
         announced.is_inferred = announced.peer.is_empty();
         fill_addresses(&mut announced, self.peer_listen(), self.client_listen());
         announced
+    }
+
+    pub(super) fn zookeeper_advertise(&self) -> Option<String> {
+        let address = self.zookeeper_advertise.clone()?;
+        Some(if address == "none" { String::new() } else { address })
     }
 
     fn timing(&self) -> Result<Timing, ConfigError> {

@@ -136,6 +136,8 @@ settings! {
     consul_blocking_queries: usize,
     /// Address to listen on for ZooKeeper clients. Default: disabled.
     zookeeper_listen: String,
+    /// Address to publish in /zookeeper/config, which Curator adopts, or `none`. Default: `zookeeper_listen`.
+    zookeeper_advertise: String,
     /// Address to listen on for ZooKeeper clients that use TLS. Requires `tls_certificate` and `tls_key`.
     zookeeper_tls_listen: String,
     /// Maximum number of ZooKeeper connections per client IP address.

@@ -35,6 +35,7 @@ impl Settings {
         }
         let tls = self.tls(&cluster_name)?;
         let zookeeper = self.zookeeper()?;
+        let zookeeper_advertise = self.zookeeper_advertise();
         let replica = self.replica(member, peers, cluster_name)?;
         let limits = self.limits()?;
         let supers = super_identities(self.super_identities.as_deref().unwrap_or_default())?;
@@ -50,6 +51,7 @@ impl Settings {
             dns,
             consul,
             zookeeper_listen: self.zookeeper_listen,
+            zookeeper_advertise,
             zookeeper_tls_listen: self.zookeeper_tls_listen,
             tls,
             zookeeper_connections: self

@@ -234,24 +234,25 @@ fn a_stalled_watcher_does_not_block_other_watchers() {
 }
 
 #[test]
-fn an_oversized_multi_read_is_rejected_with_or_without_a_quorum() {
+fn an_oversized_multi_read_closes_the_connection_with_or_without_a_quorum() {
     let [first, second] = Member::start_pair(&[]);
     let (mut writer, _) = first.session();
     writer.send_request(1, CREATE, &create("/large", &vec![b'x'; 1_000_000], 0));
     let created = writer.receive().expect("a response");
     assert_eq!(created.error, 0);
-    for (times, error) in [(2, 0), (40, -8), (20_000, -8)] {
+    for (times, error) in [(2, Some(0)), (40, None), (20_000, None)] {
+        let (mut writer, _) = first.session();
         writer.send_request(2, MULTI_READ, &multi_read("/large", times));
-        assert_eq!(writer.receive().expect("a response").error, error, "{times}");
+        assert_eq!(writer.receive().map(|response| response.error), error, "{times}");
     }
     drop(second);
     first.wait_until("the quorum is gone", |member| member.four_letter_word("isro") == "ro");
-    let mut reader = first.connect();
-    let content = Session { read_only: true, zxid: created.zxid, ..Session::default() };
-    assert!(reader.handshake(&content).expect("a connect response").read_only);
-    for (times, error) in [(2, 0), (40, -8), (20_000, -8)] {
+    for (times, error) in [(2, Some(0)), (40, None), (20_000, None)] {
+        let mut reader = first.connect();
+        let content = Session { read_only: true, zxid: created.zxid, ..Session::default() };
+        assert!(reader.handshake(&content).expect("a connect response").read_only);
         reader.send_request(2, MULTI_READ, &multi_read("/large", times));
-        assert_eq!(reader.receive().expect("a response").error, error, "{times}");
+        assert_eq!(reader.receive().map(|response| response.error), error, "{times}");
     }
 }
 

@@ -2,7 +2,7 @@
 
 use quorate_testing::zookeeper::code::{AUTH, CREATE, GET_DATA, GET_EPHEMERALS, PING, RECONFIG, SYNC};
 
-use crate::support::{Member, Session, Wire, create, put_bytes, read};
+use crate::support::{Member, Session, Wire, create, has, put_bytes, read};
 use crate::zookeeper_permissions::authenticate;
 
 #[test]
@@ -155,4 +155,18 @@ fn a_cluster_grows_by_zookeepers_documented_procedure() {
     let id = line.split_once("server.").and_then(|(_, rest)| rest.split_once('=')).expect("an id").0;
     assert_eq!(reconfig(&mut wire, None, Some(id), -1).0, -13);
     assert!(reconfig(&mut wire, None, None, -1).1.contains(line));
+}
+
+#[test]
+fn a_member_publishes_the_address_that_it_advertises_or_none() {
+    for (advertised, expected) in
+        [("proxy.test:1", ":participant;proxy.test:1\n"), ("none", ":participant\n")]
+    {
+        let member = Member::start(&[("--zookeeper-advertise", advertised)]);
+        member.wait_until(expected, |member| {
+            let (mut wire, _) = member.session();
+            wire.send_request(1, GET_DATA, &read("/zookeeper/config", false));
+            wire.receive().is_some_and(|response| has(&response.body, expected.as_bytes()))
+        });
+    }
 }

@@ -650,6 +650,9 @@ impl ResponseWriter {
             }
             Outgoing::Read { reply, .. } => {
                 let Some(request) = self.next_pending() else { return false };
+                if crate::replies::is_oversized_batch(&request.response_type, &reply.result) {
+                    return false;
+                }
                 let zxid = request.zxid.map_or_else(|| self.advance_zxid(reply.zxid), i64::cast_unsigned);
                 put_read(out, (request.xid, zxid), &request.response_type, &reply.result);
                 !request.is_last

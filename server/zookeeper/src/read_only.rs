@@ -143,6 +143,9 @@ impl ReadOnlySession {
             DecodedRequest::Rearm { .. } => Ok(ReadResult::Watch),
             DecodedRequest::Rejected(error, _) => Err(error),
         };
+        if crate::replies::is_oversized_batch(&response_type, &result) {
+            return false;
+        }
         put_read(out, (xid, zxid), &response_type, &result);
         !is_last
     }

@@ -29,6 +29,17 @@ pub fn put_write(
     }
 }
 
+/// Returns whether the connection must close in place of this response. With ZooKeeper, an oversized batch of reads ends
+/// the connection. Clients such as Pulsar then read one node at a time, whereas they take an error as final.
+pub fn is_oversized_batch(response_type: &ResponseType, result: &Result<ReadResult, Error>) -> bool {
+    let (ResponseType::MultiRead(reads), Err(error)) = (response_type, result) else { return false };
+    if error.kind != quorate_core::error::ErrorKind::TooLarge {
+        return false;
+    }
+    tracing::warn!(reads = reads.len(), %error, "closing a ZooKeeper connection, because its multi-read is too large");
+    true
+}
+
 /// Encodes the response to a read.
 pub fn put_read(
     out: &mut BytesMut,

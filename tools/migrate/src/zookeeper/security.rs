@@ -52,6 +52,10 @@ impl Tls {
         for certificate in read_pem::<CertificateDer>(ca, CERTIFICATE)? {
             roots.add(certificate).map_err(|error| invalid(ca, &error))?;
         }
+        #[allow(
+            deprecated,
+            reason = "ring lacks post-quantum key exchange, but its alternative needs a far longer build"
+        )]
         let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .with_safe_default_protocol_versions()
             .map_err(|error| Error::other(format!("cannot set up TLS: {error}")))?
