@@ -134,6 +134,7 @@ impl Threads {
 pub struct ThreadPool {
     runtimes: Vec<Runtime>,
     threads: Threads,
+    spare_threads: Vec<TaskGuard>,
 }
 
 impl ThreadPool {
@@ -144,13 +145,17 @@ impl ThreadPool {
     /// Fails if the operating system cannot provide a thread or a file descriptor.
     pub fn start(workers: usize) -> io::Result<ThreadPool> {
         IS_CONSENSUS_THREAD.set(true);
-        let mut pool = ThreadPool { runtimes: Vec::new(), threads: Threads::default() };
+        let mut pool =
+            ThreadPool { runtimes: Vec::new(), threads: Threads::default(), spare_threads: Vec::new() };
         pool.threads = Threads {
             consensus: Executor(Some(Handle::current())),
             state: pool.add(Builder::new_multi_thread().worker_threads(1).thread_name("quorate-state"))?,
             workers: pool
                 .add(Builder::new_multi_thread().worker_threads(workers).thread_name("quorate-worker"))?,
         };
+        for executor in [&pool.threads.consensus, &pool.threads.state, &pool.threads.workers] {
+            pool.spare_threads.push(executor.spawn("spare thread", keep_spare_thread()));
+        }
         Ok(pool)
     }
 
@@ -179,6 +184,35 @@ impl ThreadPool {
 impl Drop for ThreadPool {
     fn drop(&mut self) {
         self.runtimes.drain(..).for_each(Runtime::shutdown_background);
+    }
+}
+
+/// Keeps one thread for blocking work alive in the current runtime. While the host has no free thread, tokio queues such
+/// work if it has one, and otherwise panics.
+async fn keep_spare_thread() {
+    /// tokio ends a thread that has been idle for 10 s.
+    const INTERVAL: Duration = Duration::from_secs(6);
+    while tokio::task::spawn_blocking(|| {}).await.is_ok() {
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+/// Runs `work` on a new thread, and waits for it. While the host has no free thread, runs it on this one.
+pub fn on_new_thread<T: Send>(name: &str, work: impl FnOnce() -> T + Send) -> T {
+    let mut work = Some(work);
+    let mut run = || work.take().expect("a thread that cannot start runs nothing")();
+    let joined = std::thread::scope(|scope| {
+        std::thread::Builder::new()
+            .name(name.into())
+            .spawn_scoped(scope, &mut run)
+            .map(|thread| thread.join())
+    });
+    match joined {
+        Ok(outcome) => outcome.unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+        Err(error) => {
+            tracing::warn!(%error, name, "cannot start a thread; check the host's limits on processes and memory");
+            run()
+        }
     }
 }
 

@@ -1,6 +1,8 @@
-//! Tests a running member whose files are deleted.
+//! Tests a running member whose files are deleted or replaced.
 
-use crate::support::{Member, run};
+use quorate_testing::zookeeper::code::CREATE;
+
+use crate::support::{Member, create, run};
 
 #[test]
 fn a_member_stops_if_its_directory_or_a_needed_file_is_deleted() {
@@ -13,4 +15,20 @@ fn a_member_stops_if_its_directory_or_a_needed_file_is_deleted() {
         member.wait_until("the member reports the loss", |member| member.log().contains("has lost files"));
         assert_eq!(member.wait_for_exit(), Some(1));
     }
+}
+
+#[test]
+fn a_member_rewrites_a_log_segment_that_another_file_has_replaced() {
+    let member = Member::start(&[]);
+    let segment = member.data_dir().join("log/log-0000000000000001.seg");
+    let copy = member.data_dir().join("copy");
+    std::fs::copy(&segment, &copy).expect("copied");
+    let (mut wire, _) = member.session();
+    wire.send_request(1, CREATE, &create("/after-the-copy", b"", 0));
+    assert_eq!(wire.receive().expect("a response").error, 0);
+    std::fs::rename(&copy, &segment).expect("replaced");
+    member.wait_until("the member has repaired it", |member| {
+        member.log().contains("repaired damage from memory")
+    });
+    assert!(!segment.exists(), "only a checkpoint of all its entries lets a segment go");
 }

@@ -88,13 +88,17 @@ impl Verifier {
                     true
                 }
                 Ok(()) = unreadable_from.changed() => true,
+                () = self.until_segment_replaced() => true,
                 () = sleep(self.snapshots.interval().max(PAUSE_MIN)) => verified_at.elapsed().as_secs() >= bytes / BYTES_PER_SECOND,
             };
             if is_due {
                 verified_at = Instant::now();
                 match self.verify().await {
                     Ok(damage) => repaired = damage,
-                    Err(error) => tracing::warn!(%error, "failed to verify this member's files"),
+                    Err(error) => {
+                        tracing::warn!(%error, "failed to verify this member's files");
+                        sleep(PAUSE_MIN).await;
+                    }
                 }
             }
             // Everything that one pass finds counts as one repair.
@@ -108,6 +112,13 @@ impl Verifier {
             if self.history.summary().is_none() || self.snapshots.is_short_of_space() {
                 self.blocking(|verifier| opening::remove_damaged_files(&verifier.history)).await;
             }
+        }
+    }
+
+    /// Writes to a replaced segment are lost at the next start, so this must not wait for the next pass.
+    async fn until_segment_replaced(self: &Arc<Self>) {
+        while !self.blocking(|verifier| verifier.log.has_replaced_segment()).await {
+            sleep(PAUSE_MIN).await;
         }
     }
 

@@ -77,13 +77,11 @@ impl Checkpointer {
                         while let Some(work) = receiver.blocking_recv() {
                             // Run each job on a new thread, because the allocator returns a thread's freed
                             // memory to the OS when the thread exits.
-                            std::thread::scope(|scope| {
-                                scope.spawn(|| {
-                                    work();
-                                    if receiver.is_empty() {
-                                        own.release_resources();
-                                    }
-                                });
+                            quorate_runtime::threads::on_new_thread("quorate-checkpoint", || {
+                                work();
+                                if receiver.is_empty() {
+                                    own.release_resources();
+                                }
                             });
                         }
                     })?;

@@ -377,13 +377,7 @@ fn remove_half_written(path: &Path) -> Result<(), CheckpointError> {
 /// thread, the allocator takes fresh pages from the OS. These are already zero, so they are never touched and
 /// never become resident.
 fn open_on_new_thread(path: &Path, config: &sled::Config) -> Result<sled::Result<sled::Db>, CheckpointError> {
-    std::thread::scope(|scope| {
-        let opening = std::thread::Builder::new()
-            .name("open-checkpoint".into())
-            .spawn_scoped(scope, || guarded(path, || config.open()))
-            .map_err(CheckpointError::io("open", path))?;
-        opening.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-    })
+    quorate_runtime::threads::on_new_thread("open-checkpoint", || guarded(path, || config.open()))
 }
 
 /// Runs a sled operation and converts a panic into an error, because sled panics on some kinds of corruption.

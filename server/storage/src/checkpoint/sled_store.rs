@@ -344,20 +344,21 @@ impl CheckpointStore for SledCheckpoints {
         // Reading blocks from sled takes about as long as visiting their records, so do the two on separate
         // threads.
         std::thread::scope(|scope| {
-            let (sender, blocks) = mpsc::sync_channel(BLOCKS_AHEAD);
+            let (sender, read_ahead) = mpsc::sync_channel(BLOCKS_AHEAD);
             let reading = &database;
-            scope.spawn(move || {
-                let mut block = reading.first_block().transpose();
-                while let Some(found) = block {
-                    block = match &found {
-                        Ok((key, _)) => reading.block_above(key).transpose(),
-                        Err(_) => None,
-                    };
-                    if sender.send(found).is_err() {
-                        break;
-                    }
-                }
-            });
+            let read = move || {
+                std::iter::successors(reading.first_block().transpose(), move |block| {
+                    let (key, _) = block.as_ref().ok()?;
+                    reading.block_above(key).transpose()
+                })
+            };
+            let reader = std::thread::Builder::new()
+                .spawn_scoped(scope, move || read().all(|block| sender.send(block).is_ok()));
+            let blocks: Box<dyn Iterator<Item = _>> = match reader {
+                Ok(_) => Box::new(read_ahead.into_iter()),
+                // The host has no free thread.
+                Err(_) => Box::new(read()),
+            };
             let mut overlay = Overlay::open(&self.0.directory, &runs)?;
             for block in blocks {
                 let block = block?;

@@ -116,6 +116,11 @@ impl Drop for DiskFile {
 }
 
 impl File for DiskFile {
+    fn is_replaced_at(&self, path: &Path) -> bool {
+        let (Ok(own), Ok(named)) = (self.0.metadata(), path.metadata()) else { return false };
+        own.ino() != named.ino() || own.dev() != named.dev()
+    }
+
     fn length(&self) -> io::Result<u64> {
         Ok(self.0.metadata().map_err(unreadable)?.len())
     }

@@ -66,6 +66,10 @@ pub trait File: Send + Sync {
     fn sync(&self) -> io::Result<()>;
     /// Drops the file from the page cache if possible, so that the next read shows what the disk holds.
     fn evict_cache(&self) {}
+    /// Returns whether `path`, from which this file was opened, now names another file.
+    fn is_replaced_at(&self, _path: &Path) -> bool {
+        false
+    }
 }
 
 /// Returns whether `error` means that stored data cannot be read now: its file is missing, too short or unreadable.

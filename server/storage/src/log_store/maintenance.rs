@@ -71,6 +71,12 @@ impl LogMaintenance {
         Ok(None)
     }
 
+    /// Returns whether another file has taken the name of a segment. Unlike [`LogMaintenance::verify`], it reads no data.
+    pub fn has_replaced_segment(&self) -> bool {
+        let segments = self.view.lock().segments.clone();
+        segments.iter().any(|segment| segment.file.is_replaced_at(&segment.path))
+    }
+
     async fn submit(&self, job: impl FnOnce(oneshot::Sender<io::Result<()>>) -> Job) -> io::Result<()> {
         let (done, result) = oneshot::channel();
         // Hold no sender across an await: closing the log waits until all senders are gone.

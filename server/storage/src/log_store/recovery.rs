@@ -139,6 +139,9 @@ pub fn recover(
 
 /// Checks that the disk holds all batches that were written to `segment`. Later ones may be in progress.
 pub fn verify(segment: &mut Segment) -> Result<(), LogError> {
+    if segment.file.is_replaced_at(&segment.path) {
+        return Err(LogError::damaged(&segment.path, 0, "another file has replaced it"));
+    }
     let length = segment.file.length().map_err(LogError::io("get the size of", &segment.path))?;
     if length < segment.length {
         return Err(LogError::damaged(&segment.path, length, "the file is truncated"));
