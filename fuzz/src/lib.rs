@@ -3,6 +3,8 @@
 //! `fuzz/run.sh` runs them under libFuzzer. A target fails if it panics, exceeds the memory limit, or times
 //! out.
 
+mod filter;
+mod jwt;
 mod migrated;
 mod security;
 mod sent;
@@ -20,7 +22,7 @@ pub struct Target {
 }
 
 /// All fuzz targets.
-pub const TARGETS: [Target; 13] = [
+pub const TARGETS: [Target; 15] = [
     Target { name: "zookeeper", read: sent::zookeeper, seeds: sent::requests_of_all_kinds },
     Target { name: "dns", read: sent::dns, seeds: sent::dns_queries },
     Target { name: "nodes", read: sent::nodes, seeds: sent::nodes_and_names },
@@ -34,6 +36,8 @@ pub const TARGETS: [Target; 13] = [
     Target { name: "zk-log", read: migrated::log, seeds: migrated::logs },
     Target { name: "zk-leader", read: migrated::leader, seeds: migrated::leader_streams },
     Target { name: "zk-security", read: security::credentials, seeds: security::credentials_of_all_kinds },
+    Target { name: "jwt", read: jwt::token_or_keys, seeds: jwt::seeds },
+    Target { name: "filter", read: filter::expression, seeds: filter::seeds },
 ];
 
 #[cfg(test)]

@@ -44,6 +44,13 @@ impl Issuer {
         self.fetched.borrow().keys.clone()
     }
 
+    /// Uses the keys of an earlier fetch, unless `document` is malformed.
+    pub fn load_keys(&self, document: &[u8]) {
+        if let Ok(keys) = keys::parse(document, &self.settings) {
+            self.fetched.send_modify(|fetched| fetched.keys = keys.into());
+        }
+    }
+
     pub fn has_key_of(&self, proof: Proof<'_>) -> bool {
         self.settings.name == proof.issuer && self.keys().iter().any(|key| key.fingerprint == proof.key)
     }
@@ -87,9 +94,8 @@ impl Issuer {
     pub async fn update_keys(self: Arc<Self>, mut cache: Option<Cache>) {
         if let Some(cache) = &mut cache
             && let Some(document) = cache.load().await
-            && let Ok(keys) = keys::parse(document, &self.settings)
         {
-            self.fetched.send_modify(|fetched| fetched.keys = keys.into());
+            self.load_keys(document);
         }
         loop {
             let began = Instant::now();

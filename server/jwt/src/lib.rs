@@ -13,6 +13,8 @@ mod issuer;
 mod keys;
 mod settings;
 mod signatures;
+#[cfg(test)]
+mod tests;
 mod token;
 
 use std::path::{Path, PathBuf};
@@ -175,6 +177,29 @@ impl Issuers {
         // If two entries accept a token, all members must choose the same one.
         trusted.sort_by(|(one, _), (other, _)| one.settings.name.cmp(&other.settings.name));
     }
+}
+
+/// Verifies a token of any issuer against `key_set`, without I/O. Tests and the fuzz target use it.
+///
+/// # Errors
+/// `AuthFailed`, naming the failed check.
+pub fn verify_with_keys(
+    text: &[u8],
+    key_set: &[u8],
+    audience: &str,
+    now: Timestamp,
+) -> Result<Vec<Identity>, Error> {
+    let issuer = Issuer::new(IssuerSettings {
+        name: "any".into(),
+        issuer: ANY_ISSUER.into(),
+        audience: audience.into(),
+        groups_claim: Some("groups".into()),
+        ..IssuerSettings::default()
+    });
+    issuer.load_keys(key_set);
+    Token::parse(text, now)?
+        .verify(&[Arc::new(issuer)])?
+        .ok_or_else(|| rejected("no key verifies its signature"))
 }
 
 /// Stores `problem`, and logs it if it is new.
