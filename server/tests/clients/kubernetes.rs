@@ -70,7 +70,12 @@ fn service(own: &str, annotations: &[(&str, &str)]) -> Event {
     let annotations = annotations.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
     Event::Service(
         name(own),
-        Some(Service { annotations, ports: vec!["http".into(), "admin".into()], family: "IPv4".into() }),
+        Some(Service {
+            annotations,
+            ports: vec!["http".into(), "admin".into()],
+            family: "IPv4".into(),
+            ..Service::default()
+        }),
     )
 }
 

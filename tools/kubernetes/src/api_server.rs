@@ -194,6 +194,7 @@ fn service(object: core::v1::Service) -> Service {
     Service {
         annotations: object.metadata.annotations.into_iter().flatten().filter_map(own).collect(),
         ports: ports.into_iter().map(|port| port.name.unwrap_or_default()).collect(),
+        is_external_name: spec.type_.as_deref() == Some("ExternalName"),
         family: spec.selector.and(spec.ip_families).into_iter().flatten().next().unwrap_or_default(),
     }
 }

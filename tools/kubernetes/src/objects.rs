@@ -46,6 +46,8 @@ pub struct Service {
     pub ports: Vec<String>,
     /// Its primary address family, `IPv4` or `IPv6`. Empty if it has no selector, and its slices are written by hand.
     pub family: String,
+    /// Whether its type is `ExternalName`.
+    pub is_external_name: bool,
 }
 
 /// An EndpointSlice.

@@ -29,6 +29,8 @@ pub(crate) struct View {
 impl View {
     /// Stores or removes a Service, and returns the affected services of the registry.
     pub fn set_service(&mut self, name: ObjectName, service: Option<Service>) -> BTreeSet<ServiceName> {
+        // Kubernetes ignores the slices that remain when a Service becomes an ExternalName, and never updates them.
+        let service = service.filter(|service| !service.is_external_name);
         let grouped = service.and_then(|service| Some((registry_name(&name, &service)?, service)));
         self.services.set(name, grouped)
     }
@@ -249,6 +251,20 @@ mod tests {
                     "seed {seed}"
                 );
             }
+        }
+    }
+
+    #[test]
+    fn a_service_has_no_pods_while_it_is_an_external_name() {
+        let options = Options { source: "east".into(), ..Options::default() };
+        let web = || ObjectName { namespace: "shop".into(), name: "web".into() };
+        let mut view = View { is_complete: true, ..View::default() };
+        let endpoints = vec![Endpoint { address: "10.0.0.1".into(), ..Endpoint::default() }];
+        view.set_slice(web(), Some(Slice { service: "web".into(), endpoints, ..Slice::default() }), &options);
+        for is_external_name in [false, true, false] {
+            let changed = view.set_service(web(), Some(Service { is_external_name, ..Service::default() }));
+            let desired = view.desired(changed.first().expect("a change"), &Extent::All, &options);
+            assert_eq!(desired.expect("the view is complete").instances.is_empty(), is_external_name);
         }
     }
 }
