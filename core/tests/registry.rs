@@ -11,9 +11,10 @@ use quorate_core::operations::reply::{ReadResult, WriteResult};
 use quorate_core::operations::request::{ChildFields, ReadRequest};
 use quorate_core::registry::plan::{self, Expected, PolicyParts};
 use quorate_core::registry::routes::Route;
+use quorate_core::registry::routing::RoutingTable;
 use quorate_core::registry::{
-    Balancing, Catalog, Filter, Health, Import, Imported, Instance, KeyOptions, Mode, Policy, Service,
-    ServiceName, layout, registration,
+    Balancing, Catalog, Departure, Filter, Health, Import, Imported, Instance, KeyOptions, Mode, Policy,
+    Service, ServiceName, layout, registration, source,
 };
 use quorate_core::ring::Placement;
 use quorate_core::state::{Caller, CommandOutcome, State};
@@ -530,4 +531,81 @@ fn an_outdated_read_is_a_conflict_but_a_wrong_expectation_is_not() {
     assert_eq!(is_conflict(set(Expected::Absent, false)), Some(false));
     assert_eq!(is_conflict(set(Expected::Version(7), true)), Some(false));
     assert_eq!(is_conflict(plan::set_policy_parts(&web, &parts, None, |_| false)), Some(true));
+}
+
+#[test]
+fn the_ring_and_the_routing_table_fail_over_together_and_only_for_failed_pods() {
+    let unready: [(fn(&mut Instance), bool); 3] = [
+        (Instance::set_starting, false),
+        (|pod| pod.set_departure(Some(Departure::Terminating)), false),
+        (|pod| pod.health = Health::Critical, true),
+    ];
+    for (make_unready, fails_over) in unready {
+        let mut world = World::new();
+        let orders: ServiceName = "orders".parse().expect("a valid name");
+        for id in ["a", "b", "c", "d", "e"] {
+            let mut pod = instance(id);
+            pod.metadata.insert(source::SOURCE_KEY.into(), "east".into());
+            pod.set_allows_panic(false);
+            if id > "b" {
+                make_unready(&mut pod);
+            }
+            world.register(&orders, &pod, None).expect("register");
+        }
+        let instances = vec![Imported { instance: instance("z"), registered: 1, changed: 1 }];
+        let import = Import { cluster: 5, version: 1, instances }.encode();
+        for (path, data) in
+            [(format!("{}/imports", orders.path()), None), (orders.import_path("west"), Some(import))]
+        {
+            let create = Create { path, data, acl: AclEntry::open(), mode: CreateMode::Persistent };
+            world.write(Operation::Create(create)).expect("create the node");
+        }
+        let service = world.service(&orders).expect("service exists");
+        let policy = Policy { balancing: Balancing::RingHash, ..Policy::default() };
+        let table = RoutingTable::new(&service, &policy, &[], &Default::default());
+        let tier = &table.rules[0].tiers[0];
+        let called = table.targets.iter().filter(|(_, target)| tier.groups.contains(&target.group));
+        let called = Vec::from_iter(called.map(|(id, target)| (*id, target.rings[&tier.pools[0].ring])));
+        let ring = &service.ring().ring;
+        let owners =
+            ring.members().iter().enumerate().map(|(index, member)| (&*member.id, ring.points_of(index)));
+        assert_eq!(called, Vec::from_iter(owners));
+        assert_eq!(called.len(), 2 + usize::from(fails_over));
+    }
+}
+
+#[test]
+fn earlier_versions_of_a_service_hold_no_rings_but_can_build_them() {
+    let mut world = World::new();
+    let orders: ServiceName = "orders".parse().expect("a valid name");
+    let versions = ["a", "b", "c"].map(|id| {
+        world.register(&orders, &instance(id), None).expect("register");
+        let service = world.service(&orders).expect("service exists");
+        (service.version(), Arc::downgrade(&service.ring().ring))
+    });
+    let (first, ring) = &versions[0];
+    assert_eq!(ring.strong_count(), 0);
+    let earlier = world.live_catalog.service_at(&orders, *first).expect("retained").expect("service exists");
+    assert_eq!(earlier.ring().entries.len(), 1);
+}
+
+#[test]
+fn an_instances_history_is_what_a_scan_of_the_change_log_finds() {
+    let mut world = World::new();
+    let orders: ServiceName = "orders".parse().expect("a valid name");
+    // Enough for several blocks of the log.
+    for weight in 1..600 {
+        let id = if weight % 100 == 1 { "rare" } else { "busy" };
+        world.register(&orders, &Instance { weight, ..instance(id) }, None).expect("register");
+    }
+    for path in ["rare", "busy", "new"].map(|id| orders.instance_path(id)) {
+        let scanned = world.state.changes_since(Default::default()).expect("nothing is evicted");
+        let mut expected =
+            Vec::from_iter(scanned.filter(|change| *change.path == path).map(|change| change.position));
+        expected.reverse();
+        assert_eq!(
+            Vec::from_iter(world.state.registry_history(&path).map(|change| change.position)),
+            expected
+        );
+    }
 }

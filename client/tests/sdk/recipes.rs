@@ -947,3 +947,27 @@ async fn a_consumer_of_an_empty_queue_does_not_answer_a_turn_with_a_write() -> q
     assert_eq!(client.sync("/").await?, turn.stat.czxid);
     Ok(())
 }
+
+#[tokio::test]
+async fn consumers_that_do_not_wait_get_each_item_once_and_stop_only_at_the_end() -> quorate::Result<()> {
+    const ITEMS: usize = 120;
+    let fake = Fake::start().await;
+    let queue = Queue::new(&fake.client().await, "/q");
+    for _ in 0..ITEMS {
+        queue.put("").await?;
+    }
+    let consume = async |_| {
+        let queue = Queue::new(&fake.client().await, "/q");
+        let mut taken = Vec::new();
+        while let Some(item) = queue.take_within(Duration::ZERO).await? {
+            taken.push(item.token);
+        }
+        assert_eq!(queue.peek_within(Duration::ZERO).await?, None, "the queue only looked empty");
+        assert!(taken.is_sorted() && !taken.is_empty(), "a consumer that loses races must get items too");
+        Ok::<_, Error>(taken)
+    };
+    let mut taken = futures_util::future::try_join_all((0..6).map(consume)).await?.concat();
+    taken.sort();
+    assert!(taken.len() == ITEMS && taken.is_sorted_by(|one, next| one < next), "{taken:?}");
+    Ok(())
+}

@@ -2,7 +2,7 @@
 
 use prost::Message;
 use quorate_core::access::acl::digest_id;
-use quorate_core::error::ErrorKind;
+use quorate_core::error::{ErrorCause, ErrorKind};
 use quorate_proto::convert::error_from_status;
 use quorate_proto::v1;
 use quorate_proto::v1::elections_client::ElectionsClient;
@@ -336,4 +336,61 @@ async fn an_outdated_request_id_asks_for_a_new_one() {
     let old = request_id().map(|id| v1::RequestId { issued_at_ms: id.issued_at_ms - 3_600_000, ..id });
     let outcome = acquire(LocksClient::new(connect(&member).await), acquire_request(TTL_MS, old)).await;
     assert_eq!(error_from_status(&outcome.expect_err("too old")).kind, ErrorKind::SessionExpired);
+}
+
+async fn delete(member: &Member, path: &str) {
+    let request = v1::DeleteRequest { path: path.into(), ..Default::default() };
+    ZnodesClient::new(connect(member).await).delete(request).await.expect("deleted");
+}
+
+#[tokio::test]
+async fn a_holder_that_an_operator_removed_gets_the_promised_errors_and_stays_out() {
+    let member = Member::start(&[]);
+    let mut locks = LocksClient::new(connect(&member).await);
+    let call = acquire_request(TTL_MS, request_id());
+    let lease = acquire(locks.clone(), call.clone()).await.expect("the lock is free").expect("a lease");
+    assert_eq!(acquire(locks.clone(), call.clone()).await.expect("a retry").as_ref(), Some(&lease));
+    delete(&member, &lease.path).await;
+
+    let proclaim = v1::ProclaimRequest { lease: Some(lease.clone()), ..Default::default() };
+    let proclaimed = ElectionsClient::new(connect(&member).await).proclaim(proclaim).await.map(drop);
+    let lease = Some(v1::Lease { path: String::new(), ..lease });
+    let extended = locks.extend(v1::ExtendRequest { lease }).await.map(drop);
+    let retried = acquire(locks.clone(), call).await.map(drop);
+    assert_eq!(
+        [proclaimed, extended, retried]
+            .map(|outcome| outcome.map_err(|status| error_from_status(&status).kind)),
+        [ErrorKind::GuardFailed, ErrorKind::SessionExpired, ErrorKind::SessionExpired].map(Err)
+    );
+    assert_eq!(holder(&locks).await, None);
+}
+
+#[tokio::test]
+async fn only_a_call_that_waits_for_a_lock_needs_a_watch() {
+    let member = Member::start(&[]);
+    let channel = connect(&member).await;
+    for (path, data) in [
+        ("/locks", ""),
+        ("/zookeeper/quota/locks", ""),
+        ("/zookeeper/quota/locks/quorate_limits", "watches=0"),
+    ] {
+        let request = v1::CreateRequest { path: path.into(), data: Some(data.into()), ..Default::default() };
+        ZnodesClient::new(channel.clone()).create(request).await.expect(path);
+    }
+    let locks = LocksClient::new(channel.clone());
+    let call = || acquire_request(TTL_MS, None);
+    let held = acquire(locks.clone(), call()).await.expect("a free lock needs no watch");
+    let tried = acquire(locks.clone(), v1::AcquireRequest { wait_ms: Some(0), ..call() }).await;
+    assert_eq!(tried.expect_err("the lock is held").code(), Code::Aborted);
+    let lease =
+        acquire(locks.clone(), v1::AcquireRequest { queue_only: true, ..call() }).await.expect("queued");
+    let waited = acquire(locks.clone(), call()).await.expect_err("nothing would wake this call");
+    assert_eq!(ErrorCause::of(&error_from_status(&waited)), ErrorCause::WatchLimit);
+
+    let mut shards = ShardsClient::new(channel);
+    let renewal = v1::RenewRequest { lease, ..Default::default() };
+    let renewed = shards.renew(renewal.clone()).await.expect("renewed").into_inner();
+    assert!(renewed.valid_ms > 0 && renewed.locks.is_empty() && !renewed.warning.is_empty(), "{renewed:?}");
+    release(&locks, held).await;
+    assert!(shards.renew(renewal).await.expect("renewed").into_inner().locks.contains_key(LOCK));
 }

@@ -297,3 +297,27 @@ async fn a_ring_watch_fires_only_when_the_ring_changes() {
     fixture.register("b", 1).await;
     assert_eq!(members(&next(&mut stream).await), [("b".to_string(), 1)]);
 }
+
+#[tokio::test]
+async fn a_routing_table_sends_only_changes_and_ends_with_a_denial() {
+    let fixture = Fixture::start().await;
+    fixture.register("a", 1).await;
+    let mut routing = v1::routing_client::RoutingClient::new(fixture.channel.clone());
+    let request = v1::WatchRoutingRequest { service: SERVICE.into(), ..Default::default() };
+    let mut updates = routing.watch(request.clone()).await.expect("the watch starts").into_inner();
+    let shown = |update: v1::WatchRoutingResponse| {
+        let put = String::from_iter(update.put.into_iter().map(|target| target.id));
+        format!("+{put} -{} {}", update.removed.concat(), if update.plan.is_some() { "plan" } else { "" })
+    };
+    assert_eq!(shown(next(&mut updates).await), "+a - plan");
+    fixture.register("b", 1).await;
+    assert_eq!(shown(next(&mut updates).await), "+b - ");
+    fixture.deregister("a").await;
+    assert_eq!(shown(next(&mut updates).await), "+ -a ");
+
+    fixture.hide("b").await;
+    fixture.register("c", 1).await;
+    let ended = timeout(WAIT_TIMEOUT, updates.message()).await.expect("an end in time");
+    assert!(ended.is_err(), "{ended:?}");
+    assert_eq!(routing.watch(request).await.expect_err("b is hidden").code(), Code::PermissionDenied);
+}
