@@ -392,9 +392,9 @@ const (
 	ErrorCause_ERROR_CAUSE_UNSPECIFIED ErrorCause = 0
 	// The kind says all that is known. Treat an unknown cause like this one.
 	ErrorCause_ERROR_CAUSE_OTHER ErrorCause = 1
-	// With ERROR_KIND_AUTH_FAILED: the token's lifetime has ended. Only a new token helps.
+	// With ERROR_KIND_AUTH_FAILED: the credential has expired or was revoked. Only a new one helps.
 	ErrorCause_ERROR_CAUSE_CREDENTIAL_EXPIRED ErrorCause = 2
-	// With ERROR_KIND_AUTH_FAILED: the token or password is wrong, or was revoked. Only another credential helps.
+	// With ERROR_KIND_AUTH_FAILED: the token or password is wrong. Only another credential helps.
 	ErrorCause_ERROR_CAUSE_CREDENTIAL_INVALID ErrorCause = 3
 	// With ERROR_KIND_QUOTA_EXCEEDED: the caller may have no further watch. Requests without a watch still work.
 	ErrorCause_ERROR_CAUSE_WATCH_LIMIT ErrorCause = 4
