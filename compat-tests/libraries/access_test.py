@@ -2,6 +2,7 @@
 
 import time
 
+import caches
 import pytest
 from cluster import Cluster, frozen
 from command_line import replace
@@ -9,6 +10,7 @@ from driver import LANGUAGES, TTL, CommandError, Driver, assert_exclusive
 from polling import eventually
 
 HOME = "/apps/shop"
+CACHED = f"{HOME}/cached"
 
 
 @pytest.fixture
@@ -37,6 +39,7 @@ def test_long_lived_objects_work_again(cluster, stack, work, fault):
     token = issue(cluster, work / "token")
     drivers = [stack.enter_context(Driver(language, cluster.endpoints, token=token)) for language in LANGUAGES]
     admin.run("create", f"{HOME}/watched", "")
+    caches.start(cluster, drivers, CACHED)
     with admin.holding(f"{HOME}/go"), admin.holding(f"{HOME}/java"):
         for driver in drivers:
             driver("watch", f"{HOME}/watched")
@@ -57,6 +60,7 @@ def test_long_lived_objects_work_again(cluster, stack, work, fault):
                 for path in (HOME, "/quorate/registry/shop"):
                     admin.run("quota", "set", path, "--nodes=1")
         admin.run("set", f"{HOME}/watched", "")
+        admin.run("delete", f"{CACHED}/first/child")
         time.sleep(TTL + 2)
         assert [driver.held() for driver in drivers] == [{}, {}]
 
@@ -72,6 +76,7 @@ def test_long_lived_objects_work_again(cluster, stack, work, fault):
         driver.wait_for(f"{HOME}/{driver}")
         driver.wait_for(f"shop/{driver}/0")
     eventually(lambda: [driver.changes for driver in drivers], [[(f"{HOME}/watched", 1)]] * 2)
+    caches.assert_current(cluster, drivers, CACHED)
     # A channel that merely kept its old copy would miss this exchange.
     for driver, other in zip(drivers, reversed(drivers)):
         other("register", f"shop/{driver}", 1)

@@ -11,6 +11,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Self, TextIO
 
+from linearizability import Call
 from polling import TIMEOUT, eventually
 
 LANGUAGES = ("go", "java")
@@ -46,6 +47,8 @@ class Driver:
         self.holdings: list[Holding] = []
         self.changes: list[tuple[str, int]] = []
         self.seen: list[str] = []
+        self.gaps: list[str] = []
+        self.calls: list[Call] = []
         self.replies: queue.Queue[list[str]] = queue.Queue()
         self.mutex = threading.Lock()
         command = [f"{os.environ['DRIVERS']}/{language}", ",".join(endpoints), self.id, str(TTL * 1000)]
@@ -55,7 +58,8 @@ class Driver:
 
     def __enter__(self) -> Self:
         try:
-            self._reply()
+            # A JVM starts slowly on a busy machine.
+            self._reply(3 * TIMEOUT)
         except BaseException:
             self.__exit__()
             raise
@@ -69,6 +73,8 @@ class Driver:
         return self.id
 
     def __call__(self, *words: object) -> str:
+        # A test that expects a gap clears it.
+        assert not self.gaps, f"{self} has reported a gap: {self.gaps}"
         with self.mutex:
             print(*words, file=self.process.stdin, flush=True)
             return self._reply()
@@ -81,8 +87,8 @@ class Driver:
     def wait_for(self, name: str) -> int:
         return eventually(lambda: self.held().get(name))
 
-    def _reply(self) -> str:
-        status, *values = self.replies.get(timeout=TIMEOUT)
+    def _reply(self, timeout: float = TIMEOUT) -> str:
+        status, *values = self.replies.get(timeout=timeout)
         if status != "ok":
             raise CommandError(f"{self.id}: {status} {' '.join(values)}")
         return " ".join(values)
@@ -100,7 +106,10 @@ class Driver:
                     self.changes.append((path, int(version)))
                 case ["saw", *values]:
                     self.seen += values
-                # No test expects a gap, so that event fails the next command.
+                case ["gap", path]:
+                    self.gaps.append(path)
+                case ["called", *words]:
+                    self.calls.append(Call.parse(words))
                 case reply:
                     self.replies.put(reply)
         self.replies.put(["exited"])

@@ -2,9 +2,11 @@
 
 import signal
 import time
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from functools import partial
 
+import caches
+import history
 import pytest
 import workload
 from cluster import Cluster, frozen
@@ -26,9 +28,9 @@ def drivers(cluster, stack):
 
 
 @contextmanager
-def losing_nothing(drivers):
+def losing_nothing(cluster, drivers):
     before = [driver.held() for driver in drivers]
-    with workload.writing(drivers):
+    with caches.changing(cluster, drivers), workload.writing(drivers):
         yield
         # A lease that the fault has cut off is lost by then.
         time.sleep(TTL + 2)
@@ -56,7 +58,7 @@ def test_a_fault_of_one_member_costs_no_lease(cluster, stack, fault, network):
     for proxy in proxies:
         proxy.round_trip = 0.3 if network == "distant" else 0
 
-    with losing_nothing(drivers):
+    with losing_nothing(cluster, drivers):
         eventually(lambda: all(len(driver.changes) >= 5 for driver in drivers))
         for proxy in proxies:
             proxy.pinned = None
@@ -69,10 +71,45 @@ def test_a_fault_of_one_member_costs_no_lease(cluster, stack, fault, network):
 
 
 def test_a_rolling_restart_costs_no_lease(cluster, drivers):
-    with losing_nothing(drivers):
+    with losing_nothing(cluster, drivers):
         for index in range(3):
             cluster.kill(index, signal.SIGTERM)
             cluster.restart(index)
+
+
+def test_throttled_writes_cost_no_lease(cluster, drivers):
+    with history.recording(cluster, drivers), history.throttled(cluster, drivers), losing_nothing(cluster, drivers):
+        pass
+
+
+@pytest.mark.parametrize("cause", ["partition", "operator"])
+def test_the_end_of_a_session_ends_only_its_holdings(cluster, stack, cause):
+    proxy = stack.enter_context(Proxy(cluster.ports["client"], pinned=0))
+    drivers = [stack.enter_context(Driver(language, proxy.endpoints)) for language in LANGUAGES]
+    workload.start(cluster, drivers)
+    with caches.changing(cluster, drivers):
+        with proxy.partition(0) if cause == "partition" else nullcontext():
+            if cause == "partition":
+                eventually(lambda: workload.sessions(cluster), [], interval=0.5)
+                eventually(lambda: [driver.held() for driver in drivers], [{}, {}])
+                caches.assert_stale(drivers)
+            else:
+                # Otherwise a standby could get its lock just before its own session ends.
+                with frozen(*(driver.process for driver in drivers)):
+                    workload.close_sessions(cluster)
+            for driver in drivers:
+                cluster.cli.run("set", f"/{driver}", "missed")
+        # Each waiter has kept waiting, and no lost lock or node has returned.
+        eventually(lambda: [list(driver.held("/")) for driver in drivers], [["/locks/java"], ["/locks/go"]])
+        workload.settle(cluster, drivers)
+    for driver in drivers:
+        with pytest.raises(CommandError, match="GUARD_FAILED"):
+            driver("fenced", f"/locks/{driver}", f"/{driver}", "stale")
+        assert driver("set", f"/{driver}", "again") == "2"
+    eventually(lambda: [each.changes for each in drivers], [[(f"/{each}", 1), (f"/{each}", 2)] for each in drivers])
+    # A holder cannot foresee what an operator does, so only its guard protects it then.
+    if cause == "partition":
+        assert_exclusive(drivers)
 
 
 def test_a_long_outage_ends_all_holdings_but_not_routing(cluster, drivers):
@@ -83,6 +120,7 @@ def test_a_long_outage_ends_all_holdings_but_not_routing(cluster, drivers):
     for index in range(3):
         cluster.kill(index)
     time.sleep(4 * TTL)
+    caches.assert_stale(drivers)
     for driver in drivers:
         assert driver.held() == {}
         assert workload.route(driver) == expected
@@ -91,7 +129,7 @@ def test_a_long_outage_ends_all_holdings_but_not_routing(cluster, drivers):
     for index in range(3):
         cluster.start(index)
     cluster.wait_until_ready()
-    with workload.writing(drivers):
+    with caches.changing(cluster, drivers), workload.writing(drivers):
         expected = workload.holders_of_keys(workload.settle(cluster, drivers))
         for driver, other in zip(drivers, reversed(drivers)):
             # The lost lock stays lost, so it goes to the standby.
@@ -104,7 +142,7 @@ def test_a_long_outage_ends_all_holdings_but_not_routing(cluster, drivers):
 @pytest.mark.parametrize("language", LANGUAGES)
 def test_a_paused_client_knows_of_its_loss_and_is_fenced(cluster, drivers, language):
     paused, other = sorted(drivers, key=lambda driver: driver.id != language)
-    with frozen(paused.process):
+    with caches.changing(cluster, drivers), frozen(paused.process):
         other.wait_for(f"/locks/{paused}")
         workload.settle(cluster, [other])
         other("fenced", f"/locks/{paused}", f"/{paused}", "missed")

@@ -4,7 +4,7 @@ import asyncio
 import itertools
 import threading
 from collections.abc import Iterator, Sequence
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from typing import Self
 
@@ -23,6 +23,7 @@ class Proxy:
         self.black_holes: set[int] = set()
         # The balancer knows of no fault, and starts with the pinned member, so that a client reaches it again.
         self.rotation = itertools.islice(itertools.cycle(range(len(ports))), pinned, None)
+        self.clients: dict[asyncio.StreamWriter, int] = {}
         self.listening = threading.Event()
         self.closed = asyncio.Event()
         self.thread = threading.Thread(target=lambda: asyncio.run(self._serve()))
@@ -35,6 +36,25 @@ class Proxy:
     def __exit__(self, *_: object) -> None:
         self.loop.call_soon_threadsafe(self.closed.set)
         self.thread.join()
+
+    def reset(self, *members: int) -> None:
+        """Aborts the connections to these members, or to all, and ends their black holes."""
+
+        async def abort() -> None:
+            selected = set(members or range(len(self.ports)))
+            for client, member in self.clients.items():
+                if member in selected:
+                    client.transport.abort()
+            self.black_holes -= selected
+
+        asyncio.run_coroutine_threadsafe(abort(), self.loop).result()
+
+    @contextmanager
+    def partition(self, *members: int) -> Iterator[None]:
+        self.black_holes.update(members)
+        yield
+        # These connections have lost bytes, so they cannot continue.
+        self.reset(*members)
 
     async def _serve(self) -> None:
         self.loop = asyncio.get_running_loop()
@@ -50,6 +70,7 @@ class Proxy:
         self, route: Iterator[int], requests: asyncio.StreamReader, client: asyncio.StreamWriter
     ) -> None:
         member = next(route) if self.pinned is None else self.pinned
+        self.clients[client] = member
         with closing(client), suppress(OSError, asyncio.CancelledError):
             # TCP's handshake takes one round trip.
             await asyncio.sleep(self.round_trip)
@@ -60,8 +81,13 @@ class Proxy:
             await self.closed.wait()
 
     async def _copy(self, member: int, source: asyncio.StreamReader, sink: asyncio.StreamWriter) -> None:
+        has_dropped = False
+
         def deliver(data: bytes) -> None:
-            if member in self.black_holes or sink.is_closing():
+            nonlocal has_dropped
+            # TCP delivers nothing after a byte that is missing.
+            has_dropped |= member in self.black_holes
+            if has_dropped or sink.is_closing():
                 return
             if data:
                 sink.write(data)

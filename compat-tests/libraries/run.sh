@@ -12,12 +12,30 @@ mkdir "$DRIVERS"
 "$here/go/build.sh" "$DRIVERS/go"
 "$here/java/build.sh" "$DRIVERS/java"
 
-# The SDK has its own directory, because its package has the same name as the generated stubs.
-"$python" -m pip install --quiet --target "$work/sdk" "${WHEEL:-$root/client/python}"
-printf '#!/usr/bin/env bash\nPYTHONPATH=%q exec %q %q "$@"\n' "$work/sdk" "$python" "$here/python/main.py" >"$DRIVERS/python"
-chmod +x "$DRIVERS/python"
+# is_selected MODULE: returns whether this run includes the module, and therefore needs its programs.
+is_selected() { [[ -z ${TESTS:-} || " $TESTS " == *" $1 "* ]]; }
 
-if [[ ! -v SHARDED_COUNTER ]]; then
+install_released() {
+  mkdir "$installed"
+  git -C "$root" archive "$released" client/go client/java proto/proto compat-tests/libraries | tar -x -C "$installed"
+}
+
+if is_selected generations_test; then
+  # shellcheck source=jepsen-tests/released/releases.sh
+  . "$root/jepsen-tests/released/releases.sh"
+  released=${release_commits[0.7.0]}
+  install_once libraries "$released" install_released
+  sources=$installed/compat-tests/libraries
+  "$sources/go/build.sh" "$DRIVERS/go-released"
+  "$sources/java/build.sh" "$DRIVERS/java-released"
+  go build -C "$here/go" -o "$DRIVERS/go-rebuilt" "$sources"/go/*.go
+  "$root/client/java/build-program.sh" "$sources/java/Driver.java" "$DRIVERS/java-rebuilt"
+fi
+if is_selected sharing_test || is_selected caches_test; then
+  PYTHON=$python "$here/python/build.sh" "$DRIVERS/python" "$here/python/main.py"
+fi
+if is_selected counters_test; then "$here/build-counters.sh" "$DRIVERS"; fi
+if { is_selected sharing_test || is_selected counters_test; } && [[ ! -v SHARDED_COUNTER ]]; then
   cd "$root"
   cargo quick-build --locked --quiet -p quorate --example sharded_counter
   SHARDED_COUNTER=${CARGO_TARGET_DIR:-target}/debug/examples/sharded_counter

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
+import caches
 import grpc
 import xxhash
 from cluster import Cluster
@@ -18,6 +19,7 @@ KEYS = [f"customer-{number}" for number in range(20)]
 
 def start(cluster: Cluster, drivers: list[Driver]) -> None:
     """Each driver holds a lock, an ephemeral node and shards, watches its node, and waits for the others' locks."""
+    caches.start(cluster, drivers)
     for driver in drivers:
         cluster.superuser.run("create", f"/{driver}", "0")
         driver("watch", f"/{driver}")
@@ -47,6 +49,16 @@ def settle(cluster: Cluster, drivers: list[Driver], service: str = "orders", oth
             return holders
 
         return eventually(settled, interval=0.2, ignoring=(AssertionError, grpc.RpcError))
+
+
+def sessions(cluster: Cluster) -> list[str]:
+    return [session["id"] for session in cluster.cli("session", "list")["sessions"]]
+
+
+def close_sessions(cluster: Cluster) -> None:
+    """Ends all sessions and leases. A client may close some of them first."""
+    results = [cluster.cli.attempt("session", "close", session) for session in sessions(cluster)]
+    assert any(result.returncode == 0 for result in results), results
 
 
 def holders_of_keys(holders: dict[int, str]) -> list[str]:

@@ -55,6 +55,7 @@ TABLE = [
     # These need no session.
     Row("cli", "shell", scenarios.shell, unaffected=(SESSIONS,)),
     Row("go java", "watch", scenarios.watch, unaffected=(SESSIONS,)),
+    Row("go java", "tree_cache", scenarios.polled_cache, unaffected=(SESSIONS,)),
     Row("go java", "leader_watch", scenarios.observer, (leaders, "observe {path}"), unaffected=(SESSIONS,)),
     Row("go java", "ring", scenarios.router, ("owner",), unaffected=(SESSIONS,)),
     Row("go java", "channel", scenarios.router, ("call",), unaffected=(SESSIONS,)),

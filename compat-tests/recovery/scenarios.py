@@ -5,6 +5,7 @@ A scenario is a generator with three steps, which run before, during and after t
 
 import os
 import re
+import zlib
 from collections.abc import Callable, Iterator
 
 from api_server import ApiServer
@@ -108,6 +109,15 @@ def tree_cache(trial: Trial) -> Steps:
     driver = trial.driver()
     driver("cache", trial.path)
     yield from mirror(trial, trial.admin, lambda: "".join(driver.seen[-1:]))
+
+
+def polled_cache(trial: Trial) -> Steps:
+    """The same, for a driver that reports the checksums of its cached values."""
+    trial.admin.run("create", trial.path, "first")
+    driver = trial.driver()
+    driver("cache", trial.path)
+    replies = {f"current {trial.path}:{n}:{zlib.crc32(value.encode())}": value for n, value in enumerate(VALUES)}
+    yield from mirror(trial, trial.admin, lambda: replies.get(driver("cached", trial.path), ""))
 
 
 def import_command(trial: Trial) -> Steps:

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"log"
 	"os"
 	"strconv"
@@ -31,6 +32,8 @@ type driver struct {
 	unlocks       map[string]func() error
 	registrations map[string]*quorate.Registration
 	channels      map[string]*grpc.ClientConn
+	caches        map[string]*quorate.Cache
+	stopCallers   func()
 	// guards has the quorate.Op of the latest holding of each name.
 	guards sync.Map
 }
@@ -59,6 +62,7 @@ func main() {
 		unlocks:       map[string]func() error{},
 		registrations: map[string]*quorate.Registration{},
 		channels:      map[string]*grpc.ClientConn{},
+		caches:        map[string]*quorate.Cache{},
 	}
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		words := strings.Split(lines.Text(), " ")
@@ -79,6 +83,18 @@ func (d *driver) run(command, name string, args []string) (any, error) {
 			go d.watch(name, node.Zxid)
 		}
 		return nil, err
+	case "cache":
+		cache, err := d.client.Cache(ctx, name)
+		d.caches[name] = cache
+		return nil, err
+	case "cached":
+		return describe(d.caches[name]), nil
+	case "callers":
+		d.stopCallers = d.startCallers(name, number(args[0]), args[1:])
+		return nil, nil
+	case "stop":
+		d.stopCallers()
+		return nil, nil
 	case "observe":
 		go d.observe(name)
 		return nil, nil
@@ -125,6 +141,17 @@ func (d *driver) watch(path string, afterZxid uint64) {
 			log.Print("watch: ", err)
 		}
 	}
+}
+
+func describe(cache *quorate.Cache) string {
+	words := []string{"current"}
+	if cache.Stale() {
+		words[0] = "stale"
+	}
+	for path, node := range cache.Snapshot() {
+		words = append(words, fmt.Sprintf("%s:%d:%d", path, node.Version, crc32.ChecksumIEEE(node.Data)))
+	}
+	return strings.Join(words, " ")
 }
 
 func (d *driver) observe(path string) {
@@ -198,16 +225,19 @@ func reply(value any, err error) {
 	switch {
 	case err != nil:
 		log.Print(err)
-		kind := "OTHER"
-		if failure, ok := errors.AsType[*quorate.Error](err); ok {
-			kind = strings.TrimPrefix(failure.Kind.String(), "ERROR_KIND_")
-		}
-		fmt.Println("error", kind)
+		fmt.Println("error", kindOf(err))
 	case value != nil:
 		fmt.Println("ok", value)
 	default:
 		fmt.Println("ok")
 	}
+}
+
+func kindOf(err error) string {
+	if failure, ok := errors.AsType[*quorate.Error](err); ok {
+		return strings.TrimPrefix(failure.Kind.String(), "ERROR_KIND_")
+	}
+	return "OTHER"
 }
 
 func number(text string) int {

@@ -3,6 +3,7 @@ import io.grpc.CallOptions;
 import io.grpc.Channel;
 import io.grpc.ClientInterceptor;
 import io.grpc.ClientInterceptors;
+import io.grpc.Context;
 import io.grpc.InsecureChannelCredentials;
 import io.grpc.MethodDescriptor;
 import io.grpc.ServerServiceDefinition;
@@ -16,12 +17,19 @@ import java.nio.file.Path;
 import java.time.Duration;
 import java.time.Instant;
 import java.time.temporal.ChronoUnit;
+import java.util.ArrayList;
 import java.util.HashMap;
+import java.util.List;
 import java.util.Map;
 import java.util.Scanner;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Executors;
+import java.util.concurrent.ScheduledExecutorService;
+import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.locks.LockSupport;
+import java.util.concurrent.locks.ReentrantLock;
+import java.util.zip.CRC32;
 import quorate.client.Holding;
 import quorate.client.Lock;
 import quorate.client.Quorate;
@@ -30,6 +38,7 @@ import quorate.client.Registration;
 import quorate.client.Service;
 import quorate.client.Shard;
 import quorate.client.ShardListener;
+import quorate.client.TreeCache;
 import quorate.client.v1.Instance;
 
 /** Exposes the Java library through the protocol in ../README.md. */
@@ -47,6 +56,12 @@ public final class Driver {
   private final Map<String, Registration> registrations = new HashMap<>();
   private final Map<String, Service> services = new HashMap<>();
   private final Map<String, Channel> channels = new HashMap<>();
+  private final Map<String, TreeCache> caches = new HashMap<>();
+  private final ScheduledExecutorService timer = Executors.newSingleThreadScheduledExecutor();
+  private final List<Thread> callers = new ArrayList<>();
+  // The monitor of System.out is unfair, and can starve a caller on a busy machine.
+  private final ReentrantLock output = new ReentrantLock(true);
+  private volatile boolean isStopping;
 
   private Driver(String[] arguments) throws IOException {
     String id = arguments[1];
@@ -60,7 +75,7 @@ public final class Driver {
     instance = Instance.newBuilder().setId(id).setAddress("127.0.0.1").putPorts("main", port).build();
     var settings = Quorate.builder(arguments[0]).timeout(TIMEOUT).ttl(Duration.ofMillis(Long.parseLong(arguments[2])));
     client = (arguments.length > 3 ? settings.authFile(Path.of(arguments[3])) : settings).connect();
-    Executors.newSingleThreadScheduledExecutor().scheduleWithFixedDelay(this::sample, 0, 50, TimeUnit.MILLISECONDS);
+    timer.scheduleWithFixedDelay(this::sample, 0, 50, TimeUnit.MILLISECONDS);
   }
 
   public static void main(String[] arguments) throws IOException, InterruptedException {
@@ -82,7 +97,11 @@ public final class Driver {
 
   private static void report(RuntimeException error) {
     System.err.println(error);
-    System.out.println("error " + (error instanceof QuorateException typed ? typed.kind() : "OTHER"));
+    System.out.println("error " + kindOf(error));
+  }
+
+  private static String kindOf(RuntimeException error) {
+    return error instanceof QuorateException typed ? typed.kind().toString() : "OTHER";
   }
 
   private String run(String[] words) throws InterruptedException {
@@ -97,7 +116,13 @@ public final class Driver {
       case "call" -> {
         return words.length > 2 ? call(name, Quorate.key(words[2])) : call(name);
       }
+      case "cached" -> {
+        return describe(caches.get(name));
+      }
+      case "cache" -> caches.put(name, client.cache(name));
       case "watch" -> watch(name);
+      case "callers" -> startCallers(name, Integer.parseInt(words[2]), List.of(words).subList(3, words.length));
+      case "stop" -> stopCallers();
       case "observe" -> client.watchLeader(name,
           leader -> leader.ifPresent(holder -> System.out.println("saw " + holder.getData().toStringUtf8())));
       case "ephemeral" -> began(name, client.ephemeral(name, new byte[0]));
@@ -112,6 +137,64 @@ public final class Driver {
       default -> throw new IllegalArgumentException("unknown command: " + words[0]);
     }
     return "";
+  }
+
+  private void startCallers(String parent, int registers, List<String> timeouts) {
+    for (String timeout : timeouts) {
+      int caller = callers.size();
+      callers.add(new Thread(() -> runCaller(caller, parent + "/" + caller % registers, Long.parseLong(timeout))));
+    }
+    callers.forEach(Thread::start);
+  }
+
+  private void stopCallers() throws InterruptedException {
+    isStopping = true;
+    for (Thread caller : callers) {
+      caller.join();
+    }
+  }
+
+  private void runCaller(int caller, String path, long timeoutMillis) {
+    var random = ThreadLocalRandom.current();
+    int known = 0;
+    for (int count = 0; !isStopping; count++) {
+      LockSupport.parkNanos(random.nextLong(300_000_000));
+      String kind = List.of("get", "set", "cas").get(random.nextInt(3));
+      String value = instance.getId() + "-" + caller + "-" + count;
+      int before = known;
+      String result;
+      var deadline = Context.current().withDeadlineAfter(timeoutMillis, TimeUnit.MILLISECONDS, timer);
+      var outer = deadline.attach();
+      long start = now();
+      try {
+        if (kind.equals("get")) {
+          var node = client.get(path);
+          value = node.getData().toStringUtf8();
+          known = node.getStat().getVersion();
+        } else {
+          known = client.set(path, value.getBytes(), kind.equals("cas") ? known : Quorate.ANY_VERSION).getVersion();
+        }
+        result = Integer.toString(known);
+      } catch (RuntimeException error) {
+        result = kindOf(error);
+      } finally {
+        deadline.detachAndCancel(outer, null);
+      }
+      var event = "called %d %s %s %s %d %d %d %s".formatted(caller, kind, path, value, before, start, now(), result);
+      output.lock();
+      System.out.println(event);
+      output.unlock();
+    }
+  }
+
+  private static String describe(TreeCache cache) {
+    var words = new StringBuilder(cache.isStale() ? "stale" : "current");
+    cache.nodes().forEach((path, node) -> {
+      var checksum = new CRC32();
+      checksum.update(node.data().toByteArray());
+      words.append(" %s:%d:%d".formatted(path, node.stat().getVersion(), checksum.getValue()));
+    });
+    return words.toString();
   }
 
   private void watch(String path) {

@@ -1,9 +1,10 @@
-"""A driver for the Python SDK, with only the commands for sharing locks and shards. It expects no faults."""
+"""A driver for the Python SDK, with only the commands for locks, shards and caches. Only caches outlast faults."""
 
 import os
 import sys
 import threading
 import time
+import zlib
 
 import quorate
 
@@ -11,6 +12,7 @@ endpoints, instance_id = sys.argv[1:3]
 client = quorate.connect(endpoints)
 locks: dict[str, quorate.Lock] = {}
 services: dict[str, quorate.Shards] = {}
+caches: dict[str, quorate.TreeCache] = {}
 
 
 def say(line: str) -> None:
@@ -48,6 +50,13 @@ for command in sys.stdin:
             threading.Thread(target=serve, args=(service, int(count)), daemon=True).start()
         case ["leave", service]:
             services.pop(service).leave()
+        case ["cache", path]:
+            caches[path] = client.tree_cache(path, survive_expiry=True)
+        case ["cached", path]:
+            nodes = caches[path].snapshot().items()
+            words = [f"{name}:{node.stat.version}:{zlib.crc32(node.data)}" for name, node in nodes]
+            say(" ".join(["ok", "stale" if caches[path].stale else "current", *words]))
+            continue
         case _:
             sys.exit(f"unknown command: {command}")
     say("ok")
