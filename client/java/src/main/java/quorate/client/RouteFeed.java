@@ -4,12 +4,12 @@ import com.google.protobuf.Descriptors.EnumValueDescriptor;
 import com.google.protobuf.Message;
 import io.grpc.Context;
 import io.grpc.MethodDescriptor;
-import java.time.Duration;
 import java.util.Collection;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Consumer;
 import java.util.function.Supplier;
@@ -112,7 +112,8 @@ final class RouteFeed {
   private void watchTable(CompletableFuture<Void> ended) {
     var request = WatchRoutingRequest.newBuilder().setZone(key.zone());
     request.setNamespace(key.name().namespace()).setService(key.name().service());
-    Supplier<WatchRoutingRequest> requests = () -> (isLoaded ? request.setKnownVersion(version) : request).build();
+    Supplier<CompletableFuture<WatchRoutingRequest>> requests =
+        () -> CompletableFuture.completedFuture((isLoaded ? request.setKnownVersion(version) : request).build());
     try {
       watch(RoutingGrpc.getWatchMethod(), requests, ended, response -> {
         routes = routes.withRouting(response);
@@ -133,7 +134,7 @@ final class RouteFeed {
   private void watchRing(CompletableFuture<Void> ended) {
     var request = WatchRingRequest.newBuilder().setNamespace(key.name().namespace()).setService(key.name().service());
     var hasResponded = new AtomicBoolean();
-    Supplier<WatchRingRequest> requests = () -> {
+    Supplier<CompletableFuture<WatchRingRequest>> requests = () -> {
       // The stream was interrupted, and the next member may serve the whole table.
       if (hasResponded.get()) {
         ended.complete(null);
@@ -148,10 +149,10 @@ final class RouteFeed {
   }
 
   /** Applies a stream's responses until {@code ended} completes, and waits for the first. */
-  private <Q, R> void watch(
-      MethodDescriptor<Q, R> method, Supplier<Q> requests, CompletableFuture<Void> ended, Consumer<R> apply) {
+  private <Q, R> void watch(MethodDescriptor<Q, R> method, Supplier<CompletableFuture<Q>> requests,
+      CompletableFuture<Void> ended, Consumer<R> apply) {
     var applied = new CompletableFuture<Void>();
-    var watch = new Watch(calls, "the service " + key.name(), method, requests, response -> {
+    var watch = Watch.stream(calls, "the service " + key.name(), method, requests, response -> {
       synchronized (this) {
         // A late response must not change the table to which the next stream's changes apply.
         if (ended.isDone()) {
@@ -162,7 +163,7 @@ final class RouteFeed {
       }
       applied.complete(null);
       listeners.forEach(Runnable::run);
-    });
+    }).awaitStarted();
     watches.add(watch);
     watch.ended().whenComplete((result, error) -> {
       applied.completeExceptionally(new QuorateException(Kind.UNAVAILABLE, "the stream has ended", error));
@@ -172,12 +173,13 @@ final class RouteFeed {
   }
 
   /** Delays a request while a restored cluster may lack instances, because the old copy is then the better one. */
-  private <Q> Q afterRestore(Q request) {
-    if (isLoaded) {
-      var features = calls.idempotent(RegistryGrpc.getGetFeaturesMethod(), GetFeaturesRequest.getDefaultInstance());
-      Waits.await(Waits.after(Duration.ofMillis(features.getRestoreGraceMs())));
+  private <Q> CompletableFuture<Q> afterRestore(Q request) {
+    if (!isLoaded) {
+      return CompletableFuture.completedFuture(request);
     }
-    return request;
+    return calls.idempotentAsync(RegistryGrpc.getGetFeaturesMethod(), GetFeaturesRequest.getDefaultInstance())
+        .thenCompose(features -> new CompletableFuture<Q>()
+            .completeOnTimeout(request, features.getRestoreGraceMs(), TimeUnit.MILLISECONDS));
   }
 
   private void failed(QuorateException error) {

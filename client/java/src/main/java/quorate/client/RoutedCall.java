@@ -201,12 +201,18 @@ final class RoutedCall implements Selection.Request {
     final InFlight request;
     volatile boolean isOpen;
     private final Dialer dialer;
+    private volatile boolean isSent;
     private volatile boolean hasResponded;
     private volatile boolean isRejected;
 
     Attempt(InFlight request, Dialer dialer) {
       this.request = request;
       this.dialer = dialer;
+    }
+
+    @Override
+    public void outboundHeaders() {
+      isSent = true;
     }
 
     @Override
@@ -226,7 +232,8 @@ final class RoutedCall implements Selection.Request {
     @Override
     public void streamClosed(Status status) {
       Outcome outcome = switch (status.getCode()) {
-        case UNAVAILABLE, INTERNAL, DATA_LOSS -> isRejected ? Outcome.NONE : Outcome.FAILED;
+        // Calls that meet a closing connection are not sent, and gRPC repeats them.
+        case UNAVAILABLE, INTERNAL, DATA_LOSS -> isRejected || !isSent ? Outcome.NONE : Outcome.FAILED;
         case DEADLINE_EXCEEDED -> timedOut();
         // An instance cancels a call whose deadline has passed, which may arrive before the caller's own timer fires.
         case CANCELLED -> timeout != null || (deadline() != null && deadline().isExpired()) ? timedOut() : Outcome.NONE;
