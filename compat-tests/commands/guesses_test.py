@@ -44,6 +44,8 @@ def test_most_guesses_are_understood_or_name_a_valid_equivalent(cli):
         ("kv put app/greeting 'hello world'", "put /quorate/kv/app/greeting 'hello world'"),
         ("lock deploy make -j 2", "lock /deploy -- make -j 2"),
         ("addWatch -m PERSISTENT /app", "watch /app"),
+        ("exists /app", "stat /app"),
+        ("health", "cluster check"),
         ("addauth digest ann:secret", "--auth digest:CREDENTIAL auth"),
     ],
 )

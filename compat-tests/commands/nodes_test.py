@@ -2,13 +2,14 @@
 
 import fcntl
 import os
+import signal
 import struct
 import subprocess
 import termios
 
 import pytest
 from cluster import Cluster
-from command_line import QUORATE, Quorate, run
+from command_line import QUORATE, Quorate, attempt, run
 from kazoo.client import KazooClient
 from polling import eventually
 
@@ -89,6 +90,62 @@ def test_watch_gives_its_command_each_value(cluster):
     script = 'echo "$QUORATE_EVENT $(wc -c)"; false'
     output = cluster.cli.run("watch", "/watched", "--since", since, "-n", 2, "--", "sh", "-c", script)
     assert output == "changed 5\nchanged 500000\n"
+
+
+def test_watch_takes_its_path_after_two_dashes_but_runs_no_second_path(cluster):
+    since = cluster.cli("create", "/dashes")["zxid"]
+    cluster.cli("set", "/dashes", "new")
+    watch = ["watch", "--since", since, "-n", 1]
+    assert cluster.cli(*watch, "--", "/dashes") == cluster.cli(*watch, "/dashes")
+    assert cluster.cli.run(*watch, "/dashes", "--", "/bin/cat") == "new"
+    assert cluster.cli.attempt(*watch, "/dashes", "/bin/cat").returncode == 2
+    assert cluster.cli.attempt(*watch, "--").returncode == 2
+
+
+def test_a_terminated_watch_ends_its_command_first(cluster, work):
+    since = cluster.cli("sync")["zxid"]
+    cluster.cli("create", "/handled")
+    script = f"trap 'echo >{work}/ended; exit' TERM; echo started; for _ in $(seq 60); do sleep 1; done"
+    command = [*cluster.cli.command, "watch", "/handled", f"--since={since}", "--", "sh", "-c", script]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as watch:
+        watch.stdout.readline()
+        watch.terminate()
+    assert (work / "ended").exists()
+    assert watch.returncode == 128 + signal.SIGTERM
+
+
+@pytest.mark.parametrize("value", ["-Xmx1g", "one\n# two"])
+def test_txn_stores_a_quoted_value_and_still_accepts_a_quoted_option(cluster, value):
+    cluster.cli("put", "/quoted", "old")
+    cluster.cli.run("txn", "-", stdin=f"set /quoted '{value}'")
+    assert cluster.cli.run("get", "/quoted") == value
+    assert cluster.cli.attempt("txn", "-", stdin="set /quoted other '--version' '99'").returncode == 4
+
+
+@pytest.fixture
+def named_clusters(cluster, work, monkeypatch):
+    (work / "quorate").mkdir()
+    (work / "quorate/config.toml").write_text(
+        f'current = "other"\n[clusters.other]\nendpoints = "{cluster.endpoints[0]}/other"\n'
+        f'[clusters.prod]\nendpoints = "{cluster.endpoints[0]}"\n'
+    )
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(work))
+
+
+def test_a_misplaced_cluster_option_replaces_no_local_instance(cluster, named_clusters):
+    register = ["service", "register", "web", "a", "--port=80", "--persistent"]
+    run(QUORATE, *register)
+    assert attempt(QUORATE, *register, "--cluster=prod").returncode == 2
+    run(QUORATE, "--cluster=other", *register, "--cluster=prod")
+    assert cluster.cli("service", "show", "web")["instances"][0]["cluster"] == "prod"
+
+
+def test_the_command_of_a_lock_uses_the_locks_named_cluster(cluster, named_clusters):
+    cluster.cli("put", "/name", "prod")
+    cluster.cli("put", "/other/name", "other")
+    locked = [QUORATE, "--cluster", "prod", "lock", "/deploy", "--", QUORATE]
+    assert run(*locked, "get", "/name") == "prod"
+    assert run(*locked, "--cluster", "other", "get", "/name") == "other"
 
 
 def test_diff_shows_distant_changes(cluster):

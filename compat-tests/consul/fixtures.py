@@ -128,8 +128,8 @@ class Consul(Servers):
 class Backend(ThreadingHTTPServer):
     """Responds with `status` and its own address, and keeps the last request's path and headers."""
 
-    def __init__(self, address="127.0.0.1"):
-        super().__init__((address, 0), Handler)
+    def __init__(self, address="127.0.0.1", port=0):
+        super().__init__((address, port), Handler)
         self.status, self.last, self.location = 200, None, ""
         threading.Thread(target=self.serve_forever, daemon=True).start()
 

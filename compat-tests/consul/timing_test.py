@@ -9,6 +9,7 @@ from contextlib import closing
 import pytest
 from fixtures import POOL, Backend, Consul, Quorate, are_waiting, block
 from polling import TIMEOUT, eventually
+from ports import free_port
 
 pytestmark = pytest.mark.cluster(1, kind=Quorate)
 
@@ -60,7 +61,7 @@ def test_a_large_result_is_compressed_on_request(api):
         assert len(json.loads(gzip.decompress(connection.getresponse().read()))) == 5
 
 
-def test_only_a_dead_instance_gives_way_to_a_successor(cluster, stack):
+def test_only_a_dead_instance_gives_way_to_a_successor_and_only_until_it_restarts(cluster, stack):
     api = cluster.apis[0]
     idle = stack.enter_context(closing(http.client.HTTPConnection("127.0.0.1", api.port, TIMEOUT)))
     idle.request("GET", "/v1/status/leader")
@@ -71,7 +72,7 @@ def test_only_a_dead_instance_gives_way_to_a_successor(cluster, stack):
         return [entry["Service"]["Address"] for entry in api.get(f"health/service/orders{query}").json()]
 
     def start(host):
-        backend = Backend(host)
+        backend = Backend(host, free_port())
         check = {"HTTP": f"http://{host}:{backend.server_port}/", "Interval": "1s"}
         api.on_host(host).register("orders", Address=host, Port=backend.server_port, Check=check)
         eventually(lambda: host in addresses("?passing"))
@@ -85,6 +86,11 @@ def test_only_a_dead_instance_gives_way_to_a_successor(cluster, stack):
     eventually(lambda: addresses("?passing"), [])
     start("127.0.0.7")
     eventually(addresses, ["127.0.0.5", "127.0.0.7"])
+
+    # The successor may be just another replica. A host registers once, and not whenever its service restarts.
+    assert "orders" in api.on_host("127.0.0.6").get("agent/services").json()
+    Backend(*crashed.server_address)
+    eventually(lambda: sorted(addresses("?passing")), ["127.0.0.6", "127.0.0.7"])
 
     # Meanwhile, a connection has been idle for as long as between two of Spring's heartbeats.
     time.sleep(max(0, heartbeat_due - time.monotonic()))

@@ -80,3 +80,36 @@ def test_kazoo_keeps_its_session_through_100_renewals_and_their_replay(issuer, c
 def test_kazoo_fails_to_authenticate_when_its_only_token_expires(issuer, kazoo, caplog):
     kazoo.add_auth("token", issuer.token(ttl=3))
     eventually(lambda: "AUTH_FAILED" in caplog.text)
+
+
+@pytest.mark.parametrize("mistake", ["placeholder", "truncated", "truncated JWT", "another audience"])
+def test_kazoo_learns_of_a_wrong_token_at_once(issuer, cluster, kazoo, mistake):
+    tokens = {
+        "placeholder": "CHANGE_ME",
+        "truncated": cluster.superuser.run("token", "create", "shop").strip()[:-1],
+        "truncated JWT": issuer.token()[:-4],
+        "another audience": issuer.token(aud=["another"]),
+    }
+    with pytest.raises(AuthFailedError):
+        kazoo.add_auth("token", tokens[mistake])
+
+
+@pytest.mark.parametrize("kind", ["JWT", "stored token"])
+def test_kazoo_outlives_its_session_although_it_replays_an_expired_token(issuer, cluster, kazoo, kind):
+    def token(ttl):
+        if kind == "JWT":
+            return issuer.token(ttl=ttl)
+        return cluster.superuser.run("token", "create", "shop", f"--ttl={ttl}s").strip()
+
+    cluster.superuser("role", "grant", "shop", "token:shop")
+    expired = token(1)
+    eventually(lambda: Quorate(cluster.endpoints, f"token:{expired}").attempt("auth").returncode, 6)
+    kazoo.add_auth("token", token(600))
+    # kazoo replays every credential that it has ever had.
+    kazoo.auth_data.add(("token", expired))
+    assert kazoo.exists("/apps/shop")
+    states = []
+    kazoo.add_listener(states.append)
+    cluster.superuser("session", "close", hex(kazoo.client_id[0]))
+    eventually(lambda: states[-2:], ["LOST", "CONNECTED"])
+    assert kazoo.create("/apps/shop/again", ephemeral=True)

@@ -1,10 +1,10 @@
-"""A mistake or a limit never takes live pods out of service."""
+"""A mistake, a limit or a deploy never takes live pods out of service."""
 
 import pytest
 from cluster import Cluster
 from control_plane import Syncers
 from polling import eventually
-from sync_test import instances, statuses
+from sync_test import VM, instances, statuses
 
 
 @pytest.fixture
@@ -66,3 +66,32 @@ def test_pods_survive_a_new_port_and_a_deploy_at_a_full_budget(plane, quorate):
         new = plane.add_pod("db", "db-3")
         plane.delete_pod("db-1", grace=600)
         eventually(lambda: statuses(quorate, "db"), {new: "passing"})
+
+
+def test_failed_pods_cause_a_failover_but_starting_and_terminating_ones_do_not(plane, quorate):
+    plane.add_service("web")
+    steady = {plane.add_pod("web", name): "passing" for name in ("web-1", "web-2")} | {VM: "passing"}
+    quorate("service", "register", "shop/web", "standby", "--address", VM, "--port=80", "--priority=1", "--persistent")
+    added = {name: plane.add_pod("web", name, is_ready=False) for name in ("web-3", "web-4", "web-5")}
+
+    def standby_share(status_of_added):
+        eventually(lambda: statuses(quorate, "web"), steady | dict.fromkeys(added.values(), status_of_added))
+        shown = quorate("service", "show", "shop/web", "--traffic")["instances"]
+        return next(instance["traffic"] for instance in shown if instance["id"] == "standby")
+
+    def set_ready(is_ready):
+        for name in added:
+            plane.set_ready(name, is_ready)
+
+    with Syncers(plane, quorate, "--source=east"):
+        assert standby_share("critical") == 0, "the pods are starting"
+        set_ready(True)
+        assert standby_share("passing") == 0
+        set_ready(False)
+        assert standby_share("critical") > 0, "the pods have failed"
+        set_ready(True)
+        for name in added:
+            plane.delete_pod(name, grace=3600)
+        assert standby_share("draining") == 0
+        set_ready(False)
+        assert standby_share("critical") == 0, "the pods are shutting down"
