@@ -326,6 +326,10 @@ def test_tokens_and_roles():
                 response = stranger.get(path)
                 if path.endswith(("/cart", "/secret")) and not path.startswith("health/checks/"):
                     assert response.status == 403 and "Permission denied" in response.text, (path, response)
+                elif path.startswith("catalog/node/"):
+                    # A caller's own node always exists.
+                    assert response.json()["Services"] == {}, response
+                    assert stranger.on_host("127.0.0.9").get(path).json() is None
                 else:
                     assert not response.json(), (path, response)
         writes = [("service/register", {"Name": "cart", "ID": "secret", "Check": PASSING}), ("service/register", {"Name": "new"})]
