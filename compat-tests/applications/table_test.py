@@ -4,9 +4,11 @@ import signal
 
 import pytest
 from drivers.consul_go import ConsulGo
+from drivers.consul_template import ConsulTemplate
 from drivers.dubbo import Dubbo
 from drivers.hbase import HBase
 from drivers.kafka import JAAS_FILE, Kafka
+from drivers.pulsar import Pulsar
 from drivers.solr import Solr
 from drivers.spring import SpringConsul, SpringZookeeper
 from fixtures import Quorate
@@ -16,10 +18,12 @@ PROGRAMS = {
     "kafka": (Kafka, {"job"}),
     "hbase": (HBase, set()),
     "solr": (Solr, set()),
+    "pulsar": (Pulsar, set()),
     "dubbo": (Dubbo, set()),
     "spring-zookeeper": (SpringZookeeper, set()),
     "spring-consul": (SpringConsul, {"job", "sessions"}),
     "consul-go": (ConsulGo, set()),
+    "consul-template": (ConsulTemplate, set()),
 }
 
 

@@ -1,4 +1,4 @@
-"""Downloads, lints and builds the code in ../java and ../go, once for each run."""
+"""Downloads, lints and builds the code in ../java, ../go and ../prometheus, once for each run."""
 
 import os
 import subprocess
@@ -26,10 +26,19 @@ def class_path(main: str, *libraries: str) -> str:
 
 
 @cache
-def go_program() -> str:
-    sources = SUITE / "go"
-    program = f"{os.environ['WORK']}/go-client"
+def go_program(directory: str = "go") -> str:
+    sources = SUITE / directory
+    program = f"{os.environ['WORK']}/{directory}-client"
     assert not subprocess.check_output(["gofmt", "-l", sources]), "run gofmt"
     subprocess.run(["go", "vet", "."], cwd=sources, check=True)
     subprocess.run(["go", "build", "-o", program, "."], cwd=sources, check=True)
+    return program
+
+
+@cache
+def installed_go_program(module: str) -> Path:
+    """Builds the program at the root of a Go module, which is given as PATH@VERSION."""
+    directory = tempfile.mkdtemp(dir=os.environ["WORK"])
+    subprocess.run(["go", "install", module], env={**os.environ, "GOBIN": directory}, check=True)
+    [program] = Path(directory).iterdir()
     return program
