@@ -12,7 +12,7 @@ import (
 )
 
 // Cache is a local copy of a subtree, which the client keeps current. It always shows a state that the cluster has had,
-// and never part of a transaction. During an outage it keeps its last state, and after a gap it loads the subtree again.
+// and never part of a transaction. During an outage it keeps its last state, and after a gap it loads all again.
 type Cache struct {
 	task   task
 	client *Client
@@ -80,7 +80,7 @@ func (c *Cache) Children(path string) []string {
 	return slices.Sorted(maps.Keys(c.children[path]))
 }
 
-// Snapshot returns all nodes by their paths. Its cost grows with the tree, so use [Cache.Changes] to follow a large one.
+// Snapshot returns all nodes by their paths. Its cost grows with the tree, unlike that of [Cache.Changes].
 func (c *Cache) Snapshot() map[string]CachedNode {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
@@ -116,7 +116,8 @@ func (c *Cache) Changes(ctx context.Context) iter.Seq2[[]Change, error] {
 			taken := listener.changes
 			listener.changes = map[string]Change{}
 			c.mu.Unlock()
-			changes := slices.SortedFunc(maps.Values(taken), func(a, b Change) int { return cmp.Compare(a.Path, b.Path) })
+			changes := slices.Collect(maps.Values(taken))
+			slices.SortFunc(changes, func(a, b Change) int { return cmp.Compare(a.Path, b.Path) })
 			if (isFirst || len(changes) > 0) && !yield(changes, nil) {
 				return
 			}

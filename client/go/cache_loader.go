@@ -96,7 +96,9 @@ func (l *cacheLoader) load(ctx context.Context, path string) error {
 		l.updates[old] = nil
 	}
 	client := l.cache.client
-	err := client.scan(ctx, path, func(path string, node Node) { l.updates[path] = newCachedNode(node.Data, node.Stat) })
+	err := client.scan(ctx, path, func(path string, node Node) {
+		l.updates[path] = newCachedNode(node.Data, node.Stat)
+	})
 	if err != nil && !errors.Is(err, ErrNoNode) {
 		return err
 	}

@@ -20,10 +20,11 @@ import (
 func (f *fixture) awaitCurrent(cache *quorate.Cache, path string) {
 	f.Helper()
 	tree := must(f.client.Tree(f.ctx, path))
+	isSame := func(a quorate.CachedNode, b quorate.Node) bool {
+		return a.Mzxid == b.Stat.Mzxid && bytes.Equal(a.Data, b.Data)
+	}
 	f.eventually("the cache equals the tree", func() bool {
-		return !cache.Stale() && maps.EqualFunc(cache.Snapshot(), tree, func(a quorate.CachedNode, b quorate.Node) bool {
-			return a.Mzxid == b.Stat.Mzxid && bytes.Equal(a.Data, b.Data)
-		})
+		return !cache.Stale() && maps.EqualFunc(cache.Snapshot(), tree, isSame)
 	})
 }
 

@@ -23,7 +23,6 @@ type Client struct {
 	faults *faultLog
 	clock  atomic.Pointer[clockReading]
 
-	started     time.Time
 	session     *sessionKeeper
 	lastWatchID atomic.Uint64
 	knownLocks  knownLocks
@@ -74,7 +73,6 @@ func New(ctx context.Context, config Config) (*Client, error) {
 
 	c := &Client{config: config, root: endpoints.root, conn: conn, faults: faults}
 	c.open, c.stop = context.WithCancelCause(context.Background())
-	c.started = time.Now()
 	c.subscribing = make(chan struct{}, subscribingMax)
 	c.bypasses = make(chan struct{}, bypassesMax)
 	c.disconnect = conn.start()

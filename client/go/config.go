@@ -45,7 +45,7 @@ type Config struct {
 	DisableWriteRetries bool
 	// Logger gets a warning for each fault that the client is waiting out. It defaults to [slog.Default].
 	Logger *slog.Logger
-	// DialOptions apply to the connections to members, for example to add interceptors or OpenTelemetry's stats handler.
+	// DialOptions apply to the connections to members, and can add interceptors or OpenTelemetry's stats handler.
 	// They see the requests about nodes as one long stream.
 	DialOptions []grpc.DialOption
 	// Trace is called before each request about nodes and each wait for a lock, with the caller's context, a name such

@@ -40,6 +40,8 @@ type connection struct {
 	suspicion wakeup
 	renewals  wakeup
 	longCalls atomic.Int32
+	// respondedAt is the time of the last renewal or reply.
+	respondedAt atomic.Pointer[time.Time]
 
 	mu      sync.Mutex
 	state   ConnectionState
@@ -143,7 +145,12 @@ func (c *connection) reserveLongCall() (release func(), err error) {
 	return release, nil
 }
 
-func (c *connection) noteRenewal() { c.renewals.notify() }
+func (c *connection) noteResponse() { c.respondedAt.Store(new(time.Now())) }
+
+func (c *connection) noteRenewal() {
+	c.noteResponse()
+	c.renewals.notify()
+}
 
 // noteFailure starts a health check if another member might not have failed the call.
 func (c *connection) noteFailure(used *channel, failure *Error) {
@@ -179,11 +186,26 @@ func (c *connection) awaitFailure(ctx context.Context, current *channel) error {
 		case <-time.After(quietPeriod):
 		case <-ctx.Done():
 		}
-		if err := current.check(ctx, c.config.HealthTimeout); err != nil {
+		if err := c.checkUnlessBusy(ctx, current); err != nil {
 			return err
 		}
 	}
 	return ctx.Err()
+}
+
+// checkUnlessBusy counts the timeout from the last response. A connection that still delivers responses is only busy,
+// and a new one would add to the load.
+func (c *connection) checkUnlessBusy(ctx context.Context, current *channel) (err error) {
+	for timeout := c.config.HealthTimeout; timeout > 0; {
+		before := c.respondedAt.Load()
+		err = current.check(ctx, timeout)
+		last := c.respondedAt.Load()
+		if status.Code(err) != codes.DeadlineExceeded || last == before {
+			break
+		}
+		timeout = c.config.HealthTimeout - time.Since(*last)
+	}
+	return err
 }
 
 func (c *channel) check(ctx context.Context, timeout time.Duration) error {

@@ -141,10 +141,7 @@ func (q *contender) awaitChange(ctx context.Context, node *holding, predecessor 
 	watch, err := node.client.session.subscribe(ctx, add, sessionConsistency)
 	// Without a watch, the waiter polls.
 	if err != nil {
-		select {
-		case <-node.nextPoll():
-		case <-ctx.Done():
-		}
+		sleep(ctx, 2*pollInterval)
 		return nil
 	}
 	defer watch.cancel()
@@ -154,7 +151,7 @@ func (q *contender) awaitChange(ctx context.Context, node *holding, predecessor 
 			if events, _, ended := watch.Take(); len(events) > 0 || ended != nil {
 				return nil
 			}
-		case <-node.nextPoll():
+		case <-node.doubt:
 			if err := node.tolerate(ctx, node.verify(ctx)); err != nil {
 				return err
 			}
@@ -184,7 +181,8 @@ func queueNumber(name string) (uint32, bool) {
 	prefix := strings.TrimRight(name, "0123456789")
 	// ZooKeeper's counter continues with negative numbers.
 	for _, prefix := range []string{strings.TrimSuffix(prefix, "-"), prefix} {
-		if slices.ContainsFunc(contenderMarkers, func(marker string) bool { return strings.HasSuffix(prefix, marker) }) {
+		endsWith := func(marker string) bool { return strings.HasSuffix(prefix, marker) }
+		if slices.ContainsFunc(contenderMarkers, endsWith) {
 			number, err := strconv.ParseInt(name[len(prefix):], 10, 32)
 			return uint32(number), err == nil
 		}

@@ -9,6 +9,9 @@ import (
 	pb "quorate.invalid/quorate/quoratepb"
 )
 
+// subscribingMax limits the watches that are being added, so that calls do not queue behind all after a failover.
+const subscribingMax = 256
+
 // feed delivers the events of a path once and in order, from one subscription after another. It belongs to one
 // goroutine, whose context must end when the client is closed.
 type feed struct {
@@ -34,6 +37,12 @@ func (f *feed) open(ctx context.Context) (err error) {
 		sleep(ctx, f.delays.next())
 	}
 	f.current, err = retry(ctx, f.client, f.phase, func(ctx context.Context) (*subscription, error) {
+		select {
+		case f.client.subscribing <- struct{}{}:
+			defer func() { <-f.client.subscribing }()
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
 		add := &pb.AddWatch{Path: f.serverPath, Kind: f.kind, Since: f.position, WithValue: f.withValue}
 		added, err := f.client.session.subscribe(ctx, add, nil)
 		if err == errNoSession {

@@ -78,7 +78,7 @@ func (h *handle) acquire(ctx context.Context, c *Client, phase phase, claim clai
 func createHolding(ctx context.Context, c *Client, claim claim) (*holding, error) {
 	c.session.pin()
 	term, _, err := c.session.awaitValid(ctx)
-	node := &holding{client: c, term: term}
+	node := &holding{client: c, term: term, doubt: newWakeup()}
 	if err == nil {
 		err = claim.create(ctx, node)
 	}
@@ -114,7 +114,7 @@ func (h *handle) hold(node *holding, claim claim) error {
 		case <-h.held.Done():
 		case <-ctx.Done():
 			h.held.end(ErrClosed)
-		case <-node.nextPoll():
+		case <-node.doubt:
 			if err := node.tolerate(h.held, claim.verify(h.held, node)); err != nil {
 				h.held.end(err)
 			}

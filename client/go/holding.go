@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"quorate.invalid/quorate/internal/session"
@@ -11,14 +12,8 @@ import (
 	"quorate.invalid/quorate/quoratepb/sessionpb"
 )
 
-const (
-	// A holder polls its node, because a watch would take from a budget that the application may need. The interval
-	// grows by this much for each handlesPerPoll handles.
-	pollInterval   = 250 * time.Millisecond
-	handlesPerPoll = 1000
-	// bypassesMax limits the releases that have a stream of their own.
-	bypassesMax = 32
-)
+// bypassesMax limits the releases that have a stream of their own.
+const bypassesMax = 32
 
 // holding is one ephemeral node in one session. It belongs to the task of its handle.
 type holding struct {
@@ -27,6 +22,9 @@ type holding struct {
 	// path is the server's, and token is the zxid that created the node.
 	path  string
 	token uint64
+	// doubt asks the task to verify the node.
+	doubt      wakeup
+	isReplaced atomic.Bool
 
 	isGone      bool
 	deniedSince time.Time
@@ -81,16 +79,8 @@ func (n *holding) awaitCreation(ctx context.Context, call *session.Call) error {
 	}
 	n.path = result.GetCreated().GetPath()
 	n.token = result.GetCreated().GetStat().GetCzxid()
+	keeper.track(n)
 	return nil
-}
-
-// nextPoll fires at the same moments for all handles, so that their reads share frames.
-func (n *holding) nextPoll() <-chan time.Time {
-	keeper := n.client.session
-	keeper.mu.Lock()
-	interval := pollInterval * time.Duration(1+keeper.pins/handlesPerPoll)
-	keeper.mu.Unlock()
-	return time.After(interval - time.Since(n.client.started)%interval)
 }
 
 // verify fails with ErrLost if the node is gone.
@@ -107,7 +97,7 @@ func (n *holding) verify(ctx context.Context) error {
 func (n *holding) verifyByName(ctx context.Context) error {
 	list := &sessionpb.Request_Ephemerals{Ephemerals: &pb.Ephemerals{Prefix: n.path}}
 	reply, err := n.exchange(ctx, &sessionpb.Request{Operation: list})
-	if err == nil && !slices.Contains(reply.GetRead().GetEphemerals().GetPaths(), n.path) {
+	if n.isReplaced.Load() || err == nil && !slices.Contains(reply.GetRead().GetEphemerals().GetPaths(), n.path) {
 		n.isGone = true
 		return ErrLost
 	}
@@ -130,10 +120,12 @@ func (n *holding) tolerate(ctx context.Context, err error) error {
 	if !errors.Is(err, ErrPermissionDenied) {
 		return nil
 	}
+	limit := n.term.lease.ttl() - n.term.lease.stopMargin()
 	if n.deniedSince.IsZero() {
 		n.deniedSince = time.Now()
+		time.AfterFunc(limit, n.doubt.notify)
 	}
-	if time.Since(n.deniedSince) > n.term.lease.ttl()-n.term.lease.stopMargin() {
+	if time.Since(n.deniedSince) >= limit {
 		return ErrLost
 	}
 	return nil
@@ -145,6 +137,7 @@ func (n *holding) release() error {
 	keeper := n.client.session
 	isOrphan := false
 	defer func() {
+		keeper.untrack(n)
 		if isOrphan {
 			keeper.update(func() { n.term.orphans-- })
 		} else {

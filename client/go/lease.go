@@ -82,7 +82,8 @@ func (l *lease) renew(ctx context.Context, newRequest func() *pb.RenewRequest) (
 			request.WaitMs = toMillis(period / 10)
 			// A short lapse costs nothing without shards, so such an instance can spare the members some calls.
 			if request.ShardCount == 0 {
-				request.WaitMs = toMillis(period / 6)
+				spare := period - 3*l.client.config.HealthTimeout
+				request.WaitMs = toMillis(min(max(spare/2, period/10), period/5))
 			}
 		}
 		l.mayWait = false

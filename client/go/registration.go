@@ -121,6 +121,8 @@ func (r *Registration) ValidFor() time.Duration {
 
 // Close removes the instance, and waits until its shards are revoked and released. It may be called repeatedly. It
 // fails if no member confirms the end of the lease within the TTL. The lease then expires by itself.
+//
+// A shard's own function should call Close in a new goroutine, or else Close waits out the revocation timeout.
 func (r *Registration) Close() error {
 	r.isClosing.Store(true)
 	if r.shards.count > 0 {

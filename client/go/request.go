@@ -55,6 +55,10 @@ func newSessionCall(request *sessionpb.Request) (session.Call, error) {
 	case *sessionpb.Request_Create, *sessionpb.Request_Delete, *sessionpb.Request_DeleteRecursive,
 		*sessionpb.Request_SetData, *sessionpb.Request_SetAcl, *sessionpb.Request_Multi:
 		call.IsWrite = true
+	case *sessionpb.Request_Get, *sessionpb.Request_Exists, *sessionpb.Request_GetAcl:
+		// A member pipelines these reads with writes.
+	default:
+		call.IsBarrier = true
 	}
 	return call, nil
 }

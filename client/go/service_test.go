@@ -114,8 +114,9 @@ func TestStateAndTimeoutsNameTheOutage(t *testing.T) {
 			f.equal(ok, true)
 		}
 	}
-	isConnected := func(state quorate.ConnectionState) bool { return state.Connected && state.Endpoint == proxy.address }
+	isConnected := func(state quorate.ConnectionState) bool { return state.Connected }
 	await(isConnected)
+	f.equal(client.State().Endpoint, proxy.address)
 	proxy.cut()
 	await(func(state quorate.ConnectionState) bool { return state.Err != nil })
 	ctx, cancel := context.WithTimeout(f.ctx, 2*time.Second)

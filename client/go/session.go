@@ -38,6 +38,8 @@ type sessionKeeper struct {
 	fault error
 	// changed reports a new fault or period of validity.
 	changed broadcast
+	// nodes has the nodes of the handles, by their paths.
+	nodes map[string]*holding
 	// pins counts the handles that have a node, or are about to create one.
 	pins       int
 	isUsed     bool
@@ -64,13 +66,17 @@ type term struct {
 func (t *term) id() uint64 { return t.lease.wire.SessionId }
 
 func newSessionKeeper(c *Client) *sessionKeeper {
-	return &sessionKeeper{client: c, wake: newWakeup(), tried: make(chan struct{}), done: make(chan struct{})}
+	return &sessionKeeper{
+		client: c, wake: newWakeup(), nodes: map[string]*holding{},
+		tried: make(chan struct{}), done: make(chan struct{}),
+	}
 }
 
 func (s *sessionKeeper) start() {
 	ctx, stop := context.WithCancel(context.Background())
 	s.stop = stop
 	s.tasks.Go(func() { s.followBudget(ctx) })
+	s.tasks.Go(func() { s.pollNodes(ctx) })
 	go s.run(ctx)
 }
 

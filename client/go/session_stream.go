@@ -135,7 +135,12 @@ func (s *sessionKeeper) receiveFrames(stream sessionpb.Session_OpenClient) error
 		s.mu.Lock()
 		s.receivedAt = time.Now()
 		deadline := s.machine.ValidUntil()
+		inFlight := s.machine.InFlight()
 		failure := s.machine.Receive(frame, s.receivedAt)
+		// Events do not count, because they also arrive if only the requests are lost.
+		if s.machine.InFlight() < inFlight {
+			s.client.conn.noteResponse()
+		}
 		if s.machine.ValidUntil().After(deadline) {
 			s.extendValidity()
 			s.client.conn.noteRenewal()

@@ -307,3 +307,24 @@ func TestPanicCostsOnlyItsShard(t *testing.T) {
 	f.equal(receive(f, healthy).Valid(), true)
 	f.equal(strings.Contains(f.log.String(), "bad data"), true)
 }
+
+func TestOneOfManyLocksIsLostAlone(t *testing.T) {
+	f := setUp(t)
+	locks := make([]*quorate.Lock, 200)
+	var takers sync.WaitGroup
+	for number := range locks {
+		takers.Go(func() { locks[number] = must(f.client.Lock(f.ctx, fmt.Sprint("/", number))) })
+	}
+	takers.Wait()
+	for _, path := range []string{"/0", "/1"} {
+		must(f.client.Txn(f.ctx, quorate.OpDelete(path+"/lock-0000000000", 0), quorate.OpDelete(path, 0)))
+	}
+	// This contender has the name of the deleted one.
+	successor := must(f.client.Lock(f.ctx, "/1"))
+	for _, lock := range locks[:2] {
+		f.endsWith(lock.Context(), quorate.ErrLost)
+		f.is(lock.Close(), nil)
+	}
+	f.is(errorOf(f.client.Txn(f.ctx, successor.Guard(), locks[2].Guard())), nil)
+	f.equal(successor.Valid() && locks[2].Valid(), true)
+}

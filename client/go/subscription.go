@@ -9,9 +9,6 @@ import (
 	"quorate.invalid/quorate/quoratepb/sessionpb"
 )
 
-// subscribingMax limits the watches that are being added, so that calls do not queue behind all of them after a failover.
-const subscribingMax = 256
-
 // subscription is a watch on one stream.
 type subscription struct {
 	*session.Watch
@@ -25,12 +22,6 @@ type subscription struct {
 func (s *sessionKeeper) subscribe(
 	ctx context.Context, add *pb.AddWatch, consistency *pb.Consistency,
 ) (*subscription, error) {
-	select {
-	case s.client.subscribing <- struct{}{}:
-		defer func() { <-s.client.subscribing }()
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
 	add.Id = s.client.lastWatchID.Add(1)
 	request := &sessionpb.Request{Consistency: consistency, Operation: &sessionpb.Request_AddWatch{AddWatch: add}}
 	call, err := newSessionCall(request)

@@ -22,6 +22,8 @@ type Call struct {
 	// Operation is an encoded Request without a number. Unlike a message, it shares no memory with the caller.
 	Operation []byte
 	IsWrite   bool
+	// IsBarrier marks a read for which the member waits until all earlier writes are committed.
+	IsBarrier bool
 	// IsUrgent lets the call overtake those that are not sent yet.
 	IsUrgent bool
 	// IsSentOnce makes a write fail with ErrUnknown if its stream ends.
@@ -36,7 +38,8 @@ type Call struct {
 	Reply *sessionpb.Reply
 	Err   error
 
-	// place is set while the call is queued.
+	// place is set while the call is in the queue.
+	queue       *list.List
 	place       *list.Element
 	isAbandoned bool
 }

@@ -42,6 +42,9 @@ type Machine struct {
 
 	// Each queued call has a waiting goroutine or an ended watch, which bounds the queues.
 	urgent, ordinary list.List
+	// barriers has those that have passed the other queues, and wait to be sent together.
+	barriers         list.List
+	barriersInFlight int
 	// writes has the numbers from acknowledged + 1.
 	writes        []*Call
 	acknowledged  uint64
@@ -71,7 +74,9 @@ func (m *Machine) ValidUntil() time.Time { return m.validUntil }
 func (m *Machine) InFlight() int { return len(m.writes) + len(m.reads) }
 
 // Pending returns the number of calls that are queued or in flight.
-func (m *Machine) Pending() int { return m.InFlight() + m.urgent.Len() + m.ordinary.Len() }
+func (m *Machine) Pending() int {
+	return m.InFlight() + m.urgent.Len() + m.ordinary.Len() + m.barriers.Len()
+}
 
 // Watches returns the number of watches on the stream.
 func (m *Machine) Watches() int { return len(m.watches) }
@@ -94,7 +99,11 @@ func (m *Machine) Submit(call *Call) {
 		call.finish(nil, ErrEnded)
 		return
 	}
-	call.place = m.queueOf(call).PushBack(call)
+	call.queue = &m.ordinary
+	if call.IsUrgent {
+		call.queue = &m.urgent
+	}
+	call.place = call.queue.PushBack(call)
 }
 
 // Abandon makes sure that a call is not sent from now on. One that is in flight still gets its reply.
@@ -146,8 +155,14 @@ func (m *Machine) Attach(connected *sessionpb.Connected, sent time.Time) bool {
 		if call.isAbandoned {
 			call.finish(nil, ErrInterrupted)
 		} else {
-			call.place = m.queueOf(call).PushFront(call)
+			call.place = call.queue.PushFront(call)
 		}
+	}
+	// A barrier must still follow the writes that were submitted before it.
+	for m.barriers.Len() > 0 {
+		call := m.barriers.Front().Value.(*Call)
+		m.dequeue(call)
+		call.finish(nil, ErrInterrupted)
 	}
 	m.writes = slices.Delete(m.writes, applied, len(m.writes))
 	return true
@@ -177,12 +192,9 @@ func (m *Machine) NextFrame(now time.Time) *sessionpb.ClientFrame {
 		m.progressAt = now
 	}
 	var requests []*sessionpb.Request
-	for limit := m.bytesInFlight + frameBytes; m.bytesInFlight < limit; {
-		call := m.nextCall(now)
-		if call == nil {
-			break
-		}
-		requests = append(requests, m.send(call))
+	// If the session has expired, as after a pause of the process, a write that is sent now gets an unknown outcome.
+	if !m.isPaused && now.Before(m.validUntil) {
+		requests = m.takeRequests()
 	}
 	if heartbeat == nil && requests == nil {
 		return nil
@@ -190,14 +202,37 @@ func (m *Machine) NextFrame(now time.Time) *sessionpb.ClientFrame {
 	return &sessionpb.ClientFrame{Requests: requests, Heartbeat: heartbeat, Acknowledged: m.acknowledged}
 }
 
-func (m *Machine) nextCall(now time.Time) *Call {
+// takeRequests puts writes before reads, which then need no round trip to a quorum. No write depends on an unsent read.
+func (m *Machine) takeRequests() []*sessionpb.Request {
+	var writes, reads []*sessionpb.Request
+	limit := m.bytesInFlight + frameBytes
+	for call := m.nextCall(); call != nil && m.bytesInFlight < limit; call = m.nextCall() {
+		switch {
+		case call.IsWrite:
+			writes = append(writes, m.send(call))
+		case call.IsBarrier:
+			m.dequeue(call)
+			call.queue = &m.barriers
+			call.place = m.barriers.PushBack(call)
+		default:
+			reads = append(reads, m.send(call))
+		}
+	}
+	// If writes and barriers alternated, as those of concurrent locks do, each write would take a commit of its own.
+	if m.barriersInFlight == 0 || len(m.writes) == 0 {
+		for limit := m.bytesInFlight + frameBytes; m.barriers.Len() > 0 && m.bytesInFlight < limit; {
+			reads = append(reads, m.send(m.barriers.Front().Value.(*Call)))
+			m.barriersInFlight++
+		}
+	}
+	return append(writes, reads...)
+}
+
+func (m *Machine) nextCall() *Call {
 	switch {
-	// If the session has expired, as after a pause of the process, a write that is sent now gets an unknown outcome.
-	case m.isPaused, !now.Before(m.validUntil):
-		return nil
 	case m.urgent.Len() > 0 && m.InFlight() < urgentInFlightMax:
 		return m.urgent.Front().Value.(*Call)
-	case m.ordinary.Len() > 0 && m.InFlight() < callsInFlightMax && m.bytesInFlight < bytesInFlightMax:
+	case m.ordinary.Len() > 0 && m.InFlight()+m.barriers.Len() < callsInFlightMax && m.bytesInFlight < bytesInFlightMax:
 		return m.ordinary.Front().Value.(*Call)
 	default:
 		return nil
@@ -275,6 +310,9 @@ func (m *Machine) receiveReply(reply *sessionpb.Reply) *pb.ErrorDetail {
 		return &pb.ErrorDetail{Kind: pb.ErrorKind_ERROR_KIND_INTERNAL, Detail: "a reply matches no request"}
 	}
 	m.bytesInFlight -= len(call.Operation)
+	if call.IsBarrier {
+		m.barriersInFlight--
+	}
 	if watch := call.Watch; watch != nil && m.watches[watch.ID].Watch != nil && reply.GetError() == nil {
 		m.watches[watch.ID] = watchState{Watch: watch, isConfirmed: true}
 		watch.Advance(After(reply.Zxid))
@@ -305,6 +343,7 @@ func (m *Machine) Detach() {
 	m.isAttached = false
 	m.isPaused = false
 	m.reads = nil
+	m.barriersInFlight = 0
 	m.watches = nil
 	m.delivered = nil
 	m.heartbeats = nil
@@ -334,7 +373,7 @@ func (m *Machine) Flush() {
 }
 
 func (m *Machine) failQueued(err error, matches func(*Call) bool) {
-	for _, queue := range []*list.List{&m.urgent, &m.ordinary} {
+	for _, queue := range []*list.List{&m.urgent, &m.ordinary, &m.barriers} {
 		for place := queue.Front(); place != nil; {
 			call := place.Value.(*Call)
 			place = place.Next()
@@ -346,14 +385,7 @@ func (m *Machine) failQueued(err error, matches func(*Call) bool) {
 	}
 }
 
-func (m *Machine) queueOf(call *Call) *list.List {
-	if call.IsUrgent {
-		return &m.urgent
-	}
-	return &m.ordinary
-}
-
 func (m *Machine) dequeue(call *Call) {
-	m.queueOf(call).Remove(call.place)
+	call.queue.Remove(call.place)
 	call.place = nil
 }

@@ -59,6 +59,7 @@ func (w *world) submit(call *Call) *Call {
 func (w *world) submitRandom() {
 	oneIn := func(n int) bool { return w.random.IntN(n) == 0 }
 	call := &Call{IsWrite: !oneIn(3), IsUrgent: oneIn(5), IsSentOnce: oneIn(8)}
+	call.IsBarrier = !call.IsWrite && oneIn(2)
 	if oneIn(4) {
 		call.Session = w.session
 	}
@@ -228,7 +229,8 @@ func TestFaultsNeitherDoubleWritesNorLoseEvents(t *testing.T) {
 			for index, call := range w.calls {
 				outcomes[call.Err]++
 				isKnown := call.Err == nil || call.Err == ErrInterrupted
-				if call.Reply == nil && call.Err == nil || call.IsWrite && isKnown && call.Reply.GetZxid() != w.applied[call] {
+				isLeft := call.Reply == nil && call.Err == nil
+				if isLeft || call.IsWrite && isKnown && call.Reply.GetZxid() != w.applied[call] {
 					t.Fatalf("call %d has the zxid %d, but got %v and %v", index, w.applied[call], call.Reply, call.Err)
 				}
 			}
@@ -277,5 +279,18 @@ func TestFullWatchEndsAtItsLastEvent(t *testing.T) {
 	watch.Advance(After(100))
 	if events, position, err := watch.Take(); len(events) != 64 || position.Zxid != 64 || err != ErrInterrupted {
 		t.Fatalf("got %d events up to %v, and %v", len(events), position, err)
+	}
+}
+
+func TestConcurrentLocksShareTheirCommits(t *testing.T) {
+	w := newWorld(t, 0)
+	w.connect()
+	for range 100 {
+		w.submit(&Call{IsWrite: true})
+		w.submit(&Call{IsBarrier: true})
+		w.send()
+	}
+	if len(w.machine.writes) != 100 || len(w.machine.reads) != 1 {
+		t.Fatalf("%d reads are between %d writes", len(w.machine.reads), len(w.machine.writes))
 	}
 }

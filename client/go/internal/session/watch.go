@@ -33,8 +33,8 @@ func NewWatch(id uint64) *Watch { return &Watch{ID: id, Ready: make(chan struct{
 // After returns the position that follows all events of a transaction.
 func After(zxid uint64) *pb.Position { return &pb.Position{Zxid: zxid, Ordinal: math.MaxUint32} }
 
-// Take removes the buffered events. It also returns the position up to which no event is missing, which is nil until the
-// watch has started, and the reason why the watch has ended, if it has.
+// Take removes the buffered events. It also returns the position up to which no event is missing, which is nil until
+// the watch has started, and the reason why the watch has ended, if it has.
 func (w *Watch) Take() ([]*pb.WatchEvent, *pb.Position, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
