@@ -78,7 +78,14 @@ type Backend struct {
 
 // Connected reports that the connection takes calls.
 func (b *Backend) Connected() {
-	b.change(func() { b.setState(Ready) })
+	b.change(func() {
+		// The calls that a crash or a partition has failed say nothing about the instance after its return.
+		wasUnreachable := b.state == Failed || b.state == Recovering && b.failure != errUnresponsive
+		if now := time.Now(); wasUnreachable && b.isEjected(now) {
+			b.ejectedUntil = now
+		}
+		b.setState(Ready)
+	})
 }
 
 // Disconnected reports that a connection has ended, which servers cause routinely, and that another is being opened.

@@ -210,3 +210,19 @@ func TestOlderMemberKeepsTheIdentityAndDrainingHolders(t *testing.T) {
 	equal(t, b.connections, 2)
 	equal(t, b.backends["b"].Address.Identity.Names[0], "web")
 }
+
+func TestRestartEndsAnEjectionButAReconnectDoesNot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBench(t, oneTier, "", "")
+		for range 5 {
+			attempt := b.startAt("a")
+			time.Sleep(time.Second)
+			attempt.Finish(Timeout)
+		}
+		b.backends["a"].Connected()
+		b.hasShares(plain, 0, 100)
+		b.backends["a"].ConnectFailed(io.EOF)
+		b.backends["a"].Connected()
+		b.hasShares(plain, 50, 50)
+	})
+}
