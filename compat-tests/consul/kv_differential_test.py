@@ -34,10 +34,11 @@ modified: dict[str, str] = {}
 class Side:
     """A client of one system, which translates between real values and placeholders such as `<7>`."""
 
-    def __init__(self, cluster: Consul | Quorate) -> None:
-        self.connections = [http.client.HTTPConnection("127.0.0.1", api.port, TIMEOUT) for api in cluster.apis]
+    def __init__(self, ports: list[int]) -> None:
+        self.connections = [http.client.HTTPConnection("127.0.0.1", port, TIMEOUT) for port in ports]
         self.real, self.placeholders = {"<0>": "0", "<1>": "00000000-0000-0000-0000-000000000001"}, {}
         self.indexes: dict[str, int] = {}
+        self.headers: dict[str, str] = {}
 
     def placeholder(self, value: object) -> str:
         name = self.placeholders.setdefault(str(value), f"<{len(self.real)}>")
@@ -59,7 +60,8 @@ class Side:
         connection = chance.choice(self.connections)
         if connection.sock and select.select([connection.sock], [], [], 0)[0]:
             connection.close()  # the server has closed it while it was idle
-        connection.request(method, f"/v1/{path}", re.sub(r'"Index": "(\d+)"', r'"Index": \1', body).encode())
+        body = re.sub(r'"Index": "(\d+)"', r'"Index": \1', body)
+        connection.request(method, f"/v1/{path}", body.encode(), self.headers)
         response = connection.getresponse()
         text, result, rise = response.read(), response.headers["Location"], 0
         if re.search(r'"Verb": "(set|cas|lock)"', body):
@@ -119,20 +121,24 @@ def random_call() -> tuple[str, str, str]:
     return chance.choices(weighted, [weight for weight, *_ in weighted])[0][1:]
 
 
+def remember(path: str, result: object) -> None:
+    """Lets later calls use the sessions and indexes in a result."""
+    if path == "session/create" and result:
+        sessions.append(result["ID"])
+    elif path.startswith("session/destroy/"):
+        sessions[:] = [own for own in sessions if not path.endswith(own)]
+    elif path.startswith("kv/") and "?keys" not in path and isinstance(result, list):
+        modified.update((entry["Key"], entry["ModifyIndex"]) for entry in result)
+
+
 def test_random_calls_have_the_same_results_as_in_consul() -> None:
     with Consul(1) as consul, Quorate(3) as quorate:
         eventually(lambda: consul.apis[0].ids("consul"), ["consul"])
-        sides = Side(consul), Side(quorate)
+        sides = [Side([api.port for api in cluster.apis]) for cluster in (consul, quorate)]
         for number in range(CALLS):
             method, path, body = random_call()
             (expected, expected_rise), (actual, rise) = (side.call(method, path, body) for side in sides)
             context = f"seed {SEED}, call {number}: {method} {path} {body}"
             assert actual == expected, f"{context}\nConsul:  {expected}\nQuorate: {actual}"
             assert rise >= (expected_rise > 0), f"{context}: the index rose by {rise}, and in Consul by {expected_rise}"
-            result = actual[1]
-            if path == "session/create" and result:
-                sessions.append(result["ID"])
-            elif path.startswith("session/destroy/"):
-                sessions[:] = [own for own in sessions if not path.endswith(own)]
-            elif path.startswith("kv/") and "?keys" not in path and isinstance(result, list):
-                modified.update((entry["Key"], entry["ModifyIndex"]) for entry in result)
+            remember(path, actual[1])
