@@ -23,8 +23,8 @@ tar --create --exclude target LICENSE client/java proto/proto | build current
 japicmp=$(compat-tests/maven.sh com.github.siom79.japicmp:japicmp:0.27.0)
 # A new field adds methods to its message's OrBuilder interface, which only generated classes implement.
 java -XX:TieredStopAtLevel=1 -cp "$japicmp" japicmp.JApiCmp --exclude 'quorate.client.v1.*OrBuilder' \
-  --old "$work/released.jar" --old-classpath "$(<"$work/released.classpath")" \
-  --new "$work/current.jar" --new-classpath "$(<"$work/current.classpath")" \
+  --old "$work/released.jar" --old-classpath "$work/released.jar:$(<"$work/released.classpath")" \
+  --new "$work/current.jar" --new-classpath "$work/current.jar:$(<"$work/current.classpath")" \
   --only-incompatible --error-on-binary-incompatibility --error-on-source-incompatibility \
   --no-error-on-exclusion-incompatibility
 echo "passed: the Java API is compatible with release $last_release"
