@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the files of a release into target/release-files; docs/operate/deployment.md lists them. Requires helm,
-# python3 with venv, and what book/build.sh and debian/build.sh require.
+# a JDK, Maven, python3 with venv, and what book/build.sh and debian/build.sh require.
 #
 # PROGRAMS=dir      package quorated and quorate from this directory instead of building them with build.sh
 # TUNE=0            see build.sh
@@ -10,7 +10,7 @@ out=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/release-files
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 # Check first, because the build can take an hour.
-for tool in helm help2man dpkg-deb python3 strip; do
+for tool in helm help2man dpkg-deb mvn python3 strip; do
   command -v "$tool" >/dev/null || { echo "$tool is missing" >&2 && exit 1; }
 done
 # With zig as its linker, the wheel also runs on a glibc that is older than this machine's.
@@ -25,10 +25,10 @@ version=$("$PROGRAMS/quorated" --version | cut -d' ' -f2)
 rm -rf "$out"
 mkdir -p "$out"
 
-# Packs a directory of $work, with the same bytes for the same contents.
+# pack NAME [DIRECTORY]: packs a directory of $work, by default NAME, with the same bytes for the same contents.
 pack() {
-  tar --create --directory "$work" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" "$1" |
-    gzip --no-name >"$out/$1.tar.gz"
+  tar --create --directory "$work" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" \
+    "${2:-$1}" | gzip --no-name >"$out/$1.tar.gz"
 }
 
 echo "== the archives" >&2
@@ -40,12 +40,18 @@ git ls-files -z LICENSE ./*.md docker-compose.yml docs proto/proto client/{examp
   client/python/examples deploy/{consul,helm/quorate,monitoring,systemd} |
   xargs -0 cp --parents --target-directory "$work/$name"
 cp --recursive "$book" "$work/$name/book"
+client/java/package.sh "$work/$name/maven" >&2
 sed -e '1,/^ARG BUILD_BASE/d' -e '/^FROM .* AS build$/,/^$/d' -e 's/ --from=build//' -e 's#/source/target/shipped/#bin/#g' \
   Dockerfile >"$work/$name/Dockerfile"
 pack "$name"
 cp --recursive "$work/$name/proto/proto" "$work/quorate-proto-$version"
 cp LICENSE "$work/quorate-proto-$version"
 pack "quorate-proto-$version"
+
+echo "== the Go module" >&2
+# The archive has no directory of its own, so the directory into which it is unpacked is the proxy.
+client/go/package.sh "$version" "$work"
+pack "quorate-go-proxy-$version" quorate.invalid
 
 echo "== the Debian package" >&2
 deb=$(deploy/debian/build.sh)
