@@ -54,6 +54,16 @@ use_releases() {
   flock "$target/checks/released.lock" jepsen-tests/released/build.sh "$@"
 }
 
+# compare_with_last_release DIRECTORY [OPTION...]: sends the same requests to that release and to these programs.
+compare_with_last_release() {
+  local old=$released/${release_commits[$last_release]}
+  if [[ ! -x $old/quorated ]]; then
+    tar --extract --file "$old/binaries-x86_64.tar.xz" --directory "$CHECKS_STATE"
+    old=$CHECKS_STATE
+  fi
+  within 30 compat-tests/comparison/run.sh "$old" "$@"
+}
+
 # ignored_tests REASON: prints the fault harness's tests whose #[ignore] gives a reason that starts like this.
 # Fails if there is none, because an empty filter would select every test.
 ignored_tests() {
