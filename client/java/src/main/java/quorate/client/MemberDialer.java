@@ -45,6 +45,7 @@ final class MemberDialer {
   private final Security security;
   private final Consumer<ManagedChannelBuilder<?>> configure;
   private Search search;
+  private boolean hasConnected;
 
   MemberDialer(Loop loop, List<String> addresses, Security security, Consumer<ManagedChannelBuilder<?>> configure) {
     this.loop = loop;
@@ -146,10 +147,16 @@ final class MemberDialer {
         } else if (search != this) {
           channel.shutdownNow();
         } else {
-          dialAfter(attempt <= 2 * addresses.size() ? STAGGER : STAGGER.multipliedBy(2));
+          dialAfter(staggerAfter(attempt));
           check(attempt, address, channel);
         }
       }, loop);
+    }
+
+    private Duration staggerAfter(int attempt) {
+      // Before the first connection, no lease is at stake, and the delay may be the JVM loading gRPC on a busy host.
+      int rounds = attempt / addresses.size();
+      return STAGGER.multipliedBy(1L << (hasConnected ? Math.min(rounds / 3, 1) : Math.min(2 * rounds, 3)));
     }
 
     private void check(int attempt, MemberHost address, ManagedChannel channel) {
@@ -161,6 +168,7 @@ final class MemberDialer {
           stop();
           // If this member fails, the next search tries it last.
           Collections.rotate(addresses, -addresses.indexOf(address));
+          hasConnected = true;
           onFound.accept(channel);
         }
       }, error -> {

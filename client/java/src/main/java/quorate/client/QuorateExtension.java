@@ -51,7 +51,8 @@ public final class QuorateExtension
 
   /** Starts to configure a client, which the test must close. */
   public QuorateBuilder builder() {
-    return Quorate.builder(endpoints());
+    // A cold JVM on a busy build machine needs seconds just to load gRPC.
+    return Quorate.builder(endpoints()).timeout(Duration.ofMinutes(1));
   }
 
   /** Returns a new client, which is closed after the test. */
