@@ -24,6 +24,7 @@ touch target/classpath
 # Maven would apply these checks to the generated stubs too.
 options=(-J-XX:TieredStopAtLevel=1 -encoding UTF-8 -Werror -cp "target/classes:$(<target/classpath)")
 sources=(src/*/java/quorate/client/*.java ../examples/java/*.java ../../compat-tests/libraries/java/*.java)
+sources+=(../examples/java/counter/src/*/java/example/*.java)
 javac "${options[@]}" -Xlint:all -d "$work/classes" "${sources[@]}"
 javadoc "${options[@]}" -Xdoclint:all,-missing -quiet -d "$work/javadoc" src/main/java/quorate/client/*.java
 if grep --line-number '.\{121\}' "${sources[@]}"; then fail "these lines exceed 120 columns"; fi

@@ -1,0 +1,94 @@
+"""The library works in applications as docs/develop/java-packaging.md builds them."""
+
+import os
+import re
+import shutil
+import subprocess
+import textwrap
+import threading
+import zipfile
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+import pytest
+from command_line import run
+
+HERE = Path(__file__).parent
+ROOT = HERE.parents[1]
+REPOSITORY = Path(os.environ["MAVEN_REPOSITORY"])
+VERSION = re.search("<version>(.*?)<", (ROOT / "client/java/pom.xml").read_text())[1]
+OLDEST_GRPC = re.search(r"grpc-java ([\d.]+) or later", (ROOT / "docs/develop/java-packaging.md").read_text())[1]
+JAVA = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
+
+pytestmark = [pytest.mark.cluster(1), pytest.mark.timeout(900)]
+
+
+def snippets(page):
+    found = re.findall(r"```java\n(.*?)```", (ROOT / "docs/develop" / page).read_text(), re.DOTALL)
+    assert found
+    return found
+
+
+def build(project, repository, *arguments):
+    """Shares Maven's cache, except for Quorate's artifacts: an installed copy would hide a broken repository."""
+    cache = project.with_name("cache")
+    cache.mkdir()
+    for group in Path.home().glob(".m2/repository/*"):
+        if group.name != "quorate":
+            (cache / group.name).symlink_to(group)
+    properties = [f"-Dmaven.repo.local={cache}", f"-Dquorate.repository={repository}", f"-Dquorate.version={VERSION}"]
+    subprocess.run(
+        ["mvn", "--batch-mode", "--quiet", "--file", project, "package", *properties, *arguments], check=True
+    )
+
+
+@pytest.fixture(scope="module")
+def web(cluster):
+    """Serves the repository, also as the service `web`. The member's health service stands in for `orders`."""
+    with ThreadingHTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=REPOSITORY)) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        for service, port in (("web", server.server_port), ("orders", cluster.ports["client"][0])):
+            cluster.cli.run("service", "register", service, f"{service}-1", "--port", port, "--persistent")
+        yield f"http://127.0.0.1:{server.server_port}"
+        server.shutdown()
+
+
+def test_the_repository_has_sources_and_javadoc():
+    for suffix, extension in (("", "class"), ("-sources", "java"), ("-javadoc", "html")):
+        jar = REPOSITORY / f"quorate/quorate-client/{VERSION}/quorate-client-{VERSION}{suffix}.jar"
+        with zipfile.ZipFile(jar) as archive:
+            assert {f"quorate/client/{name}.{extension}" for name in ("Quorate", "v1/Instance")} <= {
+                *archive.namelist()
+            }
+        assert jar.with_suffix(".jar.sha1").exists()
+
+
+def test_the_example_and_the_manual_run_with_the_oldest_grpc_in_a_shaded_jar(cluster, web, work):
+    source = ROOT / "client/examples/java/counter"
+    project = shutil.copytree(source, work / "counter", ignore=shutil.ignore_patterns("target"))
+    packages = ["io.grpc.health.v1", "java.net", "java.net.http", "quorate.client"]
+    (project / "src/main/java/Manual.java").write_text(f"""
+        {"".join(f"import {package}.*;" for package in packages)}
+        public class Manual {{
+          public static void main(String[] endpoints) throws Exception {{
+            try (var client = Quorate.builder(endpoints).connect()) {{ {"".join(snippets("java-calling.md"))} }}
+          }}
+        }}""")
+    build(project, REPOSITORY.as_uri(), f"-Dgrpc.version={OLDEST_GRPC}", f"-DargLine={' '.join(JAVA[1:])}")
+    assert (project / "target/surefire-reports/example.CounterTest.txt").exists()
+    output = run(*JAVA, "-cp", project / "target/counter.jar", "Manual", cluster.endpoints[0])
+    assert "orders-1 INSTANCE_STATUS_PASSING" in output
+
+
+@pytest.mark.parametrize("boot", ["3.5.16", "4.2.0"])
+def test_spring_boot_opens_and_closes_the_client(cluster, web, work, boot):
+    project = shutil.copytree(HERE / "spring", work / "shop")
+    pom = project / "pom.xml"
+    pom.write_text(re.sub("<version>.*?<", f"<version>{boot}<", pom.read_text(), count=1))
+    for snippet in snippets("java-packaging.md"):
+        assert textwrap.indent(snippet, "  ") in (project / "src/main/java/shop/Shop.java").read_text()
+    build(project, web)
+    output = run(*JAVA, "-jar", project / "target/shop-1.jar", f"--quorate.endpoints={cluster.endpoints[0]}")
+    assert "orders is SERVING" in output
+    cluster.cli.run("lock", "/locks/shop", "--wait=0s", "--", "true")
