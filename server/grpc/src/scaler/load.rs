@@ -80,7 +80,9 @@ impl<'a> Workload<'a> {
     /// `BadArguments` if any value would be a guess. The autoscaler then keeps its instances.
     pub(super) fn load(&self, last: f64) -> Result<f64, Error> {
         let counted = self.counted();
-        let groups = scaled_groups(&counted)?;
+        let starting = self.instances.iter().copied();
+        let starting = starting.filter(|entry| entry.state().phase() == Phase::Starting && is_running(entry));
+        let groups = scaled_groups(&counted, starting)?;
         let scaled = counted.iter().filter(|entry| groups.contains(&Group::of(entry)));
         let load = scaled.fold(0.0, |sum, entry| match entry.state().phase() {
             // A failed instance gets no requests, so a low report says nothing about the demand.
@@ -106,7 +108,8 @@ impl<'a> Workload<'a> {
     }
 
     /// Returns the load that decides whether any instance is needed, or `None` while all start or shut down.
-    pub(super) fn activity(&self) -> Option<f64> {
+    /// `last` is the previous result.
+    pub(super) fn activity(&self, last: f64) -> Option<f64> {
         let is_measured = |entry: &&ParsedEntry| {
             let state = entry.state();
             !state.has_never_passed() && state.status() != Status::Draining && state.departure.is_none()
@@ -116,10 +119,11 @@ impl<'a> Workload<'a> {
             .instances
             .iter()
             .filter(|entry| self.receives(entry) || entry.state().phase() == Phase::Failed);
-        self.instances
-            .iter()
-            .any(is_measured)
-            .then(|| counted.fold(0.0, |sum, entry| sum + self.reported(entry)))
+        let load = counted.fold(0.0, |sum, entry| sum + self.reported(entry));
+        // Instances that get no requests report no load, however many callers need them.
+        let has_traffic = self.instances.iter().any(|entry| self.receives(entry));
+        let load = if has_traffic { load } else { load.max(last) };
+        self.instances.iter().any(is_measured).then_some(load)
     }
 
     /// Returns the instances that get traffic, or would if they had not failed.
@@ -152,13 +156,18 @@ fn is_running(entry: &ParsedEntry) -> bool {
 
 /// Returns the groups whose load counts. A group without reports asks only for its own size, so it must not be added to
 /// another.
-fn scaled_groups<'a>(instances: &[&'a ParsedEntry]) -> Result<BTreeSet<Group<'a>>, Error> {
+fn scaled_groups<'a>(
+    instances: &[&'a ParsedEntry],
+    starting: impl Iterator<Item = &'a ParsedEntry>,
+) -> Result<BTreeSet<Group<'a>>, Error> {
     let reporting = instances.iter().filter(|entry| entry.instance.load.is_some());
     let reporting = BTreeSet::from_iter(reporting.map(|entry| Group::of(entry)));
     if !reporting.is_empty() {
         return Ok(reporting);
     }
     let mut groups = BTreeSet::from_iter(instances.iter().map(|entry| Group::of(entry)));
+    // While all pods are being replaced, the other instances must not be mistaken for the workload.
+    groups.extend(starting.map(Group::of));
     // KEDA can scale only pods.
     if groups.iter().any(|group| group.source.is_some()) {
         groups.retain(|group| group.source.is_some());

@@ -107,7 +107,7 @@ impl ScalerService {
                 true => {
                     // Otherwise a service whose instances have all crashed would look idle.
                     let last = discovery.demand().last_load(&service, selector.key())?;
-                    let load = workload.activity().unwrap_or(last.load);
+                    let load = workload.activity(last.load).unwrap_or(last.load);
                     last.update(load, |load| load > threshold).await
                 }
                 false => waiting > threshold,
