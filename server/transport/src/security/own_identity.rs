@@ -69,7 +69,9 @@ impl OwnIdentity {
             true => vec![uses.client_host.clone()],
             false => old.leaf().names.endpoints(),
         };
-        if uses.clients && !hosts.is_empty() && !hosts.iter().any(|host| new.leaf().covers(host)) {
+        // After a move, the old certificate names only the old host, and clients dial the advertised one.
+        let is_dialable = hosts.iter().chain([&uses.client_host]).any(|host| new.leaf().covers(host));
+        if uses.clients && !hosts.is_empty() && !is_dialable {
             return Err(unless_intended(format!("it is no longer valid for {}", hosts.join(", "))));
         }
         Ok(())
