@@ -523,6 +523,16 @@ impl<V: Variant> XdsStream<V> {
         (names, held)
     }
 
+    /// Charges an update of the assignment `name` to its service, and pauses this stream if that service is busy.
+    fn charge_pacer(&mut self, name: &str, bytes: usize) {
+        if let Some(service) = service_of(name)
+            && !self.cache.snapshot(&service).resources.view.is_denied
+            && let Some(turn) = self.cache.directory.pacer().reserve(Api::Xds, &service, bytes)
+        {
+            self.paused_until.get_or_insert(turn);
+        }
+    }
+
     /// Queues a response of type `kind`, unless the client is up to date. `names` lists the resources to send
     /// if they have changed. `removed` lists the resources to remove unless they are in `names`. Both come
     /// from [`Self::names`].
@@ -537,6 +547,8 @@ impl<V: Variant> XdsStream<V> {
         }
         let reads_files = self.cache.client.is_envoy && matches!(kind, Kind::Cluster | Kind::Secret);
         let (mut resources, mut changed) = (Vec::<Named>::new(), BTreeSet::new());
+        let is_paced = kind == Kind::Assignment && !is_due;
+        let first_examined = names.first().filter(|_| is_paced).cloned();
         for name in names {
             let Some(resource) = self.resource(kind, &name) else {
                 removed.push(name);
@@ -547,19 +559,17 @@ impl<V: Variant> XdsStream<V> {
                 changed.insert(name.clone());
                 if kind == Kind::Cluster {
                     self.resend_endpoints(&name);
-                } else if kind == Kind::Assignment
-                    && !is_due
-                    && let Some(service) = service_of(&name)
-                    && !self.cache.snapshot(&service).resources.view.is_denied
-                    && let Some(turn) =
-                        self.cache.directory.pacer().reserve(Api::Xds, &service, resource.value.len())
-                {
-                    self.paused_until.get_or_insert(turn);
+                } else if is_paced {
+                    self.charge_pacer(&name, resource.value.len());
                 }
             } else if V::IS_DELTA || !is_due || is_one_by_one {
                 continue;
             }
             resources.push((name, resource));
+        }
+        // A change that leaves the endpoints as they are, such as a load report, still wakes every follower.
+        if let Some(name) = first_examined.filter(|_| changed.is_empty()) {
+            self.charge_pacer(&name, 0);
         }
         let needs_endpoints = kind == Kind::Cluster && !changed.is_empty();
         let reports_removals = V::IS_DELTA || is_whole;
