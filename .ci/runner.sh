@@ -186,8 +186,9 @@ skip_check() {
   exit 0
 }
 
-# Runs a command, and ends it after that many minutes, so that a hang fails its own check.
-within() { timeout --verbose --kill-after=30 "$1m" "${@:2}"; }
+# Runs a command, and ends it after that many minutes, so that a hang fails its own check. It also ends with the
+# check, whose process group it has left.
+within() { setpriv --pdeathsig TERM timeout --verbose --kill-after=30 "$1m" "${@:2}"; }
 
 # Runs a command that several checks need, unless one of this run has. The others wait for it, and share its result.
 once() {
