@@ -10,6 +10,7 @@
 
 mod api;
 mod arguments;
+mod changed_path;
 mod clusters;
 mod command_line;
 mod commands;

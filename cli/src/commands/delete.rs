@@ -8,12 +8,12 @@ use quorate_core::operations::command::MultiOperation;
 use quorate_proto::v1;
 
 use crate::api::{Call, ZnodesClient};
+use crate::changed_path;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::human::line;
 use crate::output::json::DoneJson;
 use crate::output::listing::Listing;
-use crate::values::parse_node_path;
 use crate::walk::Walk;
 
 /// The maximum number of nodes that one transaction deletes.
@@ -28,7 +28,6 @@ const PASSES_MAX: u32 = 10;
 #[derive(Args, Debug)]
 pub struct DeleteArguments {
     /// Path of the node.
-    #[arg(value_parser = parse_node_path)]
     path: String,
     /// Delete the node only if it has this version; -1 matches any version.
     #[arg(short, long, allow_negative_numbers = true)]
@@ -54,6 +53,7 @@ impl DeleteArguments {
 
 pub async fn run(arguments: DeleteArguments, context: &mut Context) -> Outcome {
     let DeleteArguments { path, version, recursive, limit, dry_run } = arguments;
+    let path = changed_path::check(&path, context)?;
     let request = v1::DeleteRequest {
         path: path.clone(),
         version,

@@ -14,7 +14,7 @@ use crate::api::{Call, ZnodesClient};
 use crate::context::Context;
 use crate::failure::{CONFLICT, Failure, Outcome};
 use crate::job::Signals;
-use crate::values::parse_node_path;
+use crate::values::parse_required_path;
 
 /// Edit a node's data in $VISUAL or $EDITOR.
 ///
@@ -23,7 +23,7 @@ use crate::values::parse_node_path;
 #[derive(Args, Debug)]
 pub struct EditArguments {
     /// Path of the node.
-    #[arg(value_parser = parse_node_path)]
+    #[arg(value_parser = parse_required_path)]
     path: String,
 }
 

@@ -8,7 +8,7 @@ use crate::child;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::fence::Fence;
-use crate::values::parse_node_path;
+use crate::values::parse_required_path;
 
 /// Campaign in a leader election and run a command while leader.
 ///
@@ -19,7 +19,7 @@ use crate::values::parse_node_path;
 #[derive(Args, Debug)]
 pub struct ElectArguments {
     /// Path of the election node. Created if it does not exist.
-    #[arg(value_parser = parse_node_path)]
+    #[arg(value_parser = parse_required_path)]
     path: String,
     #[command(flatten)]
     run: RunArguments,

@@ -13,7 +13,7 @@ use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::human::block;
 use crate::output::json::{DataJson, NodeJson};
-use crate::values::parse_node_path;
+use crate::values::parse_required_path;
 
 /// Print a node's data.
 ///
@@ -22,7 +22,7 @@ use crate::values::parse_node_path;
 #[derive(Args, Debug)]
 pub struct GetArguments {
     /// Path of the node.
-    #[arg(value_parser = parse_node_path)]
+    #[arg(value_parser = parse_required_path)]
     path: String,
     /// Print the raw bytes, even to a terminal.
     #[arg(long)]

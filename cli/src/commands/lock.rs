@@ -11,7 +11,7 @@ use crate::context::Context;
 use crate::failure::{DENIED, Failure, Outcome};
 use crate::fence::{self, Fence};
 use crate::outage::Outage;
-use crate::values::{parse_duration, parse_node_path};
+use crate::values::{parse_duration, parse_required_path};
 
 /// Run a command while holding a lock.
 ///
@@ -25,7 +25,7 @@ use crate::values::{parse_duration, parse_node_path};
 #[derive(Args, Debug)]
 pub struct LockArguments {
     /// Path of the lock node. Created if it does not exist.
-    #[arg(value_parser = parse_node_path)]
+    #[arg(value_parser = parse_required_path)]
     path: String,
     /// Wait for the lock at most this long, then exit with code 4. With 0s, exit at once if the lock is held.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]

@@ -8,16 +8,16 @@ use quorate_proto::v1;
 
 use super::create::{create, create_parents};
 use crate::api::{Call, ZnodesClient};
+use crate::changed_path;
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::json::{DataJson, NodeJson};
-use crate::values::{ValueArguments, parse_node_path};
+use crate::values::ValueArguments;
 
 /// Set a node's data.
 #[derive(Args, Debug)]
 pub struct SetArguments {
     /// Path of the node.
-    #[arg(value_parser = parse_node_path)]
     path: String,
     #[command(flatten)]
     data: ValueArguments,
@@ -28,6 +28,7 @@ pub struct SetArguments {
 
 pub async fn run(arguments: SetArguments, context: &mut Context) -> Outcome {
     let SetArguments { path, data, version } = arguments;
+    let path = changed_path::check(&path, context)?;
     let (stat, zxid) = set(context, &path, data.required()?.read()?, version).await?;
     show(context, path, stat, zxid)
 }
@@ -36,13 +37,13 @@ pub async fn run(arguments: SetArguments, context: &mut Context) -> Outcome {
 #[derive(Debug, Args)]
 pub struct PutArguments {
     /// Path of the node.
-    #[arg(value_parser = parse_node_path)]
     path: String,
     #[command(flatten)]
     data: ValueArguments,
 }
 
 pub async fn put(PutArguments { path, data }: PutArguments, context: &mut Context) -> Outcome {
+    let path = changed_path::check(&path, context)?;
     let data = data.required()?.read()?;
     // Another client may create or delete the node between two steps.
     let (stat, zxid) = loop {

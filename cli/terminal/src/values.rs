@@ -257,6 +257,15 @@ pub fn parse_node_path(text: &str) -> Result<String, Infallible> {
     Ok(text.strip_suffix('/').filter(|rest| !rest.is_empty() && !rest.ends_with('/')).unwrap_or(text).into())
 }
 
+/// Like [`parse_node_path`], for a command without a default path. The cluster would take an empty path for the root.
+pub fn parse_required_path(text: &str) -> Result<String, &'static str> {
+    if text.is_empty() {
+        return Err("the path is empty, as with an unset variable; the root is /");
+    }
+    let Ok(path) = parse_node_path(text);
+    Ok(path)
+}
+
 /// Parses HOST:PORT.
 pub fn parse_address(text: &str) -> Result<String, String> {
     let is_good = HostPort::split(text).is_some_and(|address| {

@@ -1,0 +1,17 @@
+"""A malformed path or an unset variable does not pass for a success."""
+
+import pytest
+
+pytestmark = pytest.mark.cluster(1)
+
+
+@pytest.mark.parametrize("command", [("rm", "-rf", "/app//cache"), ("get", ""), ("stat", ""), ("lock", "", "--", "true")])
+def test_a_malformed_path_is_a_usage_error(cluster, command):
+    assert cluster.cli.attempt(*command).returncode == 2
+
+
+def test_paths_that_scripts_rely_on_keep_working(cluster):
+    cluster.cli.run("rm", "-f", "/missing")
+    assert "ends in a slash" in cluster.cli.attempt("put", "/app/", "value").stderr
+    assert cluster.cli.run("get", "/app/") == "value"
+    assert "app" in cluster.cli.run("ls", "")
