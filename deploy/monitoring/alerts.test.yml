@@ -282,3 +282,29 @@ tests:
     alert_rule_test:
       - {eval_time: 5m, alertname: QuorateClientsCutOff, exp_alerts: [{exp_labels: {job: quorate, instance: m1, severity: warning}, exp_annotations: {summary: 'm1 disconnected clients that were too slow to read their events'}}]}
       - {eval_time: 30m, alertname: QuorateClientsCutOff, exp_alerts: []}
+  - name: QuorateMemoryNearlyFull
+    interval: 1m
+    input_series:
+      - {series: 'quorate_memory_room_bytes{job="quorate",instance="m1"}', values: '2048x4 1024x4 0x5'}
+      - {series: 'quorate_memory_usable_bytes{job="quorate",instance="m1"}', values: '5000x9 0x5'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: QuorateMemoryNearlyFull, exp_alerts: []}
+      - {eval_time: 8m, alertname: QuorateMemoryNearlyFull, exp_alerts: [{exp_labels: {job: quorate, instance: m1, severity: warning}, exp_annotations: {summary: 'm1 has 1kiB of memory left for more data'}}]}
+      - {eval_time: 14m, alertname: QuorateMemoryNearlyFull, exp_alerts: []}
+  - name: QuorateAuditRecordsLost
+    interval: 1m
+    input_series:
+      - {series: 'quorate_cluster_findings{job="quorate",instance="m1",cause="audit_loss",member="2"}', values: '1x5 stale'}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: QuorateAuditRecordsLost, exp_alerts: [{exp_labels: {job: quorate, member: "2", severity: warning}, exp_annotations: {summary: 'quorate: the audit log of member 2 has lost records'}}]}
+      - {eval_time: 8m, alertname: QuorateAuditRecordsLost, exp_alerts: []}
+  - name: QuorateCriticalFinding
+    interval: 1m
+    input_series:
+      - {series: 'quorate_has_leader{job="quorate",instance="m1"}', values: '1x20'}
+      - {series: 'quorate_cluster_findings{job="quorate",instance="m1",cause="member_problem",member="2",severity="critical"}', values: '1x5 stale'}
+      # This cause has a rule of its own.
+      - {series: 'quorate_cluster_findings{job="quorate",instance="m1",cause="writes_stalled",member="2",severity="critical"}', values: '_x8 1x10'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: QuorateCriticalFinding, exp_alerts: [{exp_labels: {job: quorate, cause: member_problem, severity: critical}, exp_annotations: {summary: 'quorate: `quorate cluster check` has a critical finding: member_problem'}}]}
+      - {eval_time: 15m, alertname: QuorateCriticalFinding, exp_alerts: []}

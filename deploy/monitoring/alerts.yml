@@ -210,3 +210,24 @@ groups:
         labels: {severity: info}
         annotations:
           summary: "{{ $labels.job }}: all members run the new release; run `quorate cluster upgrade` to raise the cluster version"
+      - alert: QuorateMemoryNearlyFull
+        expr: quorate_memory_room_bytes < quorate_memory_usable_bytes / 4
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of memory left for more data"
+      - alert: QuorateAuditRecordsLost
+        expr: max by (job, member) (quorate_cluster_findings{cause="audit_loss"})
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the audit log of member {{ $labels.member }} has lost records"
+      - alert: QuorateCriticalFinding
+        # Pages for whatever `quorate cluster check` calls critical, unless another rule pages or is about to. It reads
+        # those rules' results, so keep it last. Without a member that has a quorum, QuorateNoLeader pages.
+        expr: >-
+          max by (job, cause) (quorate_cluster_findings{severity="critical"} and on (job, instance) quorate_has_leader == 1)
+          unless on (job) ALERTS{severity="critical", alertname=~"Quorate.+", alertname!="QuorateCriticalFinding"}
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: `quorate cluster check` has a critical finding: {{ $labels.cause }}"

@@ -69,6 +69,7 @@ pub async fn start(
         let (reader, log) = (coordinator.clone(), audit.clone());
         workers.run(async move { reader.view().with_state(|state| log.set_access(state.access())) }).await;
         coordinator.authorizer().audit_to(Arc::new(audit.clone()));
+        member.backend.monitor.watch_audit_log(audit);
     }
     if config.replica.join {
         coordinator.authorizer().await_policy();

@@ -23,9 +23,12 @@ pub struct AuditArguments {
 
 pub async fn run(AuditArguments { path, limit }: AuditArguments, context: &mut Context) -> Outcome {
     let request = v1::ListChangesRequest { path: context.api.path(&path), limit };
-    let entries = context.api.admin.list_changes(request).await?.entries;
+    let v1::ListChangesResponse { entries, gaps } = context.api.admin.list_changes(request).await?;
+    for gap in &gaps {
+        context.output.warn(gap);
+    }
     let changes: Vec<Value> = entries.iter().flat_map(|entry| serde_json::from_str(entry)).collect();
-    context.output.show(&json!({ "changes": changes }), |style| {
+    context.output.show(&json!({ "changes": changes, "gaps": gaps }), |style| {
         if changes.is_empty() {
             return style.dim("this member's audit log has no change of the node");
         }
@@ -43,12 +46,19 @@ pub async fn run(AuditArguments { path, limit }: AuditArguments, context: &mut C
             table.row(vec![
                 Cell::text(Timestamp(change["time_ms"].as_i64().unwrap_or_default()).in_utc()),
                 Cell::number(&change["zxid"]),
-                Cell::text(
-                    change["operations"][0]["what"].as_str().or(change["what"].as_str()).unwrap_or_default(),
-                ),
+                Cell::text(describe(change)),
                 Cell::text(names("who") + &unverified),
             ]);
         }
         table.render(style)
     })
+}
+
+/// Returns what an entry has done to the node.
+fn describe(change: &Value) -> String {
+    let what = match change["created"][0].is_null() {
+        true => change["operations"][0]["what"].as_str().or(change["what"].as_str()).unwrap_or_default(),
+        false => "create",
+    };
+    if change["before_restore"].is_null() { what.into() } else { format!("{what} (before a restore)") }
 }

@@ -92,6 +92,12 @@ pub enum Cause {
     Address,
     /// An instance keeps dying while it loads its shards.
     CrashLoop,
+    /// A member has little memory left for more data.
+    Memory,
+    /// The leader changes often.
+    Elections,
+    /// A member has dropped audit records.
+    AuditLoss,
 }
 
 /// A problem that a health check found, or a check that could not be completed.
@@ -175,6 +181,9 @@ impl Cause {
             Cause::Issuer => "issuer",
             Cause::SecuritySettings => "security_settings",
             Cause::Address => "address",
+            Cause::Memory => "memory",
+            Cause::Elections => "elections",
+            Cause::AuditLoss => "audit_loss",
         }
     }
 }

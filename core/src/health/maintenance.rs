@@ -19,6 +19,10 @@ const BACKUP_MS: i64 = 3_600_000;
 pub const SLOW_SYNC_MS: u64 = 200;
 /// The percentage of its open file limit above which a member gets a warning.
 const FILES_PERCENT: u64 = 85;
+/// The percentage of its usable memory that a member must have left. Adding memory takes a rolling restart.
+const MEMORY_ROOM_PERCENT: u64 = 25;
+/// The number of recent elections that is reported, as by the alert `QuorateLeaderChanges`.
+const FREQUENT_ELECTIONS: u64 = 4;
 
 /// Checks one member for problems that do not affect the quorum, such as low disk space or clock skew, and
 /// appends them to `findings`. `fault` is the problem already diagnosed for the member, if any. This function
@@ -42,10 +46,11 @@ pub(super) fn of_member(
         for problem in &report.problems {
             add(Finding::new(Severity::Critical, Cause::MemberProblem, problem, remedy), is_stalled);
         }
-        if let Some(finding) = disk_space(report) {
+        for finding in disk_space(report).into_iter().chain(memory(report)) {
             add(finding, !report.problems.is_empty());
         }
         resources(report, view.now, findings);
+        findings.extend(audit_loss(report));
         for problem in report.diagnostics.iter().flat_map(|own| &own.issuer_problems) {
             let remedy = "check the issuer and jwt_issuers_file; until then, the member accepts only keys that it already knows";
             findings.push(Finding::new(Severity::Warning, Cause::Issuer, problem, remedy));
@@ -114,6 +119,34 @@ fn disk_space(report: &Report) -> Option<Finding> {
     Some(Finding::new(Severity::Warning, Cause::DiskSpace, what, remedy))
 }
 
+fn memory(report: &Report) -> Option<Finding> {
+    let [room, usable] = report.memory.filter(|[room, usable]| *room < usable / 100 * MEMORY_ROOM_PERCENT)?;
+    let what = format!(
+        "only {} of its {} of usable memory is left; writes that add data are rejected once none is left",
+        size(room),
+        size(usable)
+    );
+    let remedy =
+        "give the members more memory, one at a time, or delete data; `quorate du` shows what uses it";
+    Some(Finding::new(Severity::Warning, Cause::Memory, what, remedy))
+}
+
+fn audit_loss(report: &Report) -> Option<Finding> {
+    let lost = report.diagnostics.as_ref()?.recently_lost_audit_records;
+    let what = format!("its audit log has lost {lost} records in the last hour");
+    let remedy = "check the space and speed of the disk that holds audit_log; other members also record committed writes";
+    (lost > 0).then(|| Finding::new(Severity::Warning, Cause::AuditLoss, what, remedy))
+}
+
+fn elections(view: &ClusterView) -> Option<Finding> {
+    let count =
+        view.members.iter().filter_map(MemberView::diagnostics).map(|own| own.recent_elections).max()?;
+    let what = format!("the leader has changed {count} times in 15 minutes");
+    let remedy = "unless members were restarted, find the cause with: quorate cluster events";
+    // A warning would stop a rolling restart that waits for a healthy cluster after each member.
+    (count >= FREQUENT_ELECTIONS).then(|| Finding::new(Severity::Note, Cause::Elections, what, remedy))
+}
+
 fn slow_disk(member: &MemberView) -> Option<Finding> {
     let sync_ms = member.diagnostics().map(|own| own.sync_ms).filter(|ms| *ms >= SLOW_SYNC_MS)?;
     let what =
@@ -154,6 +187,7 @@ fn source(Source { name, has_syncer, is_stale, problem }: &Source) -> Option<Fin
 pub(super) fn of_cluster(view: &ClusterView, findings: &mut Vec<Finding>) {
     findings.extend(different_data(view));
     findings.extend(releases(view));
+    findings.extend(elections(view));
     super::clients::check(view, findings);
     backups(view, findings);
     findings.extend(view.sources.iter().filter_map(source));

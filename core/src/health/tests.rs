@@ -238,3 +238,14 @@ fn replication_has_not_recovered_while_the_member_is_still_stale() {
     report(&mut view, 3).reaches_leader = Some(false);
     assert!(evaluate(&view).masked.contains(&(3, Cause::ReplicationStalled)));
 }
+
+#[test]
+fn frequent_elections_are_reported_but_leave_the_cluster_healthy() {
+    for (count, is_reported) in [(3, false), (4, true)] {
+        let mut view = cluster(3);
+        diagnostics(&mut view, 2).recent_elections = count;
+        let evaluation = evaluate(&view);
+        assert!(evaluation.is_healthy());
+        assert_eq!(evaluation.findings.iter().any(|finding| finding.cause == Cause::Elections), is_reported);
+    }
+}

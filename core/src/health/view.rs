@@ -91,6 +91,8 @@ pub struct Report {
     /// The free space on the member's disk, and the space that the member is configured to keep free, both in
     /// bytes.
     pub disk: Option<[u64; 2]>,
+    /// By how much the member's memory can grow before writes are rejected, and its size at that point, in bytes.
+    pub memory: Option<[u64; 2]>,
     /// The number of files that the member has open, and its open file limit.
     pub files: Option<[u64; 2]>,
     /// The member's disk and network measurements; `None` before release 0.3.0.
@@ -129,6 +131,10 @@ pub struct Diagnostics {
     pub issuer_problems: Vec<String>,
     /// The security settings that should be the same on all members, each as `KEY = VALUE`.
     pub security_settings: Vec<String>,
+    /// The changes of leader that the member has seen in the last 15 minutes.
+    pub recent_elections: u64,
+    /// The audit records that the member has dropped in the last hour.
+    pub recently_lost_audit_records: u64,
     /// How much of a snapshot has arrived from the leader; `None` unless the member is receiving one.
     pub snapshot_received_bytes: Option<u64>,
 }

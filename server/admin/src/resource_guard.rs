@@ -65,8 +65,10 @@ async fn measure_resources(
         let live = coordinator.local().summary().record_bytes;
         live_peak = live.max(live_peak);
         let budget = coordinator.replica().disk_budget();
-        let (reserve, disk, memory) =
-            blocking_io(move || (budget.reserve(live), budget.measure(), memory::available())).await;
+        let (reserve, disk, memory, used) = blocking_io(move || {
+            (budget.reserve(live), budget.measure(), memory::available(), memory::used())
+        })
+        .await;
         if std::mem::replace(&mut was_measured, disk.is_ok())
             && let Err(error) = &disk
         {
@@ -75,6 +77,12 @@ async fn measure_resources(
         let free = disk.unwrap_or(0);
         free_gauge.set(i64::try_from(free).unwrap_or(i64::MAX));
         reserve_gauge.set(i64::try_from(reserve).unwrap_or(i64::MAX));
+        if let Some((memory, used)) = memory.zip(used) {
+            let [room_gauge, usable_gauge] = &coordinator.metrics().gauges.memory;
+            let room = with_holes(memory, live_peak - live).room();
+            room_gauge.set(i64::try_from(room).unwrap_or(i64::MAX));
+            usable_gauge.set(i64::try_from(room.max(used + memory.room())).unwrap_or(i64::MAX));
+        }
         let is_low_on_memory = memory.is_some_and(|memory| is_low(memory, live_peak - live));
         let capacity = match capacity(free, reserve, reserve_bytes) {
             Capacity::Sufficient if is_low_on_memory => Capacity::LowMemory,
@@ -114,11 +122,14 @@ async fn measure_resources(
 }
 
 /// Returns whether memory is low, given that the state is `deleted` bytes smaller than at its peak.
-///
+fn is_low(memory: Memory, deleted: u64) -> bool {
+    with_holes(memory, deleted).is_low()
+}
+
 /// Scattered deletions leave holes that the allocator reuses, but cannot return to the operating system. They
 /// count as free, but only for half of the reserve, because new values may not fit into them.
-fn is_low(memory: Memory, deleted: u64) -> bool {
-    Memory { free: memory.free + deleted.min(memory.free), ..memory }.is_low()
+fn with_holes(memory: Memory, deleted: u64) -> Memory {
+    Memory { free: memory.free + deleted.min(memory.free), ..memory }
 }
 
 fn capacity(free: u64, reserve: u64, configured: u64) -> Capacity {

@@ -41,6 +41,8 @@ pub struct ClusterJson {
     pub counts: CountsJson,
     /// This member's free disk space and its configured reserve, in bytes.
     pub disk: [u64; 2],
+    /// The memory that this member has left for more data, and its usable memory, in bytes. Both are 0 if unknown.
+    pub memory: [u64; 2],
     /// All members, in id order.
     pub members: Vec<MemberJson>,
     /// This cluster's backups, each with the latest time to which it can be restored. If this cluster was
@@ -193,6 +195,7 @@ pub async fn cluster(principal: Principal, _: NoQuery) -> JsonResult<ClusterJson
             sessions: counts.sessions,
             ephemerals: counts.ephemerals,
         },
+        memory: [resources.memory_room_bytes, resources.memory_usable_bytes],
         disk: [resources.disk_free_bytes, resources.disk_reserve_bytes],
         members: members(&health),
         id: status.cluster_id,

@@ -1,5 +1,6 @@
 //! The `Bulk` service: reads and writes nodes together with their metadata, for administrators.
 
+use quorate_coordination::access::Auditor;
 use quorate_coordination::limits::Limits;
 use quorate_core::access::acl::Identity;
 use quorate_core::access::roles::{self, Role};
@@ -102,6 +103,10 @@ impl v1::bulk_server::Bulk for BulkService {
                     "after: the cursor must be a node in the subtree that `path` names",
                 )));
             }
+        }
+        // This read bypasses ACLs and teams' roles, so it is recorded even without `audit_reads`.
+        if let Some(audit) = &self.context.administration.audit {
+            audit.request("bulk_read", Some(&path), &identities, None);
         }
         let limit = if limit == 0 { PAGE_NODES_MAX } else { PAGE_NODES_MAX.min(limit as usize) };
         let read = |state: &State| state.scan_page(&path, after.as_deref(), limit, PAGE_BYTES);

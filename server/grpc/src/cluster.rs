@@ -350,11 +350,11 @@ impl v1::cluster_server::Cluster for ClusterService {
                 "the audit log is off on this member; set audit_log to record who changes nodes",
             )));
         };
-        let entries = audit
+        let changes = audit
             .changes(path, limit as usize)
             .await
             .map_err(|error| Status::internal(format!("cannot read the audit log: {error}")))?;
-        Ok(Response::new(v1::ListChangesResponse { entries }))
+        Ok(Response::new(v1::ListChangesResponse { entries: changes.entries, gaps: changes.gaps }))
     }
 
     async fn list_events(

@@ -47,8 +47,22 @@ impl Memory {
     /// third of the total, kept between 112 and 384 MiB, but at most half of the total. The member needs this
     /// reserve to write a checkpoint and to finish the writes in flight.
     pub fn is_low(self) -> bool {
-        self.free < (self.total / 3).clamp(112 << 20, 384 << 20).min(self.total / 2)
+        self.free < self.reserve()
     }
+
+    /// Returns how many more bytes can be allocated before memory is low.
+    pub fn room(self) -> u64 {
+        self.free.saturating_sub(self.reserve())
+    }
+
+    fn reserve(self) -> u64 {
+        (self.total / 3).clamp(112 << 20, 384 << 20).min(self.total / 2)
+    }
+}
+
+/// Returns the bytes that this process has allocated and touched. Mapped files do not count, because they are page cache.
+pub fn used() -> Option<u64> {
+    Some(field(&fs::read_to_string("/proc/self/status").ok()?, "RssAnon:")? << 10)
 }
 
 /// Returns the lowest of the limits on this process's memory, in bytes.

@@ -109,6 +109,8 @@ pub struct Gauges {
     pub open_files: [IntGauge; 2],
     /// Two gauges: the free bytes on the data directory's disk, and the reserve in bytes that must stay free.
     pub disk: [IntGauge; 2],
+    /// Two gauges: the bytes of memory that are left for more data, and those plus the bytes in use.
+    pub memory: [IntGauge; 2],
 }
 
 impl Metrics {
@@ -278,6 +280,16 @@ impl Gauges {
             open_files: [
                 gauge("process_open_fds", "Open file descriptors, including one per client connection."),
                 gauge("process_max_fds", "Maximum number of open file descriptors."),
+            ],
+            memory: [
+                gauge(
+                    "quorate_memory_room_bytes",
+                    "Memory that is left before writes that add data are rejected.",
+                ),
+                gauge(
+                    "quorate_memory_usable_bytes",
+                    "Memory in use plus the room that is left; 0 if unknown.",
+                ),
             ],
             disk: [
                 gauge("quorate_disk_free_bytes", "Free bytes on the disk of the data directory."),

@@ -27,14 +27,20 @@ pub struct CanStopArguments {
 pub async fn run(arguments: CanStopArguments, context: &mut Context) -> Outcome {
     let mut waiting = Waiting::new(arguments.wait.unwrap_or_default());
     loop {
-        let (id, can_stop, reason) = match health::examine(context, Depth::Probes).await {
+        let health = match health::examine(context, Depth::Probes).await {
             Err(failure)
                 if failure.is_unavailable() && waiting.pause(context, &failure.to_string()).await =>
             {
                 continue;
             }
-            health => verdict(&health?, &arguments.member)?,
+            health => health?,
         };
+        let (id, can_stop, reason) = verdict(&health, &arguments.member)?;
+        if can_stop && let Some(slow) = slow_voter_needed_without(&health, id) {
+            context.output.warn(&format!(
+                "without member {id}, every write waits for the slow member {slow}, and sessions may expire"
+            ));
+        }
         if can_stop || !waiting.pause(context, &reason).await {
             let document = serde_json::json!({ "member": id, "can_stop": can_stop, "reason": reason });
             let verb = if can_stop { "can" } else { "cannot" };
@@ -77,6 +83,22 @@ fn verdict(health: &v1::HealthResponse, name: &str) -> Outcome<(u64, bool, Strin
     Ok((member.id, can_stop, reason))
 }
 
+/// Returns a voter with a slow disk, if no quorum can do without one once the member `stopping` is down.
+fn slow_voter_needed_without(health: &v1::HealthResponse, stopping: u64) -> Option<u64> {
+    let members = health.status.iter().flat_map(|status| &status.members).zip(&health.members);
+    let voters = members.filter(|(member, _)| member.role() == MemberRole::Voter).map(|(_, known)| known);
+    let needed = voters.clone().count() / 2 + 1;
+    let is_slow = |id: &u64| {
+        health
+            .findings
+            .iter()
+            .any(|finding| finding.member_id == Some(*id) && finding.cause == Cause::SlowDisk.name())
+    };
+    let remaining = voters.filter(|voter| voter.id != stopping && voter.state() == MemberState::Up);
+    let (slow, fast): (Vec<u64>, Vec<u64>) = remaining.map(|voter| voter.id).partition(is_slow);
+    slow.first().copied().filter(|_| fast.len() < needed)
+}
+
 /// Returns whether no member that sent its status reaches the member `id`. The leader, if there is one, must be
 /// among those members, because its quorum could otherwise include `id`.
 fn is_isolated(health: &v1::HealthResponse, id: u64) -> bool {
@@ -116,6 +138,28 @@ mod tests {
         let mut health = v1::HealthResponse { members: members.collect(), status, ..Default::default() };
         quorate_proto::convert::health::evaluate(&mut health);
         (1..=5).filter(|id: &u64| verdict(&health, &id.to_string()).is_ok_and(|verdict| verdict.1)).collect()
+    }
+
+    #[test]
+    fn a_slow_voter_matters_only_if_the_quorum_needs_it() {
+        for (voters, stopping, expected) in [(3, 1, Some(3)), (3, 3, None), (5, 1, None)] {
+            let voter = |id| v1::Member { id, role: MemberRole::Voter.into(), ..Default::default() };
+            let up = |id| v1::MemberHealth { id, state: MemberState::Up.into(), ..Default::default() };
+            let health = v1::HealthResponse {
+                status: Some(v1::StatusResponse {
+                    members: (1..=voters).map(voter).collect(),
+                    ..Default::default()
+                }),
+                members: (1..=voters).map(up).collect(),
+                findings: vec![v1::Finding {
+                    member_id: Some(3),
+                    cause: Cause::SlowDisk.name().into(),
+                    ..Default::default()
+                }],
+                ..Default::default()
+            };
+            assert_eq!(slow_voter_needed_without(&health, stopping), expected);
+        }
     }
 
     #[test]

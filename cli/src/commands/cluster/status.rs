@@ -114,7 +114,7 @@ struct SelfReportJson {
     /// Whether the member can reach a leader with a quorum. Older releases do not report this.
     #[serde(skip_serializing_if = "Option::is_none")]
     reaches_leader: Option<bool>,
-    /// The member's disk space and file descriptor usage. Older releases do not report this.
+    /// The member's disk space, memory and file descriptors. Older releases do not report this.
     #[serde(skip_serializing_if = "Option::is_none")]
     resources: Option<v1::Resources>,
 }
@@ -302,6 +302,16 @@ fn render(style: &Style, document: &StatusJson, health: &v1::HealthResponse, is_
         ("sessions", Cell::text(format!("{} ({} ephemeral nodes)", counts.sessions, counts.ephemerals))),
         ("change log", Cell::text(size(counts.change_log_bytes))),
     ];
+    let room = |member: &MemberStatusJson| {
+        let resources = member.own.as_ref()?.resources.filter(|known| known.memory_usable_bytes > 0)?;
+        Some((resources.memory_room_bytes, member.id))
+    };
+    if let Some((room, member)) = document.members.iter().filter_map(room).min() {
+        facts.push((
+            "memory",
+            Cell::text(format!("{} left for more data (member {member} has the least)", size(room))),
+        ));
+    }
     let expiry = |member: &MemberStatusJson| Some((member.own.as_ref()?.certificate_end_ms?, member.id));
     let is_open =
         |member: &&MemberStatusJson| member.own.as_ref().is_some_and(|own| own.administration_is_open);

@@ -1690,6 +1690,9 @@ pub struct ListChangesResponse {
     /// Entries of the audit log as JSON, oldest first. A transaction lists only its operations on this node.
     #[prost(string, repeated, tag = "1")]
     pub entries: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// A sentence for each reason why the entries may not be the node's whole history.
+    #[prost(string, repeated, tag = "2")]
+    pub gaps: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Creates a node.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2384,6 +2387,12 @@ pub struct Diagnostics {
     /// The security settings that should be the same on all members, each as `KEY = VALUE`. Empty before release 0.7.0.
     #[prost(string, repeated, tag = "18")]
     pub security_settings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The changes of leader that the member has seen in the last 15 minutes.
+    #[prost(uint64, tag = "19")]
+    pub recent_elections: u64,
+    /// The audit records that the member has dropped in the last hour.
+    #[prost(uint64, tag = "20")]
+    pub recently_lost_audit_records: u64,
 }
 /// A member's repairs within the last week.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2575,6 +2584,12 @@ pub struct Resources {
     /// The limit on open file descriptors.
     #[prost(uint64, tag = "4")]
     pub open_files_max: u64,
+    /// By how much the member's memory can grow before it rejects writes that grow the state.
+    #[prost(uint64, tag = "5")]
+    pub memory_room_bytes: u64,
+    /// The member's resident memory plus that room. 0 if both are unknown, as before release 0.8.0.
+    #[prost(uint64, tag = "6")]
+    pub memory_usable_bytes: u64,
 }
 /// The latest point that a backup covers.
 #[derive(::serde::Serialize)]

@@ -63,6 +63,8 @@ pub(super) struct LogPosition {
     /// The number of audit lines written for the Raft log entry at `index`. An entry can contain several
     /// commands, and each audited command gets its own line.
     pub lines: u64,
+    /// The last zxid that the files record, or name as missing.
+    pub zxid: u64,
 }
 
 /// The fields that are parsed from a JSON line of an existing audit file, to find out which cluster the file
@@ -70,6 +72,8 @@ pub(super) struct LogPosition {
 #[derive(Deserialize)]
 struct Line {
     index: Option<u64>,
+    #[serde(alias = "through_zxid")]
+    zxid: Option<u64>,
     cluster: Option<String>,
 }
 
@@ -107,6 +111,16 @@ impl Writer {
             .name("audit".into())
             .spawn(move || files.write_all(&lines, &thread_queue))?;
         Ok((Writer { lines: Some(sender), waiting, thread: Some(thread) }, written))
+    }
+
+    /// Returns the counter of all dropped entries.
+    pub(super) fn lost(&self) -> IntCounter {
+        self.waiting.lost.clone()
+    }
+
+    /// Returns the number of dropped entries that the files do not mention yet.
+    pub(super) fn unreported(&self) -> u64 {
+        self.waiting.unreported.load(Ordering::Relaxed)
     }
 
     /// Queues an entry without blocking. Drops and counts the entry if the queue is full.
@@ -295,7 +309,7 @@ fn tail(path: &Path) -> io::Result<Vec<u8>> {
 }
 
 /// Returns the cluster id in a file's header line.
-fn cluster_of(path: &Path) -> io::Result<Option<String>> {
+pub(super) fn cluster_of(path: &Path) -> io::Result<Option<String>> {
     let mut head = Vec::new();
     BufReader::new(File::open(path)?.take(HEADER_BYTES_MAX)).read_until(b'\n', &mut head)?;
     Ok(serde_json::from_slice::<Line>(&head).ok().and_then(|line| line.cluster))
@@ -303,9 +317,11 @@ fn cluster_of(path: &Path) -> io::Result<Option<String>> {
 
 fn last_entry(tail: &[u8]) -> LogPosition {
     let lines = tail.rsplit(|byte| *byte == b'\n');
-    let mut indexes = lines.filter_map(|line| serde_json::from_slice::<Line>(line).ok()?.index);
-    let Some(index) = indexes.next() else { return LogPosition::default() };
-    LogPosition { index, lines: 1 + indexes.take_while(|earlier| *earlier == index).count() as u64 }
+    let lines = lines.filter_map(|line| serde_json::from_slice::<Line>(line).ok());
+    let zxid = lines.clone().find_map(|line| line.zxid).unwrap_or(0);
+    let mut indexes = lines.filter_map(|line| line.index);
+    let Some(index) = indexes.next() else { return LogPosition { zxid, ..LogPosition::default() } };
+    LogPosition { index, lines: 1 + indexes.take_while(|earlier| *earlier == index).count() as u64, zxid }
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ mod files;
 mod names;
 mod search;
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,13 +22,14 @@ use quorate_coordination::access::Auditor;
 use quorate_core::access::Access;
 use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
-use quorate_core::id::{MemberId, SessionId, Timestamp};
+use quorate_core::id::{MemberId, Position, SessionId, Timestamp, Zxid};
 use quorate_core::operations::command::{Command, Operation, Origin};
 use quorate_core::operations::description::{Description, Steps};
 use quorate_core::operations::reply::ReadReply;
 use quorate_core::operations::request::ReadRequest;
 use quorate_core::operations::step::Rights;
 use quorate_core::state::{Applied, CommandOutcome, State};
+use quorate_core::watches::change::ChangeKind;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::threads::blocking_io;
@@ -36,6 +38,7 @@ use serde::Serialize;
 
 use self::files::{LogPosition, Writer};
 use self::names::{AccessChanges, Who};
+pub use self::search::Changes;
 
 /// The maximum length in bytes of a path in the audit entry of a read, or of a write that was rejected before
 /// it reached the Raft log. Such requests may contain oversized paths, which are truncated to this length.
@@ -66,6 +69,9 @@ struct Entry<'a> {
     /// The operations of a transaction or multi-read.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     operations: Vec<Part<'a>>,
+    /// The created nodes whose paths the request did not give, such as sequential ones.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    created: Vec<&'a str>,
     /// The ids of the members that a membership change affects.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     members: Vec<u64>,
@@ -74,6 +80,14 @@ struct Entry<'a> {
     /// `done` if the operation succeeded, `allowed` if an administrative call was authorized, and otherwise
     /// the kind of the error.
     outcome: String,
+}
+
+/// The line that stands for transactions which this member has, but has not recorded.
+#[derive(Debug, Serialize)]
+struct Gap {
+    what: &'static str,
+    after_zxid: u64,
+    through_zxid: u64,
 }
 
 /// A session's id, in both forms.
@@ -109,6 +123,9 @@ pub struct Audit {
     /// that entry. The first `written.lines` commands are already in the audit files, and are not recorded
     /// again.
     repeated: Arc<AtomicU64>,
+    /// The zxid of the last applied log entry, or 0 before the first.
+    applied_zxid: Arc<AtomicU64>,
+    cluster: u128,
     has_reads: bool,
     /// The access control roles and policy as of the last applied command. Roles can store users' password
     /// hashes, which the audit log uses to check that a caller is the user it claims to be.
@@ -147,6 +164,8 @@ impl Audit {
             environment,
             written,
             repeated: Arc::default(),
+            applied_zxid: Arc::default(),
+            cluster,
             has_reads: false,
             access: Arc::default(),
         })
@@ -179,9 +198,13 @@ impl Audit {
     ///
     /// # Errors
     /// A file cannot be read.
-    pub async fn changes(&self, node: String, limit: usize) -> std::io::Result<Vec<String>> {
-        let log = self.path.clone();
-        blocking_io(move || search::changes(&log, &node, limit)).await
+    pub async fn changes(&self, node: String, limit: usize) -> std::io::Result<Changes> {
+        let (log, cluster, unreported) = (self.path.clone(), self.cluster, self.writer.unreported());
+        blocking_io(move || search::changes(&log, cluster, unreported, &node, limit)).await
+    }
+
+    pub(crate) fn lost_records(&self) -> IntCounter {
+        self.writer.lost()
     }
 
     /// Enables the auditing of reads.
@@ -227,12 +250,28 @@ impl ApplyObserver for Audit {
             && !self.is_already_written(index)
         {
             let access = AccessChanges::between(&before, state.access(), &applied.changes);
-            self.writer.write(&Entry { zxid, index: Some(index), access, ..entry });
+            let created = unnamed_creations(&entry, applied);
+            self.writer.write(&Entry { zxid, index: Some(index), access, created, ..entry });
         }
     }
 
     fn entry(&self, _member: MemberId, state: &State, _index: u64) {
         self.set_access(state.access());
+        self.applied_zxid.store(state.zxid().0, Ordering::Relaxed);
+    }
+
+    fn loaded(&self, state: &State) {
+        let through_zxid = state.zxid().0;
+        let applied = self.applied_zxid.swap(through_zxid, Ordering::Relaxed);
+        let after_zxid = applied.max(self.written.zxid);
+        // Routine commands take zxids but get no entry, so at a start only the changes of nodes show a gap.
+        let is_routine = applied == 0
+            && state
+                .changes_since(Position::after(Zxid(after_zxid)))
+                .is_ok_and(|mut changes| changes.next().is_none());
+        if after_zxid < through_zxid && !is_routine {
+            self.writer.write(&Gap { what: "gap", after_zxid, through_zxid });
+        }
     }
 
     fn read(
@@ -287,6 +326,16 @@ impl Auditor for Audit {
             ..entry
         });
     }
+}
+
+/// Returns the nodes that a command has created, and that its `entry` does not name yet.
+fn unnamed_creations<'a>(entry: &Entry<'_>, applied: &'a Applied) -> Vec<&'a str> {
+    let parts: BTreeSet<&str> = entry.operations.iter().map(|part| part.path).collect();
+    let created = applied.changes.iter().filter(|change| change.kind == ChangeKind::Created);
+    created
+        .map(|change| &*change.path)
+        .filter(|path| entry.path != Some(*path) && !parts.contains(*path))
+        .collect()
 }
 
 fn shortened(path: &str) -> &str {

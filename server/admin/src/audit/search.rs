@@ -1,4 +1,4 @@
-//! Finds the changes of one node in the audit files.
+//! Finds the changes of one node in the audit files, and the gaps in which further changes may be missing.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -9,22 +9,100 @@ use quorate_core::text::escape_json;
 use quorate_core::tree::path::is_within;
 use serde_json::Value;
 
-use super::files::{FILES, numbered};
+use super::files::{FILES, cluster_of, numbered};
 
-/// Returns the last `limit` entries that changed `node`, oldest first.
-pub(super) fn changes(log: &Path, node: &str, limit: usize) -> io::Result<Vec<String>> {
+/// The number of ranges of missing transactions that a search names.
+const RANGES_MAX: usize = 10;
+
+/// The result of a search.
+#[derive(Debug)]
+pub struct Changes {
+    /// The entries as JSON, oldest first.
+    pub entries: Vec<String>,
+    /// A sentence for each reason why the entries may not be the node's whole history.
+    pub gaps: Vec<String>,
+}
+
+/// What the searched files lack.
+#[derive(Default)]
+struct Gaps {
+    lost: u64,
+    ranges: Vec<String>,
+    has_more_ranges: bool,
+    is_restored: bool,
+    is_rotated_out: bool,
+}
+
+impl Gaps {
+    /// Takes note of `line` if it stands for missing entries.
+    fn read(&mut self, line: &str) {
+        // The lines of requests begin with their time.
+        if !line.starts_with(r#"{"what""#) {
+            return;
+        }
+        let record: Value = serde_json::from_str(line).unwrap_or_default();
+        match record["what"].as_str() {
+            Some("lost") => self.lost += record["entries"].as_u64().unwrap_or(0),
+            Some("gap") if self.ranges.len() == RANGES_MAX => self.has_more_ranges = true,
+            Some("gap") => {
+                self.ranges.push(format!("after {} through {}", record["after_zxid"], record["through_zxid"]))
+            }
+            _ => {}
+        }
+    }
+
+    fn describe(self) -> Vec<String> {
+        let mut sentences = Vec::new();
+        if self.lost > 0 {
+            sentences
+                .push(format!("this member's audit log is incomplete: it has lost {} records", self.lost));
+        }
+        if !self.ranges.is_empty() {
+            let more = if self.has_more_ranges { ", and others" } else { "" };
+            sentences
+                .push(format!("this member has not recorded the zxids {}{more}", self.ranges.join(", ")));
+        }
+        if self.is_restored {
+            sentences.push(
+                "the cluster was restored or replaced, which may have undone the changes from before".into(),
+            );
+        }
+        if self.is_rotated_out {
+            sentences.push("the audit log is full, so older changes may have been deleted from it".into());
+        }
+        sentences
+    }
+}
+
+/// Returns the last `limit` entries that changed `node`. `unreported` counts the lost entries that no file mentions.
+pub(super) fn changes(
+    log: &Path,
+    cluster: u128,
+    unreported: u64,
+    node: &str,
+    limit: usize,
+) -> io::Result<Changes> {
     let quoted = escape_json(Value::from(node).to_string());
     let mut found = VecDeque::new();
+    let mut gaps = Gaps { lost: unreported, ..Gaps::default() };
     for path in std::iter::once(log.to_owned()).chain((1..FILES).map(|number| numbered(log, number))) {
         if found.len() == limit || !path.exists() {
             continue;
         }
+        let is_before_restore = cluster_of(&path)?.is_some_and(|id| id != format!("{cluster:032x}"));
         let mut older = VecDeque::new();
         for line in BufReader::new(File::open(path)?).split(b'\n') {
-            // Parsing takes most of the time, and few lines need it.
             let line = String::from_utf8(line?).unwrap_or_default();
-            if line.contains(&quoted) || line.contains("delete_recursive") {
-                older.extend(change_of(node, &line));
+            gaps.read(&line);
+            // Parsing takes most of the time, and few lines need it.
+            if (line.contains(&quoted) || line.contains("delete_recursive"))
+                && let Some(mut change) = change_of(node, &line)
+            {
+                if is_before_restore {
+                    change["before_restore"] = true.into();
+                    gaps.is_restored = true;
+                }
+                older.push_back(change.to_string());
             }
             if older.len() + found.len() > limit {
                 older.pop_front();
@@ -33,10 +111,11 @@ pub(super) fn changes(log: &Path, node: &str, limit: usize) -> io::Result<Vec<St
         older.append(&mut found);
         found = older;
     }
-    Ok(found.into())
+    gaps.is_rotated_out = found.len() < limit && numbered(log, FILES - 1).exists();
+    Ok(Changes { entries: found.into(), gaps: gaps.describe() })
 }
 
-fn change_of(node: &str, line: &str) -> Option<String> {
+fn change_of(node: &str, line: &str) -> Option<Value> {
     let changes = |operation: &Value| match (operation["what"].as_str(), operation["path"].as_str()) {
         (Some("check" | "guard"), _) => false,
         (Some("delete_recursive"), Some(top)) => is_within(node, top),
@@ -48,6 +127,10 @@ fn change_of(node: &str, line: &str) -> Option<String> {
         operations.retain(changes);
         is_change = !operations.is_empty();
     }
+    if let Some(Value::Array(created)) = entry.get_mut("created") {
+        created.retain(|path| path == node);
+        is_change |= !created.is_empty();
+    }
     // Only writes have a position in the Raft log.
-    (is_change && entry["index"].is_u64() && entry["outcome"] == "done").then(|| entry.to_string())
+    (is_change && entry["index"].is_u64() && entry["outcome"] == "done").then_some(entry)
 }

@@ -51,7 +51,7 @@ impl HealthMetrics {
 
 /// Metrics from polling the other members.
 pub(super) struct PeerMetrics {
-    leader_changes: IntCounter,
+    pub leader_changes: IntCounter,
     members: IntGaugeVec,
     is_up: IntGaugeVec,
     round_trip: HistogramVec,

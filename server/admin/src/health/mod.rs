@@ -7,6 +7,7 @@
 //! - `progress`: how long commits, replication and writes have stalled;
 //! - `probes`: test writes and test messages, which find faults that an idle cluster does not show;
 //! - `configuration`: whether this member's configuration contradicts its stored membership;
+//! - `recent`: recent elections and losses of audit records;
 //! - `metrics`: cluster health and peer metrics for Prometheus;
 //! - `gauges`: the gauges that are updated at each scrape.
 //!
@@ -19,6 +20,7 @@ mod metrics;
 pub(crate) mod peers;
 mod probes;
 mod progress;
+mod recent;
 mod status;
 
 use std::collections::BTreeMap;
@@ -27,6 +29,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
+use prometheus::IntCounter;
 use quorate_consensus::leadership::timing::TimingModel;
 use quorate_consensus::peers::routes::Topic;
 use quorate_coordination::Coordinator;
@@ -45,7 +48,9 @@ use tokio::time::{Instant, timeout};
 use self::metrics::{HealthMetrics, PeerMetrics};
 use self::probes::ProbeRounds;
 use self::progress::ProgressTracker;
+use self::recent::Recent;
 use crate::Backups;
+use crate::audit::Audit;
 use crate::digests::Digests;
 use crate::membership::other_members;
 
@@ -55,6 +60,10 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(4_500);
 /// How often open files are counted. Counting is slow with many clients, so reports use the last count.
 const FILES_INTERVAL: Duration = Duration::from_secs(10);
+/// How long an election counts as recent.
+const ELECTIONS_WINDOW: Duration = Duration::from_secs(15 * 60);
+/// How long a lost audit record is reported.
+const AUDIT_LOSSES_WINDOW: Duration = Duration::from_secs(3600);
 
 /// Measures this member and evaluates the cluster's health. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -97,6 +106,10 @@ struct Observed {
     /// The configured `peers` that run another cluster.
     foreign_peers: Vec<String>,
     security_settings: Vec<String>,
+    elections: Recent,
+    /// Counts the dropped audit records, if there is an audit log.
+    lost_audit_records: Option<IntCounter>,
+    audit_losses: Recent,
 }
 
 /// The latest observations of another member.
@@ -146,6 +159,11 @@ impl Monitor {
                 self.watch_configuration(),
             );
         }
+    }
+
+    /// Makes health checks report the records that `audit` drops.
+    pub fn watch_audit_log(&self, audit: &Audit) {
+        self.observed().lost_audit_records = Some(audit.lost_records());
     }
 
     /// Evaluates the reports of the last poll, which are a few seconds old at most. Sends no request.
@@ -269,6 +287,9 @@ impl Monitor {
         let members = other_members(&self.coordinator);
         let mut observed = self.observed();
         observed.link_lags = link_lags;
+        observed.elections.sample(metrics.leader_changes.get(), ELECTIONS_WINDOW);
+        let lost = observed.lost_audit_records.as_ref().map_or(0, IntCounter::get);
+        observed.audit_losses.sample(lost, AUDIT_LOSSES_WINDOW);
         for (removed, _) in observed.peers.extract_if(.., |id, _| !members.contains(&MemberId(*id))) {
             metrics.remove(MemberId(removed));
         }

@@ -72,6 +72,8 @@ impl Monitor {
         problems.extend(certificates.into_iter().flat_map(Certificates::problems));
         let [disk_free_bytes, disk_reserve_bytes] =
             gauges.disk.each_ref().map(|gauge| gauge.get().unsigned_abs());
+        let [memory_room_bytes, memory_usable_bytes] =
+            gauges.memory.each_ref().map(|gauge| gauge.get().unsigned_abs());
         let [open_files, open_files_max] =
             gauges.open_files.each_ref().map(|gauge| gauge.get().unsigned_abs());
         v1::StatusResponse {
@@ -102,6 +104,8 @@ impl Monitor {
                 disk_reserve_bytes,
                 open_files,
                 open_files_max,
+                memory_room_bytes,
+                memory_usable_bytes,
             }),
             reaches_leader: Some(self.is_serving()),
             diagnostics: Some(self.diagnostics()),
@@ -164,6 +168,8 @@ impl Monitor {
             removed_running: observed.removed_running.keys().copied().collect(),
             low_sequences,
             security_settings,
+            recent_elections: observed.elections.increase(),
+            recently_lost_audit_records: observed.audit_losses.increase(),
             issuer_problems: self.coordinator.authorizer().issuers().problems(),
             near_limits: near_limits.into_iter().map(Into::into).collect(),
             snapshot_received_bytes: self.coordinator.replica().snapshot_received_bytes(),

@@ -85,6 +85,8 @@ pub trait ApplyObserver: Send + Sync + fmt::Debug + 'static {
     fn command(&self, member: MemberId, index: u64, state: &State, command: &Command, applied: &Applied);
     /// Called after the entry at `index` has been fully applied, or a snapshot at `index` has been installed.
     fn entry(&self, member: MemberId, state: &State, index: u64);
+    /// Called with a state whose commands were not observed here: the one at the start, and each installed snapshot.
+    fn loaded(&self, _state: &State) {}
     /// Called after a client's read, whether it succeeded or failed.
     fn read(
         &self,
@@ -254,6 +256,9 @@ impl LocalState {
 
     /// Sets the observer that is called for every apply and read.
     pub fn observed_by(mut self, observer: Option<Arc<dyn ApplyObserver>>) -> LocalState {
+        if let Some(observer) = &observer {
+            observer.loaded(&self.state.read());
+        }
         self.observer = observer;
         self
     }
@@ -399,6 +404,9 @@ impl LocalState {
         inner.owners.reload(&state);
         inner.hand_overs = HandOvers::since(&state);
         self.sync_tenants(&state, &mut inner);
+        if let Some(observer) = &self.observer {
+            observer.loaded(&state);
+        }
         let progress = self.finish_entry(&state, applied_index);
         drop((inner, state));
         self.progress.send_replace(progress);

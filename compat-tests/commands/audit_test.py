@@ -1,0 +1,79 @@
+"""The audit log names what was touched, and what it lacks."""
+
+import json
+
+import pytest
+from cluster import Cluster
+from polling import eventually
+
+
+@pytest.fixture
+def log(work):
+    (work / "audit").mkdir()
+    return work / "audit/audit.log"
+
+
+@pytest.fixture
+def audited(log):
+    with Cluster(1, f"--audit-log={log}") as cluster:
+        yield cluster
+
+
+def create_and_audit(cluster, path, *options):
+    created = cluster.cli("create", *options, path)["path"]
+    eventually(lambda: cluster.cli("audit", created)["changes"])
+    return cluster.cli("audit", created)
+
+
+def test_a_sequential_node_is_found_by_its_name(audited):
+    assert [change["what"] for change in create_and_audit(audited, "/job-", "--sequential")["changes"]] == ["create"]
+
+
+def test_an_export_is_recorded_with_its_path(audited, log):
+    audited.cli("create", "/private")
+    audited.cli.run("cp", "/private", "/copy")
+
+    def read_paths():
+        records = map(json.loads, log.read_text().split("\n")[:-1])
+        return [record.get("path") for record in records if record["what"] == "bulk_read"]
+
+    eventually(lambda: "/private" in read_paths())
+
+
+def test_lost_records_are_reported_during_the_fault_and_after_it(audited, log, work):
+    assert create_and_audit(audited, "/a")["gaps"] == []
+    log.parent.rename(work / "unmounted")
+    audited.cli("delete", "/a")
+    eventually(lambda: audited.cli.findings("audit_loss"))
+    assert "has lost" in audited.cli.attempt("audit", "/a").stderr
+    (work / "unmounted").rename(log.parent)
+    assert "has lost" in create_and_audit(audited, "/b")["gaps"][0]
+
+
+def test_a_restart_is_a_gap_only_if_writes_went_unrecorded(audited, log):
+    def restart_from_checkpoint():
+        applied = audited.cli("cluster", "status")["members"][0]["applied_index"]
+        eventually(lambda: audited.cli("cluster", "status")["members"][0]["checkpoint_index"] >= applied)
+        audited.restart(0)
+
+    command, setting = audited.commands[0], f"--audit-log={log}"
+    command.append("--checkpoint-seconds=1")
+    audited.restart(0)
+    create_and_audit(audited, "/a")
+    restart_from_checkpoint()
+    assert create_and_audit(audited, "/b")["gaps"] == []
+
+    command.remove(setting)
+    audited.restart(0)
+    audited.cli("delete", "/a")
+    command.append(setting)
+    restart_from_checkpoint()
+    assert "has not recorded" in create_and_audit(audited, "/c")["gaps"][0]
+
+
+def test_the_changes_of_an_earlier_cluster_are_marked(log):
+    with Cluster(1, f"--audit-log={log}") as earlier:
+        create_and_audit(earlier, "/a")
+    with Cluster(1, f"--audit-log={log}") as later:
+        later.cli("create", "/a")
+        eventually(lambda: [change.get("before_restore") for change in later.cli("audit", "/a")["changes"]], [True, None])
