@@ -22,7 +22,7 @@ fn texts(directory: &str, extension: &str) -> Vec<(String, String)> {
 #[test]
 fn every_code_block_in_the_docs_is_part_of_an_example() {
     check("rust", &texts("examples", "rs"));
-    check("go", &texts("examples/go", "go"));
+    check("go", &[texts("examples/go", "go"), texts("examples/go/counter", "go")].concat());
     check("js", &texts("examples/node", "js"));
 }
 

@@ -535,7 +535,8 @@ fn an_outdated_read_is_a_conflict_but_a_wrong_expectation_is_not() {
 
 #[test]
 fn the_ring_and_the_routing_table_fail_over_together_and_only_for_failed_pods() {
-    let unready: [(fn(&mut Instance), bool); 3] = [
+    type Change = fn(&mut Instance);
+    let unready: [(Change, bool); 3] = [
         (Instance::set_starting, false),
         (|pod| pod.set_departure(Some(Departure::Terminating)), false),
         (|pod| pod.health = Health::Critical, true),

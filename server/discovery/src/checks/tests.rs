@@ -129,6 +129,11 @@ impl Fixture {
                 instance.withhold_until_passing();
                 self.put(&instance);
             }
+            Update::Departure(_, departure) => {
+                let mut instance = self.instance(&key.1);
+                instance.set_departure(departure);
+                self.put(&instance);
+            }
             Update::Removal(_) => {
                 self.catalog.remove(&key.0.instance_path(&key.1), Zxid(self.catalog.zxid().0 + 1));
                 self.sync();
