@@ -9,12 +9,12 @@ from pathlib import Path
 from random import Random
 
 from member import HOME
-from workload import Outcome, Step, Workload, stable
+from workload import Outcome, Step, Workload, operator_step, stable
 
 HERE = Path(__file__).parent
 SPELLINGS = ("options first", "options last", "operands after --")
-# A service's version is a zxid, and a token's id is random.
-VOLATILE_BY_COMMAND = {"service": ["version"], "ring": ["version"], "auth": ["id"]}
+# A service's version is a zxid, a token's id is random, and a quota's usage includes the memory of calls in flight.
+VOLATILE_BY_COMMAND = {"service": ["version"], "ring": ["version"], "auth": ["id"], "quota": ["used"]}
 
 
 class Commands(Workload):
@@ -22,6 +22,8 @@ class Commands(Workload):
         lines = [line for line in (HERE / "commands.txt").read_text().splitlines() if not line.startswith("#")]
         # A command that the old build lacks would change only the new build's state, and so end the sequence.
         lines = [line for line in lines if self.member.command(*line.split("|")[0].split(), "-h").returncode == 0]
+        # The leader would remove the container of a service without instances, at a time of its own.
+        yield operator_step("service register", "shop/web", "steady", "--port=81", "--persistent")
         for spelling in SPELLINGS:
             for line in lines:
                 command, operands, required, optional = (part.strip() for part in line.split("|"))

@@ -1,7 +1,7 @@
 """Runs seeded sequences on two builds in lockstep, and reports where their responses or their states differ.
 
-A member does some work after it has responded, such as closing a rejected call's session. So a difference counts only
-if it recurs when the sequence is replayed on new members, with pauses around the step.
+A member does some work after it has responded, such as closing a rejected call's session, or removing an empty
+container. So a difference counts only if it recurs in replays on new members, with pauses around the step.
 """
 
 import argparse

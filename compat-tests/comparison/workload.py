@@ -69,14 +69,14 @@ def operator_step(command: str, *arguments: str) -> Step:
 
 
 def stable(value: Any, *volatile: str) -> Any:
-    """Reduces the fields that match VOLATILE, or are named in `volatile`, to whether they are set."""
+    """Reduces the fields that match VOLATILE to whether they are set, and drops those named in `volatile`."""
     if hasattr(value, "_asdict"):
         value = value._asdict()
     if isinstance(value, dict):
         return {
-            name: field not in (None, 0, "0", "") if name in volatile or VOLATILE.fullmatch(name)
-            else stable(field, *volatile)
+            name: field not in (None, 0, "0", "") if VOLATILE.fullmatch(name) else stable(field, *volatile)
             for name, field in value.items()
+            if name not in volatile
         }
     if isinstance(value, list | tuple):
         return [stable(item, *volatile) for item in value]
