@@ -38,6 +38,9 @@ final class Contenders {
 
   /** Returns the contender just before {@code own}. Without one, {@code own} holds the lock. */
   static Optional<String> predecessor(List<String> names, String own) {
+    if (names.size() == 1) {
+      return Optional.empty();
+    }
     long ownNumber = numberOf(own);
     long highest = -1;
     String predecessor = null;

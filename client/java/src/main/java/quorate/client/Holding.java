@@ -54,9 +54,14 @@ public abstract sealed class Holding permits LeasedNode, Shard {
     ended.thenRun(() -> period.remove(this));
   }
 
+  /** Does the part of {@link #end} that the application sees. */
+  final CompletableFuture<Void> reportLoss() {
+    return lost.fire(null);
+  }
+
   /** Ends the holding. The result completes when the callbacks of {@link #lost} have returned. */
   final CompletableFuture<Void> end() {
-    var reported = lost.fire(null);
+    var reported = reportLoss();
     ended.complete(null);
     return reported;
   }

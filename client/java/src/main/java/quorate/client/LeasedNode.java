@@ -204,7 +204,9 @@ public abstract sealed class LeasedNode extends Holding implements AutoCloseable
   }
 
   private void stop() {
-    end().thenRun(() -> stopped.complete(null));
+    // In this order, a release without callbacks needs no timer.
+    reportLoss().thenRun(() -> stopped.complete(null));
+    end();
     if (!granted.isDone()) {
       // The caller need not wait for the clean-up, which an outage can delay.
       loop.execute(() -> {

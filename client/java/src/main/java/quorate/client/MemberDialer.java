@@ -10,6 +10,7 @@ import io.grpc.health.v1.HealthCheckRequest;
 import io.grpc.health.v1.HealthCheckResponse;
 import io.grpc.health.v1.HealthCheckResponse.ServingStatus;
 import io.grpc.health.v1.HealthGrpc;
+import io.grpc.netty.shaded.io.grpc.netty.NettyChannelBuilder;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.ArrayList;
@@ -29,6 +30,7 @@ import quorate.client.QuorateException.Kind;
  */
 final class MemberDialer {
   private static final int RESPONSE_BYTES_MAX = 64 << 20;
+  private static final int WINDOW_BYTES = 2 << 20;
   private static final Duration STAGGER = Duration.ofMillis(500);
   /** The time for one attempt to each address. Further attempts get less, which limits their number. */
   private static final Duration LONG_ATTEMPT = Duration.ofMinutes(2);
@@ -108,6 +110,10 @@ final class MemberDialer {
       var shuffled = Map.of("pick_first", Map.of("shuffleAddressList", true));
       builder.defaultServiceConfig(Map.of("loadBalancingConfig", List.of(shuffled)));
       builder.maxInboundMessageSize(RESPONSE_BYTES_MAX).intercept(received);
+      // To tune the window, gRPC would follow most responses with a ping. An application may lack this transport.
+      if (builder.getClass().getName().equals("io.grpc.netty.shaded.io.grpc.netty.NettyChannelBuilder")) {
+        ((NettyChannelBuilder) builder).flowControlWindow(WINDOW_BYTES);
+      }
       configure.accept(builder);
       return builder.build();
     } catch (IOException | IllegalArgumentException error) {

@@ -190,7 +190,7 @@ final class Session {
 
   /** Returns whether the team needs the session's place in its budget more than this client does. */
   private boolean isSurplus() {
-    return budget.isShort() && nodes.isIdle();
+    return budget.isShort() && nodes.isIdle() && watches.size() <= Sessionless.WATCHES_MAX;
   }
 
   private boolean wantsSession(long now) {

@@ -37,6 +37,8 @@ import quorate.client.v1.ZnodesGrpc;
 
 /** Serves the session's requests with separate calls, while the client cannot have a session. That is slower. */
 final class Sessionless {
+  /** Each watch takes one of the connection's streams, so a client with more needs its session. */
+  static final int WATCHES_MAX = 3000;
   private static final int CALLS_MAX = 256;
 
   private final Calls calls;

@@ -44,7 +44,10 @@ final class Signal {
 
   /** Completes the futures, with {@code error} unless it is null. The result completes after their callbacks. */
   synchronized CompletableFuture<Void> fire(Throwable error) {
-    if (delivered == null) {
+    if (delivered == null && views.isEmpty()) {
+      failure = error;
+      delivered = CompletableFuture.completedFuture(null);
+    } else if (delivered == null) {
       failure = error;
       var all = new CompletableFuture<Void>();
       delivered = all;

@@ -52,6 +52,10 @@ final class Waits {
 
   /** Returns whether any of the futures completes by the deadline, or throws the exception with which it fails. */
   static boolean await(Deadline deadline, CompletableFuture<?>... futures) {
+    if (futures.length == 1 && futures[0].isDone() && !futures[0].isCompletedExceptionally()) {
+      checkCancelled();
+      return true;
+    }
     // The extra future detaches this wait from the others, which may live much longer.
     var abandoned = new CompletableFuture<Void>();
     CompletableFuture<?>[] all = Arrays.copyOf(futures, futures.length + 1);

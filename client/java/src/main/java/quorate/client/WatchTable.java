@@ -71,6 +71,10 @@ final class WatchTable {
     this.requests = requests;
   }
 
+  int size() {
+    return registered.size() + unregistered.size();
+  }
+
   void add(Entry entry) {
     if (isAttached) {
       register(entry);

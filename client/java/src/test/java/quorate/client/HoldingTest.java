@@ -97,13 +97,16 @@ class HoldingTest extends ClusterFixture {
     var holder = connect(relayed());
     int threadsBefore = Thread.getAllStackTraces().size();
     var events = new CountDownLatch(5000);
+    var watches = new ConcurrentLinkedQueue<Watch>();
     var locks = new ConcurrentLinkedQueue<Lock>();
     inParallel(200, index -> locks.add(holder.lock("/locks/" + index)));
     long zxid = client.sync();
-    inParallel(5000, index -> holder.watch("/flag", zxid, event -> events.countDown()));
+    inParallel(5000, index -> watches.add(holder.watch("/flag", zxid, event -> events.countDown())));
     relay.cut();
-    client.create("/flag", EMPTY);
+    eventually(() -> watches.stream().allMatch(watch -> watch.fault().isPresent()));
     relay.heal();
+    eventually(() -> watches.stream().allMatch(watch -> watch.fault().isEmpty()));
+    client.create("/flag", EMPTY);
     events.await();
     assertEquals(200, locks.stream().filter(Lock::isValid).count());
     assertTrue(Thread.getAllStackTraces().size() - threadsBefore < locks.size());
