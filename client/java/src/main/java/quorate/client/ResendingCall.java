@@ -181,6 +181,17 @@ final class ResendingCall<Q, R> extends ForwardingClientCall<Q, R> {
     return !trailers.containsKey(TOKEN) || anyValue(trailers, TOKEN, text::contains);
   }
 
+  /**
+   * Gives a rejection a token that matches no error. The application can still recognise it, for example to reopen a
+   * stream, but a handler that passes it on is not called again.
+   */
+  private static void disown(Metadata trailers) {
+    if (trailers.containsKey(SHARD)) {
+      trailers.discardAll(TOKEN);
+      trailers.put(TOKEN, "rejection-of-another-call");
+    }
+  }
+
   private static boolean anyValue(Metadata trailers, Metadata.Key<String> key, Predicate<String> condition) {
     Iterable<String> values = trailers.getAll(key);
     return values != null && StreamSupport.stream(values.spliterator(), false).anyMatch(condition);
@@ -205,6 +216,7 @@ final class ResendingCall<Q, R> extends ForwardingClientCall<Q, R> {
     public void onClose(Status status, Metadata trailers) {
       Duration delay = status.getCode() == Status.Code.UNAVAILABLE && steps != null ? resendDelay(trailers) : null;
       if (delay == null) {
+        disown(trailers);
         super.onClose(routed.close(status), trailers);
       } else {
         Waits.schedule(delay, () -> Task.THREADS.execute(context.wrap(ResendingCall.this::resend)));

@@ -2,11 +2,16 @@ package quorate.client;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertNotEquals;
+import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import com.google.protobuf.StringValue;
+import io.grpc.CallOptions;
 import io.grpc.InsecureChannelCredentials;
 import io.grpc.Metadata;
 import io.grpc.Status;
+import io.grpc.StatusRuntimeException;
+import io.grpc.stub.ClientCalls;
 import java.net.URI;
 import java.time.Duration;
 import java.util.List;
@@ -90,6 +95,12 @@ class BalancerTest extends RoutingFixture {
     }
     assertEquals("UNAVAILABLE", call(channel, Quorate.key("key")));
     assertTrue(errors.isEmpty());
+    // A handler passes on the rejection of a call that it has made without a key.
+    errors.add(holder.rejection("key"));
+    errors.add(assertThrows(StatusRuntimeException.class,
+        () -> ClientCalls.blockingUnaryCall(channel, METHOD, CallOptions.DEFAULT, StringValue.of(""))));
+    assertTrue(errors.element().getTrailers().containsKey(ResendingCall.SHARD));
+    assertEquals("UNAVAILABLE", call(channel, Quorate.key("key")));
   }
 
   @Test
