@@ -35,6 +35,7 @@ type contender struct {
 }
 
 func (q *contender) create(ctx context.Context, node *holding) error {
+	node.isLock = true
 	known := &node.client.knownLocks
 	if !known.has(q.lock) {
 		// Any rejection may concern only the lock's node, which may exist.
@@ -126,11 +127,11 @@ func (q *contender) advance(ctx context.Context, node *holding, queue *sessionpb
 	switch delay := time.Until(node.term.grantsAt); {
 	case predecessor == "" && delay <= 0:
 		return true, nil
+	case !q.mayWait:
+		return false, ErrLocked
 	case predecessor == "":
 		sleep(ctx, delay)
 		return false, nil
-	case !q.mayWait:
-		return false, ErrLocked
 	default:
 		return false, q.awaitChange(ctx, node, q.lock+"/"+predecessor, queue.Zxid)
 	}

@@ -105,6 +105,8 @@ func (h *handle) hold(node *holding, claim claim) error {
 	if err != nil {
 		return err
 	}
+	node.isHeld.Store(true)
+	defer node.isHeld.Store(false)
 	h.node = node
 	h.held = period.newHeldContext()
 	close(h.task.ready)

@@ -20,8 +20,11 @@ type holding struct {
 	client *Client
 	term   *term
 	// path is the server's, and token is the zxid that created the node.
-	path  string
-	token uint64
+	path   string
+	token  uint64
+	isLock bool
+	// isHeld is set while the application may rely on the node.
+	isHeld atomic.Bool
 	// doubt asks the task to verify the node.
 	doubt      wakeup
 	isReplaced atomic.Bool
@@ -145,7 +148,7 @@ func (n *holding) release() error {
 		}
 	}()
 	var delays backoff
-	for !n.isGone {
+	for began := time.Now(); !n.isGone; {
 		err := n.delete()
 		switch {
 		case err == nil, errors.Is(err, ErrGuardFailed), errors.Is(err, ErrNoNode):
@@ -162,6 +165,9 @@ func (n *holding) release() error {
 			isOrphan = true
 			keeper.update(func() { n.term.orphans++ })
 			keeper.unpin()
+		}
+		if isOrphan && n.isLock {
+			keeper.unblockLock(n.term, time.Since(began))
 		}
 		n.client.faults.report("retrying a release after "+fromStatus(err).Kind.String(), err)
 		sleep(n.client.open, delays.next())

@@ -9,8 +9,13 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
 	"quorate.invalid/quorate"
 	pb "quorate.invalid/quorate/quoratepb"
+	"quorate.invalid/quorate/quoratepb/sessionpb"
 	"quorate.invalid/quorate/quoratetest"
 )
 
@@ -146,4 +151,45 @@ func TestTraceSeesEachRequest(t *testing.T) {
 	f.is(errorOf(client.Get(f.ctx, path)), quorate.ErrNoNode)
 	must(client.Lock(f.ctx, path))
 	f.equal(spans, []string{"get " + path + " false", "lock " + path + " true"})
+}
+
+// stuckStream imitates a member that cannot commit: from the first write on, it responds only to heartbeats.
+type stuckStream struct {
+	grpc.ClientStream
+	stuck context.Context
+	stick context.CancelFunc
+}
+
+func (s stuckStream) SendMsg(message any) error {
+	frame := message.(*sessionpb.ClientFrame)
+	if len(frame.Requests) > 0 && frame.Requests[0].WriteNumber > 0 {
+		s.stick()
+	}
+	if s.stuck.Err() != nil {
+		frame.Requests = nil
+	}
+	return s.ClientStream.SendMsg(frame)
+}
+
+func TestReadsWorkWhileNothingCanBeWritten(t *testing.T) {
+	f := setUp(t)
+	stuck, stick := context.WithCancel(f.ctx)
+	defer stick()
+	intercept := grpc.WithStreamInterceptor(func(
+		ctx context.Context, kind *grpc.StreamDesc, conn *grpc.ClientConn, method string,
+		open grpc.Streamer, options ...grpc.CallOption,
+	) (grpc.ClientStream, error) {
+		if stuck.Err() != nil {
+			return nil, status.Error(codes.Unavailable, "the disks are full")
+		}
+		stream, err := open(ctx, kind, conn, method, options...)
+		return stuckStream{stream, stuck, stick}, err
+	})
+	config := quorate.Config{Endpoints: []string{setting("TEST_MEMBERS")}, DialOptions: []grpc.DialOption{intercept}}
+	writer := f.connect(config)
+	go writer.Set(f.ctx, "/"+f.name, nil, 0)
+	receive(f, stuck.Done())
+	for _, client := range []*quorate.Client{writer, f.connect(config)} {
+		f.equal(must(client.Get(f.ctx, "/"+f.name)).Stat.Version, int32(0))
+	}
 }

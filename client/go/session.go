@@ -45,6 +45,8 @@ type sessionKeeper struct {
 	isUsed     bool
 	idleUntil  time.Time
 	receivedAt time.Time
+	// Until stuckUntil, reads do without the session.
+	stuckUntil time.Time
 	// A refusal keeps all calls off the session. The next two fields do so only while it has no handle.
 	refusedUntil time.Time
 	yieldedUntil time.Time
@@ -61,6 +63,8 @@ type term struct {
 	period *validity
 	// orphans counts the nodes that could not be deleted, and that only the end of the session removes.
 	orphans int
+	// isCondemned ends the session although it has handles.
+	isCondemned bool
 }
 
 func (t *term) id() uint64 { return t.lease.wire.SessionId }
@@ -88,7 +92,7 @@ func (s *sessionKeeper) submit(calls ...*session.Call) error {
 		return ErrClosed
 	}
 	now := time.Now()
-	if calls[0].Session == 0 && !s.takesCalls(now) {
+	if calls[0].Session == 0 && !s.takesCalls(now) || now.Before(s.stuckUntil) && calls[0].IsPlainRead() {
 		return errNoSession
 	}
 	s.isUsed = true
@@ -136,10 +140,30 @@ func (s *sessionKeeper) takesCalls(now time.Time) bool {
 
 // isDispensable reports whether the session should end.
 func (s *sessionKeeper) isDispensable(now time.Time) bool {
+	if s.term != nil && s.term.isCondemned {
+		return s.machine.InFlight() == 0
+	}
 	if s.term == nil || s.pins > 0 || s.machine.Pending() > 0 {
 		return false
 	}
 	return !s.takesCalls(now) || s.machine.Watches() == 0 && now.After(s.idleUntil)
+}
+
+// unblockLock ends a session whose contender cannot be deleted, and so blocks the lock for all clients. Waiters just
+// queue again. Ephemeral nodes are given up only if the denial lasts, and held locks never.
+func (s *sessionKeeper) unblockLock(blocking *term, deniedFor time.Duration) {
+	s.update(func() {
+		if s.term != blocking {
+			return
+		}
+		for _, node := range s.nodes {
+			if node.isHeld.Load() && (node.isLock || deniedFor < blocking.lease.ttl()) {
+				return
+			}
+		}
+		blocking.isCondemned = true
+		s.machine.Pause()
+	})
 }
 
 // update changes the state, and lets the keeper act on it.
@@ -251,9 +275,19 @@ func (s *sessionKeeper) recordFault(failure *Error) {
 			s.refusedUntil = time.Now().Add(sessionPause)
 			s.machine.Flush()
 		}
+		if s.fault != nil || failure == errStalled {
+			s.divertReads()
+		}
 		s.setFault(failure)
 	})
 	s.client.faults.report("the session's stream has ended with "+failure.Kind.String(), failure)
+}
+
+// divertReads keeps reads working in a cluster that cannot commit, as with full disks. Attaching a session is a write,
+// and a session's reads wait for its writes.
+func (s *sessionKeeper) divertReads() {
+	s.stuckUntil = time.Now().Add(time.Second)
+	s.machine.InterruptReads()
 }
 
 func (s *sessionKeeper) setFault(fault error) {

@@ -177,6 +177,9 @@ func (s *sessionKeeper) supervise(ctx context.Context, lease *lease, credential 
 		isStalled := now.Sub(s.receivedAt) > timeout
 		hasHandles := s.pins > 0
 		replyDelay, heartbeatDelay := s.machine.Delays(now)
+		if s.machine.IsWriting() && replyDelay > s.client.config.HealthTimeout {
+			s.divertReads()
+		}
 		s.mu.Unlock()
 
 		if isFinished {

@@ -328,3 +328,14 @@ func TestOneOfManyLocksIsLostAlone(t *testing.T) {
 	f.is(errorOf(f.client.Txn(f.ctx, successor.Guard(), locks[2].Guard())), nil)
 	f.equal(successor.Valid() && locks[2].Valid(), true)
 }
+
+func TestLockPassesOnWithoutTheRightToDelete(t *testing.T) {
+	f := setUp(t)
+	readAndCreate := quorate.WithACL(&pb.AclEntry{Permissions: 5, Scheme: "world", Id: "anyone"})
+	must(f.client.Create(f.ctx, "/lock", nil, readAndCreate))
+	first := must(f.client.Lock(f.ctx, "/lock"))
+	second := inBackground(func() error { return errorOf(f.client.Lock(f.ctx, "/lock")) })
+	f.awaitChildren("/lock", 2)
+	f.is(first.Close(), nil)
+	f.is(receive(f, second), nil)
+}

@@ -44,8 +44,11 @@ type Call struct {
 	isAbandoned bool
 }
 
+// IsPlainRead reports whether the call would have the same result without the session.
+func (c *Call) IsPlainRead() bool { return !c.IsWrite && c.Session == 0 && c.Watch == nil }
+
 func (c *Call) finish(reply *sessionpb.Reply, err error) {
-	// A write that is sent once can fail before its reply arrives.
+	// A call can fail before its reply arrives.
 	if c.Reply != nil || c.Err != nil {
 		return
 	}

@@ -78,6 +78,9 @@ func (m *Machine) Pending() int {
 	return m.InFlight() + m.urgent.Len() + m.ordinary.Len() + m.barriers.Len()
 }
 
+// IsWriting reports whether a write is in flight.
+func (m *Machine) IsWriting() bool { return len(m.writes) > 0 }
+
 // Watches returns the number of watches on the stream.
 func (m *Machine) Watches() int { return len(m.watches) }
 
@@ -370,6 +373,16 @@ func (m *Machine) End() {
 // Flush interrupts the queued calls that are not tied to the session.
 func (m *Machine) Flush() {
 	m.failQueued(ErrInterrupted, func(call *Call) bool { return call.Session == 0 })
+}
+
+// InterruptReads interrupts the plain reads, whether they were sent or not.
+func (m *Machine) InterruptReads() {
+	m.failQueued(ErrInterrupted, (*Call).IsPlainRead)
+	for _, call := range m.reads {
+		if call.IsPlainRead() {
+			call.finish(nil, ErrInterrupted)
+		}
+	}
 }
 
 func (m *Machine) failQueued(err error, matches func(*Call) bool) {

@@ -219,7 +219,7 @@ func TestFaultsNeitherDoubleWritesNorLoseEvents(t *testing.T) {
 		t.Run(strconv.FormatUint(seed, 10), func(t *testing.T) {
 			w := newWorld(t, seed)
 			healthy := []func(){w.connect, w.send, w.serve, w.serve, w.receive, w.consume}
-			fault := func() { w.runRandomly(1, w.disconnect, w.abandonRandom, w.pass, w.pass, w.pass) }
+			fault := func() { w.runRandomly(1, w.disconnect, w.abandonRandom, w.machine.InterruptReads, w.pass, w.pass) }
 			w.runRandomly(600, append(healthy, w.submitRandom, fault)...)
 			w.runRandomly(1500, healthy...)
 
