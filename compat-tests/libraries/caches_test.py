@@ -53,7 +53,7 @@ def test_a_cache_reloads_after_a_gap(cluster, proxy, drivers):
     with proxy.partition(0), grpc.insecure_channel(cluster.endpoints[0]) as channel:
         diverge(cluster, "missed")
         # The change log retains 32 MiB.
-        filler = znodes_pb2.MultiRequest(operations=[{"set": {"path": "/filler", "data": bytes(1000)}}] * 500)
+        filler = znodes_pb2.MultiRequest(operations=[{"set_data": {"path": "/filler", "data": bytes(1000)}}] * 500)
         for _ in range(80):
             znodes_pb2_grpc.ZnodesStub(channel).Multi(filler, timeout=TIMEOUT)
     eventually(lambda: [driver.gaps for driver in watchers], [[f"{ROOT}/first"]] * len(watchers))

@@ -131,7 +131,7 @@ class Callers:
         stop = threading.Event()
 
         def load(caller: Caller) -> None:
-            while not stop.wait(0.005):
+            while not stop.wait(0.02):
                 caller.count(8)
             assert not caller.failures, Counter(caller.failures)
 
