@@ -116,10 +116,10 @@ func (c *grpcCall) record(done balancer.DoneInfo) routing.Outcome {
 func (c *grpcCall) outcomeOfAbandoned(done balancer.DoneInfo) routing.Outcome {
 	isCancelled := status.Code(c.explain(done.Err)) == codes.Canceled
 	switch {
-	// Callers routinely end streams in this way.
-	case c.isStream && (isCancelled || done.BytesReceived):
+	// Callers routinely cancel calls, and let a stream run until its deadline.
+	case isCancelled, c.isStream && done.BytesReceived:
 		return routing.Inconclusive
-	case isCancelled || done.BytesReceived:
+	case done.BytesReceived:
 		return routing.Failure
 	default:
 		return routing.Timeout

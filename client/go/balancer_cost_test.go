@@ -16,7 +16,7 @@ import (
 	"quorate.invalid/quorate/quoratetest"
 )
 
-// The two channels take turns, so that other load on the machine affects both alike. The CPU time includes the servers'.
+// The two channels take turns, so that other load affects both alike. The CPU time includes the servers'.
 func BenchmarkCallBesideGRPCsRoundRobin(b *testing.B) {
 	const batch = 100
 	client := quoratetest.Start(b).Client()

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
@@ -24,11 +25,20 @@ import (
 
 var plaintextCalls = grpc.WithTransportCredentials(insecure.NewCredentials())
 
+// writeThroughStub adds the retries that a stub lacks, and waits until the client's member has applied the write.
+func writeThroughStub[Q, R any](f *fixture, send func(context.Context, Q, ...grpc.CallOption) (R, error), request Q) {
+	f.eventually("the write succeeds", func() bool {
+		_, err := send(f.ctx, request)
+		return err == nil || status.Code(err) == codes.AlreadyExists
+	})
+	must(f.client.Instances(f.ctx, "web"))
+}
+
 // setPolicy takes the policy of the service web in protobuf's text format.
 func (f *fixture) setPolicy(text string) {
 	request := &pb.SetPolicyRequest{Namespace: f.name, Service: "web", Policy: &pb.Policy{}}
 	f.is(prototext.Unmarshal([]byte(text), request.Policy), nil)
-	must(pb.NewRegistryClient(f.client.Conn()).SetPolicy(f.ctx, request))
+	writeThroughStub(f, pb.NewRegistryClient(f.client.Conn()).SetPolicy, request)
 }
 
 // listenAs registers a persistent instance of web, with further fields in protobuf's text format.
@@ -39,7 +49,7 @@ func (f *fixture) listenAs(id, fields string) net.Listener {
 	port := listener.Addr().(*net.TCPAddr).Port
 	text := fmt.Sprintf(`id: %q address: "127.0.0.1" ports {key: "main" value: %d} %s`, id, port, fields)
 	f.is(prototext.Unmarshal([]byte(text), request.Instance), nil)
-	must(pb.NewRegistryClient(f.client.Conn()).Register(f.ctx, request))
+	writeThroughStub(f, pb.NewRegistryClient(f.client.Conn()).Register, request)
 	return listener
 }
 
@@ -59,7 +69,9 @@ func respondWith(id string) func(grpc.ServerStream) error {
 }
 
 func (f *fixture) dialWeb(options ...grpc.DialOption) *grpc.ClientConn {
-	conn := must(f.client.Dial("quorate:///web", options...))
+	// With the race detector on a busy machine, a TLS handshake can exceed the default timeout.
+	slow := grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: time.Minute})
+	conn := must(f.client.Dial("quorate:///web", append(options, slow)...))
 	f.Cleanup(func() { conn.Close() })
 	return conn
 }
@@ -201,12 +213,37 @@ func TestLastChannelToCloseEndsTheServicesStreams(t *testing.T) {
 	f.eventually("nothing is left", func() bool { return !hasGoroutines() })
 }
 
-func TestIdleChannelResumes(t *testing.T) {
+func TestIdleChannelResumesDuringAnOutage(t *testing.T) {
 	f := setUp(t)
 	serveCalls(t, f.listenAs("a", ""), respondWith("a"))
-	conn := f.dialWeb(plaintextCalls, grpc.WithIdleTimeout(100*time.Millisecond))
+	client, proxy := f.connectThroughProxy()
+	defer proxy.heal()
+	must(client.Instances(f.ctx, "web"))
+	conn := must(client.Dial("quorate:///web", plaintextCalls, grpc.WithIdleTimeout(100*time.Millisecond)))
+	defer conn.Close()
 	for range 2 {
 		f.equal(must(identify(f.ctx, conn, "")), "a")
 		f.eventually("the channel is idle", func() bool { return conn.GetState().String() == "IDLE" })
+		proxy.cut()
+	}
+}
+
+func TestCancelledCallsEjectNoInstance(t *testing.T) {
+	f := setUp(t)
+	arrivals := make(chan string, 1)
+	for id, fields := range map[string]string{"primary": "", "standby": "priority: 1"} {
+		serveCalls(t, f.listenAs(id, fields), func(stream grpc.ServerStream) error {
+			arrivals <- id
+			<-stream.Context().Done()
+			return stream.Context().Err()
+		})
+	}
+	conn := f.dialWeb(plaintextCalls)
+	for range 10 {
+		ctx, cancel := context.WithCancel(f.ctx)
+		code := inBackground(func() codes.Code { return codeOfCall(ctx, conn) })
+		f.equal(receive(f, arrivals), "primary")
+		cancel()
+		f.equal(receive(f, code), codes.Canceled)
 	}
 }

@@ -7,11 +7,13 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/attributes"
 	grpcbackoff "google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/resolver"
 
@@ -58,10 +60,15 @@ func (c *Client) Dial(target string, options ...grpc.DialOption) (*grpc.ClientCo
 		return nil, err
 	}
 	// These interceptors come last, so that they see the keys, headers and deadlines that the application's add.
-	return grpc.NewClient(target, append(options,
+	conn, err := grpc.NewClient(target, append(options,
 		grpc.WithDefaultServiceConfig(config),
 		grpc.WithChainUnaryInterceptor(channel.invoke),
 		grpc.WithChainStreamInterceptor(channel.newStream))...)
+	if err != nil {
+		return nil, err
+	}
+	channel.retain = sync.OnceFunc(func() { go channel.retainUntilClosed(conn) })
+	return conn, nil
 }
 
 // serviceConfig returns the default service config among the options, with this library's balancer in it.
@@ -100,6 +107,19 @@ type serviceChannel struct {
 	*caller
 	// lacksTimeout is set while the policy is known to have no timeout, which saves each call a context.
 	lacksTimeout atomic.Bool
+	// retain starts retainUntilClosed when the channel is first used.
+	retain func()
+}
+
+// retainUntilClosed keeps the service's copy while the channel is idle and has no resolver, because the next call may
+// come during an outage.
+func (c *serviceChannel) retainUntilClosed(conn *grpc.ClientConn) {
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	go c.client.followTables(ctx, c.routesKey, func(*routing.Table) {}, func(error) {})
+	for state := conn.GetState(); state != connectivity.Shutdown; state = conn.GetState() {
+		conn.WaitForStateChange(ctx, state)
+	}
 }
 
 // resolution is what the resolver passes to the balancer, as the attribute resolutionKey.
@@ -117,6 +137,7 @@ func (c *serviceChannel) OverrideAuthority(resolver.Target) string { return c.na
 func (c *serviceChannel) Build(
 	_ resolver.Target, conn resolver.ClientConn, _ resolver.BuildOptions,
 ) (resolver.Resolver, error) {
+	c.retain()
 	update := func(table *routing.Table) {
 		// An error only asks for another resolution, which the next update brings.
 		_ = conn.UpdateState(resolver.State{Attributes: attributes.New(resolutionKey{}, &resolution{c, table})})

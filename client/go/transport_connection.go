@@ -113,11 +113,11 @@ func (c *httpConnection) send(request *http.Request, picked routing.Attempt) (*h
 }
 
 func outcomeOfError(ctx context.Context, err error) routing.Outcome {
-	if _, wasUnsent := errors.AsType[unsentError](err); wasUnsent {
-		return routing.Inconclusive
-	}
-	if errors.Is(context.Cause(ctx), context.DeadlineExceeded) {
+	if errors.Is(errors.Join(ctx.Err(), context.Cause(ctx)), context.DeadlineExceeded) {
 		return routing.Timeout
+	}
+	if _, wasUnsent := errors.AsType[unsentError](err); wasUnsent || ctx.Err() != nil {
+		return routing.Inconclusive
 	}
 	return routing.Failure
 }
