@@ -1,0 +1,83 @@
+"""The counter examples in Go, Java and Rust serve one service together."""
+
+import os
+import signal
+import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from cluster import Cluster
+from polling import eventually
+
+KEYS = [f"key-{number}" for number in range(16)]
+ROUNDS = 10
+PROGRAMS = {language: f"{os.environ['DRIVERS']}/{language}-counter" for language in ("go", "java")}
+PROGRAMS["rust"] = os.environ["SHARDED_COUNTER"]
+
+
+class Service:
+    def __init__(self, stack, members):
+        self.stack = stack
+        self.cluster = stack.enter_context(Cluster(members))
+        self.endpoints = ",".join(self.cluster.endpoints)
+        self.count = 0
+
+    def start(self, language, id):
+        instance = self.stack.enter_context(subprocess.Popen([PROGRAMS[language], "serve", self.endpoints, id]))
+        self.stack.callback(instance.kill)
+        eventually(lambda: self.holds_shards(id), True, interval=0.25)
+        return instance
+
+    def holds_shards(self, id):
+        located = self.cluster.cli.attempt("ring", "locate", "counter", *map(str, range(200))).stdout.splitlines()
+        return any(line.split()[2:3] == [id] for line in located)
+
+    def increment(self, language):
+        """Fails if a call fails, or if an increment is lost or repeated."""
+        output = subprocess.check_output([PROGRAMS[language], "increment", self.endpoints, *KEYS * ROUNDS], text=True)
+        assert output.splitlines() == [f"{key} {self.count + round + 1}" for round in range(ROUNDS) for key in KEYS]
+        self.count += ROUNDS
+
+    def await_total(self):
+        eventually(lambda: self.cluster.cli.run("get", "/counter-total").strip(), str(self.count * len(KEYS)))
+
+
+def test_no_call_fails_in_a_rolling_deploy_with_killed_members(stack):
+    service = Service(stack, 3)
+    old = {language: service.start(language, f"{language}-old") for language in ("go", "java")}
+    deployed = threading.Event()
+
+    def keep_calling():
+        while not deployed.is_set():
+            service.increment("go")
+
+    with ThreadPoolExecutor() as pool:
+        calls = pool.submit(keep_calling)
+        try:
+            for language, instance in old.items():
+                service.start(language, f"{language}-new")
+                instance.terminate()
+                # The JVM reports the signal even after its shutdown hooks have finished.
+                assert instance.wait() in (0, 128 + signal.SIGTERM)
+            for member in range(3):
+                service.cluster.kill(member)
+                goal = service.count + 2 * ROUNDS
+                eventually(lambda goal=goal: service.count >= goal or calls.done(), True)
+                service.cluster.start(member)
+                service.cluster.wait_until_ready(member)
+        finally:
+            deployed.set()
+        calls.result()
+    service.increment("java")
+    service.await_total()
+
+
+@pytest.mark.skipif(not PROGRAMS["rust"], reason="SHARDED_COUNTER is empty")
+def test_each_language_calls_the_instances_of_all(stack):
+    service = Service(stack, 1)
+    for language in PROGRAMS:
+        service.start(language, language)
+    for language in PROGRAMS:
+        service.increment(language)
+    service.await_total()
