@@ -6,7 +6,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
-from kazoo.client import KazooClient  # type: ignore[import]
+from kazoo.client import KazooClient  # type: ignore[import, unused-ignore]
 
 import quorate
 
