@@ -24,8 +24,11 @@ class NodeEvents extends WatchTable.Entry {
   private final Watch watch;
   private final BiConsumer<WatchEvent, Reply> listener;
   private boolean isCancelled;
+  /** The last read, which has shown that the node's earlier values are gone. */
+  private volatile String lastReadPath;
+  private volatile long lastReadMzxid;
 
-  /** For an event without its value, the listener also gets a later read of the node, or null if that has failed. */
+  /** For an event without its value, the listener also gets a later read of the node, or null if there was none. */
   NodeEvents(Nodes nodes, Watch watch, String path, WatchKind kind, long zxid, BiConsumer<WatchEvent, Reply> to) {
     super(AddWatch.newBuilder().setPath(nodes.chroot.toServer(path)).setKind(kind).setWithValue(true), zxid);
     this.nodes = nodes;
@@ -74,7 +77,11 @@ class NodeEvents extends WatchTable.Entry {
       // The read waits for its turn, so that a slow listener's backlog holds no large values.
       var node = new CompletableFuture<Reply>();
       watch.mailbox.postWait(() -> {
-        nodes.session.calls.loop.execute(() -> fetch(event.getPath(), node));
+        if (needsValue(event)) {
+          nodes.session.calls.loop.execute(() -> fetch(event.getPath(), node));
+        } else {
+          node.complete(null);
+        }
         return node;
       });
       watch.mailbox.post(() -> listener.accept(event, node.join()));
@@ -106,11 +113,20 @@ class NodeEvents extends WatchTable.Entry {
     watch.failed(error, this::subscribe);
   }
 
+  /** Returns whether the event's large value is worth a read. It runs in the mailbox, just before the listener. */
+  boolean needsValue(WatchEvent event) {
+    return !event.getPath().equals(lastReadPath) || event.getPosition().getZxid() >= lastReadMzxid;
+  }
+
   /** Handles a value that cannot be read. The event is then delivered without it. */
   void onUnreadable(QuorateException error) {}
 
   private void fetch(String path, CompletableFuture<Reply> node) {
-    nodes.get(path).start().then(node::complete, error -> {
+    nodes.get(path).start().then(reply -> {
+      lastReadPath = path;
+      lastReadMzxid = reply.getRead().getData().getStat().getMzxid();
+      node.complete(reply);
+    }, error -> {
       if (!Retries.isFinal(error, Retries.Phase.CALLING) && !watch.mailbox.isClosed()) {
         fetch(path, node);
         return;

@@ -122,8 +122,7 @@ public final class TreeCache implements AutoCloseable {
   private void apply(WatchEvent event, Reply read) {
     String path = event.getPath();
     // An older event would take the node back in time.
-    boolean isKnown = event.getPosition().getZxid() <= readAt.getOrDefault(path, 0L);
-    if (isKnown || event.getKind() == EventKind.EVENT_KIND_NODE_CHILDREN_CHANGED) {
+    if (isKnown(event) || event.getKind() == EventKind.EVENT_KIND_NODE_CHILDREN_CHANGED) {
       return;
     }
     readAt.remove(path);
@@ -136,6 +135,10 @@ public final class TreeCache implements AutoCloseable {
       readAt.put(path, read.getZxid());
       put(new Node(path, fetched.getData(), fetched.getStat()));
     }
+  }
+
+  private boolean isKnown(WatchEvent event) {
+    return event.getPosition().getZxid() <= readAt.getOrDefault(event.getPath(), 0L);
   }
 
   private void put(Node node) {
@@ -167,6 +170,12 @@ public final class TreeCache implements AutoCloseable {
     Events(long zxid) {
       super(source, watch, root, isRecursive ? WatchKind.WATCH_KIND_RECURSIVE : WatchKind.WATCH_KIND_PERSISTENT, zxid,
           TreeCache.this::apply);
+    }
+
+    /** With a read for each event, a node that changes more than once a round trip would delay the copy for ever. */
+    @Override
+    boolean needsValue(WatchEvent event) {
+      return !isKnown(event);
     }
 
     @Override
