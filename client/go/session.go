@@ -318,6 +318,8 @@ func (s *sessionKeeper) endTerm() {
 func (s *sessionKeeper) retire() {
 	lease := s.term.lease
 	hasNodes := s.pins > 0 || s.term.orphans > 0
+	// Once its validity has lapsed, the session is about to expire anyway.
+	timeout := max(time.Until(s.machine.ValidUntil()), s.client.config.HealthTimeout)
 	s.endTerm()
 	s.tasks.Go(func() {
 		// An empty session blocks no other client, so it must not delay Close for long.
@@ -325,7 +327,7 @@ func (s *sessionKeeper) retire() {
 			_ = lease.releaseWithin(time.Second)
 			return
 		}
-		err := lease.releaseWithin(lease.ttl())
+		err := lease.releaseWithin(timeout)
 		s.update(func() { s.closeErr = err })
 	})
 }

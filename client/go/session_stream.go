@@ -180,6 +180,10 @@ func (s *sessionKeeper) supervise(ctx context.Context, lease *lease, credential 
 		if s.machine.IsWriting() && replyDelay > s.client.config.HealthTimeout {
 			s.divertReads()
 		}
+		// A stream's requests cannot be cancelled, so large replies can fill it long after their callers have left.
+		if max(replyDelay, heartbeatDelay) > responseDelayMax && s.machine.HasAbandonedReads() {
+			s.divertReads()
+		}
 		s.mu.Unlock()
 
 		if isFinished {

@@ -81,6 +81,16 @@ func (m *Machine) Pending() int {
 // IsWriting reports whether a write is in flight.
 func (m *Machine) IsWriting() bool { return len(m.writes) > 0 }
 
+// HasAbandonedReads reports whether the stream still owes replies that no caller waits for.
+func (m *Machine) HasAbandonedReads() bool {
+	for _, call := range m.reads {
+		if call.isAbandoned {
+			return true
+		}
+	}
+	return false
+}
+
 // Watches returns the number of watches on the stream.
 func (m *Machine) Watches() int { return len(m.watches) }
 
