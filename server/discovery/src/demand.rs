@@ -27,6 +27,8 @@ const CALLERS_MAX: usize = 1_000;
 
 /// The name of the node with the last load. The dot keeps callers from having that name.
 const LAST_LOAD: &str = "last.load";
+/// Precedes the value of each further load. Older members would count a plain number there as waiting requests.
+const LOAD_PREFIX: &str = "load=";
 /// How long the last load is kept after the autoscaler's last request, in milliseconds: a day.
 const LAST_LOAD_TTL_MS: i64 = 86_400_000;
 /// The most loads that are stored for one service. Each kind of trigger has two.
@@ -148,7 +150,8 @@ impl Demand {
     ) -> Result<(), Error> {
         let parent = demand_path(service);
         let path = format!("{parent}/{name}");
-        let data = Some(value.to_string().into());
+        let prefix = if name.starts_with(LAST_LOAD) && name != LAST_LOAD { LOAD_PREFIX } else { "" };
+        let data = Some(format!("{prefix}{value}").into());
         match self.coordinator.system().set_status_node(&path, data.clone(), identities).await {
             Err(error) if error.kind == ErrorKind::NoNode => {}
             outcome => return outcome,
@@ -195,7 +198,7 @@ impl Demand {
         let list = ReadRequest::list(parent, ChildFields::ALL);
         let children = children_or_empty(self.coordinator.system().read_as_superuser(&list))?;
         let report = |child: quorate_core::operations::reply::Child| {
-            let waiting = str::from_utf8(&child.data?).ok()?.parse().ok()?;
+            let waiting = str::from_utf8(&child.data?).ok()?.trim_start_matches(LOAD_PREFIX).parse().ok()?;
             Some((child.name, waiting, child.stat?.mtime.0))
         };
         Ok(children.into_iter().filter_map(report).collect())
