@@ -26,8 +26,15 @@ use crate::home::expand_home;
 use crate::output::Output;
 use crate::values::AuthArgument;
 
+/// Repeats `QUORATE_CLUSTER` if a parent command has set that only as a default.
+const INHERITED: &str = "QUORATE_INHERITED_CLUSTER";
+
 /// Fills in unset global options from the cluster selected by `--cluster` or by `current` in the file.
 pub fn apply_config_file(global: &mut GlobalArguments, given: &ArgMatches) -> Outcome {
+    // A child that gives its own endpoints must not use the parent's TLS files there.
+    if is_given(given, "endpoints") && !is_flag(given, "named_cluster") {
+        global.cluster.take_if(|name| std::env::var(INHERITED).is_ok_and(|inherited| inherited == *name));
+    }
     global.is_cluster_chosen = global.cluster.is_some() || is_given(given, "endpoints");
     if is_flag(given, "tls_key")
         && global.tls.tls_cert.is_none()
@@ -96,11 +103,13 @@ fn child_environment(
     ];
     // The name lets a nested `quorate` read the settings that are not exported from the file.
     let mut environment = vec![("QUORATE_CLUSTER", name.clone())];
+    let passes_endpoints = is_given(given, "endpoints");
+    environment.push((INHERITED, if passes_endpoints { String::new() } else { name.clone() }));
     // With either variable, a nested `quorate` would not take the credential from the file.
     let auth_file = auth_file.filter(|_| is_exported("endpoints") || is_exported("auth"));
     environment.extend(auth_file.map(|path| ("QUORATE_AUTH", format!("@{}", path.display()))));
     for (option, variable, value) in replacements {
-        if is_exported(option) {
+        if is_exported(option) || option == "endpoints" && passes_endpoints {
             environment.extend(value.map(|value| (variable, value)));
         }
     }
@@ -198,6 +207,7 @@ mod tests {
         let given = command.try_get_matches_from("quorate --cluster prod get /a".split(' ')).expect("parses");
         let expected = [
             ("QUORATE_CLUSTER", "prod"),
+            (INHERITED, ""),
             ("QUORATE_ENDPOINTS", "p:1,p:2"),
             ("QUORATE_TLS_CERT", "/a/own.pem"),
             ("QUORATE_TLS_KEY", "/a/own.pem"),

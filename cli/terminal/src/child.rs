@@ -58,7 +58,7 @@ pub async fn run_with_input(
     environment: &[(&str, String)],
     input: &[u8],
 ) -> Outcome<Outcome> {
-    let signals = Signals::for_job()?;
+    let signals = Signals::for_repeated_job()?;
     let spawned = prepare(command, environment)?.stdin(Stdio::piped()).spawn();
     let mut child = spawned.map_err(|error| Failure::other(format!("cannot run {}: {error}", command[0])))?;
     let pipe = child.stdin.take();

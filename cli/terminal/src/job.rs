@@ -61,10 +61,18 @@ impl Signals {
         Ok(Signals { listeners })
     }
 
+    /// Listens for the signals of a job that this process outlives. Handlers stay installed, so one for SIGQUIT or SIGTSTP
+    /// would make the process ignore that signal between jobs.
+    pub fn for_repeated_job() -> Outcome<Signals> {
+        let mut signals = Signals::new()?;
+        signals.listeners.extend([listen(Kind::CONT)?, listen(Kind::CHILD)?]);
+        Ok(signals)
+    }
+
     /// Listens for the termination signals and the job control signals.
     pub fn for_job() -> Outcome<Signals> {
-        let mut signals = Signals::new()?;
-        for kind in [Kind::CONT, Kind::CHILD, Kind::QUIT, Kind::USR1, Kind::USR2] {
+        let mut signals = Signals::for_repeated_job()?;
+        for kind in [Kind::QUIT, Kind::USR1, Kind::USR2] {
             signals.listeners.push(listen(kind)?);
         }
         // If the command does not get the terminal, Ctrl-Z reaches only this process, so listen for
