@@ -27,7 +27,7 @@ use crate::registry::{Entry, Service, View};
 use crate::sync::{OwnedTask, locked};
 
 /// The delays between attempts to connect to an instance.
-const RECONNECT: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
+const RECONNECT: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 /// How often an instance's weight is recomputed during slow start.
 const SLOW_START_TICK: Duration = Duration::from_millis(250);
 /// The maximum time for which outlier detection ejects an instance, as a multiple of the base ejection time.
