@@ -90,7 +90,7 @@ fn bad_input_gets_an_error_that_names_the_field_or_limit() {
         ("GET /v1/health/state/fine", 400, "state"),
         ("GET /v1/catalog/services?dc=other", 400, "consul_datacenter"),
         ("GET /v1/catalog/services?ns=A_B", 400, "ns"),
-        ("GET /v1/agent/services?filter=Port==1", 400, "filter is not supported"),
+        ("GET /v1/agent/services?filter=Prot==1", 400, "Prot"),
         ("PUT /v1/agent/service/maintenance/web", 400, "enable"),
         ("PUT /v1/agent/check/pass/unknown", 404, "does not have associated TTL"),
         ("GET /v1/agent/service/deregister/web", 405, "PUT"),
