@@ -708,8 +708,12 @@ type Diagnostics struct {
 	IssuerProblems []string `protobuf:"bytes,16,rep,name=issuer_problems,json=issuerProblems,proto3" json:"issuer_problems,omitempty"`
 	// The security settings that should be the same on all members, each as `KEY = VALUE`. Empty before release 0.7.0.
 	SecuritySettings []string `protobuf:"bytes,18,rep,name=security_settings,json=securitySettings,proto3" json:"security_settings,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// The changes of leader that the member has seen in the last 15 minutes.
+	RecentElections uint64 `protobuf:"varint,19,opt,name=recent_elections,json=recentElections,proto3" json:"recent_elections,omitempty"`
+	// The audit records that the member has dropped in the last hour.
+	RecentlyLostAuditRecords uint64 `protobuf:"varint,20,opt,name=recently_lost_audit_records,json=recentlyLostAuditRecords,proto3" json:"recently_lost_audit_records,omitempty"`
+	unknownFields            protoimpl.UnknownFields
+	sizeCache                protoimpl.SizeCache
 }
 
 func (x *Diagnostics) Reset() {
@@ -866,6 +870,20 @@ func (x *Diagnostics) GetSecuritySettings() []string {
 		return x.SecuritySettings
 	}
 	return nil
+}
+
+func (x *Diagnostics) GetRecentElections() uint64 {
+	if x != nil {
+		return x.RecentElections
+	}
+	return 0
+}
+
+func (x *Diagnostics) GetRecentlyLostAuditRecords() uint64 {
+	if x != nil {
+		return x.RecentlyLostAuditRecords
+	}
+	return 0
 }
 
 // A member's repairs within the last week.
@@ -1610,9 +1628,13 @@ type Resources struct {
 	// The number of open file descriptors. Each client connection uses one.
 	OpenFiles uint64 `protobuf:"varint,3,opt,name=open_files,json=openFiles,proto3" json:"open_files,omitempty"`
 	// The limit on open file descriptors.
-	OpenFilesMax  uint64 `protobuf:"varint,4,opt,name=open_files_max,json=openFilesMax,proto3" json:"open_files_max,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	OpenFilesMax uint64 `protobuf:"varint,4,opt,name=open_files_max,json=openFilesMax,proto3" json:"open_files_max,omitempty"`
+	// By how much the member's memory can grow before it rejects writes that grow the state.
+	MemoryRoomBytes uint64 `protobuf:"varint,5,opt,name=memory_room_bytes,json=memoryRoomBytes,proto3" json:"memory_room_bytes,omitempty"`
+	// The member's resident memory plus that room. 0 if both are unknown, as before release 0.8.0.
+	MemoryUsableBytes uint64 `protobuf:"varint,6,opt,name=memory_usable_bytes,json=memoryUsableBytes,proto3" json:"memory_usable_bytes,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *Resources) Reset() {
@@ -1669,6 +1691,20 @@ func (x *Resources) GetOpenFiles() uint64 {
 func (x *Resources) GetOpenFilesMax() uint64 {
 	if x != nil {
 		return x.OpenFilesMax
+	}
+	return 0
+}
+
+func (x *Resources) GetMemoryRoomBytes() uint64 {
+	if x != nil {
+		return x.MemoryRoomBytes
+	}
+	return 0
+}
+
+func (x *Resources) GetMemoryUsableBytes() uint64 {
+	if x != nil {
+		return x.MemoryUsableBytes
 	}
 	return 0
 }
@@ -4146,7 +4182,7 @@ const file_quorate_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"_leader_idB\x15\n" +
 	"\x13_certificate_end_msB\x11\n" +
-	"\x0f_reaches_leader\"\xc4\x06\n" +
+	"\x0f_reaches_leader\"\xae\a\n" +
 	"\vDiagnostics\x12!\n" +
 	"\fstale_reason\x18\x01 \x01(\tR\vstaleReason\x12\x1d\n" +
 	"\n" +
@@ -4170,7 +4206,9 @@ const file_quorate_v1_cluster_proto_rawDesc = "" +
 	"\x13has_unfinished_move\x18\x0e \x01(\bR\x11hasUnfinishedMove\x12;\n" +
 	"\x17snapshot_received_bytes\x18\x0f \x01(\x04H\x01R\x15snapshotReceivedBytes\x88\x01\x01\x12'\n" +
 	"\x0fissuer_problems\x18\x10 \x03(\tR\x0eissuerProblems\x12+\n" +
-	"\x11security_settings\x18\x12 \x03(\tR\x10securitySettingsB\n" +
+	"\x11security_settings\x18\x12 \x03(\tR\x10securitySettings\x12)\n" +
+	"\x10recent_elections\x18\x13 \x01(\x04R\x0frecentElections\x12=\n" +
+	"\x1brecently_lost_audit_records\x18\x14 \x01(\x04R\x18recentlyLostAuditRecordsB\n" +
 	"\n" +
 	"\b_sync_usB\x1a\n" +
 	"\x18_snapshot_received_bytes\"P\n" +
@@ -4243,13 +4281,15 @@ const file_quorate_v1_cluster_proto_rawDesc = "" +
 	"\x04what\x18\x04 \x01(\tR\x04what\x12\x16\n" +
 	"\x06remedy\x18\x05 \x01(\tR\x06remedyB\f\n" +
 	"\n" +
-	"_member_id\"\xa6\x01\n" +
+	"_member_id\"\x82\x02\n" +
 	"\tResources\x12&\n" +
 	"\x0fdisk_free_bytes\x18\x01 \x01(\x04R\rdiskFreeBytes\x12,\n" +
 	"\x12disk_reserve_bytes\x18\x02 \x01(\x04R\x10diskReserveBytes\x12\x1d\n" +
 	"\n" +
 	"open_files\x18\x03 \x01(\x04R\topenFiles\x12$\n" +
-	"\x0eopen_files_max\x18\x04 \x01(\x04R\fopenFilesMax\"\x82\x01\n" +
+	"\x0eopen_files_max\x18\x04 \x01(\x04R\fopenFilesMax\x12*\n" +
+	"\x11memory_room_bytes\x18\x05 \x01(\x04R\x0fmemoryRoomBytes\x12.\n" +
+	"\x13memory_usable_bytes\x18\x06 \x01(\x04R\x11memoryUsableBytes\"\x82\x01\n" +
 	"\x06Backup\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\atime_ms\x18\x02 \x01(\x03R\x06timeMs\x12\x12\n" +

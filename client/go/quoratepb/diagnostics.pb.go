@@ -1344,7 +1344,9 @@ func (x *ListChangesRequest) GetLimit() uint32 {
 type ListChangesResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Entries of the audit log as JSON, oldest first. A transaction lists only its operations on this node.
-	Entries       []string `protobuf:"bytes,1,rep,name=entries,proto3" json:"entries,omitempty"`
+	Entries []string `protobuf:"bytes,1,rep,name=entries,proto3" json:"entries,omitempty"`
+	// A sentence for each reason why the entries may not be the node's whole history.
+	Gaps          []string `protobuf:"bytes,2,rep,name=gaps,proto3" json:"gaps,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1382,6 +1384,13 @@ func (*ListChangesResponse) Descriptor() ([]byte, []int) {
 func (x *ListChangesResponse) GetEntries() []string {
 	if x != nil {
 		return x.Entries
+	}
+	return nil
+}
+
+func (x *ListChangesResponse) GetGaps() []string {
+	if x != nil {
+		return x.Gaps
 	}
 	return nil
 }
@@ -1500,9 +1509,10 @@ const file_quorate_v1_diagnostics_proto_rawDesc = "" +
 	"\f_duration_ms\">\n" +
 	"\x12ListChangesRequest\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x14\n" +
-	"\x05limit\x18\x02 \x01(\rR\x05limit\"/\n" +
+	"\x05limit\x18\x02 \x01(\rR\x05limit\"C\n" +
 	"\x13ListChangesResponse\x12\x18\n" +
-	"\aentries\x18\x01 \x03(\tR\aentriesB\x16Z\x14quorate/v1;quoratev1b\x06proto3"
+	"\aentries\x18\x01 \x03(\tR\aentries\x12\x12\n" +
+	"\x04gaps\x18\x02 \x03(\tR\x04gapsB\x16Z\x14quorate/v1;quoratev1b\x06proto3"
 
 var (
 	file_quorate_v1_diagnostics_proto_rawDescOnce sync.Once
