@@ -45,6 +45,10 @@ class Caller:
         self.process.kill()
         self.process.wait()
 
+    def restart(self) -> None:
+        self.close()
+        self._start()
+
     def command(self, *words: object) -> list[str]:
         with self.mutex:
             print(*words, file=self.process.stdin, flush=True)
@@ -53,8 +57,7 @@ class Caller:
             reply = readable[0].readline().split() if readable else []
             if reply[:1] != ["ok"]:
                 # Later scenarios get a new process.
-                self.close()
-                self._start()
+                self.restart()
                 raise AssertionError(f"the caller has exited or hung during `{words[0]}`")
         return reply[1:]
 

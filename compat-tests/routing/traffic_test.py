@@ -144,7 +144,7 @@ def test_a_linked_cluster_is_the_last_resort(stack, cluster, service, callers):
 
 
 @covers(UNREACHABLE)
-def test_the_loss_of_a_zone_with_quorate_in_it_fails_no_call(cluster, service, callers, others):
+def test_the_loss_of_a_zone_with_quorate_in_it_fails_no_call(stack, cluster, service, callers, others):
     service.policy("--zone-aware=true")
     near = [service.add(name, "--zone=near") for name in "ab"]
     for name in "cd":
@@ -152,6 +152,9 @@ def test_the_loss_of_a_zone_with_quorate_in_it_fails_no_call(cluster, service, c
     for group in (callers, others):
         group.open()
         group.follow_traffic("a", "b")
+    # The outage may end a session, without which Rust and Python cannot open the next scenario's service.
+    for caller in callers.members + others.members:
+        stack.callback(caller.restart)
     cluster.kill(0)
     try:
         for instance in near:
