@@ -179,6 +179,7 @@ func (s *sessionKeeper) pin() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.pins++
+	s.machine.SetHolders(true)
 	if s.term == nil {
 		s.wake.notify()
 	}
@@ -188,6 +189,7 @@ func (s *sessionKeeper) unpin() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.pins--
+	s.machine.SetHolders(s.pins > 0)
 }
 
 // awaitValid returns the session once it is valid, or else the next fault. The caller must have pinned it.

@@ -39,6 +39,7 @@ type Machine struct {
 	validUntil time.Time
 	isAttached bool
 	isPaused   bool
+	hasHolders bool
 
 	// Each queued call has a waiting goroutine or an ended watch, which bounds the queues.
 	urgent, ordinary list.List
@@ -138,6 +139,9 @@ func (m *Machine) Forget(watch *Watch) bool {
 // Pause keeps the queued calls for the next stream.
 func (m *Machine) Pause() { m.isPaused = true }
 
+// SetHolders says whether a lock or a node depends on the session.
+func (m *Machine) SetHolders(hasHolders bool) { m.hasHolders = hasHolders }
+
 // Connect returns the first frame of a stream. It names no zxid: attaching is a write, after which the member has all
 // that the client has seen, and a cluster that was set up again would never reach the zxid.
 func (m *Machine) Connect(timeoutMs uint32) *sessionpb.ClientFrame {
@@ -195,7 +199,7 @@ func (m *Machine) NextFrame(now time.Time) *sessionpb.ClientFrame {
 		return nil
 	}
 	var heartbeat *sessionpb.Heartbeat
-	if now.Sub(m.heartbeatAt) >= min(m.timeout/5, heartbeatIntervalMax) {
+	if now.Sub(m.heartbeatAt) >= m.heartbeatInterval() {
 		m.heartbeatAt = now
 		m.lastHeartbeat++
 		m.heartbeats = append(m.heartbeats[max(0, len(m.heartbeats)+1-heartbeatsMax):], now)
@@ -213,6 +217,14 @@ func (m *Machine) NextFrame(now time.Time) *sessionpb.ClientFrame {
 		return nil
 	}
 	return &sessionpb.ClientFrame{Requests: requests, Heartbeat: heartbeat, Acknowledged: m.acknowledged}
+}
+
+// heartbeatInterval is shorter for holders, because it is taken from the longest outage that they survive.
+func (m *Machine) heartbeatInterval() time.Duration {
+	if m.hasHolders {
+		return min(m.timeout/10, heartbeatIntervalMax)
+	}
+	return min(m.timeout/5, heartbeatIntervalMax)
 }
 
 // takeRequests puts writes before reads, which then need no round trip to a quorum. No write depends on an unsent read.

@@ -257,6 +257,19 @@ func TestReleaseAndHeartbeatOvertakeAFullWindow(t *testing.T) {
 	}
 }
 
+func TestHoldersAlwaysHaveMostOfTheTimeoutLeft(t *testing.T) {
+	w := newWorld(t, 0)
+	w.connect()
+	w.machine.SetHolders(true)
+	for range 100 {
+		w.now = w.now.Add(timeout / 100)
+		if left := w.machine.ValidUntil().Sub(w.now); left < timeout*8/10 {
+			t.Fatalf("an outage of %v would cost the locks", left)
+		}
+		w.runRandomly(100, w.send, w.serve, w.receive)
+	}
+}
+
 func TestWriteAfterAPauseWaitsForTheNextSession(t *testing.T) {
 	w := newWorld(t, 0)
 	w.connect()
