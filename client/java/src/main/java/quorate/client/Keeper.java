@@ -36,7 +36,11 @@ final class Keeper<N extends LeasedNode> {
   }
 
   void close() {
-    Waits.awaitQuietly(calls.ttl.dividedBy(2), task.stop());
+    var released = task.stop();
+    if (!current.isWorker()) {
+      current.awaitWork();
+      Waits.awaitQuietly(calls.ttl.dividedBy(2), released);
+    }
   }
 
   private void stop() {

@@ -37,7 +37,10 @@ public final class LeaderLoop implements AutoCloseable {
     return keeper.fault();
   }
 
-  /** Leaves the election. A running job is interrupted, and gets a tenth of the TTL before the next leader starts. */
+  /**
+   * Leaves the election. A running job is interrupted, and the next leader starts once it has returned. This waits for
+   * the job for at most the client's timeout, and for the release for half the TTL. In the job, it does not wait.
+   */
   @Override
   public void close() {
     keeper.close();
@@ -46,13 +49,6 @@ public final class LeaderLoop implements AutoCloseable {
   private static CompletableFuture<Void> startTerm(String path, Lock leadership, Job job) {
     var returned = new CompletableFuture<Void>();
     Thread thread = Task.daemons("quorate-leader").newThread(() -> {
-      // The release waits for this callback. If the term is over already, it runs on this very thread.
-      Thread own = Thread.currentThread();
-      leadership.lost().thenRun(() -> {
-        if (Thread.currentThread() != own) {
-          returned.join();
-        }
-      });
       try {
         if (leadership.isValid()) {
           job.run(leadership);
@@ -64,6 +60,7 @@ public final class LeaderLoop implements AutoCloseable {
         leadership.task.stop();
       }
     });
+    leadership.keepFor(thread, returned);
     thread.start();
     leadership.ended.thenRun(thread::interrupt);
     return returned;

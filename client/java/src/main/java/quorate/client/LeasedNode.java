@@ -19,6 +19,10 @@ public abstract sealed class LeasedNode extends Holding implements AutoCloseable
   private final Loop loop;
   /** Completes when the holder has stopped working. */
   private final CompletableFuture<Void> stopped = new CompletableFuture<>();
+  /** The thread of a leader's job, or null. */
+  private volatile Thread worker;
+  /** The release waits for this without a time limit. */
+  private volatile CompletableFuture<Void> work = CompletableFuture.completedFuture(null);
   private Operation creation;
   private boolean isReleasing;
   private QuorateException failure;
@@ -51,6 +55,10 @@ public abstract sealed class LeasedNode extends Holding implements AutoCloseable
     if (ended.isDone()) {
       stopped.complete(null);
     }
+    // A job that closes its own leadership resigns before it returns.
+    if (isWorker()) {
+      work.complete(null);
+    }
     Waits.awaitQuietly(session.calls.ttl.dividedBy(2), task.stop());
   }
 
@@ -70,9 +78,23 @@ public abstract sealed class LeasedNode extends Holding implements AutoCloseable
     task.start(() -> {
       session.nodes.add(this);
       rejoin();
-      // The release lets the next holder start. So this one first gets the time to stop that an expiry would leave it.
-      ended.thenRunAsync(() -> loop.atMost(session.ttl().dividedBy(10), stopped).thenRun(this::release), loop);
+      ended.thenRunAsync(this::releaseWhenStopped, loop);
     }, this::stop);
+  }
+
+  /** Keeps the node, even after the handle has ended, until the job on {@code thread} has returned. */
+  final void keepFor(Thread thread, CompletableFuture<Void> returned) {
+    work = returned.copy();
+    worker = thread;
+  }
+
+  /** Returns whether the release waits for the current thread, which therefore must not wait for the release. */
+  final boolean isWorker() {
+    return worker == Thread.currentThread();
+  }
+
+  final void awaitWork() {
+    Waits.awaitQuietly(session.calls.timeout, work);
   }
 
   /** Returns whether the node is held by {@code heldBy}. Fails unless the cluster responds by {@code startedBy}. */
@@ -214,6 +236,16 @@ public abstract sealed class LeasedNode extends Holding implements AutoCloseable
         granted.completeExceptionally(error);
         task.established.completeExceptionally(error);
       });
+    }
+  }
+
+  /** The release lets the next holder start. So this one first gets the time to stop that an expiry would leave it. */
+  private void releaseWhenStopped() {
+    var told = loop.atMost(session.ttl().dividedBy(10), stopped);
+    if (work.isDone()) {
+      told.thenRun(this::release);
+    } else {
+      told.runAfterBothAsync(work, this::release, loop);
     }
   }
 

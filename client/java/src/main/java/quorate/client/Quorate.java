@@ -395,7 +395,7 @@ public final class Quorate implements AutoCloseable {
 
   /**
    * Closes all of the client's watches, locks, nodes and registrations, and waits for that for at most the timeout.
-   * Listeners and shutdown hooks may call this. In a {@link ShardListener}, it does not wait.
+   * Listeners and shutdown hooks may call this. In a {@link ShardListener} or a leader's job, it does not wait.
    */
   @Override
   public void close() {
@@ -412,7 +412,8 @@ public final class Quorate implements AutoCloseable {
           .thenComposeAsync(stopped -> session.close(), calls.loop)
           .thenRun(() -> closed.complete(null));
     }
-    if (registrations().noneMatch(registration -> registration.shards.isCalling())) {
+    boolean isInJob = open.stream().anyMatch(task -> task.owner instanceof Lock lock && lock.isWorker());
+    if (!isInJob && registrations().noneMatch(registration -> registration.shards.isCalling())) {
       // The last step follows the timeout at once.
       Waits.awaitQuietly(calls.timeout.plusMillis(100), closed);
     }
