@@ -103,7 +103,7 @@ func (c switchedConn) Write(data []byte) (int, error) {
 }
 
 func TestCacheAndConfigValueCatchUpAfterAGap(t *testing.T) {
-	f := setUp(t)
+	f := setUpAlone(t)
 	// The gap would hit the other tests' watches in a shared cluster.
 	server := quoratetest.Start(t)
 	f.client = server.Client()

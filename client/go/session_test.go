@@ -16,6 +16,7 @@ import (
 
 	"quorate.invalid/quorate"
 	pb "quorate.invalid/quorate/quoratepb"
+	"quorate.invalid/quorate/quoratetest"
 )
 
 // joinTeam makes the fixture's client a member of a new team with the given limits.
@@ -88,10 +89,10 @@ func TestSlowConnectionIsNotAbandoned(t *testing.T) {
 }
 
 func TestClientHasMoreWatchesThanAConnectionHasStreams(t *testing.T) {
-	f := setUp(t)
+	f := setUpAlone(t)
 	const count = 4200
-	// This cluster has few writes for the watches to scan.
-	f.joinTeam()
+	// Each watch scans the end of the change log, which is short in a new cluster.
+	f.client = f.connect(quoratetest.Start(t).Config())
 	before := must(f.client.Get(f.ctx, "/")).Zxid
 	must(f.client.Set(f.ctx, "/", nil, 0))
 	results := make(chan error, 3*count)
@@ -112,7 +113,7 @@ func TestClientHasMoreWatchesThanAConnectionHasStreams(t *testing.T) {
 }
 
 func TestWritesTakeEffectOnceWhileConnectionsBreak(t *testing.T) {
-	f := setUp(t)
+	f := setUpAlone(t)
 	address := f.relay(func(client io.Writer, member io.Reader) { io.CopyN(client, member, 4000) })
 	client := f.connect(quorate.Config{Endpoints: []string{address + "/" + f.name}, TTL: 40 * time.Second})
 	versions := make([]int, 400)
@@ -309,7 +310,7 @@ func TestPanicCostsOnlyItsShard(t *testing.T) {
 }
 
 func TestOneOfManyLocksIsLostAlone(t *testing.T) {
-	f := setUp(t)
+	f := setUpAlone(t)
 	locks := make([]*quorate.Lock, 200)
 	var takers sync.WaitGroup
 	for number := range locks {

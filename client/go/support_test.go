@@ -27,6 +27,11 @@ type fixture struct {
 
 func setUp(t *testing.T) *fixture {
 	t.Parallel()
+	return setUpAlone(t)
+}
+
+// setUpAlone is for a test that needs so much CPU time that the leases of concurrent tests could expire.
+func setUpAlone(t *testing.T) *fixture {
 	ctx, cancel := context.WithTimeout(context.Background(), 4*time.Minute)
 	t.Cleanup(cancel)
 	f := &fixture{T: t, ctx: ctx, name: "t" + strings.ToLower(rand.Text()[:10])}

@@ -33,5 +33,6 @@ export TEST_SECURE_MEMBER=127.0.0.1:$port TEST_PKI=$work/pki TEST_ADMIN=unix:$wo
 wait_for_listener quorated $! "$port"
 until_true 60 "the team exists" "$QUORATE" --endpoints "$TEST_ADMIN" team create shop x509:CN=shop
 
-# Several tests wait for a lease to expire, so more of them run at once than there are cores.
-"$work/tests" -test.parallel 16 -test.timeout 10m "${@/#-/-test.}" || fail "the Go library's tests"
+# Several tests wait for a lease to expire, so more of them run at once than there are cores. With many more,
+# connections miss their health checks on a busy machine.
+"$work/tests" -test.parallel 6 -test.timeout 15m "${@/#-/-test.}" || fail "the Go library's tests"
