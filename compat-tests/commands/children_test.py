@@ -10,7 +10,7 @@ def test_a_child_with_its_own_endpoints_inherits_no_tls_files(cluster, work, mon
     run(QUORATE, "tls", "create-ca", "--dir", work)
     run(QUORATE, "tls", "create-cert", "--dir", work, "member", "1", "--host", "127.0.0.1")
     files = [f"--tls-certificate={work}/member-1.pem", f"--tls-key={work}/member-1-key.pem"]
-    with Cluster(1, "--client-tls=required", *files) as secured:
+    with Cluster(1, "--client-tls=required", "--tls-client-auth=none", *files) as secured:
         (work / "quorate").mkdir()
         named = f'[clusters.prod]\nendpoints = "{secured.endpoints[0]}"\ntls_ca = "{work}/ca.pem"\n'
         (work / "quorate/config.toml").write_text(named)

@@ -14,7 +14,7 @@ def test_a_certificate_for_the_advertised_host_replaces_one_for_the_old_host(wor
     run(QUORATE, "tls", "create-ca", "--dir", work)
     issue("old.invalid")
     files = [f"--tls-certificate={work}/member-1.pem", f"--tls-key={work}/member-1-key.pem"]
-    with Cluster(1, "--client-tls=required", *files) as cluster:
+    with Cluster(1, "--client-tls=required", "--tls-client-auth=none", *files) as cluster:
         issue("127.0.0.1")
         eventually(lambda: cluster.cli.attempt("--tls-ca", work / "ca.pem", "--timeout=1s", "sync").returncode == 0)
         issue("other.invalid")
