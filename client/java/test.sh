@@ -13,7 +13,8 @@ trap 'jobs -p | xargs --no-run-if-empty kill || true; wait; rm -rf "$work"' EXIT
 cd "$here"
 export MAVEN_OPTS=${MAVEN_OPTS:--XX:TieredStopAtLevel=1 -XX:+UseSerialGC}
 
-start_dev --consul-port 0
+# These tests use one endpoint, so further members would only slow them down. compat-tests/libraries tests failover.
+start_dev --members 1 --consul-port 0
 ADMIN_SOCKET=$(find "$work/data" -name admin.sock -print -quit)
 export ADMIN_SOCKET
 mkdir -p target

@@ -19,6 +19,7 @@ import java.util.function.Consumer;
 import java.util.stream.IntStream;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
 import quorate.client.v1.EventValue;
 import quorate.client.v1.ShardPlacement;
 
@@ -93,6 +94,7 @@ class HoldingTest extends ClusterFixture {
   }
 
   @Test
+  @Timeout(value = 300, threadMode = Timeout.ThreadMode.SEPARATE_THREAD)
   void handlesTakeNoThreadsAndSurviveAReconnect() throws Exception {
     var holder = connect(relayed());
     int threadsBefore = Thread.getAllStackTraces().size();
@@ -100,14 +102,16 @@ class HoldingTest extends ClusterFixture {
     var watches = new ConcurrentLinkedQueue<Watch>();
     var locks = new ConcurrentLinkedQueue<Lock>();
     inParallel(200, index -> locks.add(holder.lock("/locks/" + index)));
+    // Each replay decodes the change log's last 16 KiB, which is slow in a debug build if they hold many small changes.
+    inParallel(20, index -> client.set("/", new byte[1024], Quorate.ANY_VERSION));
     long zxid = client.sync();
     inParallel(5000, index -> watches.add(holder.watch("/flag", zxid, event -> events.countDown())));
     relay.cut();
     eventually(() -> watches.stream().allMatch(watch -> watch.fault().isPresent()));
-    relay.heal();
-    eventually(() -> watches.stream().allMatch(watch -> watch.fault().isEmpty()));
     client.create("/flag", EMPTY);
+    relay.heal();
     events.await();
+    eventually(() -> watches.stream().allMatch(watch -> watch.fault().isEmpty()));
     assertEquals(200, locks.stream().filter(Lock::isValid).count());
     assertTrue(Thread.getAllStackTraces().size() - threadsBefore < locks.size());
   }
