@@ -14,13 +14,19 @@ import (
 )
 
 func secureConfig() quorate.Config {
-	return quorate.Config{Endpoints: []string{setting("TEST_SECURE_MEMBER")}, CAFile: setting("TEST_PKI") + "/ca.pem"}
+	return quorate.Config{
+		Endpoints: []string{setting("TEST_SECURE_MEMBER")},
+		CAFile:    setting("TEST_PKI") + "/ca.pem",
+		// On a busy machine, a TLS connection can take seconds, and further attempts add to the load.
+		HealthTimeout: 30 * time.Second,
+	}
 }
 
 // administer runs the command-line tool as the secure cluster's superuser.
 func (f *fixture) administer(input string, args ...string) []byte {
 	f.Helper()
-	command := exec.Command(setting("QUORATE"), append([]string{"--endpoints", setting("TEST_ADMIN")}, args...)...)
+	options := []string{"--endpoints", setting("TEST_ADMIN"), "--timeout", "60s"}
+	command := exec.Command(setting("QUORATE"), append(options, args...)...)
 	command.Stdin = strings.NewReader(input)
 	command.Stderr = &f.log
 	output, err := command.Output()
@@ -37,6 +43,7 @@ func TestWrongCredentialFailsAtOnce(t *testing.T) {
 		{TLS: &tls.Config{RootCAs: x509.NewCertPool()}},
 	} {
 		config.Endpoints = secure.Endpoints
+		config.HealthTimeout = secure.HealthTimeout
 		f.is(errorOf(quorate.New(f.ctx, config)), quorate.ErrAuthFailed)
 		f.is(f.ctx.Err(), nil)
 	}

@@ -35,4 +35,4 @@ until_true 60 "the team exists" "$QUORATE" --endpoints "$TEST_ADMIN" team create
 
 # Several tests wait for a lease to expire, so more of them run at once than there are cores. With many more,
 # connections miss their health checks on a busy machine.
-"$work/tests" -test.parallel 6 -test.timeout 15m "${@/#-/-test.}" || fail "the Go library's tests"
+"$work/tests" -test.parallel 6 -test.timeout 30m "${@/#-/-test.}" || fail "the Go library's tests"
