@@ -1,4 +1,4 @@
-//! A routing table: the [selection](super::selection) of a service for one zone, in a form that callers can follow
+//! A routing table: the [selection] of a service for one zone, in a form that callers can follow
 //! without knowing its rules.
 //!
 //! Tiers name groups of instances instead of listing the instances. A change to one instance therefore changes one
