@@ -140,7 +140,7 @@ impl CertificateAuthority {
         let mut parameters = parameters(name, days);
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         let own = Pair { certificate: parameters.self_signed(&key)?.pem(), key: key.serialize_pem() };
         Ok((CertificateAuthority::load(&own)?, own))
     }
@@ -186,7 +186,7 @@ impl CertificateAuthority {
                 hosts.iter().map(|host| host_name(host)).collect::<Result<_, _>>()?;
         }
         parameters.subject_alt_names.push(SanType::URI(Ia5String::try_from(owner.uri())?));
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         let certificate = parameters.signed_by(&key, &self.issuer)?;
         Ok(self.pair(certificate.der(), &key))
     }
@@ -225,4 +225,9 @@ fn parameters(name: &str, days: u32) -> CertificateParams {
     parameters.not_before = epoch + now.saturating_sub(BACKDATE);
     parameters.not_after = epoch + now + DAY * days;
     parameters
+}
+
+/// Generates a P-256 key. rcgen's default is P-384, which Envoy's default curves do not include.
+fn new_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }

@@ -4,7 +4,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use rcgen::{CustomExtension, IsCa, KeyPair, KeyUsagePurpose, SigningKey};
 use x509_parser::oid_registry::{OID_X509_EXT_EXTENDED_KEY_USAGE, OID_X509_EXT_SUBJECT_ALT_NAME};
 
-use super::{CaError, CertificateAuthority, Pair, parameters};
+use super::{CaError, CertificateAuthority, Pair, new_key, parameters};
 use crate::bundle::Bundle;
 use crate::der;
 
@@ -42,7 +42,7 @@ impl CertificateAuthority {
             copy.set_criticality(extension.critical);
             parameters.custom_extensions.push(copy);
         }
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         // rcgen cannot write a subject that repeats an attribute, such as OU, so copy its bytes and sign again.
         let draft = parameters.signed_by(&key, &self.issuer)?;
         let outer = der::fields(draft.der()).expect("rcgen writes DER");
