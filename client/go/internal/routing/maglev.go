@@ -2,6 +2,7 @@ package routing
 
 import (
 	"iter"
+	"math/big"
 	"slices"
 
 	"github.com/cespare/xxhash/v2"
@@ -42,16 +43,15 @@ func (m *maglev) update(members []member) placement {
 		cursors[index] = newCursor(member.key, uint64(size))
 	}
 	slots := make([]uint32, size)
-	// Most of the time goes into finding free slots, and a bit set fits into the processor's cache.
-	taken := make([]uint64, size/64+1)
-	for free := size; free > 0; {
-		for index := 0; index < len(members) && free > 0; index++ {
+	free := freeSlots{size: size, count: size, taken: make([]uint64, size/64+1)}
+	for free.count > 0 {
+		for index := 0; index < len(members) && free.count > 0; index++ {
 			c := &cursors[index]
 			c.credit += members[index].weight
 			if c.credit >= heaviest {
 				c.credit -= heaviest
-				slots[c.claim(taken, size)] = uint32(index)
-				free--
+				c.slot = free.claim(c.slot, c.skip)
+				slots[c.slot] = uint32(index)
 			}
 		}
 	}
@@ -64,19 +64,6 @@ func newCursor(key string, size uint64) cursor {
 	return cursor{slot: uint32(xxhash.Sum64String(key) % size), skip: uint32(second.Sum64()%(size-1) + 1)}
 }
 
-// claim takes the next free slot. There must be one.
-func (c *cursor) claim(taken []uint64, size uint32) uint32 {
-	slot := c.slot
-	for taken[slot/64]&(1<<(slot%64)) != 0 {
-		// This is (slot + skip) % size, without a division or an unpredictable branch.
-		wrapped := int32(slot + c.skip - size)
-		slot = uint32(wrapped) + size&uint32(wrapped>>31)
-	}
-	taken[slot/64] |= 1 << (slot % 64)
-	c.slot = slot
-	return slot
-}
-
 func (m *maglev) walk(hash uint64) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		size := uint64(len(m.slots))
@@ -86,4 +73,56 @@ func (m *maglev) walk(hash uint64) iter.Seq[string] {
 			}
 		}
 	}
+}
+
+// listedSlotsMax is how many of the last free slots are searched in a list. They would take almost half of all probes.
+const listedSlotsMax = 256
+
+// freeSlots finds unclaimed slots, which takes most of the time.
+type freeSlots struct {
+	size, count uint32
+	// taken has a bit for each slot, so that all fit into the processor's cache.
+	taken  []uint64
+	listed []uint32
+}
+
+// claim takes the first free slot of the sequence slot, slot + skip, and so on. There must be one.
+func (f *freeSlots) claim(slot, skip uint32) uint32 {
+	if f.count <= listedSlotsMax {
+		slot = f.removeNearest(slot, skip)
+	}
+	back := f.size - skip
+	for !f.isFree(slot) {
+		// This is (slot + skip) % size, without a division or an unpredictable branch.
+		wrapped := int32(slot - back)
+		slot = uint32(wrapped) + f.size&uint32(wrapped>>31)
+	}
+	f.taken[slot/64] |= 1 << (slot % 64)
+	f.count--
+	return slot
+}
+
+func (f *freeSlots) isFree(slot uint32) bool { return f.taken[slot/64]&(1<<(slot%64)) == 0 }
+
+func (f *freeSlots) removeNearest(start, skip uint32) uint32 {
+	if f.listed == nil {
+		for slot := range f.size {
+			if f.isFree(slot) {
+				f.listed = append(f.listed, slot)
+			}
+		}
+	}
+	// A slot is (slot - start) / skip steps away, modulo the size.
+	inverse := new(big.Int).ModInverse(big.NewInt(int64(skip)), big.NewInt(int64(f.size))).Uint64()
+	nearest := 0
+	stepsMin := uint64(f.size)
+	for index, slot := range f.listed {
+		if steps := uint64(slot+f.size-start) * inverse % uint64(f.size); steps < stepsMin {
+			stepsMin = steps
+			nearest = index
+		}
+	}
+	slot := f.listed[nearest]
+	f.listed = slices.Delete(f.listed, nearest, nearest+1)
+	return slot
 }

@@ -40,6 +40,13 @@ class RoutesTest {
   }
 
   @Test
+  void aMaglevTableEqualsThatFromPlainProbing() {
+    assertFilledByProbing(1, 65_537);
+    assertFilledByProbing(7, 65_537);
+    assertFilledByProbing(700, 655_373);
+  }
+
+  @Test
   void anOlderMemberDoesNotSwitchOffTheIdentity() {
     var plan = RoutingPlan.newBuilder().setIdentity(ServiceIdentity.newBuilder().addNames("web.example"));
     var ring = GetRingResponse.newBuilder().addMembers(RingMember.newBuilder().setInstanceId("a").setEndpoint("a:1"));
@@ -75,6 +82,28 @@ class RoutesTest {
     ejection.begin(settings, 15 * second);
     ejection.advance(settings, 16 * second);
     assertFalse(ejection.isActive);
+  }
+
+  private static void assertFilledByProbing(int count, int size) {
+    var members = new ArrayList<Placement.Member>();
+    int[] slots = new int[count];
+    int[] skips = new int[count];
+    for (int index = 0; index < count; index++) {
+      String key = "host:" + index;
+      members.add(new Placement.Member(key, key, 1));
+      slots[index] = (int) Long.remainderUnsigned(Xxh64.hash(key, 0), size);
+      skips[index] = (int) Long.remainderUnsigned(Xxh64.hash(key, 1), size - 1) + 1;
+    }
+    Maglev table = Maglev.EMPTY.with(members);
+    boolean[] isTaken = new boolean[size];
+    for (int turn = 0; turn < size; turn++) {
+      int index = turn % count;
+      while (isTaken[slots[index]]) {
+        slots[index] = (slots[index] + skips[index]) % size;
+      }
+      isTaken[slots[index]] = true;
+      assertEquals(members.get(index).id(), table.find(slots[index], id -> true));
+    }
   }
 
   private static List<String> walk(Placement placement, long hash) {
