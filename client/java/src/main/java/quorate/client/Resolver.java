@@ -10,6 +10,7 @@ import io.grpc.ManagedChannelBuilder;
 import io.grpc.NameResolver;
 import io.grpc.Status;
 import io.grpc.StatusOr;
+import io.grpc.SynchronizationContext;
 import java.net.URI;
 import java.util.ArrayList;
 import java.util.HashMap;
@@ -19,6 +20,7 @@ import java.util.Map;
 import java.util.Objects;
 import java.util.Set;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Function;
 import quorate.client.QuorateException.Kind;
 import quorate.client.v1.RoutingTarget;
@@ -40,20 +42,27 @@ final class Resolver extends NameResolver {
   private final ServiceName name;
   private final CallerOptions options;
   private final IdentityFilter filter;
+  /** The channel's last table, or null. gRPC replaces the resolver of a channel that goes idle. */
+  private final AtomicReference<Routes> lastRoutes;
+  private final SynchronizationContext context;
   private final Runnable onChange;
   private final Addresses addresses;
   private Listener2 listener;
   private RouteFeed feed;
   private Kind reportedError;
   private boolean hasPublished;
+  private boolean isRefreshOverdue;
 
-  private Resolver(RouteFeeds feeds, ServiceName name, CallerOptions options, IdentityFilter filter, Args args) {
+  private Resolver(RouteFeeds feeds, ServiceName name, CallerOptions options, IdentityFilter filter,
+      AtomicReference<Routes> lastRoutes, Args args) {
     this.feeds = feeds;
     this.name = name;
     this.options = options;
     this.filter = filter;
-    onChange = new Coalesced(args.getSynchronizationContext(), this::publish);
-    addresses = new Addresses(args.getSynchronizationContext(), onChange);
+    this.lastRoutes = lastRoutes;
+    context = args.getSynchronizationContext();
+    onChange = new Coalesced(context, this::publish);
+    addresses = new Addresses(context, onChange);
   }
 
   // The replacement for nameResolverFactory, setNameResolverArg, is missing from gRPC 1.68.
@@ -64,10 +73,11 @@ final class Resolver extends NameResolver {
     }
     ServiceName name = client.serviceName(target.substring(PREFIX.length()));
     var filter = new IdentityFilter(client.feeds, name);
+    var lastRoutes = new AtomicReference<Routes>();
     var factory = new Factory() {
       @Override
       public NameResolver newNameResolver(URI uri, Args args) {
-        return new Resolver(client.feeds, name, options, filter, args);
+        return new Resolver(client.feeds, name, options, filter, lastRoutes, args);
       }
 
       @Override
@@ -82,7 +92,7 @@ final class Resolver extends NameResolver {
         .nameResolverFactory(factory)
         .defaultLoadBalancingPolicy(Balancer.NAME)
         .intercept(ResendingCall.interceptor(options.isIdempotent))
-        // An idle channel would drop its copy, and could not get another during an outage. 30 days mean never.
+        // An idle channel stops following the service, and so meets an outage with an old table. 30 days mean never.
         .idleTimeout(30, TimeUnit.DAYS);
     return options.credentials == null ? builder : builder.addTransportFilter(filter);
   }
@@ -97,6 +107,9 @@ final class Resolver extends NameResolver {
     this.listener = listener;
     feed = feeds.subscribe(name, options.zone, onChange);
     onChange.run();
+    if (lastRoutes.get() != null) {
+      Waits.schedule(feeds.refreshTimeout(), () -> Task.THREADS.execute(() -> context.execute(this::onRefreshOverdue)));
+    }
   }
 
   @Override
@@ -113,13 +126,28 @@ final class Resolver extends NameResolver {
     }
   }
 
+  private void onRefreshOverdue() {
+    isRefreshOverdue = true;
+    publish();
+  }
+
   private void publish() {
-    if (feed != null) {
-      feed.routes().ifPresentOrElse(this::publish, () -> feed.failure().ifPresent(this::report));
+    if (feed == null) {
+      return;
+    }
+    var current = feed.routes();
+    if (current.isPresent()) {
+      publish(current.get());
+    } else if (lastRoutes.get() == null) {
+      feed.failure().ifPresent(this::report);
+    } else if (isRefreshOverdue) {
+      // The old table may name instances that have left, so it serves only if no other arrives.
+      publish(lastRoutes.get());
     }
   }
 
   private void publish(Routes routes) {
+    lastRoutes.set(routes);
     filter.plan = routes.plan;
     var securities = InstanceSecurity.of(routes, name, options);
     var attributes = new IdentityHashMap<InstanceSecurity, Attributes>();

@@ -1,6 +1,7 @@
 package quorate.client;
 
 import java.lang.System.Logger.Level;
+import java.time.Duration;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.Set;
@@ -28,6 +29,11 @@ final class RouteFeeds {
     if (feed.listeners.remove(listener) && feed.listeners.isEmpty()) {
       feeds.remove(feed.key).close();
     }
+  }
+
+  /** Returns how long a caller that has an old table should wait for the current one. */
+  Duration refreshTimeout() {
+    return calls.connection.fault() == null ? Heartbeats.timeoutFor(calls.ttl) : Duration.ZERO;
   }
 
   void warnOnce(String warning) {

@@ -7,6 +7,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import com.google.protobuf.StringValue;
 import io.grpc.CallOptions;
+import io.grpc.ConnectivityState;
 import io.grpc.InsecureChannelCredentials;
 import io.grpc.Metadata;
 import io.grpc.Status;
@@ -65,6 +66,26 @@ class BalancerTest extends RoutingFixture {
     assertEquals("UNAVAILABLE", call(channel));
     relay.heal();
     eventually(() -> call(channel).equals("a"));
+  }
+
+  @Test
+  void anIdleChannelUsesItsLastTableOnlyDuringAnOutage() throws Exception {
+    var first = client.register("web", serve("a"));
+    var channel = channel(connect(relayed()));
+    assertEquals("a", call(channel));
+    channel.enterIdle();
+    eventually(() -> channel.getState(false) == ConnectivityState.IDLE);
+    first.close();
+    client.register("web", serve("b"));
+    assertEquals("b", call(channel));
+
+    channel.enterIdle();
+    eventually(() -> channel.getState(false) == ConnectivityState.IDLE);
+    relay.cut();
+    assertEquals("b", call(channel));
+    client.register("web", serve("c"));
+    relay.heal();
+    eventually(() -> call(channel).equals("c"));
   }
 
   @Test
