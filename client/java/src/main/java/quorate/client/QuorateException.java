@@ -7,6 +7,7 @@ import io.grpc.protobuf.StatusProto;
 import java.util.Arrays;
 import java.util.OptionalInt;
 import java.util.OptionalLong;
+import quorate.client.v1.ErrorCause;
 import quorate.client.v1.ErrorDetail;
 import quorate.client.v1.ErrorKind;
 
@@ -80,6 +81,17 @@ public final class QuorateException extends RuntimeException {
   /** Returns the reason for the failure. */
   public Kind kind() {
     return kind;
+  }
+
+  /** Returns the cause within the kind, such as an expired credential. Members before 0.8.0 leave it unspecified. */
+  public ErrorCause errorCause() {
+    if (detail != null) {
+      return detail.getCause();
+    }
+    if (getCause() instanceof QuorateException wrapped && wrapped.kind == kind) {
+      return wrapped.errorCause();
+    }
+    return ErrorCause.ERROR_CAUSE_UNSPECIFIED;
   }
 
   /** Returns the index of the operation that made a transaction fail. */

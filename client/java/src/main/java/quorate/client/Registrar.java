@@ -2,7 +2,6 @@ package quorate.client;
 
 import java.lang.System.Logger.Level;
 import java.time.Duration;
-import java.util.List;
 import java.util.Optional;
 import quorate.client.QuorateException.Kind;
 import quorate.client.v1.DeregisterRequest;
@@ -134,8 +133,7 @@ final class Registrar {
       }
       calls.loop.execute(() -> renew(current));
     }, error -> {
-      boolean isLimit = List.of(Kind.QUOTA_EXCEEDED, Kind.TOO_LARGE, Kind.OVERLOADED).contains(error.kind());
-      if (renewer == current && isLimit && shards.count > 0 && task.established.isDone()) {
+      if (renewer == current && Retries.mayLackWatch(error) && shards.count > 0 && task.established.isDone()) {
         renewWithoutMoves(current, error);
       } else {
         onRenewalFailed(current, error);

@@ -2,7 +2,9 @@ package quorate.client;
 
 import java.time.Duration;
 import java.util.Random;
+import java.util.Set;
 import java.util.concurrent.ThreadLocalRandom;
+import quorate.client.QuorateException.Kind;
 
 /** Decides which failures are tried again, and when. */
 final class Retries {
@@ -16,6 +18,8 @@ final class Retries {
     ESTABLISHED
   }
 
+  private static final Set<Kind> LIMITS = Set.of(Kind.QUOTA_EXCEEDED, Kind.TOO_LARGE, Kind.OVERLOADED);
+
   private Retries() {}
 
   /** Returns whether an error ends the work. Nothing else decides that, and the error's text plays no part. */
@@ -27,6 +31,16 @@ final class Retries {
       // An operator can restore a right or raise a quota.
       case NO_AUTH, QUOTA_EXCEEDED, INTERNAL -> phase != Phase.ESTABLISHED;
       default -> true;
+    };
+  }
+
+  /** Returns whether a request may have failed only because it needs a watch. */
+  static boolean mayLackWatch(QuorateException error) {
+    return switch (error.errorCause()) {
+      case ERROR_CAUSE_WATCH_LIMIT -> true;
+      // A member of release 0.7.0 does not say which limit was reached.
+      case ERROR_CAUSE_UNSPECIFIED -> LIMITS.contains(error.kind());
+      default -> false;
     };
   }
 

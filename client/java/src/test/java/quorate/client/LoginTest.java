@@ -13,6 +13,7 @@ import java.util.function.Supplier;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 import quorate.client.QuorateException.Kind;
+import quorate.client.v1.ErrorCause;
 import quorate.client.v1.WatchEvent;
 
 class LoginTest extends ClusterFixture {
@@ -23,7 +24,8 @@ class LoginTest extends ClusterFixture {
     // Retrying would outlast the test's own timeout.
     var settings = settings(MEMBER).timeout(Duration.ofMinutes(4));
     assertFails(Kind.AUTH_FAILED, settings.auth("qt_wrong")::connect);
-    assertFails(Kind.AUTH_FAILED, settings.auth("user:nobody:wrong")::connect);
+    var error = assertFails(Kind.AUTH_FAILED, settings.auth("user:nobody:wrong")::connect);
+    assertEquals(ErrorCause.ERROR_CAUSE_CREDENTIAL_INVALID, error.errorCause());
   }
 
   @Test
@@ -43,6 +45,7 @@ class LoginTest extends ClusterFixture {
     for (var fault : faults) {
       eventually(() -> fault.get().filter(error -> error.kind() == Kind.AUTH_FAILED).isPresent());
     }
+    eventually(() -> user.fault().orElseThrow().errorCause() == ErrorCause.ERROR_CAUSE_CREDENTIAL_EXPIRED);
     var write = background(() -> user.transaction().guard(lock).guard(node).create("/late", EMPTY).commit());
     Files.writeString(file, quorate(ADMIN, "token", "create", name, "--ttl", "1h"));
     assertEquals(write.get().getZxid(), change.get().getPosition().getZxid());
