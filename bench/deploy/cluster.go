@@ -4,10 +4,12 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"math/rand/v2"
 	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"sync"
 	"syscall"
 )
@@ -39,7 +41,7 @@ type member struct {
 	id  int
 	dir string
 	// The extra port serves Quorate's metrics, Consul's gossip or ZooKeeper's elections.
-	grpc, consul, zookeeper, peer, extra port
+	grpc, consul, zookeeper, dns, peer, extra port
 }
 
 func (m member) logFile() string { return m.dir + ".log" }
@@ -50,17 +52,22 @@ func (p port) address() string { return fmt.Sprintf("127.0.0.1:%d", p) }
 
 // cluster owns the members' processes.
 type cluster struct {
+	dir string
+	// fail is called when a member exits, unless it was killed on purpose.
+	fail   func(error)
+	killed sync.Map
+
 	members []member
 	pids    []int
 	exited  sync.WaitGroup
 }
 
-// start starts members that run until ctx ends, and calls fail when one exits.
-func (c *cluster) start(ctx context.Context, product product, dir string, fail func(error)) error {
-	if err := c.assignPorts(dir); err != nil {
+// add starts further members, which run until ctx ends.
+func (c *cluster) add(ctx context.Context, product product, count int) error {
+	if err := c.assignPorts(count); err != nil {
 		return err
 	}
-	for _, m := range c.members {
+	for _, m := range c.members[len(c.pids):] {
 		if err := os.Mkdir(m.dir, 0o700); err != nil {
 			return err
 		}
@@ -82,16 +89,32 @@ func (c *cluster) start(ctx context.Context, product product, dir string, fail f
 			return err
 		}
 		c.pids = append(c.pids, command.Process.Pid)
-		c.exited.Go(func() { fail(fmt.Errorf("member %d exited: %v", m.id, command.Wait())) })
+		c.exited.Go(func() {
+			err := command.Wait()
+			if _, isKilled := c.killed.Load(m.id); !isKilled {
+				c.fail(fmt.Errorf("member %d exited: %v", m.id, err))
+			}
+		})
 	}
 	return nil
 }
 
-func (c *cluster) assignPorts(dir string) error {
-	for id := 1; id <= memberCount; id++ {
-		m := member{id: id, dir: filepath.Join(dir, fmt.Sprint("member-", id))}
-		for _, field := range []*port{&m.grpc, &m.consul, &m.zookeeper, &m.peer, &m.extra} {
-			listener, err := net.Listen("tcp", "127.0.0.1:0")
+// kill ends a member as a crash would, and forgets it.
+func (c *cluster) kill(m member) error {
+	index := slices.Index(c.members, m)
+	pid := c.pids[index]
+	c.killed.Store(m.id, true)
+	c.members = slices.Delete(c.members, index, index+1)
+	c.pids = slices.Delete(c.pids, index, index+1)
+	return syscall.Kill(pid, syscall.SIGKILL)
+}
+
+func (c *cluster) assignPorts(count int) error {
+	for range count {
+		id := len(c.members) + 1
+		m := member{id: id, dir: filepath.Join(c.dir, fmt.Sprint("member-", id))}
+		for _, field := range []*port{&m.grpc, &m.consul, &m.zookeeper, &m.dns, &m.peer, &m.extra} {
+			listener, err := listenOnFreePort()
 			if err != nil {
 				return err
 			}
@@ -102,6 +125,17 @@ func (c *cluster) assignPorts(dir string) error {
 		c.members = append(c.members, m)
 	}
 	return nil
+}
+
+// listenOnFreePort stays below Linux's ephemeral ports, which a connection could take before the member starts. It also
+// stays below the ports that the tests reserve.
+func listenOnFreePort() (listener net.Listener, err error) {
+	for range 100 {
+		if listener, err = net.Listen("tcp", port(10_000+rand.N(1000)).address()); err == nil {
+			break
+		}
+	}
+	return listener, err
 }
 
 // checkLogs fails if a member has run out of descriptors, which its clients may notice only as a delay.

@@ -163,8 +163,8 @@ func followConsul(ctx context.Context, f *follower) error {
 		ReadBufferSize: readBufferSize,
 	}
 	defer transport.CloseIdleConnections()
-	url := consulURL(f.member) + "health/service/" + serviceName + "?passing=1"
-	if mode := f.run.options.ConsulMode; mode != "default" {
+	url := consulURL(f.member) + "health/service/" + f.service + "?passing=1"
+	if mode := f.consulMode; mode == "stale" || mode == "consistent" {
 		url += "&" + mode
 	}
 	var body bytes.Buffer
@@ -196,7 +196,7 @@ func readConsulBody(f *follower, response *http.Response, body *bytes.Buffer) (e
 		return err
 	}
 	content := response.Body
-	if !f.isSampled() {
+	if !f.isSampled {
 		_, err = io.Copy(io.Discard, content)
 		return err
 	}

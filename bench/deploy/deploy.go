@@ -19,7 +19,7 @@ const (
 type deploy struct {
 	*run
 	writers   []client
-	followers []*follower
+	followers []*deployFollower
 	replaced  int
 }
 
@@ -40,9 +40,9 @@ func (r *run) measureDeploy(ctx context.Context) error {
 		return err
 	}
 	for id := range r.result.Followers {
-		d.followers = append(d.followers, newFollower(r, id))
+		d.followers = append(d.followers, newDeployFollower(r, id))
 	}
-	r.result.BaseMiB = r.memoryMiB("VmRSS:")
+	r.result.BaseMiB = r.memoryMiB("VmRSS:", r.cluster.pids...)
 
 	var disconnect func()
 	connect := func(p *phase) usage {
@@ -143,7 +143,7 @@ func (d *deploy) replace(ctx context.Context, count int) map[int]time.Time {
 func (d *deploy) staleness(ctx context.Context, sent map[int]time.Time) *latencies {
 	var times []time.Duration
 	for _, f := range d.followers {
-		if !f.isSampled() {
+		if !f.isSampled {
 			continue
 		}
 		for instance, start := range sent {

@@ -86,6 +86,21 @@ func (c etcdClient) put(ctx context.Context, key, value string) error {
 	return err
 }
 
+// leaseAndPut also renews the lease once, as the libraries of both products do at once.
+func (c etcdClient) leaseAndPut(ctx context.Context, instance int) error {
+	request := message{}.withUint(1, uint64(longTTL.Seconds()))
+	lease, err := invoke(ctx, c.conn, "/etcdserverpb.Lease/LeaseGrant", request)
+	if err != nil {
+		return err
+	}
+	id := lease.uint(2)
+	put := message{}.withString(1, etcdPrefix+instanceID(instance)).withString(2, instanceEndpoint(instance))
+	if _, err := invoke(ctx, c.conn, "/etcdserverpb.KV/Put", put.withUint(3, id)); err != nil {
+		return err
+	}
+	return errorOf(invoke(ctx, c.conn, "/etcdserverpb.Lease/LeaseKeepAlive", message{}.withUint(1, id)))
+}
+
 // followEtcd reads the prefix once, and then watches it from the next revision.
 func followEtcd(ctx context.Context, f *follower) error {
 	conn, err := dialGRPC(ctx, f.member, grpc.WithContextDialer(f.dial))

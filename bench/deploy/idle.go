@@ -9,7 +9,7 @@ import (
 // measureIdle measures a cluster that gets no new work.
 func (r *run) measureIdle(ctx context.Context) error {
 	if r.result.BaseMiB == 0 {
-		r.result.BaseMiB = r.memoryMiB("VmRSS:")
+		r.result.BaseMiB = r.memoryMiB("VmRSS:", r.cluster.pids...)
 	}
 	sleep(ctx, time.Duration(r.options.WarmUp)*time.Second)
 	return r.measure(ctx, "steady", func(*phase) usage {
@@ -20,7 +20,7 @@ func (r *run) measureIdle(ctx context.Context) error {
 
 // measureLeases measures a cluster whose only work is the Go library's renewals of registrations.
 func (r *run) measureLeases(ctx context.Context) error {
-	r.result.BaseMiB = r.memoryMiB("VmRSS:")
+	r.result.BaseMiB = r.memoryMiB("VmRSS:", r.cluster.pids...)
 	clients, err := r.openLibraryClients(ctx, r.options.LeaseClients)
 	if err != nil {
 		return err

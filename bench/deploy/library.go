@@ -3,11 +3,16 @@ package main
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"net/http"
 	"strings"
 	"sync"
 
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
+
 	"quorate.invalid/quorate"
+	pb "quorate.invalid/quorate/quoratepb"
 )
 
 // openLibraryClients returns clients of the Go library, spread over the members.
@@ -35,9 +40,9 @@ func closeLibraryClients(clients []*quorate.Client) {
 }
 
 // countExpiredLeases reads the members' metrics, because the library hides an expiry by registering again.
-func (r *run) countExpiredLeases(ctx context.Context) error {
+func (t *testbed) countExpiredLeases(ctx context.Context) error {
 	const metric = "quorate_sessions_expired_total"
-	for _, m := range r.cluster.members {
+	for _, m := range t.cluster.members {
 		text, err := callHTTP(ctx, http.DefaultClient, "GET", "http://"+m.extra.address()+"/metrics", nil)
 		if err != nil {
 			return err
@@ -47,7 +52,71 @@ func (r *run) countExpiredLeases(ctx context.Context) error {
 		if _, err := fmt.Sscan(rest, &count); err != nil {
 			return fmt.Errorf("reading %s: %w", metric, err)
 		}
-		r.expired.Add(count)
+		t.expired.Add(count)
 	}
 	return nil
+}
+
+// libraryConfig returns the settings of a client that logs nothing.
+func libraryConfig(members []member, options ...grpc.DialOption) quorate.Config {
+	config := quorate.Config{Logger: slog.New(slog.DiscardHandler), DialOptions: options}
+	for _, m := range members {
+		config.Endpoints = append(config.Endpoints, m.grpc.address())
+	}
+	return config
+}
+
+// followLibrary follows the service with a client of the Go library, as a caller's balancer does.
+func followLibrary(ctx context.Context, f *follower) error {
+	observer := observeRoutes(func(update proto.Message) {
+		var content []byte
+		if f.isSampled {
+			// A message that was just decoded can be encoded.
+			content, _ = proto.Marshal(update)
+		}
+		f.record(content)
+	})
+	client, err := quorate.New(ctx, libraryConfig([]member{f.member}, grpc.WithContextDialer(f.dial), observer))
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	followRoutes(client, f.service)
+	<-ctx.Done()
+	return ctx.Err()
+}
+
+// followRoutes makes a client follow a service until it is closed. A lookup starts that even if it is cancelled, and
+// then neither connects to the made-up instances nor builds a ring, of which one process cannot hold thousands.
+func followRoutes(client *quorate.Client, service string) {
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel()
+	_, _ = client.Owner(ctx, service, "")
+}
+
+// observeRoutes reports each update of a service that the library receives. The library has no callback for them.
+func observeRoutes(report func(proto.Message)) grpc.DialOption {
+	return grpc.WithChainStreamInterceptor(func(
+		ctx context.Context, description *grpc.StreamDesc, conn *grpc.ClientConn, method string, open grpc.Streamer,
+		options ...grpc.CallOption,
+	) (grpc.ClientStream, error) {
+		stream, err := open(ctx, description, conn, method, options...)
+		if err == nil && (method == pb.Routing_Watch_FullMethodName || method == pb.Ring_WatchRing_FullMethodName) {
+			stream = observedStream{stream, report}
+		}
+		return stream, err
+	})
+}
+
+type observedStream struct {
+	grpc.ClientStream
+	report func(proto.Message)
+}
+
+func (s observedStream) RecvMsg(update any) error {
+	err := s.ClientStream.RecvMsg(update)
+	if err == nil {
+		s.report(update.(proto.Message))
+	}
+	return err
 }

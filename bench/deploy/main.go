@@ -1,9 +1,11 @@
 // Deploy measures what it costs a registry to deploy a large service while many clients follow it. Start it with
 // run.sh. It needs Linux.
 //
-// Each workload gets a new cluster of three members on loopback. The workloads watch, ring, xds, consul, zookeeper and
-// etcd are named after the followers' API, and deploy.go describes them. The workloads idle and leases are in idle.go,
-// and shards is in shards.go. A target skips the workloads whose API it lacks.
+// Each workload gets a new cluster of three members on loopback. The workloads library, watch, ring, xds, consul,
+// zookeeper and etcd are named after the followers' API, and deploy.go describes them. The workloads idle and leases
+// are in idle.go, and shards is in shards.go. A target skips the workloads whose API it lacks.
+//
+// The subcommands age, growth, soak and fleet measure old and large clusters. Each is in the file of its name.
 package main
 
 import (
@@ -25,18 +27,35 @@ var (
 	errExpired     = errors.New("a session has expired")
 )
 
+var subcommands = map[string]func(context.Context) error{
+	"age":    ageCommand,
+	"growth": growthCommand,
+	"soak":   soakCommand,
+	"fleet":  fleetCommand,
+}
+
 func main() {
-	options, err := parseOptions()
+	command := deployCommand
+	if len(os.Args) > 1 && subcommands[os.Args[1]] != nil {
+		command = subcommands[os.Args[1]]
+		os.Args = slices.Delete(os.Args, 1, 2)
+	}
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	err := command(ctx)
+	stop()
 	if err != nil {
 		log.Fatal(err)
 	}
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+}
+
+func deployCommand(ctx context.Context) error {
+	options, err := parseOptions()
+	if err != nil {
+		return err
+	}
 	report := newReport(options)
 	err = runAll(ctx, options, flag.Args(), report)
-	stop()
-	if err := errors.Join(err, report.print(os.Stdout)); err != nil {
-		log.Fatal(err)
-	}
+	return errors.Join(err, report.print(os.Stdout))
 }
 
 // target is a product, or one build of it.
@@ -48,8 +67,8 @@ type target struct {
 
 func parseTarget(argument string) (target, error) {
 	if name, program, ok := strings.Cut(argument, "="); ok {
-		workloads := []string{"watch", "ring", "xds", "consul", "zookeeper", "idle", "leases", "shards"}
-		return target{name, workloads, quorateProduct{program}}, nil
+		workloads := []string{"library", "watch", "ring", "xds", "consul", "zookeeper", "idle", "leases", "shards"}
+		return target{name, workloads, quorateProduct{program: program}}, nil
 	}
 	peers := map[string]product{"consul": consulProduct{}, "zookeeper": zookeeperProduct{}, "etcd": etcdProduct{}}
 	if peer, ok := peers[argument]; ok {
@@ -72,7 +91,7 @@ func runAll(ctx context.Context, options options, arguments []string, report *re
 			for _, result := range options.sizes(workload) {
 				result.Target = target.name
 				result.Workload = workload
-				runs = append(runs, &run{options: options, product: target.product, result: result})
+				runs = append(runs, &run{options: options, testbed: &testbed{product: target.product}, result: result})
 			}
 		}
 	}
@@ -88,7 +107,7 @@ func runAll(ctx context.Context, options options, arguments []string, report *re
 			failures = errors.Join(failures, fmt.Errorf("%s: %w", r.result.name(), err))
 		}
 		report.Results = append(report.Results, r.result)
-		if err := report.save(options.Output); err != nil {
+		if err := saveJSON(options.Output, report); err != nil {
 			return errors.Join(failures, err)
 		}
 		if errors.Is(err, errDescriptors) || ctx.Err() != nil {

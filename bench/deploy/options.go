@@ -10,7 +10,7 @@ import (
 	"syscall"
 )
 
-const allWorkloads = "watch,ring,xds,consul,zookeeper,etcd,idle,leases,shards"
+const allWorkloads = "library,watch,ring,xds,consul,zookeeper,etcd,idle,leases,shards"
 
 // spareDescriptors is the allowance for everything but the followers' connections.
 const spareDescriptors = 256
@@ -30,6 +30,7 @@ type options struct {
 	Fleets       []fleetSize `json:"fleets"`
 	Joins        int         `json:"joins"`
 	ConsulMode   string      `json:"consul_mode"`
+	Age          bool        `json:"age"`
 	Perf         string      `json:"perf,omitempty"`
 	Output       string      `json:"-"`
 }
@@ -49,8 +50,9 @@ func parseOptions() (options, error) {
 	fleets := flag.String("shards", "64/5,4096/100", "comma-separated sizes of the sharded service, as SHARDS/INSTANCES")
 	flag.IntVar(&o.Joins, "joins", 3, "instances that join the sharded service")
 	flag.StringVar(&o.ConsulMode, "consul-mode", "default", "mode of blocking queries: default, stale or consistent")
+	flag.BoolVar(&o.Age, "age", true, "age each cluster of Quorate first; -age=false measures a new one")
 	flag.StringVar(&o.Perf, "perf", "", "record the members with perf, into this `directory`")
-	flag.StringVar(&o.Output, "output", "results.json", "JSON `file`; run.sh puts it in target/bench-deploy")
+	flag.StringVar(&o.Output, "output", resultPath("results.json"), "JSON `file`")
 	flag.Parse()
 
 	o.Workloads = strings.Split(*workloads, ",")
@@ -88,13 +90,17 @@ func (o options) validate() error {
 	if replaced := o.Rate * (o.WarmUp + o.Seconds); o.Instances <= replaced || o.Instances > addressCount/2 {
 		return fmt.Errorf("-instances must exceed the %d replacements, and be at most %d", replaced, addressCount/2)
 	}
-	var limit syscall.Rlimit
-	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
-		return err
-	}
 	connections := max(slices.Max(o.Followers), o.LeaseClients)
 	for _, size := range o.Fleets {
 		connections = max(connections, size.Instances+o.Joins)
+	}
+	return checkDescriptors(connections)
+}
+
+func checkDescriptors(connections int) error {
+	var limit syscall.Rlimit
+	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
+		return err
 	}
 	if needed := connections + spareDescriptors; uint64(needed) > limit.Cur {
 		return fmt.Errorf("%w to at least %d", errDescriptors, needed)

@@ -16,20 +16,29 @@ import (
 )
 
 // quorateProduct runs a build of quorated with default settings, except that one address may have all connections.
-type quorateProduct struct{ program string }
+type quorateProduct struct {
+	program string
+	// flags change further settings.
+	flags []string
+}
 
 func (p quorateProduct) command(m member, all []member) ([]string, error) {
 	var initial []string
-	for _, other := range all {
+	for _, other := range all[:memberCount] {
 		initial = append(initial, fmt.Sprintf("%d=%s/%s", other.id, other.peer.address(), other.grpc.address()))
 	}
-	return []string{
+	arguments := []string{
 		p.program, "serve", "--member-id", fmt.Sprint(m.id), "--data-dir", m.dir,
 		"--initial-cluster", strings.Join(initial, ","),
 		"--client-listen", m.grpc.address(), "--peer-listen", m.peer.address(), "--http-listen", m.extra.address(),
 		"--consul-listen", m.consul.address(), "--zookeeper-listen", m.zookeeper.address(),
 		"--zookeeper-connections", "100000", "--client-connections-per-address", "100000",
-	}, nil
+		"--dns-listen", m.dns.address(),
+	}
+	if m.id > memberCount {
+		arguments = append(arguments, "--join=true")
+	}
+	return append(arguments, p.flags...), nil
 }
 
 func (quorateProduct) connect(ctx context.Context, m member, workload string) (client, error) {
@@ -47,16 +56,43 @@ func (quorateProduct) connect(ctx context.Context, m member, workload string) (c
 }
 
 func (quorateProduct) term(ctx context.Context, m member) (uint64, error) {
-	conn, err := dialGRPC(ctx, m)
+	response, err := quorateStatus(ctx, m)
+	return response.GetTerm(), err
+}
+
+// quorateStatus fails while the member knows no leader.
+func quorateStatus(ctx context.Context, m member) (*pb.StatusResponse, error) {
+	conn, err := newGRPC(m.grpc.address())
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
 	defer conn.Close()
 	response, err := pb.NewClusterClient(conn).Status(ctx, &pb.StatusRequest{})
 	if err == nil && response.LeaderId == nil {
-		return 0, errors.New("no leader")
+		return nil, errors.New("no leader")
 	}
-	return response.GetTerm(), err
+	return response, err
+}
+
+// status returns the status of a member of Quorate, or nil if ctx ends first.
+func (t *testbed) status(ctx context.Context, m member) (response *pb.StatusResponse) {
+	t.retry(ctx, func() (err error) {
+		response, err = quorateStatus(ctx, m)
+		return err
+	})
+	return response
+}
+
+// moveLeader makes a member of Quorate the leader.
+func (t *testbed) moveLeader(ctx context.Context, m member) {
+	t.retry(ctx, func() error {
+		conn, err := newGRPC(m.grpc.address())
+		if err != nil {
+			return err
+		}
+		defer conn.Close()
+		return errorOf(pb.NewClusterClient(conn).TransferLeader(ctx, &pb.TransferLeaderRequest{To: new(uint64(m.id))}))
+	})
 }
 
 type quorateClient struct {
@@ -109,7 +145,7 @@ func followWatch(ctx context.Context, f *follower) error {
 	if err != nil {
 		return err
 	}
-	request := &pb.WatchServiceRequest{Service: serviceName}
+	request := &pb.WatchServiceRequest{Service: f.service}
 	if f.version != 0 {
 		request.SinceVersion = &f.version
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"runtime"
 	"slices"
 	"text/tabwriter"
@@ -98,9 +99,9 @@ func newReport(options options) *report {
 	return &report{Started: time.Now(), Arguments: os.Args[1:], Cores: runtime.NumCPU(), Options: options}
 }
 
-// save replaces the file atomically, so that an interruption keeps the earlier results.
-func (r *report) save(file string) error {
-	encoded, err := json.MarshalIndent(r, "", "  ")
+// saveJSON replaces the file atomically, so that an interruption keeps the earlier results.
+func saveJSON(file string, content any) error {
+	encoded, err := json.MarshalIndent(content, "", "  ")
 	if err != nil {
 		return err
 	}
@@ -142,3 +143,6 @@ func (r *report) print(output io.Writer) error {
 	}
 	return table.Flush()
 }
+
+// resultPath returns the default location of a result, in the directory that run.sh names.
+func resultPath(name string) string { return filepath.Join(os.Getenv("RESULTS"), name) }

@@ -1,6 +1,9 @@
 #!/usr/bin/env bash
 # Measures a deploy of a large service while many clients follow it. main.go describes the workloads.
 # usage: bench/deploy/run.sh [FLAG...] TARGET...
+#        bench/deploy/run.sh growth [FLAG...] QUORATED [etcd]
+#        bench/deploy/run.sh soak|fleet [FLAG...] QUORATED
+#        bench/deploy/run.sh age [FLAG...] HOST:PORT
 #
 # A target is NAME=PATH for a build of quorated, or consul, zookeeper or etcd. -help lists the flags. Requires Go.
 #
@@ -20,7 +23,7 @@ for argument in "$@"; do
     continue
   fi
   case $argument in
-  -*=*) ;;
+  -*=* | -age) ;;
   -*) is_value=true ;;
   consul)
     [[ -n ${CONSUL:-} || -x $build/consul/bin/consul ]] ||
@@ -34,4 +37,4 @@ export CONSUL=${CONSUL:-$build/consul/bin/consul} PEERS=${PEERS:-$target/peers}
 go build -C "$root/bench/deploy" -o "$build/deploy" .
 # The members inherit this limit.
 ulimit -n "$(ulimit -Hn)"
-exec "$build/deploy" -output "$build/results.json" "$@"
+RESULTS=$build exec "$build/deploy" "$@"

@@ -19,8 +19,8 @@ type fleetSize struct {
 
 func (s fleetSize) String() string { return fmt.Sprintf("%d/%d", s.Shards, s.Instances) }
 
-// fleet is a sharded service with ring placement, whose instances confirm and release shards at once.
-type fleet struct {
+// shardedService is a sharded service with ring placement, whose instances confirm and release shards at once.
+type shardedService struct {
 	*run
 	// clients has one client for each instance, including those that join later.
 	clients      []*quorate.Client
@@ -31,14 +31,14 @@ type fleet struct {
 //   - join: further instances join one by one. Each join ends with a quiet period, so delayed work counts too.
 //   - steady: the enlarged service runs unchanged for the same time. The difference is the cost of the joins.
 func (r *run) measureShards(ctx context.Context) error {
-	r.result.BaseMiB = r.memoryMiB("VmRSS:")
+	r.result.BaseMiB = r.memoryMiB("VmRSS:", r.cluster.pids...)
 	initial := r.result.Fleet.Instances
 	clients, err := r.openLibraryClients(ctx, initial+r.options.Joins)
 	if err != nil {
 		return err
 	}
 	defer closeLibraryClients(clients)
-	f := &fleet{run: r, clients: clients}
+	f := &shardedService{run: r, clients: clients}
 
 	// Starting the instances one by one would move each shard several times.
 	var registrations sync.WaitGroup
@@ -53,7 +53,7 @@ func (r *run) measureShards(ctx context.Context) error {
 	return errors.Join(f.measureJoins(ctx), r.countExpiredLeases(ctx))
 }
 
-func (f *fleet) measureJoins(ctx context.Context) error {
+func (f *shardedService) measureJoins(ctx context.Context) error {
 	before := f.grants.Load()
 	err := f.measure(ctx, "join", func(*phase) usage {
 		for i := range f.options.Joins {
@@ -89,14 +89,14 @@ func (f *fleet) measureJoins(ctx context.Context) error {
 	return nil
 }
 
-func (f *fleet) register(ctx context.Context, instance int) {
+func (f *shardedService) register(ctx context.Context, instance int) {
 	shards := quorate.WithShards(f.result.Fleet.Shards, f.serve)
 	if _, err := f.clients[instance].Register(ctx, serviceName, quorateInstance(instance), shards); err != nil {
 		f.fail(err)
 	}
 }
 
-func (f *fleet) serve(shard *quorate.Shard) {
+func (f *shardedService) serve(shard *quorate.Shard) {
 	f.grants.Add(1)
 	f.held.Add(1)
 	defer f.held.Add(-1)
@@ -105,7 +105,7 @@ func (f *fleet) serve(shard *quorate.Shard) {
 }
 
 // awaitSettled waits until every shard has kept one holder for the quiet period.
-func (f *fleet) awaitSettled(ctx context.Context) {
+func (f *shardedService) awaitSettled(ctx context.Context) {
 	grants := f.grants.Load()
 	changed := time.Now()
 	for time.Since(changed) < quietPeriod && sleep(ctx, pollInterval) {

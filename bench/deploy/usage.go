@@ -45,7 +45,7 @@ func (r *run) measure(ctx context.Context, name string, work func(*phase) usage)
 	p.Bytes = end.bytes - start.bytes
 	p.Updates = end.updates - start.updates
 	p.Retries = end.retries - start.retries
-	p.PeakMiB = r.memoryMiB("VmHWM:")
+	p.PeakMiB = r.memoryMiB("VmHWM:", r.cluster.pids...)
 	p.Elections = r.term(ctx) - term
 	if ctx.Err() == nil {
 		r.result.Phases = append(r.result.Phases, p)
@@ -56,7 +56,7 @@ func (r *run) measure(ctx context.Context, name string, work func(*phase) usage)
 func (r *run) usage() usage {
 	return usage{
 		time:      time.Now(),
-		memberCPU: r.cpuTime(r.cluster.pids...),
+		memberCPU: r.membersCPU(),
 		clientCPU: r.cpuTime(os.Getpid()),
 		bytes:     r.bytes.Load(),
 		updates:   r.updates.Load(),
@@ -64,38 +64,7 @@ func (r *run) usage() usage {
 	}
 }
 
-// cpuTime adds up the processes' CPU clocks. The 10 ms ticks of /proc would be too coarse for an idle member.
-func (r *run) cpuTime(pids ...int) time.Duration {
-	var total time.Duration
-	for _, pid := range pids {
-		// This is the id that clock_getcpuclockid(3) returns.
-		clock := int32(^pid<<3 | 2)
-		var reading unix.Timespec
-		if err := unix.ClockGettime(clock, &reading); err != nil {
-			r.fail(fmt.Errorf("reading the CPU time of process %d: %w", pid, err))
-		}
-		total += time.Duration(reading.Nano())
-	}
-	return total
-}
-
-// memoryMiB adds up a line of the members' /proc/PID/status.
-func (r *run) memoryMiB(label string) float64 {
-	var total float64
-	for _, pid := range r.cluster.pids {
-		var kib float64
-		status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
-		if err == nil {
-			_, rest, _ := strings.Cut(string(status), label)
-			_, err = fmt.Sscan(rest, &kib)
-		}
-		if err != nil {
-			r.fail(fmt.Errorf("reading the memory of process %d: %w", pid, err))
-		}
-		total += kib / 1024
-	}
-	return total
-}
+func (t *testbed) membersCPU() time.Duration { return t.cpuTime(t.cluster.pids...) }
 
 func (r *run) startPerf(phase string) (stop func(), err error) {
 	if err := os.MkdirAll(r.options.Perf, 0o755); err != nil {
@@ -119,4 +88,37 @@ func (r *run) startPerf(phase string) (stop func(), err error) {
 			r.fail(fmt.Errorf("perf: %w", err))
 		}
 	}, perf.Start()
+}
+
+// cpuTime adds up the processes' CPU clocks. The 10 ms ticks of /proc would be too coarse for an idle member.
+func (t *testbed) cpuTime(pids ...int) time.Duration {
+	var total time.Duration
+	for _, pid := range pids {
+		// This is the id that clock_getcpuclockid(3) returns.
+		clock := int32(^pid<<3 | 2)
+		var reading unix.Timespec
+		if err := unix.ClockGettime(clock, &reading); err != nil {
+			t.fail(fmt.Errorf("reading the CPU time of process %d: %w", pid, err))
+		}
+		total += time.Duration(reading.Nano())
+	}
+	return total
+}
+
+// memoryMiB adds up a line of the processes' /proc/PID/status.
+func (t *testbed) memoryMiB(label string, pids ...int) float64 {
+	var total float64
+	for _, pid := range pids {
+		var kib float64
+		status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+		if err == nil {
+			_, rest, _ := strings.Cut(string(status), label)
+			_, err = fmt.Sscan(rest, &kib)
+		}
+		if err != nil {
+			t.fail(fmt.Errorf("reading the memory of process %d: %w", pid, err))
+		}
+		total += kib / 1024
+	}
+	return total
 }

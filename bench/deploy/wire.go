@@ -67,13 +67,17 @@ func (rawCodec) Unmarshal(data mem.BufferSlice, value any) error {
 
 // dialGRPC returns a connection that lasts until ctx ends.
 func dialGRPC(ctx context.Context, m member, options ...grpc.DialOption) (*grpc.ClientConn, error) {
-	options = append(options, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy(),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)))
-	conn, err := grpc.NewClient("passthrough:///"+m.grpc.address(), options...)
+	conn, err := newGRPC(m.grpc.address(), options...)
 	if err == nil {
 		context.AfterFunc(ctx, func() { conn.Close() })
 	}
 	return conn, err
+}
+
+func newGRPC(address string, options ...grpc.DialOption) (*grpc.ClientConn, error) {
+	options = append(options, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy(),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)))
+	return grpc.NewClient("passthrough:///"+address, options...)
 }
 
 func invoke(ctx context.Context, conn *grpc.ClientConn, method string, request message) (message, error) {

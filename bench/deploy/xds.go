@@ -21,7 +21,7 @@ func followXDS(ctx context.Context, f *follower) error {
 	node := message{}.
 		withString(1, fmt.Sprint("follower-", f.id)). // id
 		withString(6, "envoy")                        // user_agent_name
-	stream, err := openStream(ctx, conn, adsMethod, discoveryRequest(f.xdsVersion, "").withString(2, string(node)))
+	stream, err := openStream(ctx, conn, adsMethod, discoveryRequest(f, "").withString(2, string(node)))
 	if err != nil {
 		return err
 	}
@@ -33,13 +33,13 @@ func followXDS(ctx context.Context, f *follower) error {
 		f.record(response)
 		f.xdsVersion = string(response.bytes(1))
 		nonce := string(response.bytes(5))
-		if err := stream.SendMsg(discoveryRequest(f.xdsVersion, nonce)); err != nil {
+		if err := stream.SendMsg(discoveryRequest(f, nonce)); err != nil {
 			return err
 		}
 	}
 }
 
-func discoveryRequest(version, nonce string) message {
-	const resource = "default/" + serviceName
-	return message{}.withString(1, version).withString(3, resource).withString(4, edsType).withString(5, nonce)
+func discoveryRequest(f *follower, nonce string) message {
+	resource := "default/" + f.service
+	return message{}.withString(1, f.xdsVersion).withString(3, resource).withString(4, edsType).withString(5, nonce)
 }

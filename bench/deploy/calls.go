@@ -1,0 +1,94 @@
+package main
+
+import (
+	"context"
+	"crypto/rand"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc"
+
+	pb "quorate.invalid/quorate/quoratepb"
+)
+
+// callsInFlight is enough for concurrent writes to share log entries.
+const callsInFlight = 64
+
+// stubs has the services of Quorate's gRPC API, on one connection.
+type stubs struct {
+	conn      *grpc.ClientConn
+	admin     pb.ClusterClient
+	elections pb.ElectionsClient
+	locks     pb.LocksClient
+	registry  pb.RegistryClient
+	ring      pb.RingClient
+	shards    pb.ShardsClient
+	znodes    pb.ZnodesClient
+}
+
+func newStubs(conn *grpc.ClientConn) stubs {
+	return stubs{
+		conn: conn, admin: pb.NewClusterClient(conn), elections: pb.NewElectionsClient(conn),
+		locks: pb.NewLocksClient(conn), registry: pb.NewRegistryClient(conn), ring: pb.NewRingClient(conn),
+		shards: pb.NewShardsClient(conn), znodes: pb.NewZnodesClient(conn),
+	}
+}
+
+func (s stubs) register(ctx context.Context, service string, instance *pb.Instance) error {
+	return errorOf(s.registry.Register(ctx, &pb.RegisterRequest{Service: service, Instance: instance}))
+}
+
+func (s stubs) deregister(ctx context.Context, service string, instance *pb.Instance) error {
+	return errorOf(s.registry.Deregister(ctx, &pb.DeregisterRequest{Service: service, InstanceId: instance.Id}))
+}
+
+func (s stubs) release(ctx context.Context, lease *pb.Lease) error {
+	return errorOf(s.locks.Release(ctx, &pb.ReleaseRequest{Lease: lease}))
+}
+
+func newRequestID(issued time.Time) *pb.RequestId {
+	nonce := make([]byte, 16)
+	rand.Read(nonce)
+	return &pb.RequestId{IssuedAtMs: issued.UnixMilli(), Nonce: nonce}
+}
+
+// errorOf drops a call's result.
+func errorOf[T any](_ T, err error) error { return err }
+
+// firstResponse waits for the first response of a stream.
+func firstResponse[T any](stream grpc.ServerStreamingClient[T], err error) error {
+	if err != nil {
+		return err
+	}
+	return errorOf(stream.Recv())
+}
+
+// concurrently calls work for each number below count, until a call fails.
+func concurrently(ctx context.Context, count int, work func(n int) error) error {
+	ctx, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	var started atomic.Int64
+	var workers sync.WaitGroup
+	for range callsInFlight {
+		workers.Go(func() {
+			for n := int(started.Add(1)); n <= count && ctx.Err() == nil; n = int(started.Add(1)) {
+				if err := work(n - 1); err != nil {
+					fail(err)
+				}
+			}
+		})
+	}
+	workers.Wait()
+	return context.Cause(ctx)
+}
+
+// await waits until the channel delivers or ctx ends.
+func await[T any](ctx context.Context, event <-chan T) error {
+	select {
+	case <-event:
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
