@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Runs a command on a workstation, 10.0.0.9, that reaches three empty machines, 10.0.0.1 to 10.0.0.3. Start it in new user,
 # network and mount namespaces. Each machine has its own network, and its own directories for what is installed on it.
+# MACHINE_COUNT selects another number of machines, up to 8.
 #
 # Under the names of the programs below, this script stands in for them. `systemctl` creates the unit's directories, runs its
 # ExecStart and waits for READY=1, as `Type=notify` asks. It applies none of the unit's restrictions.
@@ -26,9 +27,14 @@ case ${0##*/} in
   systemctl)
     name=${*: -1}
     unit() { sed -n "s/^$1=//p" "/etc/systemd/system/$name.service"; }
+    is_active() { [[ -e $name.pid ]] && grep --quiet '^State:\s*[^Z[:space:]]' "/proc/$(<"$name.pid")"/task/*/status 2>/dev/null; }
     case $1 in
       daemon-reload) ;;
+      is-active) is_active ;;
+      reload) kill -HUP "$(<"$name.pid")" ;;
+      restart) "$0" stop "$name" && "$0" start "$name" ;;
       enable | start)
+        if is_active; then exit 0; fi
         mkdir -p "/var/lib/$(unit StateDirectory)" "/var/log/$(unit LogsDirectory)"
         python3 - "$name" "$(unit ExecStart)" <<'END'
 import os, pathlib, socket, subprocess, sys
@@ -43,10 +49,12 @@ while b"READY=1" not in notifications.recv(4096):
     pass
 END
         ;;
-      stop)
-        pid=$(<"$name.pid")
-        kill "$pid"
-        while grep --quiet '^State:\s*[^Z[:space:]]' "/proc/$pid/status" 2>/dev/null; do sleep 0.05; done
+      disable | stop | kill)
+        signal=TERM
+        if [[ $2 == --signal=* ]]; then signal=${2#*=}; fi
+        if is_active; then kill -s "$signal" "$(<"$name.pid")"; fi
+        while is_active; do sleep 0.05; done
+        rm -f "$name.pid"
         ;;
       *) exit 2 ;;
     esac
@@ -68,7 +76,7 @@ ip link set lo up
 ip link add switch type bridge
 ip address add 10.0.0.9/24 dev switch
 ip link set switch up
-for n in 1 2 3; do
+for n in $(seq "${MACHINE_COUNT:-3}"); do
   machine=$MACHINES/10.0.0.$n
   mkdir -p "$machine"/{home,etc/systemd/system,var/lib,var/log,usr/local/bin}
   cp /etc/passwd /etc/group "$machine/etc"

@@ -1,0 +1,23 @@
+"""Runs life.py on the workstation of machines.sh, once for each seed."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from deployment import HOSTS
+from manual import ROOT
+
+# The PID namespace ends all members with the test.
+NAMESPACES = ["--user", "--map-root-user", "--net", "--mount", "--pid", "--mount-proc", "--kill-child"]
+
+
+@pytest.mark.parametrize("seed", os.environ.get("SEEDS", "1,2,3,4,5").split(","))
+def test_procedures_in_any_order_lose_only_the_writes_that_a_restore_names(seed, work):
+    home = work / "workstation"
+    home.mkdir()
+    life = [sys.executable, "-u", Path(__file__).with_name("life.py"), seed]
+    command = ["unshare", *NAMESPACES, ROOT / "jepsen-tests/tests/manual/machines.sh", *life]
+    environment = os.environ | {"MACHINE_COUNT": str(len(HOSTS)), "HOME": str(home)}
+    assert subprocess.run(command, cwd=home, env=environment, check=False).returncode == 0
