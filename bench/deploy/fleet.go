@@ -113,7 +113,9 @@ func (f *fleet) addObservers(ctx context.Context) error {
 		return err
 	}
 	for _, m := range f.cluster.members[memberCount:] {
-		request := &pb.AddLearnerRequest{Id: uint64(m.id), PeerAddress: m.peer.address(), ClientAddress: m.grpc.address()}
+		request := &pb.AddLearnerRequest{
+			Id: uint64(m.id), PeerAddress: m.peer.address(), ClientAddress: m.grpc.address(),
+		}
 		f.retry(ctx, func() error { return errorOf(pb.NewClusterClient(conn).AddLearner(ctx, request)) })
 	}
 	f.term(ctx)

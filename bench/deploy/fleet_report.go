@@ -26,7 +26,8 @@ type fleetReport struct {
 func (r fleetReport) String() string {
 	const format = "deploy: a registration took %.0f ms (p50) and %.0f ms (p99)\n" +
 		"failover: the first write took %.0f ms; %d of %d registrations were kept, and %d were unconfirmed for a while"
-	return fmt.Sprintf(format, r.Registration.P50, r.Registration.P99, r.FirstWrite, r.Kept, r.Options.Instances, r.Lapsed)
+	return fmt.Sprintf(format,
+		r.Registration.P50, r.Registration.P99, r.FirstWrite, r.Kept, r.Options.Instances, r.Lapsed)
 }
 
 type fleetPhase struct {

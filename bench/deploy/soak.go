@@ -58,8 +58,8 @@ func soakCommand(ctx context.Context) error {
 }
 
 func (s *soak) live(ctx context.Context) error {
-	// The workload itself brings the request table to its steady size, in five minutes. A burst of ids would expire, and
-	// leave free memory in which a leak could hide.
+	// The workload itself brings the request table to its steady size, in five minutes. A burst of ids would expire,
+	// and leave free memory in which a leak could hide.
 	if err := s.age(ctx, history{}); err != nil {
 		return err
 	}
