@@ -33,17 +33,22 @@ type history struct {
 
 var fullHistory = history{services: 10_000, endedSessions: 5000, fillsRequestTable: true}
 
-// ageCommand ages a running cluster, for other benchmarks. It leaves its nodes and services behind.
-func ageCommand(ctx context.Context) error {
+func historyFlags() *history {
 	h := fullHistory
 	flag.IntVar(&h.services, "services", h.services, "services to register, with one instance each")
 	flag.IntVar(&h.endedSessions, "sessions", h.endedSessions, "leases that register an instance and end")
 	flag.BoolVar(&h.fillsRequestTable, "request-table", h.fillsRequestTable, "fill the request table for nine minutes")
+	return &h
+}
+
+// ageCommand ages a running cluster, for other benchmarks. It leaves its nodes and services behind.
+func ageCommand(ctx context.Context) error {
+	h := historyFlags()
 	flag.Parse()
 	if flag.NArg() != 1 || min(h.services, h.endedSessions) < 0 {
 		return errors.New("usage: age [FLAG...] HOST:PORT, with counts of 0 or more")
 	}
-	if err := age(ctx, flag.Arg(0), h); err != nil {
+	if err := age(ctx, flag.Arg(0), *h); err != nil {
 		return err
 	}
 	return awaitCheckpoint(ctx, flag.Arg(0))

@@ -26,16 +26,20 @@ var stableLeaderFlags = []string{"--election-min-ms=3000", "--election-max-ms=40
 
 // growth compares the cost of requests in two clusters.
 type growth struct {
-	selected    *regexp.Regexp
-	hasEtcd     bool
-	young, aged *testbed
-	results     []comparison
+	selected     *regexp.Regexp
+	hasEtcd      bool
+	hasFollowers bool
+	young, aged  *testbed
+	results      []comparison
 }
 
 // growthCommand sends each kind of request to a new cluster and to an aged one at the same time, and fails if one costs
 // much more in the aged cluster.
 func growthCommand(ctx context.Context) error {
 	pattern := flag.String("requests", "", "measure only the requests whose names match this `regexp`")
+	// Leaving out a part of the ageing shows whether it causes a cost.
+	h := historyFlags()
+	hasFollowers := flag.Bool("other-followers", true, "give the aged cluster 900 further followers")
 	output := flag.String("output", resultPath("growth.json"), "JSON `file`")
 	flag.Parse()
 	hasEtcd := flag.NArg() == 2 && flag.Arg(1) == "etcd"
@@ -52,11 +56,11 @@ func growthCommand(ctx context.Context) error {
 	// The checkpoint of the ageing would count as the cost of some request. The soak test includes checkpoints.
 	flags := []string{longTTLFlag, "--checkpoint-seconds=3600", "--checkpoint-log-mb=1024"}
 	product := quorateProduct{flag.Arg(0), append(flags, stableLeaderFlags...)}
-	g := &growth{selected: selected, hasEtcd: hasEtcd}
+	g := &growth{selected: selected, hasEtcd: hasEtcd, hasFollowers: *hasFollowers}
 	g.young = &testbed{product: product}
 	g.aged = &testbed{product: product}
 	err = g.aged.use(ctx, func(ctx context.Context) error {
-		if err := g.aged.age(ctx, fullHistory); err != nil {
+		if err := g.aged.age(ctx, *h); err != nil {
 			return err
 		}
 		return g.young.use(ctx, g.compareAll)
@@ -82,8 +86,10 @@ func (g *growth) compareAll(ctx context.Context) error {
 	crowd := &user{dialer: dialer{new(atomic.Int64)}, bed: g.aged, member: aged.member, loaded: aged.loaded}
 	crowd.lifetime, crowd.stop = context.WithCancel(ctx)
 	defer crowd.close()
-	if err := addFollowers(ctx, crowd); err != nil {
-		return err
+	if g.hasFollowers {
+		if err := addFollowers(ctx, crowd); err != nil {
+			return err
+		}
 	}
 	fmt.Printf(comparisonHeader, "CPU time of three members", "new, µs", "aged, µs", "ratio", "limit")
 	meters := [2]*meter{{bed: g.young, received: young.received}, {bed: g.aged, received: aged.received}}

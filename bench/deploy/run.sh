@@ -23,7 +23,7 @@ for argument in "$@"; do
     continue
   fi
   case $argument in
-  -*=* | -age) ;;
+  -*=* | -age | -request-table | -other-followers) ;;
   -*) is_value=true ;;
   consul)
     [[ -n ${CONSUL:-} || -x $build/consul/bin/consul ]] ||
