@@ -285,7 +285,7 @@ tests:
   - name: QuorateMemoryNearlyFull
     interval: 1m
     input_series:
-      - {series: 'quorate_memory_room_bytes{job="quorate",instance="m1"}', values: '2048x4 1024x4 0x5'}
+      - {series: 'quorate_memory_headroom_bytes{job="quorate",instance="m1"}', values: '2048x4 1024x4 0x5'}
       - {series: 'quorate_memory_usable_bytes{job="quorate",instance="m1"}', values: '5000x9 0x5'}
     alert_rule_test:
       - {eval_time: 4m, alertname: QuorateMemoryNearlyFull, exp_alerts: []}
@@ -306,5 +306,35 @@ tests:
       # This cause has a rule of its own.
       - {series: 'quorate_cluster_findings{job="quorate",instance="m1",cause="writes_stalled",member="2",severity="critical"}', values: '_x8 1x10'}
     alert_rule_test:
-      - {eval_time: 4m, alertname: QuorateCriticalFinding, exp_alerts: [{exp_labels: {job: quorate, cause: member_problem, severity: critical}, exp_annotations: {summary: 'quorate: `quorate cluster check` has a critical finding: member_problem'}}]}
+      - {eval_time: 4m, alertname: QuorateCriticalFinding, exp_alerts: [{exp_labels: {job: quorate, severity: critical}, exp_annotations: {summary: 'quorate: `quorate cluster check` has a critical finding: member_problem'}}]}
       - {eval_time: 15m, alertname: QuorateCriticalFinding, exp_alerts: []}
+  - name: symptoms that take turns page, although their own rules never fire
+    interval: 1m
+    input_series:
+      - {series: 'quorate_has_leader{job="quorate",instance="m1"}', values: '1x20'}
+      - {series: 'quorate_cluster_findings{job="quorate",instance="m1",cause="stale",member="2",severity="critical"}', values: '1 stale 1 stale 1 stale 1 stale 1'}
+      - {series: 'quorate_cluster_findings{job="quorate",instance="m1",cause="writes_stalled",member="2",severity="critical"}', values: '_ 1 stale 1 stale 1 stale 1 stale'}
+    promql_expr_test:
+      - {eval_time: 8m, expr: &pages 'count by (alertname) (ALERTS{severity="critical",alertstate="firing"})', exp_samples: [{labels: '{alertname="QuorateCriticalFinding"}', value: 1}]}
+  - name: stalled writes page once, and another voter's fault pages too
+    interval: 1m
+    input_series:
+      - {series: 'quorate_has_leader{job="quorate",instance="m1"}', values: '1x20'}
+      - {series: 'quorate_members{job="quorate",instance="m1",role="voter"}', values: '3x20'}
+      - {series: 'quorate_cluster_spare_voters{job="quorate",instance="m1"}', values: '0x9 -1x10'}
+      - {series: 'quorate_cluster_findings{job="quorate",instance="m1",cause="writes_stalled",member="2",severity="critical"}', values: '1x20'}
+      - {series: 'quorate_cluster_findings{job="quorate",instance="m1",cause="unreachable",member="3",severity="critical"}', values: '_x10 1x10'}
+    promql_expr_test:
+      - {eval_time: 9m, expr: *pages, exp_samples: [{labels: '{alertname="QuorateWritesStalled"}', value: 1}]}
+      - {eval_time: 16m, expr: *pages, exp_samples: [{labels: '{alertname="QuorateWritesStalled"}', value: 1}, {labels: '{alertname="QuorateQuorumAtRisk"}', value: 1}]}
+  - name: a leader's full disk pages once, and does not hide a lost quorum
+    interval: 1m
+    input_series:
+      - {series: 'quorate_has_leader{job="quorate",instance="m1"}', values: '0x20'}
+      - {series: 'quorate_is_leader{job="quorate",instance="m1"}', values: '1x20'}
+      - {series: 'quorate_cluster_spare_voters{job="quorate",instance="m1"}', values: '1x9 -1x10'}
+      - {series: 'quorate_disk_free_bytes{job="quorate",instance="m1"}', values: '10x20'}
+      - {series: 'quorate_disk_reserve_bytes{job="quorate",instance="m1"}', values: '100x20'}
+    promql_expr_test:
+      - {eval_time: 9m, expr: *pages, exp_samples: [{labels: '{alertname="QuorateDiskFull"}', value: 1}]}
+      - {eval_time: 12m, expr: *pages, exp_samples: [{labels: '{alertname="QuorateDiskFull"}', value: 1}, {labels: '{alertname="QuorateNoLeader"}', value: 1}]}

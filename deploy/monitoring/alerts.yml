@@ -13,7 +13,11 @@ groups:
         annotations:
           summary: "{{ or $labels.job \"Quorate\" }}: no member can be scraped: all are down, or Prometheus cannot reach them"
       - alert: QuorateNoLeader
-        expr: max by (job) (quorate_has_leader) == 0
+        # The metric is also 0 if the leader has a quorum but no disk space. QuorateDiskFull pages for that.
+        expr: >-
+          max by (job) (quorate_has_leader) == 0
+          unless on (job) (quorate_is_leader == 1 and quorate_cluster_spare_voters >= 0
+          and quorate_disk_free_bytes < quorate_disk_reserve_bytes / 4)
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -34,9 +38,12 @@ groups:
       - alert: QuorateQuorumAtRisk
         # Only reports from members with a quorum are used. The second clause covers clusters in which all members run a
         # release before 0.3.0. There, any member that is down might be an observer.
+        # A voter with stalled writes counts as failed, but has already paged if that is the only critical finding.
         expr: >-
           (max by (job) (quorate_cluster_spare_voters and on (job, instance) quorate_has_leader == 1) <= 0
-          and max by (job) (quorate_members{role="voter"}) > 2)
+          and max by (job) (quorate_members{role="voter"}) > 2
+          unless on (job) (ALERTS{alertname=~"QuorateCommitsStalled|QuorateWritesStalled", alertstate="firing"}
+          unless on (job) quorate_cluster_findings{severity="critical", cause!~"commit_stalled|writes_stalled"}))
           or
           (count by (job) (avg by (job, peer) (quorate_peer_up) < 0.5)
           - (max by (job) (quorate_members{role="learner"}) or 0 * max by (job) (quorate_members))
@@ -211,7 +218,7 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: all members run the new release; run `quorate cluster upgrade` to raise the cluster version"
       - alert: QuorateMemoryNearlyFull
-        expr: quorate_memory_room_bytes < quorate_memory_usable_bytes / 4
+        expr: quorate_memory_headroom_bytes < quorate_memory_usable_bytes / 4
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -224,10 +231,18 @@ groups:
       - alert: QuorateCriticalFinding
         # Pages for whatever `quorate cluster check` calls critical, unless another rule pages or is about to. It reads
         # those rules' results, so keep it last. Without a member that has a quorum, QuorateNoLeader pages.
+        # The cause is no label, because one fault can have several, at once or in turns. A pending alert may never
+        # fire, so it counts only for the longest wait of a critical rule.
         expr: >-
-          max by (job, cause) (quorate_cluster_findings{severity="critical"} and on (job, instance) quorate_has_leader == 1)
-          unless on (job) ALERTS{severity="critical", alertname=~"Quorate.+", alertname!="QuorateCriticalFinding"}
+          max by (job) (quorate_cluster_findings{severity="critical"} and on (job, instance) quorate_has_leader == 1)
+          unless on (job)
+          ALERTS{severity="critical", alertname=~"Quorate.+", alertname!="QuorateCriticalFinding", alertstate="firing"}
+          unless on (job) (ALERTS{severity="critical", alertname=~"Quorate.+", alertname!="QuorateCriticalFinding"}
+          unless on (job) quorate_cluster_findings{severity="critical"} offset 5m)
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: `quorate cluster check` has a critical finding: {{ $labels.cause }}"
+          summary: >-
+            {{ $labels.job }}: `quorate cluster check` has a critical finding:
+            {{- range printf "max by (cause) (quorate_cluster_findings{severity='critical', job=%q})" $labels.job
+            | query | sortByLabel "cause" }} {{ .Labels.cause }}{{ end }}
