@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds target/debian/quorate_VERSION_ARCH.deb. Requires dpkg-deb, help2man, libkrb5-dev and libclang-dev.
+# Builds target/debian/quorate_VERSION_ARCH.deb. Requires cargo, python3, dpkg-deb, help2man, libkrb5-dev and libclang-dev.
 #
 # PROGRAMS=dir      package quorated and quorate from this directory instead of building them with ../build.sh
 # TUNE=0            see ../build.sh
@@ -8,19 +8,20 @@ here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
 target=${CARGO_TARGET_DIR:-$root/target}
 # Check first, because the build can take an hour.
-for tool in dpkg-deb help2man objdump strip; do
+for tool in dpkg-deb help2man objdump python3 strip; do
   if ! command -v "$tool" >/dev/null; then
-    echo "$tool is missing: run 'apt-get install dpkg help2man binutils'" >&2
+    echo "$tool is missing: run 'apt-get install dpkg help2man binutils python3'" >&2
     exit 1
   fi
 done
+work=$(mktemp -d)
+trap 'rm -r "$work"' EXIT
+"$root/deploy/components/notices.py" programs "$work/licenses"
 if [[ -z ${PROGRAMS:-} ]]; then
   PROGRAMS=$("$root/deploy/build.sh")
 fi
 version=$("$PROGRAMS/quorated" --version | cut -d' ' -f2)
 architecture=$(dpkg --print-architecture)
-work=$(mktemp -d)
-trap 'rm -r "$work"' EXIT
 package=$work/quorate
 put() { install -D --mode "$1" "$2" "$package/$3"; }
 
@@ -32,6 +33,7 @@ sed -e '/^# systemd looks for/d' -e 's#^ExecStart=#&/usr/bin/#' "$root/deploy/sy
 put 644 "$work/quorated.service" lib/systemd/system/quorated.service
 put 644 "$here/quorate.sysusers" usr/lib/sysusers.d/quorate.conf
 put 644 "$here/copyright" usr/share/doc/quorate/copyright
+for notices in "$work/licenses/"*; do put 644 "$notices" "usr/share/doc/quorate/licenses/${notices##*/}"; done
 if [[ -f $PROGRAMS/build.txt ]]; then put 644 "$PROGRAMS/build.txt" usr/share/doc/quorate/build.txt; fi
 put 644 "$root/deploy/monitoring/alerts.yml" usr/share/doc/quorate/alerts.yml
 put 644 "$root/deploy/monitoring/dashboard.json" usr/share/doc/quorate/dashboard.json

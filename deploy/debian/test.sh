@@ -12,8 +12,11 @@ lintian --allow-root --fail-on error,warning "$deb"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 cp "$deb" "$work/quorate.deb"
-# Repackage with a higher version number, to test the upgrade.
 dpkg-deb --raw-extract "$deb" "$work/later"
+licenses=$work/later/usr/share/doc/quorate/licenses
+grep --quiet '^zstd-sys .*: zstd/LICENSE$' "$licenses/crates.txt"
+test -s "$licenses/rust-std.html"
+# Repackage with a higher version number, to test the upgrade.
 sed --in-place 's/^Version: .*/Version: 99.0.0/' "$work/later/DEBIAN/control"
 dpkg-deb --root-owner-group --build "$work/later" "$work/later.deb" >/dev/null
 
