@@ -3,8 +3,8 @@ description: Installs the tools that the scripts in .ci expect in a Rust contain
 
 inputs:
   check:
-    description: The check that the job runs, which selects its caches.
-    required: true
+    description: The check that the job runs, which selects its caches. Without one, the job uses no cache.
+    required: false
 
 runs:
   using: composite
@@ -30,10 +30,12 @@ runs:
         init-shell: none
     # A cache for each job would exceed the repository's quota. The check that compiles the most fills a common one.
     - uses: Swatinem/rust-cache@v2
+      if: inputs.check != ''
       with:
         shared-key: ${{ inputs.check == 'lint' && 'lint' || 'debug' }}
         save-if: ${{ inputs.check == 'lint' || inputs.check == 'test-programs' }}
     - uses: actions/cache@v4
+      if: inputs.check != ''
       with:
         # Java ignores $HOME, which the runner changes, so Maven's repository stays below /root.
         path: |
