@@ -46,6 +46,7 @@ final class Connection {
   private ManagedChannel channel;
   private int openCalls;
   private int failures;
+  private long lastServedNanos = System.nanoTime();
   private volatile ConnectionState state = ConnectionState.RECONNECTING;
   private volatile QuorateException fault = new QuorateException(Kind.UNAVAILABLE, "no member has responded yet");
 
@@ -77,6 +78,11 @@ final class Connection {
 
   boolean isClosed() {
     return state == ConnectionState.CLOSED;
+  }
+
+  /** Returns whether the client is disconnected, and no member has answered a heartbeat for this long. */
+  boolean isCutOffFor(Duration duration) {
+    return fault != null && System.nanoTime() - lastServedNanos >= duration.toNanos();
   }
 
   long receivedBytes() {
@@ -128,6 +134,7 @@ final class Connection {
 
   void onServing() {
     fault = null;
+    lastServedNanos = System.nanoTime();
     enter(ConnectionState.CONNECTED);
     worked.complete(null);
   }
@@ -135,6 +142,7 @@ final class Connection {
   /** Records that the channel has lasted for a heartbeat, so that its successor is dialled promptly. */
   void onStable() {
     failures = 0;
+    lastServedNanos = System.nanoTime();
   }
 
   void replace(QuorateException reason) {
@@ -147,8 +155,8 @@ final class Connection {
 
   void close() {
     fault = QuorateException.closed();
-    dialer.stop();
     drop(ConnectionState.CLOSED);
+    dialer.close();
     endPauses();
   }
 

@@ -7,22 +7,24 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.concurrent.Executor;
 import java.util.concurrent.Future;
+import java.util.concurrent.RejectedExecutionException;
 import java.util.concurrent.ScheduledThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 
 /**
- * The thread that owns a client's state, which therefore needs no locks. It never blocks, and runs no listener. It
- * ends when it has nothing left to do, so a handle can still be closed after its client.
+ * Runs the actions on a client's state one at a time, so that the state needs no locks. It never blocks, and runs no
+ * listener. Its own thread starts and ends on demand, so a handle can still be closed after its client.
  */
 final class Loop implements Executor {
-  /** Timers get a turn after this many actions. */
+  /** Timers and I/O get a turn after this many actions. */
   private static final int BATCH_MAX = 1024;
 
   private final ScheduledThreadPoolExecutor thread = new ScheduledThreadPoolExecutor(1, Task.daemons("quorate-loop"));
   /** Many callers would contend for the lock of the executor's own queue. */
   private final Queue<Runnable> actions = new ConcurrentLinkedQueue<>();
   private final AtomicBoolean isAwake = new AtomicBoolean();
+  private volatile Executor runner = thread;
 
   Loop() {
     thread.setKeepAliveTime(1, TimeUnit.SECONDS);
@@ -34,6 +36,15 @@ final class Loop implements Executor {
   public void execute(Runnable action) {
     actions.add(action);
     wake();
+  }
+
+  /** Runs later actions on another thread. The loop's own thread keeps the timers. */
+  void moveTo(Executor other) {
+    runner = other;
+  }
+
+  void moveToOwnThread() {
+    runner = thread;
   }
 
   Future<?> schedule(Duration delay, Runnable action) {
@@ -59,7 +70,13 @@ final class Loop implements Executor {
   }
 
   private void wake() {
-    if (isAwake.compareAndSet(false, true)) {
+    if (!isAwake.compareAndSet(false, true)) {
+      return;
+    }
+    try {
+      runner.execute(this::drain);
+    } catch (RejectedExecutionException ended) {
+      // The client was closed during this call.
       thread.execute(this::drain);
     }
   }

@@ -10,7 +10,6 @@ import io.grpc.health.v1.HealthCheckRequest;
 import io.grpc.health.v1.HealthCheckResponse;
 import io.grpc.health.v1.HealthCheckResponse.ServingStatus;
 import io.grpc.health.v1.HealthGrpc;
-import io.grpc.netty.shaded.io.grpc.netty.NettyChannelBuilder;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.ArrayList;
@@ -30,7 +29,6 @@ import quorate.client.QuorateException.Kind;
  */
 final class MemberDialer {
   private static final int RESPONSE_BYTES_MAX = 64 << 20;
-  private static final int WINDOW_BYTES = 2 << 20;
   private static final Duration STAGGER = Duration.ofMillis(500);
   /** The time for one attempt to each address. Further attempts get less, which limits their number. */
   private static final Duration LONG_ATTEMPT = Duration.ofMinutes(2);
@@ -48,6 +46,9 @@ final class MemberDialer {
   private final Consumer<ManagedChannelBuilder<?>> configure;
   private Search search;
   private boolean hasConnected;
+  /** Null until a channel uses Netty. */
+  private volatile NettyThread netty;
+  private boolean isClosed;
 
   MemberDialer(Loop loop, List<String> addresses, Security security, Consumer<ManagedChannelBuilder<?>> configure) {
     this.loop = loop;
@@ -59,14 +60,18 @@ final class MemberDialer {
 
   /** Dials until a member serves, and reports each failure on the way. */
   void start(Duration delay, Consumer<ManagedChannel> onFound, Consumer<QuorateException> onFailure) {
+    // A TLS handshake can block the I/O thread, and must not delay the report of a lost lock.
+    loop.moveToOwnThread();
     search = new Search(onFound, onFailure);
     search.dialAfter(delay);
   }
 
-  void stop() {
-    if (search != null) {
-      search.channels.forEach(ManagedChannel::shutdownNow);
-      search = null;
+  synchronized void close() {
+    isClosed = true;
+    stop();
+    loop.moveToOwnThread();
+    if (netty != null) {
+      netty.close();
     }
   }
 
@@ -84,6 +89,13 @@ final class MemberDialer {
       }
     }, error -> serving.giveUp(explain(channel.authority(), error)));
     return serving;
+  }
+
+  private void stop() {
+    if (search != null) {
+      search.channels.forEach(ManagedChannel::shutdownNow);
+      search = null;
+    }
   }
 
   private static QuorateException explain(String address, QuorateException error) {
@@ -110,15 +122,25 @@ final class MemberDialer {
       var shuffled = Map.of("pick_first", Map.of("shuffleAddressList", true));
       builder.defaultServiceConfig(Map.of("loadBalancingConfig", List.of(shuffled)));
       builder.maxInboundMessageSize(RESPONSE_BYTES_MAX).intercept(received);
-      // To tune the window, gRPC would follow most responses with a ping. An application may lack this transport.
-      if (builder.getClass().getName().equals("io.grpc.netty.shaded.io.grpc.netty.NettyChannelBuilder")) {
-        ((NettyChannelBuilder) builder).flowControlWindow(WINDOW_BYTES);
+      if (builder.getClass().getName().equals(NettyThread.BUILDER_CLASS)) {
+        configureNetty(builder);
       }
       configure.accept(builder);
       return builder.build();
     } catch (IOException | IllegalArgumentException error) {
       throw new QuorateException(Kind.AUTH_FAILED, "cannot set up a channel to " + address.name + ": " + error, error);
     }
+  }
+
+  private synchronized void configureNetty(ManagedChannelBuilder<?> builder) {
+    // Nothing would end a thread that started now.
+    if (isClosed) {
+      throw QuorateException.closed();
+    }
+    if (netty == null) {
+      netty = new NettyThread();
+    }
+    netty.configure(builder);
   }
 
   /** The attempts to find one member. */
@@ -175,6 +197,9 @@ final class MemberDialer {
           // If this member fails, the next search tries it last.
           Collections.rotate(addresses, -addresses.indexOf(address));
           hasConnected = true;
+          if (netty != null) {
+            loop.moveTo(netty);
+          }
           onFound.accept(channel);
         }
       }, error -> {

@@ -264,7 +264,8 @@ public final class Quorate implements AutoCloseable {
 
   /**
    * Returns the lock, unless it is still taken after {@code wait}, which may be zero. Fails if the cluster has not
-   * responded within {@code wait} or half the TTL, whichever is longer.
+   * responded within {@code wait} or half the TTL, whichever is longer, so that a short wait survives a failover.
+   * For a strict limit, call this in a gRPC context with a deadline.
    */
   public Optional<Lock> tryLock(String path, Duration wait) {
     var lock = new Lock(nodes, chroot.toServer(path), new byte[0]);
@@ -395,6 +396,7 @@ public final class Quorate implements AutoCloseable {
 
   /**
    * Closes all of the client's watches, locks, nodes and registrations, and waits for that for at most the timeout.
+   * It stops waiting for the cluster once the client has been cut off for a TTL.
    * Listeners and shutdown hooks may call this. In a {@link ShardListener} or a leader's job, it does not wait.
    */
   @Override

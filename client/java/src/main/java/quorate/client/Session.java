@@ -130,10 +130,12 @@ final class Session {
     var reason = QuorateException.closed();
     pipeline.failAll(reason);
     var limit = connection.isOpen() ? Heartbeats.timeoutFor(calls.ttl) : Duration.ZERO;
-    return calls.loop.atMost(limit, release(reason)).thenRun(() -> {
-      connection.close();
-      pipeline.failAll(reason);
-    });
+    return calls.loop.atMost(limit, release(reason)).thenRun(this::disconnect);
+  }
+
+  private void disconnect() {
+    connection.close();
+    pipeline.failAll(QuorateException.closed());
   }
 
   private CompletableFuture<?> release(QuorateException reason) {
@@ -147,6 +149,11 @@ final class Session {
 
   private void tick() {
     if (connection.isClosed()) {
+      return;
+    }
+    // What the client held has expired by now, so closing need not wait for the releases.
+    if (connection.isCutOffFor(ttl()) && calls.tasks.isClosing()) {
+      disconnect();
       return;
     }
     calls.loop.schedule(TICK, this::tick);

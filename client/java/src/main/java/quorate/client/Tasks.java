@@ -24,6 +24,10 @@ final class Tasks {
     return List.copyOf(open);
   }
 
+  synchronized boolean isClosing() {
+    return isClosing;
+  }
+
   /** Rejects further tasks, and returns the open ones. */
   synchronized List<Task> close() {
     isClosing = true;
