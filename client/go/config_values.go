@@ -52,13 +52,7 @@ func (c *Client) WatchConfigValue(ctx context.Context, name string) iter.Seq2[Co
 	return observation[ConfigValue]{
 		serverPath: path,
 		kind:       pb.WatchKind_WATCH_KIND_PERSISTENT,
-		read: func(ctx context.Context) (ConfigValue, error) {
-			value, err := c.ConfigValue(ctx, name)
-			if errors.Is(err, ErrNoNode) {
-				return ConfigValue{}, nil
-			}
-			return value, err
-		},
+		read:       func(ctx context.Context) (ConfigValue, error) { return c.ConfigValue(ctx, name) },
 		isAffected: func(_ ConfigValue, event *pb.WatchEvent) bool { return event.Kind != ChildrenChanged },
 		isSame:     func(a, b ConfigValue) bool { return a.Revision == b.Revision && bytes.Equal(a.Data, b.Data) },
 	}.values(ctx, c)

@@ -90,13 +90,7 @@ func (c *Client) WatchLeader(ctx context.Context, path string) iter.Seq2[Leader,
 	return observation[Leader]{
 		serverPath: election,
 		kind:       pb.WatchKind_WATCH_KIND_RECURSIVE,
-		read: func(ctx context.Context) (Leader, error) {
-			leader, err := c.readLeader(ctx, election)
-			if errors.Is(err, ErrNoNode) {
-				return Leader{}, nil
-			}
-			return leader, err
-		},
+		read:       func(ctx context.Context) (Leader, error) { return c.readLeader(ctx, election) },
 		isAffected: func(leader Leader, event *pb.WatchEvent) bool {
 			return leader.Token == 0 || event.Stat.GetCzxid() == leader.Token
 		},

@@ -87,7 +87,8 @@ func (f *feed) close() {
 type observation[T any] struct {
 	serverPath string
 	kind       pb.WatchKind
-	read       func(context.Context) (T, error)
+	// read returns the zero value with [ErrNoNode] if there is no value, which is a state like any other.
+	read func(context.Context) (T, error)
 	// isAffected reports whether an event can change the value.
 	isAffected func(T, *pb.WatchEvent) bool
 	isSame     func(a, b T) bool
@@ -104,7 +105,7 @@ func (o observation[T]) values(ctx context.Context, c *Client) iter.Seq2[T, erro
 		// The watch comes first, so that no change after the read is missed.
 		err := events.open(ctx)
 		for phase := requesting; err == nil; phase = maintaining {
-			if value, err = retry(ctx, c, phase, o.read); err != nil {
+			if value, err = retry(ctx, c, phase, o.read); err != nil && !errors.Is(err, ErrNoNode) {
 				break
 			}
 			if (phase == requesting || !o.isSame(last, value)) && !yield(value, nil) {
