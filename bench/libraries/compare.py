@@ -1,13 +1,14 @@
 """Compares each library with its language's usual client, in alternating rounds, and prints Markdown tables."""
 
 import argparse
+import subprocess
 import time
 from contextlib import ExitStack
 from statistics import median
 
 from cluster import Cluster
 from peers import Etcd, ZooKeeper
-from worker import Round, Worker
+from worker import HERE, Round, Worker
 
 # Each workload is an operation and a number of concurrent callers. Gets are linearizable.
 SERIAL = [("set", 1), ("lock", 1)]
@@ -17,6 +18,7 @@ WORKLOADS = {
     # More threads would only contend for the GIL.
     "python": [("set", 32), ("get", 32), *SERIAL],
 }
+OPERATIONS = {operation for workloads in WORKLOADS.values() for operation, _ in workloads}
 # A sustained run is measured in slices, so that its range shows a stall.
 SLICE_SECONDS = 5
 
@@ -24,6 +26,8 @@ SLICE_SECONDS = 5
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
     parser.add_argument("languages", nargs="+", choices=WORKLOADS, help=argparse.SUPPRESS)
+    parser.add_argument("--only", choices=sorted(OPERATIONS), help="measure only this operation")
+    parser.add_argument("--no-age", action="store_true", help="measure a new Quorate cluster instead of an aged one")
     parser.add_argument("--rounds", type=int, default=5, help="rounds of each workload; 0 skips them")
     parser.add_argument("--seconds", type=float, default=5, help="length of a round")
     parser.add_argument("--warm-up", type=float, default=20, help="seconds of each workload beforehand, on a JVM")
@@ -45,14 +49,17 @@ def main() -> None:
 
 
 def compare(language: str, peer: str, servers: Etcd | ZooKeeper, options: argparse.Namespace) -> None:
+    workloads = [workload for workload in WORKLOADS[language] if options.only in (None, workload[0])]
     with Cluster(3) as cluster, Worker(language, "quorate", cluster) as ours, Worker(language, peer, servers) as theirs:
-        for workload in WORKLOADS[language]:
+        if not options.no_age:
+            subprocess.run([HERE.parent / "deploy/run.sh", "age", cluster.endpoints[0]], check=True)
+        for workload in workloads:
             ours.run(*workload, options.warm_up if language == "java" else 0.3)
             theirs.run(*workload, options.warm_up if peer == "zookeeper" else 0.3)
         print(f"\n| {language} | quorate: rate, members' + client's CPU time | {peer} | ratio | other load, in cores |")
         print("|---|---|---|---|---|")
         if options.rounds:
-            for operation, callers in WORKLOADS[language]:
+            for operation, callers in workloads:
                 alternate(ours, theirs, operation, callers, options)
         if language == "go" and options.sustained:
             sustain(ours, theirs, options.sustained)
