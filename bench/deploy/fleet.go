@@ -134,12 +134,12 @@ func (f *fleet) start(ctx context.Context) error {
 	f.registrations = make([]*quorate.Registration, f.options.Instances)
 	err := concurrently(ctx, len(f.clients), func(n int) (err error) {
 		f.clients[n], err = quorate.New(ctx, config)
+		for instance := n; instance < len(f.registrations) && err == nil; instance += len(f.clients) {
+			err = f.register(ctx, instance)
+		}
 		return err
 	})
 	if err != nil {
-		return err
-	}
-	if err := concurrently(ctx, len(f.registrations), func(n int) error { return f.register(ctx, n) }); err != nil {
 		return err
 	}
 	follows := min(f.options.Follows, f.options.Services)
