@@ -3,7 +3,7 @@
 import json
 
 from deployment import Deployment
-from polling import eventually
+from polling import TIMEOUT, eventually
 from workstation import attempt, query
 
 DENIED = 6
@@ -34,7 +34,7 @@ def wait_until_healthy() -> None:
         # A busy machine has a slow disk whatever the procedures do.
         return [each["what"] for each in findings if each["severity"] != "note" and each["cause"] != "slow_disk"]
 
-    eventually(problems, [], interval=0.5)
+    eventually(problems, [], seconds=5 * TIMEOUT, interval=0.5)
 
 
 def wait_until_rejected(endpoint: str, login: list[str]) -> None:

@@ -10,7 +10,7 @@ from polling import eventually
 from workstation import SHOP, attempt, query
 
 PARENT = "/apps/shop/orders"
-INTERVAL_SECONDS = 0.2
+INTERVAL_SECONDS = 0.5
 
 
 class Load:

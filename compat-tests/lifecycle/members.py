@@ -27,7 +27,8 @@ def replace_member(site: Deployment) -> None:
     (replace,) = blocks("operations.md#replace-a-member")
     run(adapt(replace, {SAMPLE_VOTERS: site.membership()}), host)
     wait_until_healthy()
-    assert site.member_id(host) != old
+    # Only a voter needs a new id, because an observer has no votes to forget.
+    assert (site.member_id(host) != old) == (host in site.voters)
 
 
 def lost_disk_drill(site: Deployment) -> None:

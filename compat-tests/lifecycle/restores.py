@@ -97,13 +97,18 @@ def recover_from_one_member(site: Deployment) -> None:
     for host in lost:
         run("sudo rm -r /var/lib/quorate", host)
     positions = {host: stop_and_inspect(host) for host in site.members if host not in lost}
-    newest = max(positions, key=lambda host: positions[host])
+    # Of equal logs, take an observer's, whose role has to change twice.
+    newest = max(positions, key=lambda host: (positions[host], host in site.observers))
     (recover,) = blocks("backup.md#recover-from-one-member")
     named = named_zxid(run(recover, newest))
     assert named >= replicated, f"recovered up to {named}, although every member had {replicated}"
     site.load.go_back_to(named)
     for host in sorted(positions.keys() - {newest}):
         run(blocks(RESTORE)[0], host)
+    if newest in site.observers:
+        site.observers.remove(newest)
+        add_other_members(site)
+        site.observers.append(newest)
     add_other_members(site)
     start_new_backup(site)
 
