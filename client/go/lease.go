@@ -80,11 +80,6 @@ func (l *lease) renew(ctx context.Context, newRequest func() *pb.RenewRequest) (
 		if l.mayWait {
 			// Up to two waits have passed when a member fails. The rest of the validity is left for the failover.
 			request.WaitMs = toMillis(period / 10)
-			// A short lapse costs nothing without shards, so such an instance can spare the members some calls.
-			if request.ShardCount == 0 {
-				spare := period - 3*l.client.config.HealthTimeout
-				request.WaitMs = toMillis(min(max(spare/2, period/10), period/5))
-			}
 		}
 		l.mayWait = false
 		// A healthy member can be waiting for a failed leader.
