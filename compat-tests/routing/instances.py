@@ -15,6 +15,8 @@ from ports import free_port
 # The zone of all callers.
 ZONE = "near"
 KEYS = [f"key-{number}" for number in range(200)]
+# ESTABLISHED and CLOSE_WAIT in /proc/net/tcp.
+OPEN_STATES = ("01", "08")
 # A call that is held or delayed takes a thread.
 THREADS = ThreadPoolExecutor(128)
 
@@ -49,6 +51,12 @@ class Instance(grpc.GenericRpcHandler):
     def stop(self) -> None:
         self.responsive.set()
         self.server.stop(None).wait()
+
+    def has_connections(self) -> bool:
+        """Returns whether a caller has not closed its end of a connection to this instance."""
+        # Java uses IPv6 sockets for IPv4 addresses too.
+        rows = [line.split() for table in Path("/proc/net").glob("tcp*") for line in table.read_text().splitlines()]
+        return any(remote.endswith(f":{self.port:04X}") and state in OPEN_STATES for _, _, remote, state, *_ in rows)
 
     def service(self, _details: grpc.HandlerCallDetails) -> grpc.RpcMethodHandler:
         return grpc.unary_unary_rpc_method_handler(self._respond, StringValue.FromString, StringValue.SerializeToString)

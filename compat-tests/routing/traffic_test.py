@@ -159,6 +159,8 @@ def test_the_loss_of_a_zone_with_quorate_in_it_fails_no_call(stack, cluster, ser
     try:
         for instance in near:
             instance.stop()
+        # A call that is sent before its caller has read the end of the connection may have run, and so must fail.
+        eventually(lambda: not any(instance.has_connections() for instance in near))
         with callers.failing_no_call():
             callers.each(lambda caller: caller.expect_shares({"c": 0.5, "d": 0.5}))
         # Without connections of its own, a library learns of the loss from failed calls.
