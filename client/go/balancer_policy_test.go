@@ -182,10 +182,14 @@ func TestOnlyAReturnedRejectionRepeatsACall(t *testing.T) {
 				}
 				return test.handle(errorOf(loading.ShardFor(stream.Context(), "key")))
 			})
-			var trailer metadata.MD
-			_, err := identify(f.ctx, f.dialWeb(plaintextCalls), "key", grpc.Trailer(&trailer))
-			f.equal(status.Code(err), test.want)
-			f.equal(len(trailer["quorate-shard"]), test.trailers)
+			// A caller whose key is only in the request relies on the repetition to find the holder.
+			for _, key := range []string{"key", ""} {
+				count.Store(0)
+				var trailer metadata.MD
+				_, err := identify(f.ctx, f.dialWeb(plaintextCalls), key, grpc.Trailer(&trailer))
+				f.equal(status.Code(err), test.want)
+				f.equal(len(trailer["quorate-shard"]), test.trailers)
+			}
 		})
 	}
 }
