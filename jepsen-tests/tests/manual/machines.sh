@@ -27,7 +27,9 @@ case ${0##*/} in
   systemctl)
     name=${*: -1}
     unit() { sed -n "s/^$1=//p" "/etc/systemd/system/$name.service"; }
-    is_active() { [[ -e $name.pid ]] && grep --quiet '^State:\s*[^Z[:space:]]' "/proc/$(<"$name.pid")"/task/*/status 2>/dev/null; }
+    is_active() {
+      [[ -e $name.pid ]] && grep --quiet '^State:\s*[^Z[:space:]]' "/proc/$(<"$name.pid")"/task/*/status 2>/dev/null
+    }
     case $1 in
       daemon-reload) ;;
       is-active) is_active ;;
