@@ -5,6 +5,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"log"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -140,6 +141,8 @@ func (f *fleet) start(ctx context.Context) error {
 		return err
 	})
 	if err != nil {
+		done := slices.DeleteFunc(f.registrations, func(r *quorate.Registration) bool { return r == nil })
+		log.Printf("only %d instances have registered", len(done))
 		return err
 	}
 	follows := min(f.options.Follows, f.options.Services)
@@ -217,7 +220,12 @@ func (f *fleet) killLeader(ctx context.Context) error {
 // outlastLeases waits for a new leader, and then until that would have ended any lease that is not renewed.
 func (f *fleet) outlastLeases(ctx context.Context) error {
 	start := time.Now()
-	f.retry(ctx, func() error { return errorOf(f.product.connect(ctx, f.cluster.members[0], "")) })
+	f.retry(ctx, func() error {
+		// Connecting makes a write. One that was forwarded to the dead leader would fail only after seconds.
+		ctx, cancel := context.WithTimeout(ctx, 2*retryDelay)
+		defer cancel()
+		return errorOf(f.product.connect(ctx, f.cluster.members[0], ""))
+	})
 	f.report.FirstWrite = milliseconds(time.Since(start))
 	valid := slices.Clone(f.registrations)
 	for range f.options.TTL + 3 {

@@ -26,7 +26,7 @@ var resources = []resource{
 	{name: "memory, MiB", values: ofMembers(func(m memberSample) float64 { return m.MemoryMiB })},
 	{name: "descriptors", values: ofMembers(func(m memberSample) float64 { return m.Descriptors }), step: 3},
 	{name: "threads", values: ofMembers(func(m memberSample) float64 { return m.Threads }), step: 2},
-	// The step is a segment of the log.
+	// A member lets this much garbage collect before it compacts its checkpoint.
 	{name: "disk, MiB", values: ofMembers(func(m memberSample) float64 { return m.DiskMiB }), step: 64},
 	{name: "metric series", values: ofMembers(func(m memberSample) float64 { return m.MetricSeries })},
 	// This depends on the member's role, and on the machine's other work.
