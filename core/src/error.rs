@@ -168,7 +168,7 @@ impl Recovery {
     }
 }
 
-/// Tells apart errors of one kind to which a client reacts differently.
+/// Distinguishes errors of one kind to which a client reacts differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ErrorCause {

@@ -1630,8 +1630,8 @@ type Resources struct {
 	// The limit on open file descriptors.
 	OpenFilesMax uint64 `protobuf:"varint,4,opt,name=open_files_max,json=openFilesMax,proto3" json:"open_files_max,omitempty"`
 	// By how much the member's memory can grow before it rejects writes that grow the state.
-	MemoryRoomBytes uint64 `protobuf:"varint,5,opt,name=memory_room_bytes,json=memoryRoomBytes,proto3" json:"memory_room_bytes,omitempty"`
-	// The member's resident memory plus that room. 0 if both are unknown, as before release 0.8.0.
+	MemoryHeadroomBytes uint64 `protobuf:"varint,5,opt,name=memory_headroom_bytes,json=memoryHeadroomBytes,proto3" json:"memory_headroom_bytes,omitempty"`
+	// The member's resident memory plus that headroom. 0 if both are unknown, as before release 0.8.0.
 	MemoryUsableBytes uint64 `protobuf:"varint,6,opt,name=memory_usable_bytes,json=memoryUsableBytes,proto3" json:"memory_usable_bytes,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
@@ -1695,9 +1695,9 @@ func (x *Resources) GetOpenFilesMax() uint64 {
 	return 0
 }
 
-func (x *Resources) GetMemoryRoomBytes() uint64 {
+func (x *Resources) GetMemoryHeadroomBytes() uint64 {
 	if x != nil {
-		return x.MemoryRoomBytes
+		return x.MemoryHeadroomBytes
 	}
 	return 0
 }
@@ -4281,14 +4281,14 @@ const file_quorate_v1_cluster_proto_rawDesc = "" +
 	"\x04what\x18\x04 \x01(\tR\x04what\x12\x16\n" +
 	"\x06remedy\x18\x05 \x01(\tR\x06remedyB\f\n" +
 	"\n" +
-	"_member_id\"\x82\x02\n" +
+	"_member_id\"\x8a\x02\n" +
 	"\tResources\x12&\n" +
 	"\x0fdisk_free_bytes\x18\x01 \x01(\x04R\rdiskFreeBytes\x12,\n" +
 	"\x12disk_reserve_bytes\x18\x02 \x01(\x04R\x10diskReserveBytes\x12\x1d\n" +
 	"\n" +
 	"open_files\x18\x03 \x01(\x04R\topenFiles\x12$\n" +
-	"\x0eopen_files_max\x18\x04 \x01(\x04R\fopenFilesMax\x12*\n" +
-	"\x11memory_room_bytes\x18\x05 \x01(\x04R\x0fmemoryRoomBytes\x12.\n" +
+	"\x0eopen_files_max\x18\x04 \x01(\x04R\fopenFilesMax\x122\n" +
+	"\x15memory_headroom_bytes\x18\x05 \x01(\x04R\x13memoryHeadroomBytes\x12.\n" +
 	"\x13memory_usable_bytes\x18\x06 \x01(\x04R\x11memoryUsableBytes\"\x82\x01\n" +
 	"\x06Backup\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +

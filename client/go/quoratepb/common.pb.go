@@ -384,7 +384,7 @@ func (ErrorKind) EnumDescriptor() ([]byte, []int) {
 	return file_quorate_v1_common_proto_rawDescGZIP(), []int{3}
 }
 
-// Tells apart errors of one kind to which a client reacts differently.
+// Distinguishes errors of one kind to which a client reacts differently.
 type ErrorCause int32
 
 const (

@@ -1,4 +1,4 @@
-// Tells a caller where to send a service's requests. The member applies health, priorities, zones, linked clusters,
+// Streams where a caller should send a service's requests. The member applies health, priorities, zones, linked clusters,
 // splits and routes. The caller adds only what the member cannot know: which instances it can reach, and how busy
 // they are.
 //

@@ -106,7 +106,7 @@ impl RegistrationTask {
                     self.publish(RegistrationState::Rejected(error.clone()));
                 }
                 // A full budget of sessions or connections is retried until the connect timeout.
-                _ if self.registry.client.handle.lacks_room(&error) => {
+                _ if self.registry.client.handle.lacks_capacity(&error) => {
                     self.publish(RegistrationState::Rejected(error.clone()));
                 }
                 ErrorKind::SessionExpired | ErrorKind::OutcomeUnknown | ErrorKind::Unavailable => {

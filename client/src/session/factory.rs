@@ -62,8 +62,8 @@ impl Handle {
         self.factory.connector.failover()
     }
 
-    /// Returns whether `error` says that members have had no room for a replacement session.
-    pub(crate) fn lacks_room(&self, error: &Error) -> bool {
+    /// Returns whether `error` says that members have had no capacity for a replacement session.
+    pub(crate) fn lacks_capacity(&self, error: &Error) -> bool {
         matches!(error, Error::Connect(_))
             && *locked(&self.factory.connector.last_failure) == Some(crate::ErrorKind::Overloaded)
     }

@@ -20,7 +20,7 @@ pub const SLOW_SYNC_MS: u64 = 200;
 /// The percentage of its open file limit above which a member gets a warning.
 const FILES_PERCENT: u64 = 85;
 /// The percentage of its usable memory that a member must have left. Adding memory takes a rolling restart.
-const MEMORY_ROOM_PERCENT: u64 = 25;
+const MEMORY_HEADROOM_PERCENT: u64 = 25;
 /// The number of recent elections that is reported, as by the alert `QuorateLeaderChanges`.
 const FREQUENT_ELECTIONS: u64 = 4;
 
@@ -120,10 +120,11 @@ fn disk_space(report: &Report) -> Option<Finding> {
 }
 
 fn memory(report: &Report) -> Option<Finding> {
-    let [room, usable] = report.memory.filter(|[room, usable]| *room < usable / 100 * MEMORY_ROOM_PERCENT)?;
+    let [headroom, usable] =
+        report.memory.filter(|[headroom, usable]| *headroom < usable / 100 * MEMORY_HEADROOM_PERCENT)?;
     let what = format!(
         "only {} of its {} of usable memory is left; writes that add data are rejected once none is left",
-        size(room),
+        size(headroom),
         size(usable)
     );
     let remedy =

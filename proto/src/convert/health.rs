@@ -145,7 +145,7 @@ fn report(status: &v1::StatusResponse, is_partial: bool) -> Report {
         is_open: status.administration_is_open,
         problems: status.problems.clone(),
         certificate_expiry: status.certificate_end_ms.map(Timestamp),
-        memory: status.resources.map(|left| [left.memory_room_bytes, left.memory_usable_bytes]),
+        memory: status.resources.map(|left| [left.memory_headroom_bytes, left.memory_usable_bytes]),
         disk: status.resources.map(|left| [left.disk_free_bytes, left.disk_reserve_bytes]),
         files: status.resources.map(|left| [left.open_files, left.open_files_max]),
         diagnostics: status.diagnostics.as_ref().map(diagnostics),

@@ -78,12 +78,14 @@ async fn measure_resources(
         free_gauge.set(i64::try_from(free).unwrap_or(i64::MAX));
         reserve_gauge.set(i64::try_from(reserve).unwrap_or(i64::MAX));
         if let Some((memory, used)) = memory.zip(used) {
-            let [room_gauge, usable_gauge] = &coordinator.metrics().gauges.memory;
-            let room = with_holes(memory, live_peak - live).room();
-            room_gauge.set(i64::try_from(room).unwrap_or(i64::MAX));
-            usable_gauge.set(i64::try_from(room.max(used + memory.room())).unwrap_or(i64::MAX));
+            let [headroom_gauge, usable_gauge] = &coordinator.metrics().gauges.memory;
+            let headroom = with_holes(memory, live_peak - live).headroom();
+            headroom_gauge.set(i64::try_from(headroom).unwrap_or(i64::MAX));
+            usable_gauge.set(i64::try_from(headroom.max(used + memory.headroom())).unwrap_or(i64::MAX));
         }
-        let is_low_on_memory = memory.is_some_and(|memory| is_low(memory, live_peak - live));
+        // Memory cannot be measured while no file descriptor is free.
+        let is_low_on_memory =
+            memory.map_or(before == Capacity::LowMemory, |memory| is_low(memory, live_peak - live));
         let capacity = match capacity(free, reserve, reserve_bytes) {
             Capacity::Sufficient if is_low_on_memory => Capacity::LowMemory,
             capacity => capacity,

@@ -195,7 +195,7 @@ pub async fn cluster(principal: Principal, _: NoQuery) -> JsonResult<ClusterJson
             sessions: counts.sessions,
             ephemerals: counts.ephemerals,
         },
-        memory: [resources.memory_room_bytes, resources.memory_usable_bytes],
+        memory: [resources.memory_headroom_bytes, resources.memory_usable_bytes],
         disk: [resources.disk_free_bytes, resources.disk_reserve_bytes],
         members: members(&health),
         id: status.cluster_id,

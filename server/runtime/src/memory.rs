@@ -51,7 +51,7 @@ impl Memory {
     }
 
     /// Returns how many more bytes can be allocated before memory is low.
-    pub fn room(self) -> u64 {
+    pub fn headroom(self) -> u64 {
         self.free.saturating_sub(self.reserve())
     }
 

@@ -283,13 +283,10 @@ impl Gauges {
             ],
             memory: [
                 gauge(
-                    "quorate_memory_room_bytes",
+                    "quorate_memory_headroom_bytes",
                     "Memory that is left before writes that add data are rejected.",
                 ),
-                gauge(
-                    "quorate_memory_usable_bytes",
-                    "Memory in use plus the room that is left; 0 if unknown.",
-                ),
+                gauge("quorate_memory_usable_bytes", "Memory in use plus the headroom; 0 if unknown."),
             ],
             disk: [
                 gauge("quorate_disk_free_bytes", "Free bytes on the disk of the data directory."),

@@ -302,14 +302,14 @@ fn render(style: &Style, document: &StatusJson, health: &v1::HealthResponse, is_
         ("sessions", Cell::text(format!("{} ({} ephemeral nodes)", counts.sessions, counts.ephemerals))),
         ("change log", Cell::text(size(counts.change_log_bytes))),
     ];
-    let room = |member: &MemberStatusJson| {
+    let headroom = |member: &MemberStatusJson| {
         let resources = member.own.as_ref()?.resources.filter(|known| known.memory_usable_bytes > 0)?;
-        Some((resources.memory_room_bytes, member.id))
+        Some((resources.memory_headroom_bytes, member.id))
     };
-    if let Some((room, member)) = document.members.iter().filter_map(room).min() {
+    if let Some((headroom, member)) = document.members.iter().filter_map(headroom).min() {
         facts.push((
             "memory",
-            Cell::text(format!("{} left for more data (member {member} has the least)", size(room))),
+            Cell::text(format!("{} left for more data (member {member} has the least)", size(headroom))),
         ));
     }
     let expiry = |member: &MemberStatusJson| Some((member.own.as_ref()?.certificate_end_ms?, member.id));

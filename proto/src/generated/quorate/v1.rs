@@ -504,7 +504,7 @@ impl ErrorKind {
         }
     }
 }
-/// Tells apart errors of one kind to which a client reacts differently.
+/// Distinguishes errors of one kind to which a client reacts differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ErrorCause {
@@ -2586,8 +2586,8 @@ pub struct Resources {
     pub open_files_max: u64,
     /// By how much the member's memory can grow before it rejects writes that grow the state.
     #[prost(uint64, tag = "5")]
-    pub memory_room_bytes: u64,
-    /// The member's resident memory plus that room. 0 if both are unknown, as before release 0.8.0.
+    pub memory_headroom_bytes: u64,
+    /// The member's resident memory plus that headroom. 0 if both are unknown, as before release 0.8.0.
     #[prost(uint64, tag = "6")]
     pub memory_usable_bytes: u64,
 }

@@ -72,7 +72,7 @@ impl Monitor {
         problems.extend(certificates.into_iter().flat_map(Certificates::problems));
         let [disk_free_bytes, disk_reserve_bytes] =
             gauges.disk.each_ref().map(|gauge| gauge.get().unsigned_abs());
-        let [memory_room_bytes, memory_usable_bytes] =
+        let [memory_headroom_bytes, memory_usable_bytes] =
             gauges.memory.each_ref().map(|gauge| gauge.get().unsigned_abs());
         let [open_files, open_files_max] =
             gauges.open_files.each_ref().map(|gauge| gauge.get().unsigned_abs());
@@ -104,7 +104,7 @@ impl Monitor {
                 disk_reserve_bytes,
                 open_files,
                 open_files_max,
-                memory_room_bytes,
+                memory_headroom_bytes,
                 memory_usable_bytes,
             }),
             reaches_leader: Some(self.is_serving()),

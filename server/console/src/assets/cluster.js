@@ -115,7 +115,7 @@ function links(now) {
 
 function state(now, rate) {
   const [free, reserve] = now.disk;
-  const [room, usable] = now.memory;
+  const [headroom, usable] = now.memory;
   const [version, known] = now.rules;
   const backups = now.backups.map((backup) =>
     make("div", { class: "user-text" }, `${backup.name} in ${backup.place} is restorable up to ${formatTime(backup.time_ms)}, ${duration(now.time_ms - backup.time_ms)} ago`));
@@ -125,7 +125,7 @@ function state(now, rate) {
     ["Transactions", `${count(now.zxid)}${rate === null ? "" : `, ${rate < 10 ? rate.toFixed(1) : count(Math.round(rate))} per second`}`],
     ["Term", count(now.term)],
     [`Disk of member ${now.told_by}`, `${size(free)} free; writes that add data are rejected below ${size(reserve)}`],
-    [`Memory of member ${now.told_by}`, usable === 0 ? "unknown" : `${size(room)} of ${size(usable)} left for more data`],
+    [`Memory of member ${now.told_by}`, usable === 0 ? "unknown" : `${size(headroom)} of ${size(usable)} left for more data`],
     ["Cluster version", known > version ? make("span", null, `${version}; member ${now.told_by} supports ${known} `, me.may_write && button("Upgrade cluster version", upgrade)) : String(version)],
     ["Backups", backups.length === 0 ? "none reported" : make("div", null, backups)],
     ["Cluster ID", make("span", { class: "mono" }, now.id)],
