@@ -4,7 +4,9 @@ import json
 
 import pytest
 from cluster import Cluster
+from command_line import run
 from polling import eventually
+from ports import free_port
 
 
 @pytest.fixture
@@ -60,6 +62,11 @@ def test_a_restart_is_a_gap_only_if_writes_went_unrecorded(audited, log):
     command.append("--checkpoint-seconds=1")
     audited.restart(0)
     create_and_audit(audited, "/a")
+    # The member publishes its new address in a node, which is routine and gets no record.
+    address = f"127.0.0.1:{free_port()}"
+    command.append(f"--zookeeper-listen={address}")
+    audited.restart(0)
+    eventually(lambda: address in audited.cli.run("get", "/zookeeper/config"))
     restart_from_checkpoint()
     assert create_and_audit(audited, "/b")["gaps"] == []
 
@@ -77,3 +84,18 @@ def test_the_changes_of_an_earlier_cluster_are_marked(log):
     with Cluster(1, f"--audit-log={log}") as later:
         later.cli("create", "/a")
         eventually(lambda: [change.get("before_restore") for change in later.cli("audit", "/a")["changes"]], [True, None])
+
+
+@pytest.mark.parametrize(
+    ("command", "gap"),
+    [
+        ("mv $0 $0.1", None),
+        ("mv $0 $0-20270101", "not searched"),
+        ("rm $0", "deleted or truncated"),
+        ("echo damage >>$0", "1 damaged lines"),
+    ],
+)
+def test_another_programs_change_is_a_gap_unless_all_records_are_still_read(audited, log, command, gap):
+    create_and_audit(audited, "/a")
+    run("sh", "-c", command, log)
+    assert [gap in sentence for sentence in create_and_audit(audited, "/b")["gaps"]] == ([True] if gap else [])

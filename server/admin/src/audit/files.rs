@@ -24,6 +24,8 @@ const QUEUE_BYTES_MAX: usize = 32 << 20;
 const TAIL_BYTES: u64 = 8 << 20;
 /// Maximum length of the header line, in bytes.
 const HEADER_BYTES_MAX: u64 = 4096;
+/// The line that says that another program has deleted or truncated the file.
+const REMOVED: &str = "{\"what\":\"removed\"}\n";
 
 /// The state of the queue between a [`Writer`] and its thread.
 #[derive(Debug)]
@@ -102,7 +104,14 @@ impl Writer {
         let file = open(path)?;
         let cluster = format!("{cluster:032x}");
         let bytes = truncate_torn_line(&file)?;
-        let mut files = Files { path: path.to_owned(), cluster, bytes, bytes_max: bytes_max / FILES, file };
+        let mut files = Files {
+            path: path.to_owned(),
+            cluster,
+            bytes,
+            bytes_max: bytes_max / FILES,
+            file,
+            is_removed: false,
+        };
         let written = files.resume()?;
         let (sender, lines) = mpsc::channel();
         let waiting = Arc::new(QueueState::new(lost));
@@ -158,6 +167,8 @@ struct Files {
     file: File,
     bytes: u64,
     bytes_max: u64,
+    /// Whether another program has deleted or truncated the file, and no line says so yet.
+    is_removed: bool,
 }
 
 impl Files {
@@ -174,7 +185,29 @@ impl Files {
             // so search that file too.
             tail = [self::tail(&before)?, tail].concat();
         }
-        Ok(last_entry(&tail))
+        let position = last_entry(&tail);
+        match position.zxid {
+            0 => Ok(LogPosition { zxid: self.last_zxid()?, ..position }),
+            _ => Ok(position),
+        }
+    }
+
+    /// Searches whole files for the last zxid, because audited reads can push every write out of the tail.
+    fn last_zxid(&self) -> io::Result<u64> {
+        for path in newest_first(&self.path).take_while(|path| path.exists()) {
+            if cluster_of(&path)?.as_ref() != Some(&self.cluster) {
+                break;
+            }
+            let mut last = None;
+            for line in BufReader::new(File::open(path)?).split(b'\n') {
+                let line = String::from_utf8(line?).ok().filter(|line| line.contains("zxid"));
+                last = line.and_then(|line| serde_json::from_str::<Line>(&line).ok()?.zxid).or(last);
+            }
+            if let Some(zxid) = last {
+                return Ok(zxid);
+            }
+        }
+        Ok(0)
     }
 
     /// Rotates the current file if it has content that is not this cluster's.
@@ -192,6 +225,7 @@ impl Files {
             Ok(named) => (named.dev(), named.ino()) != (current.dev(), current.ino()),
             Err(error) => error.kind() == io::ErrorKind::NotFound,
         };
+        self.is_removed |= current.nlink() == 0 || current.len() < self.bytes;
         if !is_moved {
             // A file that was truncated in place needs its header again.
             self.bytes = current.len();
@@ -248,6 +282,10 @@ impl Files {
             self.rotate()?;
         }
         self.write_header()?;
+        if self.is_removed {
+            self.append(REMOVED.as_bytes())?;
+            self.is_removed = false;
+        }
         self.append(lines)
     }
 
@@ -280,6 +318,11 @@ impl Files {
 
 pub(super) fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).append(true).create(true).mode(0o600).open(path)
+}
+
+/// Returns the paths of the current file and of the rotated ones, which need not exist.
+pub(super) fn newest_first(log: &Path) -> impl Iterator<Item = PathBuf> {
+    std::iter::once(log.to_owned()).chain((1..FILES).map(|number| numbered(log, number)))
 }
 
 pub(super) fn numbered(path: &Path, number: u64) -> PathBuf {
@@ -332,7 +375,7 @@ mod tests {
 
     fn files(path: &Path) -> Files {
         let file = open(path).expect("opened");
-        Files { path: path.into(), cluster: "1".into(), file, bytes: 0, bytes_max: 1000 }
+        Files { path: path.into(), cluster: "1".into(), file, bytes: 0, bytes_max: 1000, is_removed: false }
     }
 
     #[test]
@@ -370,18 +413,18 @@ mod tests {
         let directory = tempfile::tempdir().expect("create a temporary directory");
         let path = directory.path().join("audit.log");
         let mut files = files(&path);
-        let mut check = |line: &str| {
+        let mut check = |notice: &str, line: &str| {
             files.write(line.as_bytes()).expect("written");
-            assert_eq!(std::fs::read_to_string(&path).expect("a file"), [HEADER, line].concat());
+            assert_eq!(std::fs::read_to_string(&path).expect("a file"), [HEADER, notice, line].concat());
         };
-        check("first\n");
+        check("", "first\n");
         std::fs::rename(&path, directory.path().join("old")).expect("renamed");
         File::create(&path).expect("created");
-        check("replaced\n");
+        check("", "replaced\n");
         std::fs::remove_file(&path).expect("deleted");
-        check("deleted\n");
+        check(REMOVED, "deleted\n");
         File::create(&path).expect("truncated");
-        check("truncated\n");
+        check(REMOVED, "truncated\n");
     }
 
     #[test]
@@ -402,5 +445,20 @@ mod tests {
         assert_eq!(names.len() as u64, FILES, "{names:?}");
         let text = |number| std::fs::read_to_string(numbered(&path, number)).expect("a file");
         assert!(text(1).contains("18") && text(7).contains("12"), "{} {}", text(1), text(7));
+    }
+
+    #[test]
+    fn the_last_zxid_is_found_behind_many_reads() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("audit.log");
+        let open = || {
+            Writer::open(&path, u64::MAX, 1, IntCounter::new("lost", "lost").expect("valid")).expect("opened")
+        };
+        let (writer, _) = open();
+        writer.write(&serde_json::json!({ "zxid": 7, "index": 9 }));
+        drop(writer);
+        let read = format!("{{\"path\":\"/{}\"}}\n", "x".repeat(TAIL_BYTES as usize));
+        super::open(&path).and_then(|mut file| file.write_all(read.as_bytes())).expect("written");
+        assert_eq!(open().1.zxid, 7);
     }
 }

@@ -29,6 +29,7 @@ use quorate_core::operations::reply::ReadReply;
 use quorate_core::operations::request::ReadRequest;
 use quorate_core::operations::step::Rights;
 use quorate_core::state::{Applied, CommandOutcome, State};
+use quorate_core::tree::path::CONFIG_PATH;
 use quorate_core::watches::change::ChangeKind;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
@@ -265,10 +266,11 @@ impl ApplyObserver for Audit {
         let applied = self.applied_zxid.swap(through_zxid, Ordering::Relaxed);
         let after_zxid = applied.max(self.written.zxid);
         // Routine commands take zxids but get no entry, so at a start only the changes of nodes show a gap.
+        // The list of members is the one node that a routine command changes.
         let is_routine = applied == 0
             && state
                 .changes_since(Position::after(Zxid(after_zxid)))
-                .is_ok_and(|mut changes| changes.next().is_none());
+                .is_ok_and(|mut changes| changes.all(|change| &*change.path == CONFIG_PATH));
         if after_zxid < through_zxid && !is_routine {
             self.writer.write(&Gap { what: "gap", after_zxid, through_zxid });
         }

@@ -9,7 +9,7 @@ use quorate_core::text::escape_json;
 use quorate_core::tree::path::is_within;
 use serde_json::Value;
 
-use super::files::{FILES, cluster_of, numbered};
+use super::files::{FILES, cluster_of, newest_first, numbered};
 
 /// The number of ranges of missing transactions that a search names.
 const RANGES_MAX: usize = 10;
@@ -31,6 +31,9 @@ struct Gaps {
     has_more_ranges: bool,
     is_restored: bool,
     is_rotated_out: bool,
+    is_removed: bool,
+    has_other_files: bool,
+    damaged_lines: u64,
 }
 
 impl Gaps {
@@ -47,6 +50,7 @@ impl Gaps {
             Some("gap") => {
                 self.ranges.push(format!("after {} through {}", record["after_zxid"], record["through_zxid"]))
             }
+            Some("removed") => self.is_removed = true,
             _ => {}
         }
     }
@@ -70,6 +74,17 @@ impl Gaps {
         if self.is_rotated_out {
             sentences.push("the audit log is full, so older changes may have been deleted from it".into());
         }
+        if self.is_removed {
+            sentences.push(
+                "another program has deleted or truncated the audit log, so changes may be missing".into(),
+            );
+        }
+        if self.has_other_files {
+            sentences.push("files of the audit log that were compressed or renamed were not searched".into());
+        }
+        if self.damaged_lines > 0 {
+            sentences.push(format!("{} damaged lines of the audit log were skipped", self.damaged_lines));
+        }
         sentences
     }
 }
@@ -85,18 +100,24 @@ pub(super) fn changes(
     let quoted = escape_json(Value::from(node).to_string());
     let mut found = VecDeque::new();
     let mut gaps = Gaps { lost: unreported, ..Gaps::default() };
-    for path in std::iter::once(log.to_owned()).chain((1..FILES).map(|number| numbered(log, number))) {
+    for path in newest_first(log) {
         if found.len() == limit || !path.exists() {
             continue;
         }
         let is_before_restore = cluster_of(&path)?.is_some_and(|id| id != format!("{cluster:032x}"));
         let mut older = VecDeque::new();
+        let mut was_damaged = false;
         for line in BufReader::new(File::open(path)?).split(b'\n') {
+            // The last line does not count, because it may be in the middle of a write.
+            gaps.damaged_lines += u64::from(was_damaged);
             let line = String::from_utf8(line?).unwrap_or_default();
             gaps.read(&line);
             // Parsing takes most of the time, and few lines need it.
-            if (line.contains(&quoted) || line.contains("delete_recursive"))
-                && let Some(mut change) = change_of(node, &line)
+            let is_relevant = line.contains(&quoted) || line.contains("delete_recursive");
+            let entry = is_relevant.then(|| serde_json::from_str::<Value>(&line));
+            was_damaged = matches!(entry, Some(Err(_))) || !line.starts_with('{') || !line.ends_with('}');
+            if let Some(Ok(entry)) = entry
+                && let Some(mut change) = change_of(node, entry)
             {
                 if is_before_restore {
                     change["before_restore"] = true.into();
@@ -112,16 +133,27 @@ pub(super) fn changes(
         found = older;
     }
     gaps.is_rotated_out = found.len() < limit && numbered(log, FILES - 1).exists();
+    gaps.has_other_files = found.len() < limit && has_other_files(log).unwrap_or(false);
     Ok(Changes { entries: found.into(), gaps: gaps.describe() })
 }
 
-fn change_of(node: &str, line: &str) -> Option<Value> {
+/// Returns whether a program such as logrotate has given a rotated file another name, with a number or a date.
+fn has_other_files(log: &Path) -> io::Result<bool> {
+    let log = std::path::absolute(log)?;
+    let is_rotated = |path: &Path| {
+        let suffix = path.as_os_str().as_encoded_bytes().strip_prefix(log.as_os_str().as_encoded_bytes());
+        matches!(suffix, Some([b'.' | b'-', b'0'..=b'9', ..]))
+    };
+    let mut paths = std::fs::read_dir(log.with_file_name(""))?.flatten().map(|entry| entry.path());
+    Ok(paths.any(|path| is_rotated(&path) && newest_first(&log).all(|searched| searched != path)))
+}
+
+fn change_of(node: &str, mut entry: Value) -> Option<Value> {
     let changes = |operation: &Value| match (operation["what"].as_str(), operation["path"].as_str()) {
         (Some("check" | "guard"), _) => false,
         (Some("delete_recursive"), Some(top)) => is_within(node, top),
         (_, path) => path == Some(node),
     };
-    let mut entry: Value = serde_json::from_str(line).ok()?;
     let mut is_change = changes(&entry);
     if let Some(Value::Array(operations)) = entry.get_mut("operations") {
         operations.retain(changes);
