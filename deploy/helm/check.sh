@@ -23,6 +23,13 @@ rejects 'members={1}' allowFewerThanThree
 rejects backup.enabled=true,backup.keep=1month backup.keep
 helm template quorate quorate --set backup.keep=1month >/dev/null
 helm template quorate quorate --set backup.enabled=true,backup.keep= >/dev/null
+rejects 'backup.enabled=true,backup.encryptTo={AGE-SECRET-KEY-1}' backup.encryptTo
+key=age1$(printf 'q%.0s' {1..58})
+encrypted=$(helm template quorate quorate --set "backup.enabled=true,backup.encryptTo={$key,$key}" \
+  --set restore.from=/backup/main,restore.keySecret=keys)
+[[ $encrypted == *", --encrypt-to, \"$key\", --encrypt-to, \"$key\"]"* ]]
+# Only the job gets the private keys.
+test "$(grep --count 'secretName: "keys"' <<<"$encrypted")" = 1
 # The members and the job start without the admin's Secret.
 test "$(helm template quorate quorate --set adminSecret=admin | grep --count 'secretName: "admin".*optional: true')" = 2
 rejects sync.source=East source

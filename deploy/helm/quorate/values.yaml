@@ -47,6 +47,7 @@ backup:
   enabled: false
   to: /backup/main   # a directory below /backup, which is a volume, or s3://BUCKET/PREFIX
   keep: 30d          # a whole number of ms, s, m, h or d; empty: delete nothing
+  encryptTo: []      # public keys of age; see docs/operate/backup-encryption.md
   envSecret: ""      # a Secret with environment variables, such as AWS_ACCESS_KEY_ID; a restore uses it too
   tlsSecret: ""      # a Secret from cert-manager, or with ca.pem, backup.pem and backup-key.pem
   storage:
@@ -83,6 +84,7 @@ restore:
   at: ""             # default: the latest point
   claim: ""          # the volume that is mounted at /backup; default: this release's
   id: ""             # set a new one to repeat a restore
+  keySecret: ""      # for an encrypted backup: a Secret whose entry keys.txt has the private keys
 
 # The job that restarts pods, changes the membership and restores.
 job:

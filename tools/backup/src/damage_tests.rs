@@ -172,7 +172,9 @@ impl History {
         for (name, bytes) in files.iter().chain([archive]) {
             std::fs::write(directory.join(name), bytes).expect("written");
         }
-        Store::open(Location::Directory(directory.into())).await.expect("the backup opens")
+        Store::open(Location::Directory(directory.into()), Default::default())
+            .await
+            .expect("the backup opens")
     }
 
     /// Restores the backup to each log entry, by zxid and by time. Checks that the restore succeeds for every
@@ -288,7 +290,7 @@ async fn a_damaged_file_of_the_same_name_does_not_count_as_stored() {
             store.finish(partial, &object).await.expect("stored");
             assert_eq!(std::fs::read(path).expect("readable"), *bytes);
         } else {
-            let mut entries = Entries::read(&path).expect("intact");
+            let mut entries = Entries::read(std::fs::File::open(&path)).expect("intact");
             entries.meta.digest = None;
             store.put_segment(&object, &entries).await.expect("the same entries are stored");
             std::fs::write(path, "damaged").expect("written");

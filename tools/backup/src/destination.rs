@@ -82,11 +82,6 @@ impl Destination {
         matches!(self.kind, Kind::Stream { is_stdout: true, .. })
     }
 
-    /// Returns whether the snapshot can be read again once it is finished.
-    pub fn is_file(&self) -> bool {
-        matches!(self.kind, Kind::File(_))
-    }
-
     /// Writes `state` as a snapshot that `quorated restore` accepts, and finishes it.
     pub fn save(self, state: &State) -> Result {
         match &self.kind {

@@ -5,11 +5,15 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate::admin::Admin;
 use quorate::failover::Connection;
+use quorate_core::cluster::ClusterRecord;
+use quorate_core::id::Timestamp;
 use quorate_core::text::human::hex;
 use quorate_proto::v1;
 
 use crate::cluster::read_error;
 use crate::destination::{Destination, Sink};
+use crate::encryption::PublicKeys;
+use crate::summarizer::Summarizer;
 use crate::{Error, Report, Result};
 
 /// How long to wait for the first message of a snapshot download. The timeout is long because the member must
@@ -19,7 +23,7 @@ const FIRST_PART_TIMEOUT: Duration = Duration::from_secs(600);
 const SYNC_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 
 /// A downloaded snapshot.
-#[derive(Debug, Default, serde::Serialize)]
+#[derive(Debug, serde::Serialize)]
 pub struct Saved {
     pub bytes: u64,
     pub applied_index: u64,
@@ -28,14 +32,23 @@ pub struct Saved {
     pub digest: String,
     /// Whether no quorum was confirmed, so that the snapshot may lack later transactions.
     pub possibly_stale: bool,
+    /// The time of the last transaction and the cluster's metadata. A snapshot that only a later release can read is
+    /// still worth saving.
+    #[serde(skip)]
+    pub summary: Result<(Timestamp, ClusterRecord)>,
 }
 
 /// Downloads an up-to-date snapshot. Without a quorum, takes it from the member with the newest data.
-pub async fn newest(cluster: &mut Admin, sink: &mut Destination, report: &dyn Report) -> Result<Saved> {
-    match current(cluster, sink, report).await {
+pub async fn newest(
+    cluster: &mut Admin,
+    sink: &mut Destination,
+    keys: &PublicKeys,
+    report: &dyn Report,
+) -> Result<Saved> {
+    match current(cluster, sink, keys, report).await {
         Err(DownloadError::NoQuorum(error)) => {
             let member = newest_member(cluster).await.ok_or(error)?;
-            Ok(Saved { possibly_stale: true, ..receive(cluster, &member, sink, report).await? })
+            Ok(Saved { possibly_stale: true, ..receive(cluster, &member, sink, keys, report).await? })
         }
         saved => Ok(saved?),
     }
@@ -61,6 +74,7 @@ impl From<DownloadError> for Error {
 pub(crate) async fn current(
     cluster: &mut Admin,
     sink: &mut impl Sink,
+    keys: &PublicKeys,
     report: &dyn Report,
 ) -> Result<Saved, DownloadError> {
     cluster.extend_timeout(SYNC_TIMEOUT_MIN);
@@ -73,7 +87,7 @@ pub(crate) async fn current(
                 DownloadError::Failed(failure)
             }
         })?;
-        let failure = match receive(cluster, &member, sink, report).await {
+        let failure = match receive(cluster, &member, sink, keys, report).await {
             Ok(saved) if saved.zxid >= committed.0 => return Ok(saved),
             // The snapshot is older than the zxid that was just confirmed. This happens if a load balancer
             // sends the quorum check and the snapshot request to different members.
@@ -103,6 +117,7 @@ async fn receive(
     cluster: &Admin,
     member: &Connection,
     sink: &mut impl Sink,
+    keys: &PublicKeys,
     report: &dyn Report,
 ) -> Result<Saved> {
     let stalled = || Error::unavailable("the snapshot download stalled; nothing was saved");
@@ -113,23 +128,39 @@ async fn receive(
         .unless_stalled(FIRST_PART_TIMEOUT.max(cluster.timeout()), client.snapshot(v1::SnapshotRequest {}));
     let mut parts = parts.await.ok_or_else(stalled)?.map_err(failed)?.into_inner();
     report.begin("saving");
-    let mut saved = Saved::default();
+    let mut summarizer = Summarizer::default();
+    let mut encryptor = keys.begin(None)?;
+    let mut bytes = 0;
+    let mut last_part = None;
     loop {
         let part = member.unless_stalled(cluster.timeout(), parts.message()).await;
         let Some(part) = part.ok_or_else(stalled)?.map_err(failed)? else { break };
         if crc32fast::hash(&part.data) != part.crc32 {
             return Err(Error::other("checksum mismatch in the snapshot stream; nothing was saved"));
         }
-        sink.push(part.data.clone()).await?;
-        saved.bytes += part.data.len() as u64;
-        (saved.applied_index, saved.zxid) = (part.applied_index, part.zxid);
-        if !part.digest.is_empty() {
-            saved.digest = hex(&part.digest);
-        }
+        summarizer.push(&part.data);
+        let stored =
+            encryptor.as_mut().map_or_else(|| part.data.clone(), |encryptor| encryptor.push(&part.data));
+        bytes += stored.len() as u64;
+        sink.push(stored).await?;
         report.advance(part.data.len() as u64);
+        if !part.digest.is_empty() {
+            last_part = Some(part);
+        }
     }
-    if saved.digest.is_empty() {
+    let Some(v1::SnapshotChunk { applied_index, zxid, digest, .. }) = last_part else {
         return Err(Error::unavailable("the stream ended before the end of the snapshot; nothing was saved"));
+    };
+    if let Some(rest) = encryptor.map(|encryptor| encryptor.finish(&[])) {
+        bytes += rest.len() as u64;
+        sink.push(rest).await?;
     }
-    Ok(saved)
+    Ok(Saved {
+        bytes,
+        applied_index,
+        zxid,
+        digest: hex(&digest),
+        possibly_stale: false,
+        summary: summarizer.finish(),
+    })
 }

@@ -1,7 +1,7 @@
 //! Snapshots and continuous backups with point-in-time restore (docs/operate/backup.md).
 //!
 //! - [`objects`] and [`snapshot_file`] define the files of a backup, and [`store`] keeps them in a directory or
-//!   an S3 bucket. [`ranges`] works out which times those files can restore.
+//!   an S3 bucket. [`ranges`] works out which times those files can restore. [`encryption`] protects them.
 //! - [`download`] fetches a snapshot from a cluster, and the [`archiver`] adds snapshots and the log
 //!   between them to a store.
 //! - [`replay`] rebuilds the state at a [`restore_point`], and [`verify`] replays everything.
@@ -12,6 +12,7 @@
 mod error;
 mod report;
 
+pub mod encryption;
 pub mod objects;
 mod partial_file;
 pub mod ranges;
@@ -22,6 +23,7 @@ pub mod archiver;
 mod cluster;
 pub mod destination;
 pub mod download;
+mod summarizer;
 
 #[cfg(test)]
 mod damage_tests;

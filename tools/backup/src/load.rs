@@ -1,6 +1,7 @@
 //! Loads one backup file, and checks it against its checksums, its name and the backup's cluster.
 
 use std::fmt;
+use std::fs::File;
 
 use quorate_core::state::State;
 
@@ -19,7 +20,7 @@ pub struct Damage {
 
 impl Damage {
     pub fn new(object: &Object, cause: impl fmt::Display) -> Damage {
-        Damage { object: object.clone(), problem: format!("the backup file {} {cause}", object.name()) }
+        Damage { object: object.clone(), problem: format!("{} {cause}", describe(object)) }
     }
 }
 
@@ -30,24 +31,26 @@ pub fn intact(stored: &[StoredObject], damage: &[Damage]) -> Vec<StoredObject> {
 }
 
 /// Loads a snapshot from the backup. The inner error means that the file is damaged. The outer error means
-/// that it could not be fetched from the store, so it may still be intact.
+/// that it could not be fetched or lacks a key, so it may still be intact.
 pub async fn load_snapshot(store: &Store, object: &Object) -> Result<Result<State, Damage>> {
     let file = store.fetch(object).await?;
-    Ok(match snapshot_file::read(&file.path) {
+    Ok(match snapshot_file::read_named(File::open(&file.path), &describe(object), &store.private_keys)? {
         Ok(snapshot) => check_snapshot(store, object, &snapshot).map(|()| snapshot.state),
-        Err(failure) => {
-            let name = format!("the backup file {}", object.name());
-            let problem = failure.to_string().replace(&*file.path.to_string_lossy(), &name);
-            Err(Damage { object: object.clone(), problem })
-        }
+        Err(failure) => Err(Damage { object: object.clone(), problem: failure.to_string() }),
     })
 }
 
 /// Loads a log segment from the backup. The inner error means that the file is damaged. The outer error means
-/// that it could not be fetched from the store, so it may still be intact.
+/// that it could not be fetched or lacks a key, so it may still be intact.
 pub async fn load_segment(store: &Store, object: &Object) -> Result<Result<Entries, Damage>> {
-    let entries = Entries::read(&store.fetch(object).await?.path).map_err(|cause| Damage::new(object, cause));
+    let file = store.fetch(object).await?;
+    let plaintext = store.private_keys.open(File::open(&file.path), &describe(object))?;
+    let entries = Entries::read(plaintext).map_err(|cause| Damage::new(object, cause));
     Ok(entries.and_then(|entries| check_segment(store, object, &entries).map(|()| entries)))
+}
+
+fn describe(object: &Object) -> String {
+    format!("the backup file {}", object.name())
 }
 
 fn check_snapshot(store: &Store, object: &Object, snapshot: &snapshot_file::Snapshot) -> Result<(), Damage> {

@@ -13,7 +13,7 @@
 //! entry only once. docs/internals/formats.md specifies the format.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::io::{self, Read};
 
 use bytes::Bytes;
 use quorate_core::cluster::ClusterRecord;
@@ -21,6 +21,8 @@ use quorate_core::record::file::{
     self as record_file, CHUNK_HEADER, ChunkWriter, HEADER, Kind, Piece, PieceError, PieceReader, meta_length,
 };
 use serde::{Deserialize, Serialize};
+
+use crate::encryption::EntryHash;
 
 /// The maximum number of bytes of a log entry stored in one record. Longer entries are split across several
 /// records, because the file format limits the record size.
@@ -139,9 +141,11 @@ impl Archive {
     pub const NAME: &str = "archive.json";
     /// The name of the file that stores the cluster's `unique_id`, a random value that distinguishes clusters
     /// with the same cluster id. The file exists only if the cluster got that value after the backup was
-    /// created. `archive.json` cannot be updated then, because backup files are never modified.
+    /// created.
     pub const UNIQUE_ID_NAME: &str = "unique-id.json";
     pub const FORMAT: u32 = 1;
+    /// The format of a backup whose new files are encrypted. Earlier releases reject it, and so add no plaintext.
+    pub const ENCRYPTED_FORMAT: u32 = 2;
 }
 
 /// The metadata in the header of a log segment.
@@ -164,6 +168,11 @@ pub struct Entries {
 }
 
 impl Entries {
+    /// Identifies the last entry with commands.
+    pub(crate) fn last_entry(&self) -> Option<EntryHash> {
+        self.commands.last_key_value().map(|(index, commands)| EntryHash::new(*index, commands))
+    }
+
     /// Encodes the segment as a file.
     pub fn encode(&self) -> Vec<u8> {
         let meta = serde_json::to_vec(&self.meta).expect("plain data encodes");
@@ -188,8 +197,12 @@ impl Entries {
     /// # Errors
     /// Fails if the file is unreadable, damaged or in an unsupported format. The message, such as "is
     /// damaged: …", is meant to be appended to the file's name.
-    pub fn read(path: &Path) -> Result<Entries, String> {
-        let bytes = std::fs::read(path).map_err(|error| format!("cannot be read: {error}"))?;
+    pub fn read(file: io::Result<impl Read>) -> Result<Entries, String> {
+        let mut bytes = Vec::new();
+        file.and_then(|mut file| file.read_to_end(&mut bytes)).map_err(|error| match error.kind() {
+            io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => format!("is damaged: {error}"),
+            _ => format!("cannot be read: {error}"),
+        })?;
         Entries::decode(bytes.into()).map_err(|error| match error {
             PieceError::Damaged(corruption) => format!("is damaged: {corruption}"),
             PieceError::Version(version) => {

@@ -47,6 +47,7 @@ impl PartialFile {
     }
 
     /// Returns the path of the temporary file.
+    #[cfg(any(feature = "s3", test))]
     pub fn path(&self) -> &Path {
         &self.path
     }

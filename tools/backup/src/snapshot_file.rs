@@ -5,18 +5,16 @@
 //! [`quorate_core::record::file`] defines the file format, and [`state_header`] the metadata in its header.
 
 use std::fs::File;
-use std::io::{BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::Path;
 
-use quorate_core::cluster::ClusterRecord;
 use quorate_core::codec::state_header::{self, MetaError, StateHeader, WithoutMembers};
-use quorate_core::id::Timestamp;
 use quorate_core::record::file::{
     self as record_file, CHUNK_HEADER, ChunkWriter, HEADER, Kind, Piece, PieceError, PieceReader,
 };
-use quorate_core::record::snapshot_summary::SnapshotSummary;
 use quorate_core::state::{Digest, State, StateLoader};
 
+use crate::encryption::PrivateKeys;
 use crate::{Error, Result};
 
 /// A verified snapshot file.
@@ -35,45 +33,32 @@ pub struct Snapshot {
 /// Reads and verifies a file, or standard input for `-`.
 ///
 /// # Errors
-/// Returns a usage error if the file cannot be read, and another if it is corrupt or not a snapshot.
-pub fn read(path: &Path) -> Result<Snapshot> {
-    read_with(path, Pieces::read_all)
+/// Returns a usage error if the file cannot be read or decrypted, and another if it is corrupt or not a snapshot.
+pub fn read(path: &Path, keys: &PrivateKeys) -> Result<Snapshot> {
+    if path == Path::new("-") {
+        return read_named(Ok(io::stdin()), "standard input", keys)?;
+    }
+    read_named(File::open(path), &path.to_string_lossy(), keys)?
 }
 
-/// Verifies a snapshot file's checksums without loading its state. Returns the time of the last transaction
-/// in the snapshot, and the cluster's metadata, such as its id and version.
-///
-/// # Errors
-/// As for [`read`].
-pub fn summarize(path: &Path) -> Result<(Timestamp, ClusterRecord)> {
-    read_with(path, |pieces| {
-        let mut summary = SnapshotSummary::default();
-        pieces.header()?;
-        pieces.visit_records(|key, value| {
-            summary.push(key, value);
-            Ok(())
-        })?;
-        summary.finish().or_else(|error| damaged(error.to_string()))
-    })
-}
-
-fn read_with<T>(
-    path: &Path,
-    read: impl FnOnce(&mut Pieces<BufReader<Box<dyn Read>>>) -> Result<T, Problem>,
-) -> Result<T> {
-    let unreadable = |error| Error::usage(format!("cannot read {}: {error}", path.display()));
-    let (file, path): (Box<dyn Read>, _) = match path == Path::new("-") {
-        true => (Box::new(std::io::stdin()), Path::new("standard input")),
-        false => (Box::new(File::open(path).map_err(unreadable)?), path),
-    };
-    let mut pieces = Pieces { input: BufReader::with_capacity(1 << 20, file), bytes: 0 };
-    read(&mut pieces).map_err(|problem| match problem {
-        Problem::Damaged(detail) => Error::other(format!("{} is damaged: {detail}", path.display())),
-        Problem::Foreign(detail) => {
-            Error::other(format!("{} is not a snapshot file: {detail}", path.display()))
+/// Like [`read`], but calls the file `name`. The outer error means that a key is missing, so the file may be intact.
+pub(crate) fn read_named(
+    file: io::Result<impl Read + 'static>,
+    name: &str,
+    keys: &PrivateKeys,
+) -> Result<Result<Snapshot>> {
+    let read = keys.open(file, name)?.map_err(Problem::from).and_then(|plaintext| {
+        Pieces { input: BufReader::with_capacity(1 << 20, plaintext), bytes: 0 }.read_all()
+    });
+    Ok(read.map_err(|problem| match problem {
+        Problem::Damaged(detail) => Error::other(format!("{name} is damaged: {detail}")),
+        Problem::Foreign(detail) => Error::other(format!("{name} is not a snapshot file: {detail}")),
+        // A directory opens like a file.
+        Problem::Unreadable(error) if error.kind() == io::ErrorKind::IsADirectory => {
+            Error::other(format!("{name} is not a snapshot file: it is a directory"))
         }
-        Problem::Unreadable(error) => unreadable(error),
-    })
+        Problem::Unreadable(error) => Error::usage(format!("cannot read {name}: {error}")),
+    }))
 }
 
 /// Writes a snapshot of `state`, which was taken at the log index `applied_index`.
@@ -113,6 +98,16 @@ impl From<PieceError> for Problem {
     }
 }
 
+impl From<io::Error> for Problem {
+    fn from(error: io::Error) -> Problem {
+        match error.kind() {
+            io::ErrorKind::UnexpectedEof => Problem::Damaged("the file is truncated".into()),
+            io::ErrorKind::InvalidData => Problem::Damaged(error.to_string()),
+            _ => Problem::Unreadable(error),
+        }
+    }
+}
+
 fn damaged<T>(what: impl Into<String>) -> Result<T, Problem> {
     Err(Problem::Damaged(what.into()))
 }
@@ -122,7 +117,7 @@ struct Pieces<R> {
     bytes: u64,
 }
 
-impl<R: Read> Pieces<R> {
+impl<R: BufRead> Pieces<R> {
     fn read_all(&mut self) -> Result<Snapshot, Problem> {
         let (applied_index, digest) = self.header()?;
         let mut loader = StateLoader::new();
@@ -156,12 +151,14 @@ impl<R: Read> Pieces<R> {
         match self.input.read(&mut [0]) {
             Ok(0) => Ok((chunks, records)),
             Ok(_) => damaged("the file has unexpected data after the footer"),
-            Err(error) => Err(Problem::Unreadable(error)),
+            Err(error) => Err(error.into()),
         }
     }
 
     /// Reads the header and returns the log index and the state digest stored in it.
     fn header(&mut self) -> Result<(u64, Digest), Problem> {
+        // A file that fails to decrypt is damaged, not foreign.
+        self.input.fill_buf()?;
         let mut header =
             self.take(HEADER).map_err(|_| Problem::Foreign("the file has no snapshot header".into()))?;
         let length = record_file::meta_length(&header).map_err(|error| match error {
@@ -186,10 +183,7 @@ impl<R: Read> Pieces<R> {
 
     fn take(&mut self, length: usize) -> Result<Vec<u8>, Problem> {
         let mut bytes = vec![0; length];
-        self.input.read_exact(&mut bytes).map_err(|error| match error.kind() {
-            std::io::ErrorKind::UnexpectedEof => Problem::Damaged("the file is truncated".into()),
-            _ => Problem::Unreadable(error),
-        })?;
+        self.input.read_exact(&mut bytes)?;
         self.bytes += length as u64;
         Ok(bytes)
     }
@@ -232,7 +226,10 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("snapshot");
         write(&State::new(), 1, File::create(&path).expect("created")).expect("written");
-        assert_eq!(read(&path).expect("the file is valid").state.digest(), State::new().digest());
+        assert_eq!(
+            read(&path, &PrivateKeys::default()).expect("the file is valid").state.digest(),
+            State::new().digest()
+        );
     }
 
     #[test]

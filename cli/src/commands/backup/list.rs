@@ -1,6 +1,7 @@
 //! `quorate backup list`: prints the time ranges that a backup can restore. Reads only file names.
 
 use clap::Args;
+use quorate_backup::encryption::PrivateKeys;
 use quorate_backup::objects::{ClusterIds, Object};
 use quorate_backup::ranges::{Range, exact_time, gap_after_last_range, ranges};
 use serde::Serialize;
@@ -37,7 +38,7 @@ struct SnapshotJson {
 }
 
 pub async fn run(arguments: &ListArguments, context: &mut Context) -> Outcome {
-    let store = location::open(&arguments.from, &context.output).await?;
+    let store = location::open(&arguments.from, PrivateKeys::default(), &context.output).await?;
     let stored = store.list().await?;
     let snapshots = stored.iter().filter_map(|stored| match stored.object {
         Object::Snapshot { zxid, time_ms, .. } => Some(SnapshotJson { time_ms, zxid, bytes: stored.bytes }),

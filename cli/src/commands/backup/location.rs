@@ -1,5 +1,6 @@
 //! Opens the backup that `--from` or `--to` names.
 
+use quorate_backup::encryption::PrivateKeys;
 use quorate_backup::store::{Location, Store};
 
 use crate::failure::Outcome;
@@ -10,8 +11,8 @@ use crate::output::Output;
 pub const PROGRESS_TEMPLATE: &str = "{spinner} {msg}  {wide_bar}  {binary_bytes}/{binary_total_bytes}  {eta}";
 
 /// Opens an existing backup.
-pub async fn open(text: &str, output: &Output) -> Outcome<Store> {
-    Ok(Store::open(parse(text, output)?).await?)
+pub async fn open(text: &str, keys: PrivateKeys, output: &Output) -> Outcome<Store> {
+    Ok(Store::open(parse(text, output)?, keys).await?)
 }
 
 /// Parses a location. Expands `~` in a directory, and warns that a bucket does not use the AWS CLI's profiles.

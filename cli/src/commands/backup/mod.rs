@@ -1,5 +1,6 @@
 //! `quorate backup`: continuous backup with point-in-time restore. [`quorate_backup`] does the work.
 
+pub mod keys;
 mod list;
 pub mod location;
 pub mod restore;

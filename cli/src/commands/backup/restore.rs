@@ -7,14 +7,14 @@ use clap::Args;
 use quorate_backup::destination::Destination;
 use quorate_backup::replay::state_at;
 use quorate_backup::restore_point::RestorePoint;
-use quorate_backup::snapshot_file;
 use quorate_backup::store::LOST_AND_FOUND;
 
+use super::keys::Decryption;
 use super::location::{self, PROGRESS_TEMPLATE};
 use crate::commands::mirror;
-use crate::commands::snapshot::restore::run_server;
+use crate::commands::snapshot::restore::restore_state;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CONFLICT, Failure, Outcome};
 use crate::output::human::now_ms;
 use crate::reporter::Reporter;
 use crate::values::parse_duration;
@@ -53,24 +53,34 @@ pub struct RestoreArguments {
     /// With --subtree, check permissions and list what would be written, without writing anything.
     #[arg(long, requires = "subtree", conflicts_with_all = ["data_dir", "snapshot"])]
     dry_run: bool,
+    #[command(flatten)]
+    decryption: Decryption,
     /// Additional options for `quorated restore`, such as --member-id 1 --config quorate.toml.
     #[arg(last = true, requires = "data_dir")]
     options: Vec<String>,
 }
 
 pub async fn run(arguments: RestoreArguments, context: &mut Context) -> Outcome {
-    let RestoreArguments { from, at, data_dir, snapshot, subtree, delete, dry_run, options } = arguments;
+    let RestoreArguments { from, at, data_dir, snapshot, subtree, delete, dry_run, decryption, options } =
+        arguments;
+    let keys = decryption.keys()?;
     if delete && subtree.is_none() || !options.is_empty() && data_dir.is_none() {
         context
             .output
             .warn("--delete applies only to --subtree, and the options after -- only to --data-dir");
     }
-    let destination = snapshot.as_ref().map(|file| Destination::open(file, false)).transpose()?;
+    let destination = snapshot.as_ref().map(|file| Destination::open(file, false)).transpose();
+    let destination = destination.map_err(|error| match Failure::from(error) {
+        failure if failure.exit_code() == CONFLICT => {
+            failure.with_hint("it may hold another restore point: delete it, or choose another name")
+        }
+        failure => failure,
+    })?;
     if let Some(directory) = data_dir.as_ref().filter(|directory| is_non_empty(directory)) {
         let what = format!("{} is not empty: restore into an empty or new directory", directory.display());
         return Err(Failure::conflict(what));
     }
-    let store = location::open(&from, &context.output).await?;
+    let store = location::open(&from, keys, &context.output).await?;
     let point = At::point(at, context);
     let state = state_at(&store, point, &Reporter::new(context.output, PROGRESS_TEMPLATE)).await?;
     let (restored_time, zxid) = (state.time().in_utc(), state.zxid());
@@ -86,20 +96,9 @@ pub async fn run(arguments: RestoreArguments, context: &mut Context) -> Outcome 
         return context.output.show_beside(is_stdout, &document, |_| format!("wrote {}", file.display()));
     }
     let Some(data_dir) = data_dir else { return Ok(()) };
-    // The server stores a piped snapshot in the data directory, the only place that is known to have space for it.
-    let (input, mut output) =
-        std::io::pipe().map_err(|error| Failure::other(format!("cannot create a pipe: {error}")))?;
-    std::thread::scope(|scope| {
-        scope.spawn(move || {
-            // The server reports why it has stopped reading, and rejects an incomplete snapshot.
-            let _ = snapshot_file::write(&state, 1, &mut output);
-            // The server loads its own copy once the pipe is closed.
-            drop(state);
-        });
-        let hint = "write the restore point to a file with --snapshot FILE, and restore that with `quorated restore` \
+    let hint = "write the restore point to a file with --snapshot FILE, and restore that with `quorated restore` \
                     on a host where the server is installed";
-        run_server(Path::new("-"), input.into(), &data_dir, &options, hint, context)
-    })
+    restore_state(state, &data_dir, &options, hint, context)
 }
 
 fn is_non_empty(directory: &Path) -> bool {

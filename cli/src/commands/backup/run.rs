@@ -7,6 +7,7 @@ use quorate_backup::archiver::{Archiver, Event, Options};
 use quorate_backup::ranges::exact_time;
 use quorate_backup::{Cause, Error};
 
+use super::keys::Encryption;
 use super::location;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
@@ -47,10 +48,14 @@ pub struct RunArguments {
     /// Name of this backup in `cluster status` and in metrics.
     #[arg(long, default_value = "main")]
     name: String,
+    #[command(flatten)]
+    encryption: Encryption,
 }
 
 pub async fn run(arguments: RunArguments, context: &mut Context) -> Outcome {
-    let RunArguments { to, every, snapshot_every, keep, once, new_snapshot, adopt, name } = arguments;
+    let RunArguments { to, every, snapshot_every, keep, once, new_snapshot, adopt, name, encryption } =
+        arguments;
+    let keys = encryption.keys()?;
     let options = Options { name, every, snapshot_every, keep, once, new_snapshot, adopt };
     let location = location::parse(&to, &context.output)?;
     let reporter = Reporter::new(context.output, "{spinner} {msg}").ticking();
@@ -61,7 +66,8 @@ pub async fn run(arguments: RunArguments, context: &mut Context) -> Outcome {
             other => Error::other(other.to_string()),
         })
     };
-    let archiver = Archiver::open(&mut context.api.admin, location, options, &reporter, &on_event).await?;
+    let archiver =
+        Archiver::open(&mut context.api.admin, location, keys, options, &reporter, &on_event).await?;
     let mut signals = Signals::new()?;
     Ok(archiver.run(signals.next()).await?)
 }

@@ -6,6 +6,7 @@ use quorate_backup::ranges::describe;
 use quorate_backup::store::Store;
 use quorate_backup::verify::{Verified, verify};
 
+use super::keys::Decryption;
 use super::location::{self, PROGRESS_TEMPLATE};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
@@ -22,10 +23,12 @@ pub struct VerifyArguments {
     /// Without this option, such a loss cannot be detected.
     #[arg(long)]
     name: Option<String>,
+    #[command(flatten)]
+    decryption: Decryption,
 }
 
 pub async fn run(arguments: &VerifyArguments, context: &mut Context) -> Outcome {
-    let store = location::open(&arguments.from, &context.output).await?;
+    let store = location::open(&arguments.from, arguments.decryption.keys()?, &context.output).await?;
     // Fetch the report before the files are listed, because a running backup advances both.
     let reported_ms = match &arguments.name {
         Some(name) => Some(reported_time(context, &store, name).await?),

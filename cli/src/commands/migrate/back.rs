@@ -7,6 +7,7 @@ use quorate_backup::{replay, snapshot_file};
 use quorate_migrate::back::{self, Options, Written};
 use quorate_migrate::in_place::Directory;
 
+use crate::commands::backup::keys::Decryption;
 use crate::commands::backup::location;
 use crate::commands::backup::restore::{At, parse_restore_point};
 use crate::context::Context;
@@ -42,6 +43,8 @@ pub struct BackArguments {
     /// Write the state in this snapshot file. Later writes are lost.
     #[arg(long, value_name = "FILE")]
     snapshot: Option<PathBuf>,
+    #[command(flatten)]
+    decryption: Decryption,
     /// ZooKeeper's epoch, for a backup or snapshot. Must exceed the live cluster's zxid divided by 2^32.
     #[arg(long, conflicts_with = "retire")]
     epoch: Option<u64>,
@@ -54,15 +57,16 @@ pub struct BackArguments {
 }
 
 pub async fn run(arguments: BackArguments, context: &Context, progress: &Reporter) -> Outcome {
+    let keys = arguments.decryption.keys()?;
     let BackArguments { data_dir, log_dir, backup, at, snapshot, epoch, drop_roles, dry_run, .. } = arguments;
     let directory = Directory { data_dir, log_dir };
     let options = Options { directory, epoch, is_dry_run: dry_run, drops_roles: drop_roles };
     let saved = match backup {
         Some(backup) => {
-            let store = location::open(&backup, &context.output).await?;
+            let store = location::open(&backup, keys, &context.output).await?;
             Some(replay::state_at(&store, At::point(at, context), progress).await?)
         }
-        None => snapshot.map(|file| snapshot_file::read(&file)).transpose()?.map(|file| file.state),
+        None => snapshot.map(|file| snapshot_file::read(&file, &keys)).transpose()?.map(|file| file.state),
     };
     let mut admin = context.preferring(back::local_socket(&options.directory).as_deref())?.api.admin;
     let written = match saved {

@@ -7,6 +7,7 @@ use quorate_backup::snapshot_file;
 use quorate_core::text::human::hex;
 use serde::Serialize;
 
+use crate::commands::backup::keys::Decryption;
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::human::{now_ms, size, time};
@@ -18,6 +19,8 @@ use crate::output::table::{Cell, Table};
 pub struct InspectArguments {
     /// Path of the snapshot file, or - for standard input.
     file: PathBuf,
+    #[command(flatten)]
+    decryption: Decryption,
 }
 
 #[derive(Debug, Serialize)]
@@ -36,7 +39,7 @@ struct InspectJson {
 }
 
 pub fn run(arguments: InspectArguments, context: &mut Context) -> Outcome {
-    let snapshot = snapshot_file::read(&arguments.file)?;
+    let snapshot = snapshot_file::read(&arguments.file, &arguments.decryption.keys()?)?;
     let (state, counts) = (&snapshot.state, snapshot.state.counts());
     let document = InspectJson {
         file: arguments.file.display().to_string(),

@@ -4,8 +4,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 use clap::Args;
+use quorate_backup::snapshot_file;
+use quorate_core::state::State;
 
 use crate::arguments::Format;
+use crate::commands::backup::keys::Decryption;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 
@@ -19,13 +22,25 @@ pub struct RestoreArguments {
     /// Data directory of the new member. Must be empty or not exist.
     #[arg(long)]
     data_dir: PathBuf,
+    #[command(flatten)]
+    decryption: Decryption,
     /// Additional options for `quorated restore`, such as --member-id 1 --config quorate.toml.
     #[arg(last = true)]
     options: Vec<String>,
 }
 
 pub fn run(arguments: RestoreArguments, context: &Context) -> Outcome {
-    let RestoreArguments { file, data_dir, options } = arguments;
+    let RestoreArguments { file, data_dir, decryption, options } = arguments;
+    if decryption.has_keys() {
+        let state = snapshot_file::read(&file, &decryption.keys()?)?.state;
+        return restore_state(
+            state,
+            &data_dir,
+            &options,
+            "run this on a host where the server is installed",
+            context,
+        );
+    }
     if file != Path::new("-") {
         std::fs::metadata(&file)
             .map_err(|error| Failure::usage(format!("cannot read {}: {error}", file.display())))?;
@@ -38,9 +53,31 @@ pub fn run(arguments: RestoreArguments, context: &Context) -> Outcome {
     run_server(&file, Stdio::inherit(), &data_dir, &options, &hint, context)
 }
 
+/// Creates the data directory from `state`. `hint` says what to do if `quorated` is missing.
+pub fn restore_state(
+    state: State,
+    data_dir: &Path,
+    options: &[String],
+    hint: &str,
+    context: &Context,
+) -> Outcome {
+    // The server stores a piped snapshot in the data directory, the only place that is known to have space for it.
+    let (input, mut output) =
+        std::io::pipe().map_err(|error| Failure::other(format!("cannot create a pipe: {error}")))?;
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            // The server reports why it has stopped reading, and rejects an incomplete snapshot.
+            let _ = snapshot_file::write(&state, 1, &mut output);
+            // The server loads its own copy once the pipe is closed.
+            drop(state);
+        });
+        run_server(Path::new("-"), input.into(), data_dir, options, hint, context)
+    })
+}
+
 /// Runs `quorated restore` to create the data directory from `file`, where `-` is `stdin`. `hint` says what
 /// to do if that program is missing.
-pub fn run_server(
+fn run_server(
     file: &Path,
     stdin: Stdio,
     data_dir: &Path,

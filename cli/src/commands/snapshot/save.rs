@@ -7,9 +7,9 @@ use std::path::PathBuf;
 use clap::Args;
 use quorate_backup::destination::Destination;
 use quorate_backup::download::{self, Saved};
-use quorate_backup::snapshot_file;
 use serde::Serialize;
 
+use crate::commands::backup::keys::Encryption;
 use crate::context::Context;
 use crate::failure::{CONFLICT, Failure, Outcome};
 use crate::output::human::{now_ms, size, time};
@@ -27,10 +27,12 @@ pub struct SaveArguments {
     /// Replace the file if it exists.
     #[arg(short, long)]
     force: bool,
+    #[command(flatten)]
+    encryption: Encryption,
 }
 
 /// The JSON summary of a saved snapshot.
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Serialize)]
 struct SavedJson {
     file: String,
     #[serde(flatten)]
@@ -44,21 +46,21 @@ struct SavedJson {
 }
 
 pub async fn run(arguments: SaveArguments, context: &mut Context) -> Outcome {
-    let SaveArguments { file, force } = arguments;
+    let SaveArguments { file, force, encryption } = arguments;
+    let keys = encryption.keys()?;
     let mut destination = Destination::open(&file, force).map_err(|error| match Failure::from(error) {
         failure if failure.exit_code() == CONFLICT => failure.with_hint("use --force to overwrite it"),
         failure => failure,
     })?;
-    let (is_file, is_stdout) = (destination.is_file(), destination.is_stdout());
+    let is_stdout = destination.is_stdout();
     let reporter =
         Reporter::new(context.output, "{spinner} saving  {binary_bytes}  {binary_bytes_per_sec}  {elapsed}");
-    let saved = download::newest(&mut context.api.admin, &mut destination, &reporter).await?;
+    let saved = download::newest(&mut context.api.admin, &mut destination, &keys, &reporter).await?;
     drop(reporter);
-    let mut document = SavedJson { file: file.display().to_string(), saved, ..SavedJson::default() };
+    let mut document = SavedJson { file: file.display().to_string(), saved, time_ms: None, age_ms: None };
     destination.finish()?;
     if document.saved.possibly_stale {
-        let last =
-            is_file.then(|| snapshot_file::summarize(&file)).and_then(Result::ok).map(|(time, _)| time);
+        let last = document.saved.summary.as_ref().ok().map(|(time, _)| *time);
         document.time_ms = last.map(|last| last.0);
         document.age_ms = last.map(|last| (now_ms() - last.0).max(0));
         context.output.warn(&format!(

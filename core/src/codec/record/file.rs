@@ -75,11 +75,16 @@ pub fn encode_header(kind: Kind, meta: &[u8]) -> Vec<u8> {
 
 /// The first bytes of gzip, Zstandard, xz and bzip2 files, in which operators often keep snapshots.
 const COMPRESSED_MAGIC: [&[u8]; 4] = [b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"BZh"];
+/// The first bytes of a file that is encrypted with age.
+pub const ENCRYPTED_MAGIC: &[u8] = b"age-encryption.org/";
 
 /// Returns the length of the header's metadata, given the first [`HEADER`] bytes of the file.
 pub fn meta_length(bytes: &[u8]) -> Result<usize, PieceError> {
     if COMPRESSED_MAGIC.iter().any(|magic| bytes.starts_with(magic)) {
         return damaged("the file is compressed; decompress it first");
+    }
+    if bytes.starts_with(ENCRYPTED_MAGIC) {
+        return damaged("the file is encrypted; use `quorate snapshot restore --decrypt-with KEY_FILE`");
     }
     if bytes.len() < HEADER || bytes[..8] != MAGIC {
         return damaged("not a record file: the header is missing or has the wrong magic number");

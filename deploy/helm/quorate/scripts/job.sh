@@ -139,7 +139,8 @@ stage_restore() {
   if [[ $RESTORE_FROM == pod/* ]]; then
     via=$RESTORE_FROM admin snapshot save - >/tmp/snapshot
   else
-    quorate backup restore --from "$RESTORE_FROM" ${RESTORE_AT:+--at "$RESTORE_AT"} --snapshot /tmp/snapshot
+    quorate backup restore --from "$RESTORE_FROM" ${RESTORE_AT:+--at "$RESTORE_AT"} \
+      ${RESTORE_KEYS:+--decrypt-with "$RESTORE_KEYS"} --snapshot /tmp/snapshot
   fi &&
     kubectl exec --stdin --container quorate "${pods[0]}" -- sh -ec \
       'rm -rf "${0%-*}"-*.tmp "${0%-*}"-*.new

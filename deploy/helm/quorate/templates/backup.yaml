@@ -5,6 +5,11 @@
 {{- if and $backup.keep (not (regexMatch "^[0-9]{1,11}(ms|s|m|h|d)$" $backup.keep)) }}
 {{- fail "backup.keep: must be a whole number with the unit ms, s, m, h or d, such as 30d" }}
 {{- end }}
+{{- range $backup.encryptTo }}
+{{- if not (regexMatch "^age1[a-z0-9]{58,}$" .) }}
+{{- fail "backup.encryptTo: each item must be a public key, as `age-keygen -y` prints it" }}
+{{- end }}
+{{- end }}
 {{- if $isOnVolume }}
 apiVersion: v1
 kind: PersistentVolumeClaim
@@ -50,7 +55,8 @@ spec:
         - name: backup
           {{- include "quorate.container" . | nindent 10 }}
           command: {{- include "quorate.script" (list . "backup") | nindent 12 }}
-          args: [backup, run, --to, {{ quote $backup.to }}{{ with $backup.keep }}, --keep, {{ quote . }}{{ end }}]
+          args: [backup, run, --to, {{ quote $backup.to }}{{ with $backup.keep }}, --keep, {{ quote . }}{{ end }}
+            {{- range $backup.encryptTo }}, --encrypt-to, {{ quote . }}{{ end }}]
           env:
             - {name: QUORATE_ENDPOINTS, value: "{{ $name }}:7400"}
             - {name: POD_HOST, value: {{ $name }}-0.{{ include "quorate.domain" . }}}

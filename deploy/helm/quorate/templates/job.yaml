@@ -1,5 +1,6 @@
 {{- $name := include "quorate.name" . }}
 {{- $restore := .Values.restore }}
+{{- $keySecret := and $restore.from $restore.keySecret }}
 {{- $at := include "quorate.text" ($restore.at | default "") }}
 {{- $claim := and $restore.from (not (hasPrefix "pod/" $restore.from)) (include "quorate.isOnVolume" (list "restore.from" $restore.from)) ($restore.claim | default (print $name "-backup")) -}}
 apiVersion: batch/v1
@@ -64,6 +65,9 @@ spec:
             {{- if $restore.from }}
             - {name: RESTORE_FROM, value: {{ quote $restore.from }}}
             - {name: RESTORE_AT, value: {{ quote $at }}}
+            {{- if $keySecret }}
+            - {name: RESTORE_KEYS, value: /etc/quorate-backup-keys/keys.txt}
+            {{- end }}
             {{- /* The id has a hash for each value. In the pattern, an empty value matches any, so clearing it requests nothing. */}}
             {{- $id := list }}
             {{- $pattern := list }}
@@ -88,10 +92,17 @@ spec:
             {{- if $claim }}
             - {name: backup, mountPath: /backup}
             {{- end }}
+            {{- if $keySecret }}
+            - {name: backup-keys, mountPath: /etc/quorate-backup-keys, readOnly: true}
+            {{- end }}
       volumes:
         {{- include "quorate.memberVolumes" . | nindent 8 }}
         - {name: data, emptyDir: {}}
         - {name: tmp, emptyDir: {}}
+        {{- with $keySecret }}
+        # It is optional, so that later jobs start after the operator has deleted it.
+        - {name: backup-keys, secret: {secretName: {{ quote . }}, defaultMode: 0440, optional: true}}
+        {{- end }}
         {{- with $claim }}
         - name: backup
           persistentVolumeClaim: {claimName: {{ quote . }}}

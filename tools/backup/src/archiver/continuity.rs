@@ -7,7 +7,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use quorate::admin::Admin;
 use quorate::failover::Connection;
 use quorate_core::error::ErrorKind;
@@ -15,6 +14,7 @@ use quorate_proto::v1;
 
 use super::log_stream::next_part;
 use crate::cluster::respond;
+use crate::encryption::EntryHash;
 use crate::load::load_segment;
 use crate::objects::ClusterIds;
 use crate::store::{Store, StoredObject};
@@ -29,26 +29,42 @@ const CATCH_UP_DELAY: Duration = Duration::from_secs(1);
 pub struct Tail {
     /// The last log index.
     index: u64,
-    /// The index and payload of the backup's last log entry that contains commands. The leader adds random
-    /// bytes to every payload, so a cluster that has an identical entry must have the same history.
-    entry: Option<(u64, Bytes)>,
+    /// The backup's last log entry that contains commands.
+    entry: Option<LastEntry>,
     /// Whether the operator passed `--adopt`, which asserts that the backup belongs to this cluster even if
     /// that cannot be verified.
     is_adopted: bool,
 }
 
+#[derive(Debug)]
+enum LastEntry {
+    Stored(EntryHash),
+    /// It is hashed only for a check, because most entries are the last one only briefly.
+    Received(v1::LogEntry),
+}
+
+impl LastEntry {
+    fn hash(&self) -> EntryHash {
+        match self {
+            LastEntry::Stored(hash) => hash.clone(),
+            LastEntry::Received(entry) => EntryHash::new(entry.index, &entry.commands),
+        }
+    }
+}
+
 impl Tail {
     /// Reads the end of the backup.
     pub async fn read(store: &Store, stored: &[StoredObject], is_adopted: bool) -> Result<Tail> {
-        let objects = || stored.iter().map(|stored| &stored.object);
-        let entry = match objects().filter(|object| !object.is_snapshot()).max_by_key(|object| object.last())
-        {
-            Some(segment) => {
-                load_segment(store, segment).await?.ok().and_then(|mut last| last.commands.pop_last())
-            }
+        let segments = stored.iter().filter(|stored| !stored.object.is_snapshot());
+        let entry = match segments.max_by_key(|stored| stored.object.last()) {
+            Some(segment) => match store.check_label(segment).await? {
+                Some(label) => label.last_entry,
+                None => load_segment(store, &segment.object).await?.ok().and_then(|last| last.last_entry()),
+            },
             None => None,
         };
-        Ok(Tail { index: objects().map(|object| object.last()).max().unwrap_or(0), entry, is_adopted })
+        let index = stored.iter().map(|stored| stored.object.last()).max().unwrap_or(0);
+        Ok(Tail { index, entry: entry.map(LastEntry::Stored), is_adopted })
     }
 
     /// Moves this position forward to the end of `part`, a batch of log entries just received from the
@@ -56,7 +72,7 @@ impl Tail {
     pub fn advance(&mut self, part: &v1::LogPart) {
         self.index = self.index.max(part.through_index);
         if let Some(entry) = part.entries.last() {
-            self.entry = Some((entry.index, entry.commands.clone()));
+            self.entry = Some(LastEntry::Received(entry.clone()));
         }
     }
 
@@ -86,15 +102,21 @@ impl Tail {
                 )));
             }
         }
-        if let Some((index, archived)) = &self.entry {
+        if let Some(archived) = self.entry.as_ref().map(LastEntry::hash) {
+            let index = archived.index;
             let first_part = async {
-                let request = v1::LogRequest { from_index: *index };
+                let request = v1::LogRequest { from_index: index };
                 let mut parts = respond(member, cluster.timeout(), client.log(request)).await?;
                 let part = member.unless_stalled(cluster.timeout(), next_part(&mut parts)).await;
                 part.unwrap_or_else(|| Err(Error::unavailable("timed out waiting for the member's log")))
             };
             match first_part.await {
-                Ok(part) if part.entries.first().is_some_and(|entry| entry.commands == *archived) => {
+                Ok(part)
+                    if part
+                        .entries
+                        .first()
+                        .is_some_and(|entry| EntryHash::new(index, &entry.commands) == archived) =>
+                {
                     return Ok(());
                 }
                 Ok(_) => {

@@ -26,12 +26,14 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep_until};
 
 use crate::cluster::respond;
+use crate::encryption::PublicKeys;
 use crate::objects::{ClusterIds, Entries, EntriesMeta, Object};
 use crate::ranges::{exact_time, gap_after_last_range};
 use crate::store::{Location, Store, StoredObject};
 use crate::{Error, Report, Result, now_ms};
 use continuity::{Tail, check_ids};
 use log_stream::{current_status, next_part, until_stale};
+use snapshots::has_new_keys;
 
 /// The buffer size, in bytes, at which log entries are flushed to the store. The buffer can exceed this size
 /// by at most one message of the log stream.
@@ -144,6 +146,8 @@ struct LastSnapshot {
     log_bytes: u64,
     /// Whether this process took the snapshot.
     is_own: bool,
+    /// Whether the keys have changed since. Until the next snapshot, every restore needs an old key.
+    has_old_keys: bool,
 }
 
 impl LastSnapshot {
@@ -157,23 +161,27 @@ impl<'a> Archiver<'a> {
     pub async fn open(
         cluster: &'a mut Admin,
         location: Location,
+        keys: PublicKeys,
         options: Options,
         report: &'a dyn Report,
         on_event: &'a dyn Fn(Event) -> Result,
     ) -> Result<Self> {
         let (_, status) = current_status(cluster).await?;
-        let store = Store::prepare(location, &ClusterIds::new(&status.cluster_id, &status.unique_id)).await?;
+        let store =
+            Store::prepare(location, &ClusterIds::new(&status.cluster_id, &status.unique_id), keys).await?;
         let stored = store.list().await?;
         let newest = stored.iter().rev().find(|stored| stored.object.is_snapshot());
         let last = stored.iter().map(|stored| stored.object.last()).max();
         let later_files = stored
             .iter()
             .filter(|stored| newest.is_some_and(|newest| newest.object.last() < stored.object.last()));
+        let has_old_keys = has_new_keys(&store, newest, report).await?;
         let snapshot = LastSnapshot {
             last_ms: newest.filter(|_| !options.new_snapshot).map_or(0, |newest| newest.object.time_ms()),
             bytes: newest.map_or(0, |newest| newest.bytes),
             log_bytes: later_files.map(|stored| stored.bytes).sum(),
             is_own: false,
+            has_old_keys,
         };
         let gap = gap_after_last_range(&stored);
         if let Some(gap) = &gap {
@@ -430,7 +438,9 @@ impl<'a> Archiver<'a> {
             return self.needs_snapshot;
         }
         let is_old = self.snapshot.age() >= self.options.snapshot_every;
-        is_old || self.snapshot.log_bytes > LOG_MIN.max(self.snapshot.bytes * LOG_PER_SNAPSHOT)
+        is_old
+            || self.snapshot.has_old_keys
+            || self.snapshot.log_bytes > LOG_MIN.max(self.snapshot.bytes * LOG_PER_SNAPSHOT)
     }
 
     /// Returns a future that downloads a snapshot into the backup. The log must keep streaming during the
@@ -442,7 +452,8 @@ impl<'a> Archiver<'a> {
 
     async fn finish_snapshot(&mut self, StoredObject { object, bytes }: StoredObject) -> Result {
         let Object::Snapshot { index, zxid, time_ms } = object else { return Ok(()) };
-        self.snapshot = LastSnapshot { last_ms: now_ms(), bytes, log_bytes: 0, is_own: true };
+        self.snapshot =
+            LastSnapshot { last_ms: now_ms(), bytes, log_bytes: 0, is_own: true, has_old_keys: false };
         self.needs_snapshot = false;
         // With the log up to this snapshot, the previous snapshot can replace it.
         self.target_index = self.target_index.max(index);

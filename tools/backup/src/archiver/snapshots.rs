@@ -8,17 +8,14 @@ use super::continuity::{check_ids, check_status};
 use super::log_stream::current_status;
 use crate::download;
 use crate::objects::{ClusterIds, Object};
-use crate::snapshot_file;
 use crate::store::{Store, StoredObject};
-use crate::{Error, Result, Silent, now_ms};
+use crate::{Report, Result, Silent, now_ms};
 
 /// Downloads a snapshot, checks that it is intact and of the backup's cluster, and stores it.
 pub async fn take(store: &Store, cluster: &mut Admin) -> Result<StoredObject> {
     let mut partial = store.begin()?;
-    let saved = download::current(cluster, &mut partial, &Silent).await?;
-    let path = partial.path().to_owned();
-    let summary = tokio::task::spawn_blocking(move || snapshot_file::summarize(&path)).await;
-    let (time, record) = summary.map_err(|error| Error::other(error.to_string()))??;
+    let saved = download::current(cluster, &mut partial, &store.public_keys, &Silent).await?;
+    let (time, record) = saved.summary?;
     match ClusterIds::of_record(&record) {
         Some(ids) => check_ids(&store.cluster(), &ids)?,
         // A snapshot of cluster version 1 holds no id.
@@ -27,6 +24,22 @@ pub async fn take(store: &Store, cluster: &mut Admin) -> Result<StoredObject> {
     let object = Object::Snapshot { index: saved.applied_index, zxid: saved.zxid, time_ms: time.0.max(0) };
     store.finish(partial, &object).await?;
     Ok(StoredObject { object, bytes: saved.bytes })
+}
+
+/// Returns whether the `newest` snapshot is protected by other keys than new files are, and then warns of that.
+pub async fn has_new_keys(store: &Store, newest: Option<&StoredObject>, report: &dyn Report) -> Result<bool> {
+    let Some(newest) = newest else { return Ok(false) };
+    let label = store.check_label(newest).await?;
+    if store.public_keys.match_label(label.as_ref()) {
+        return Ok(false);
+    }
+    report.warn(match label {
+        Some(_) => {
+            "the keys have changed; taking a new snapshot. Earlier points in time need the earlier keys"
+        }
+        None => "taking an encrypted snapshot. The existing files stay unencrypted until they are deleted",
+    });
+    Ok(true)
 }
 
 /// Deletes the backup files that are not needed to restore any time within the retention period `keep`.

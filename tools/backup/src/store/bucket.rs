@@ -136,6 +136,16 @@ impl Bucket {
         found.map(|bytes| Some(bytes.to_vec())).map_err(|error| self.failed("read", &error))
     }
 
+    /// Reads the first bytes of an object.
+    pub async fn read_start(&self, name: &str, bytes: u64) -> Result<Vec<u8>> {
+        match self.store.get_range(&self.key(name), 0..bytes).await {
+            Ok(start) => Ok(start.to_vec()),
+            // An object that was pruned or moved to cold storage must not keep the backup from adding new ones.
+            Err(StoreError::NotFound { .. } | StoreError::PermissionDenied { .. }) => Ok(Vec::new()),
+            Err(error) => Err(self.failed("read", &error)),
+        }
+    }
+
     /// Returns the name and size of each object directly under the backup's prefix. Objects in subfolders are
     /// skipped, because they may belong to another backup.
     pub async fn names(&self) -> Result<Vec<(String, u64)>> {

@@ -1,7 +1,7 @@
 //! Stores a backup in a dedicated local directory.
 
 use std::fs::{File, TryLockError};
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -72,6 +72,14 @@ impl Directory {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(self.failed("read", &error)),
         }
+    }
+
+    /// Reads the first bytes of a file.
+    pub fn read_start(&self, name: &str, bytes: u64) -> Vec<u8> {
+        let mut start = Vec::new();
+        // An unreadable file must not keep the backup from adding intact ones.
+        let _ = File::open(self.path(name)).and_then(|file| file.take(bytes).read_to_end(&mut start));
+        start
     }
 
     pub fn names(&self) -> Result<Vec<(String, u64)>> {

@@ -1,4 +1,4 @@
-//! Backup storage in a [`directory`] or a bucket. Files are immutable: they are only added and deleted.
+//! Backup storage in a [`directory`] or a bucket. Snapshots and log segments are only added and deleted.
 
 #[cfg(feature = "s3")]
 mod bucket;
@@ -17,18 +17,20 @@ use self::bucket::Bucket;
 pub use self::directory::LOST_AND_FOUND;
 use self::directory::{DOWNLOAD, Directory};
 pub use self::location::Location;
+use crate::encryption::{Label, PrivateKeys, PublicKeys};
 use crate::objects::{Archive, ClusterIds, Entries, Object};
 use crate::partial_file::PartialFile;
 use crate::{Error, Result};
 
 /// The storage location of one cluster's backup.
-#[derive(Debug)]
 pub struct Store {
     backend: Backend,
     /// The ids that identify the backed-up cluster: `cluster_id`, which several clusters may share, and the
     /// random `unique_id`. The field is mutable because an old cluster receives its `unique_id` only when it
     /// is upgraded, possibly while the backup is running.
     cluster: RefCell<ClusterIds>,
+    pub(crate) public_keys: PublicKeys,
+    pub(crate) private_keys: PrivateKeys,
 }
 
 #[derive(Debug)]
@@ -58,8 +60,8 @@ impl Store {
     ///
     /// # Errors
     /// Returns a usage error if the location contains no backup.
-    pub async fn open(location: Location) -> Result<Store> {
-        let store = Store::at(location).await?;
+    pub async fn open(location: Location, private_keys: PrivateKeys) -> Result<Store> {
+        let store = Store { private_keys, ..Store::at(location).await? };
         let location = store.location();
         match store.archive().await? {
             Some(archive) => {
@@ -75,14 +77,19 @@ impl Store {
     /// # Errors
     /// Returns a conflict if the location contains another cluster's backup or unrelated files, or if
     /// another process is writing to it.
-    pub(crate) async fn prepare(location: Location, cluster: &ClusterIds) -> Result<Store> {
-        let mut store = Store::at(location).await?;
+    pub(crate) async fn prepare(
+        location: Location,
+        cluster: &ClusterIds,
+        public_keys: PublicKeys,
+    ) -> Result<Store> {
+        let mut store = Store { public_keys, ..Store::at(location).await? };
         let location = store.location();
         match &store.backend {
             Backend::Directory(directory) => directory.create_all()?,
             #[cfg(feature = "s3")]
             Backend::Bucket(_) => {}
         }
+        let mut turns_encrypted = false;
         match store.archive().await? {
             Some(archive) => {
                 if let Some((archived, own)) = archive.cluster.difference(cluster) {
@@ -90,6 +97,11 @@ impl Store {
                         "{location} contains a backup of cluster {archived}, but this is cluster {own}"
                     ))
                     .with_hint("each cluster, including a restored one, needs its own backup location"));
+                }
+                if archive.format == Archive::ENCRYPTED_FORMAT {
+                    store.require_public_keys()?;
+                } else {
+                    turns_encrypted = !store.public_keys.is_empty();
                 }
                 store.cluster.replace(archive.cluster);
             }
@@ -100,13 +112,60 @@ impl Store {
                 return Err(Error::conflict(what));
             }
         }
-        match &mut store.backend {
-            Backend::Directory(directory) => directory.lock()?,
-            // Buckets are not locked. Two writers would only store duplicate entries, which is harmless.
-            #[cfg(feature = "s3")]
-            Backend::Bucket(_) => {}
+        store.lock()?;
+        if turns_encrypted {
+            store.mark_encrypted().await?;
         }
         Ok(store)
+    }
+
+    fn lock(&mut self) -> Result {
+        match &mut self.backend {
+            Backend::Directory(directory) => directory.lock(),
+            // Buckets are not locked. Two writers would only store duplicate entries, which is harmless.
+            #[cfg(feature = "s3")]
+            Backend::Bucket(_) => Ok(()),
+        }
+    }
+
+    /// Raises the backup's format, so that no job of any release adds plaintext again.
+    async fn mark_encrypted(&mut self) -> Result {
+        let mut partial = self.begin()?;
+        partial.append(&self.encode_archive(&self.cluster()))?;
+        self.replace(partial, Archive::NAME).await?;
+        // The lock is on the file that was replaced.
+        self.lock()
+    }
+
+    /// Reads the label of a file, or returns `None` if it is not encrypted.
+    ///
+    /// # Errors
+    /// A conflict if the file is encrypted and new files would not be.
+    pub(crate) async fn check_label(&self, file: &StoredObject) -> Result<Option<Label>> {
+        let name = file.object.name();
+        let start = match &self.backend {
+            // S3 rejects any range of an empty object.
+            _ if file.bytes == 0 => Vec::new(),
+            Backend::Directory(directory) => directory.read_start(&name, Label::BYTES_MAX),
+            #[cfg(feature = "s3")]
+            Backend::Bucket(bucket) => bucket.read_start(&name, Label::BYTES_MAX.min(file.bytes)).await?,
+        };
+        let label = Label::parse(&start);
+        if label.is_some() {
+            self.require_public_keys()?;
+        }
+        Ok(label)
+    }
+
+    fn require_public_keys(&self) -> Result {
+        if !self.public_keys.is_empty() {
+            return Ok(());
+        }
+        Err(Error::conflict(format!(
+            "the backup in {} is encrypted, but no public key was given",
+            self.location()
+        ))
+        .with_hint("pass --encrypt-to; an unencrypted backup needs a new location"))
     }
 
     /// Returns the ids of the backup's cluster.
@@ -124,9 +183,13 @@ impl Store {
         self.write_archive(Archive::UNIQUE_ID_NAME, &ClusterIds::new(&known.cluster_id, unique_id)).await
     }
 
+    fn encode_archive(&self, cluster: &ClusterIds) -> Bytes {
+        let format = if self.public_keys.is_empty() { Archive::FORMAT } else { Archive::ENCRYPTED_FORMAT };
+        serde_json::to_vec(&Archive { format, cluster: cluster.clone() }).expect("plain data encodes").into()
+    }
+
     async fn write_archive(&self, name: &str, cluster: &ClusterIds) -> Result {
-        let archive = Archive { format: Archive::FORMAT, cluster: cluster.clone() };
-        let bytes = Bytes::from(serde_json::to_vec(&archive).expect("plain data encodes"));
+        let bytes = self.encode_archive(cluster);
         // Another cluster's backup may have started at the same time.
         if self.put(name, bytes.clone()).await? != bytes {
             return Err(Error::conflict(format!(
@@ -160,7 +223,12 @@ impl Store {
                 );
             }
         };
-        Ok(Store { backend, cluster: RefCell::default() })
+        Ok(Store {
+            backend,
+            cluster: RefCell::default(),
+            public_keys: PublicKeys::default(),
+            private_keys: PrivateKeys::default(),
+        })
     }
 
     async fn archive(&self) -> Result<Option<Archive>> {
@@ -185,8 +253,8 @@ impl Store {
                 r#"replace its contents with {"format":1,"cluster_id":"ID"}; the backup files hold the data"#,
             )
         })?;
-        if archive.format > Archive::FORMAT {
-            let supported_version = Archive::FORMAT;
+        if archive.format > Archive::ENCRYPTED_FORMAT {
+            let supported_version = Archive::ENCRYPTED_FORMAT;
             let what = format!(
                 "{location} has unsupported format version {}; this release supports {supported_version}",
                 archive.format
@@ -219,7 +287,8 @@ impl Store {
 
     /// Stores a log segment, and returns its size. An existing file counts only if it has the same entries.
     pub(crate) async fn put_segment(&self, object: &Object, entries: &Entries) -> Result<u64> {
-        let (name, bytes) = (object.name(), Bytes::from(entries.encode()));
+        let name = object.name();
+        let bytes = self.public_keys.protect(entries.encode(), entries.last_entry())?;
         let stored = self.put(&name, bytes.clone()).await?;
         // A second archiver may have stored the same entries with or without a digest.
         let is_equivalent = |Entries { meta, commands }| {
@@ -227,7 +296,12 @@ impl Store {
                 && (meta.first, meta.last) == (object.first(), object.last())
                 && meta.cluster.difference(&entries.meta.cluster).is_none()
         };
-        if stored == bytes || Entries::decode(stored).is_ok_and(is_equivalent) {
+        let is_stored = match Label::parse(&bytes) {
+            // Each encryption gives other bytes, also when this archiver retries.
+            Some(label) => Label::parse(&stored).is_some_and(|stored| stored.last_entry == label.last_entry),
+            None => stored == bytes || Entries::decode(stored).is_ok_and(is_equivalent),
+        };
+        if is_stored {
             return Ok(bytes.len() as u64);
         }
         Err(Error::conflict(format!("{name} already exists in {} with other contents", self.location()))
@@ -255,10 +329,14 @@ impl Store {
     /// Moves a verified snapshot into the store. It replaces a file of the same name, which has either the same
     /// state or damage.
     pub(crate) async fn finish(&self, partial: PartialFile, object: &Object) -> Result {
+        self.replace(partial, &object.name()).await
+    }
+
+    async fn replace(&self, partial: PartialFile, name: &str) -> Result {
         match &self.backend {
-            Backend::Directory(directory) => partial.finish(&directory.path(&object.name())),
+            Backend::Directory(directory) => partial.finish(&directory.path(name)),
             #[cfg(feature = "s3")]
-            Backend::Bucket(bucket) => bucket.upload(&object.name(), partial.path()).await,
+            Backend::Bucket(bucket) => bucket.upload(name, partial.path()).await,
         }
     }
 

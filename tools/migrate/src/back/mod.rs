@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use quorate::admin::Admin;
 use quorate_backup::destination::Destination;
+use quorate_backup::encryption::{PrivateKeys, PublicKeys};
 use quorate_backup::{download, snapshot_file};
 use quorate_core::id::Zxid;
 use quorate_core::operations::bulk::{BulkOperation, RETIREMENT_MARK, ZXID_MAX};
@@ -76,9 +77,9 @@ pub async fn from_cluster(admin: Admin, options: &Options, report: &dyn Report) 
     let mut download = async || -> Result<State> {
         let path = output.scratch_file()?;
         let mut destination = Destination::file(path.clone())?;
-        download::newest(&mut reader, &mut destination, report).await?;
+        download::newest(&mut reader, &mut destination, &PublicKeys::default(), report).await?;
         destination.finish()?;
-        let snapshot = snapshot_file::read(&path);
+        let snapshot = snapshot_file::read(&path, &PrivateKeys::default());
         std::fs::remove_file(&path).map_err(|error| Error::in_file(&path, error))?;
         Ok(snapshot?.state)
     };

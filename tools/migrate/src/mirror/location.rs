@@ -6,6 +6,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use quorate_backup::destination::Destination;
+use quorate_backup::encryption::{Label, PrivateKeys, is_encrypted};
 use quorate_backup::snapshot_file;
 use quorate_core::error::ErrorKind;
 use quorate_subtree::file::{self, ExportOptions, Exported, SubtreeFile};
@@ -34,13 +35,16 @@ impl Location {
     pub fn open(path: &Path, top: &str) -> Result<Location> {
         let mut start = Vec::new();
         if path.is_file() {
-            let read = File::open(path)
-                .and_then(|file| file.take(SNAPSHOT_MAGIC.len() as u64).read_to_end(&mut start));
+            let read = File::open(path).and_then(|file| file.take(Label::BYTES_MAX).read_to_end(&mut start));
             read.map_err(|error| unreadable(path, &error))?;
         }
-        if start == SNAPSHOT_MAGIC {
+        if is_encrypted(&start) {
+            return Err(Error::usage(format!("{} is encrypted", path.display()))
+                .with_hint("decrypt it first with `age --decrypt`"));
+        }
+        if start.starts_with(SNAPSHOT_MAGIC) {
             return Ok(Location::Snapshot(
-                Box::new(StateTree::new(snapshot_file::read(path)?.state)),
+                Box::new(StateTree::new(snapshot_file::read(path, &PrivateKeys::default())?.state)),
                 top.into(),
             ));
         }

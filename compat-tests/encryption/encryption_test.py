@@ -1,0 +1,203 @@
+"""Only the holder of a private key can read an encrypted backup, and the job needs no such key."""
+
+import os
+import re
+import shutil
+import subprocess
+from types import SimpleNamespace
+from urllib.request import Request, urlopen
+
+import pytest
+from cluster import Cluster, Servers
+from command_line import attempt, run
+from polling import eventually
+from ports import free_port
+
+NODE = "/confidential-path"
+
+
+@pytest.fixture
+def cluster(stack):
+    started = stack.enter_context(Cluster(1))
+    started.cli("create", NODE, "confidential-0")
+    return started
+
+
+@pytest.fixture
+def cli(cluster):
+    return cluster.cli
+
+
+@pytest.fixture
+def new_key(work):
+    def create(*options):
+        file = work / f"key-{len(list(work.glob('key-*')))}"
+        run("age-keygen", *options, "-o", file)
+        public = run("age-keygen", "-y", file).strip()
+        return SimpleNamespace(file=file, public=public, to=f"--encrypt-to={public}", opens=f"--decrypt-with={file}")
+
+    return create
+
+
+@pytest.fixture
+def bucket(stack, monkeypatch):
+    moto, port = Servers(), free_port()
+    moto.commands.append([os.environ["MOTO"], "--host=127.0.0.1", f"--port={port}"])
+    moto.probes.append((port, "/"))
+    stack.enter_context(moto)
+    endpoint = f"http://127.0.0.1:{port}"
+    settings = {"ENDPOINT": endpoint, "ALLOW_HTTP": "true", "ACCESS_KEY_ID": "key", "SECRET_ACCESS_KEY": "secret"}
+    for name, value in settings.items():
+        monkeypatch.setenv(f"AWS_{name}", value)
+
+    def request(path, method="GET"):
+        # moto requires a signature, but does not verify it.
+        signature = {"Authorization": "AWS4-HMAC-SHA256 Credential=key/20270101/us-east-1/s3/aws4_request"}
+        with urlopen(Request(f"{endpoint}/backups{path}", headers=signature, method=method)) as response:
+            return response.read()
+
+    request("", "PUT")
+    return request
+
+
+def write(cli, value):
+    cli("set", NODE, value)
+    return cli("stat", NODE)["stat"]["mzxid"]
+
+
+def restored(cli, location, *options):
+    write(cli, "confidential-overwritten")
+    cli.run("backup", "restore", "--from", location, "--subtree", NODE, *options)
+    return cli.run("get", NODE).strip()
+
+
+def back_up(cli, location, *options):
+    return cli.run("backup", "run", "--once", "--to", location, *options)
+
+
+def test_each_point_is_restored_from_s3_across_a_killed_job_and_a_change_of_keys(cli, bucket, new_key):
+    location, old, new = "s3://backups/main", new_key(), new_key("-pq")
+    restore = ["backup", "restore", "--from", location, "--snapshot=/dev/null", old.opens, new.opens]
+    back_up(cli, location, old.to)
+    points = {}
+    for run_number, key in enumerate([old, old, new]):
+        points[f"confidential-down-{run_number}"] = write(cli, f"confidential-down-{run_number}")
+        with subprocess.Popen([*cli.command, "backup", "run", "--every=100ms", "--to", location, key.to]) as job:
+            try:
+                zxid = points[f"confidential-up-{run_number}"] = write(cli, f"confidential-up-{run_number}")
+                eventually(lambda zxid=zxid: cli.attempt(*restore, "--at", zxid).returncode == 0)
+            finally:
+                job.kill()
+    back_up(cli, location, new.to)
+
+    assert cli("backup", "verify", "--from", location, old.opens, new.opens)["gaps"] == 0
+    assert len(cli("backup", "list", "--from", location)["snapshots"]) == 2
+    assert restored(cli, location, new.opens) == "confidential-up-2"
+    for value, zxid in points.items():
+        assert restored(cli, location, "--at", zxid, old.opens, new.opens) == value
+    names = re.findall(r"<Key>(.*?)</Key>", bucket("?list-type=2").decode())
+    assert len(names) > 5
+    assert not [name for name in names if b"confidential" in bucket(f"/{name}")]
+
+    assert "deleted" in back_up(cli, location, new.to, "--new-snapshot", "--keep=0s")
+    cli("backup", "verify", "--from", location, new.opens)
+
+
+@pytest.mark.parametrize("options", [[], ["-pq"]])
+def test_the_age_tool_and_quorate_read_each_others_files(cli, work, new_key, options):
+    first, second = new_key(*options), new_key(*options)
+    back_up(cli, work / "backup", first.to, second.to)
+    write(cli, "confidential-1")
+    back_up(cli, work / "backup", second.to, first.to)
+    files = list(work.glob("backup/*.q*"))
+    assert sorted(file.suffix for file in files)[-2:] == [".qlog", ".qsnap"]
+    for file in files:
+        run("age", "--decrypt", "-i", second.file, "-o", work / "plain", file)
+        run("age", "-r", first.public, "-o", file, work / "plain")
+    assert restored(cli, work / "backup", first.opens) == "confidential-1"
+
+
+@pytest.mark.parametrize("starts_encrypted", [True, False])
+def test_a_job_never_falls_back_to_plaintext(cli, work, new_key, starts_encrypted):
+    key, location = new_key(), work / "backup"
+    back_up(cli, location, *[key.to][:starts_encrypted])
+    before = write(cli, "confidential-1")
+    back_up(cli, location, key.to)
+    assert '"format":2' in (location / "archive.json").read_text(), "earlier releases must reject the location"
+    files = set(location.iterdir())
+    write(cli, "confidential-2")
+    assert "is encrypted" in cli.attempt("backup", "run", "--once", "--to", location).stderr
+    assert set(location.iterdir()) == files
+    assert restored(cli, location, "--at", before, key.opens) == "confidential-1"
+
+
+def test_a_missing_key_does_not_restore_an_earlier_state_instead(cli, work, new_key):
+    old, new = new_key(), new_key()
+    back_up(cli, work / "backup", old.to)
+    write(cli, "confidential-1")
+    back_up(cli, work / "backup", new.to)
+    for keys in [], [old.opens]:
+        result = cli.attempt("backup", "restore", "--from", work / "backup", "--snapshot", work / "out", *keys)
+        assert (result.returncode, new.public[-10:] in result.stderr) == (2, True), result
+        assert not list(work.glob("out*"))
+
+
+def test_a_job_without_a_private_key_notices_a_rolled_back_cluster(cluster, cli, work, new_key):
+    key, data = new_key(), cluster.directory / "1"
+    back_up(cli, work / "backup", key.to)
+    cluster.kill(0)
+    run("cp", "--archive", data, work / "copy")
+    cluster.restart(0)
+    write(cli, "confidential-1")
+    back_up(cli, work / "backup", key.to)
+    cluster.kill(0)
+    shutil.rmtree(data)
+    (work / "copy").rename(data)
+    cluster.restart(0)
+    for number in range(20):
+        write(cli, number)
+    assert "differs from the backup" in cli.attempt("backup", "run", "--once", "--to", work / "backup", key.to).stderr
+
+
+def test_a_snapshot_is_restored_only_if_it_is_intact(cli, work, new_key):
+    key, file = new_key(), work / "saved"
+    for number in range(3):
+        cli.run("create", f"/large-{number}", "-", stdin="confidential" * 80_000)
+    saved = cli("snapshot", "save", file, key.to)
+    intact = file.read_bytes()
+    assert saved["bytes"] == len(intact)
+    assert b"confidential" not in intact
+    assert cli("snapshot", "inspect", file, key.opens)["digest"] == saved["digest"]
+    server = [os.environ["QUORATED"], "restore", "--member-id=1", "--data-dir", work / "other", "--snapshot", file]
+    assert "--decrypt-with" in attempt(*server).stderr
+
+    restore = ["snapshot", "restore", file, key.opens, "--data-dir", work / "restored", "--", "--member-id=1"]
+    flipped = [intact[:at] + bytes([intact[at] ^ 1]) + intact[at + 1 :] for at in (35, 60, 110, 2000, len(intact) - 1)]
+    for damaged in [*flipped, intact[:60], intact[:-1], intact + b"x"]:
+        file.write_bytes(damaged)
+        result = cli.attempt(*restore)
+        assert (result.returncode, "is damaged" in result.stderr) == (1, True), result
+        assert not (work / "restored").exists()
+    file.write_bytes(intact)
+    assert cli(*restore)["znodes"] > 4
+
+
+def test_key_files_work_as_editors_save_them(cli, work, new_key):
+    key = new_key()
+    (work / "public").write_text(f"\ufeff# operations\r\n{key.public} \r\n\r\n")
+    key.file.write_text(key.file.read_text(), encoding="utf-16", newline="\r\n")
+    back_up(cli, work / "backup", "--encrypt-to", work / "public")
+    assert restored(cli, work / "backup", key.opens) == "confidential-0"
+
+
+def test_a_bad_key_writes_nothing_and_no_secret_is_printed(cli, work, new_key):
+    key = new_key()
+    secret = key.file.read_text().split()[-1]
+    (work / "empty").write_text("# nobody\n")
+    (work / "mixed").write_text(f"{key.public}\n{new_key('-pq').public}\n")
+    for value in "", key.public[:-1], secret, key.file, work / "empty", work / "missing", work / "mixed":
+        for command in ["snapshot", "save"], ["backup", "run", "--once", "--to"]:
+            result = cli.attempt(*command, work / "out", "--encrypt-to", value)
+            assert (result.returncode, secret in result.stderr) == (2, False), result
+            assert not list(work.glob("out*"))
+    assert secret not in cli.attempt("snapshot", "inspect", work / "out", "--decrypt-with", secret).stderr
