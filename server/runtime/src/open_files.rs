@@ -1,4 +1,8 @@
-//! Counts this process's file descriptors.
+//! Counts this process's file descriptors, and recognises a shortage of them.
+
+use std::io;
+
+use rustix::io::Errno;
 
 const DESCRIPTORS: &str = "/proc/self/fd";
 
@@ -9,4 +13,14 @@ pub fn count() -> Option<u64> {
         0 => Some(std::fs::read_dir(DESCRIPTORS).ok()?.count() as u64),
         count => Some(count),
     }
+}
+
+/// Returns whether `error` says that this process or the host has no free descriptor.
+pub fn is_shortage(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
+}
+
+/// Returns whether no descriptor is free at this moment.
+pub fn are_used_up() -> bool {
+    std::os::unix::net::UnixDatagram::unbound().is_err_and(|error| is_shortage(&error))
 }

@@ -86,6 +86,10 @@ impl StateMachine {
     /// Applies entries, on the state thread unless they are few and small.
     async fn apply_batch(&mut self, mut batch: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
         for (entry, _) in &batch {
+            debug_assert!(
+                self.applied.is_none_or(|applied| applied.index + 1 == entry.index()),
+                "entries must be applied once, in log order"
+            );
             self.applied = Some(entry.log_id());
             if let EntryPayload::Membership(membership) = &entry.payload {
                 self.membership = StoredMembership::new(self.applied, membership.clone());

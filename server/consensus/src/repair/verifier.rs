@@ -117,8 +117,11 @@ impl Verifier {
 
     /// Writes to a replaced segment are lost at the next start, so this must not wait for the next pass.
     async fn until_segment_replaced(self: &Arc<Self>) {
-        while !self.blocking(|verifier| verifier.log.has_replaced_segment()).await {
+        // The newest batch may be from after an overwrite, so the one from the previous poll is checked too.
+        let mut batches = [None, self.log.last_batch()];
+        while !self.blocking(move |verifier| verifier.log.has_replaced_segment(batches)).await {
             sleep(PAUSE_MIN).await;
+            batches = [batches[1], self.log.last_batch()];
         }
     }
 

@@ -199,6 +199,10 @@ impl Snapshots {
             if self.damage.is_rewriting() {
                 self.damage.clear();
             }
+            debug_assert!(
+                done.applied.index >= self.durable_index(),
+                "the log may be purged up to the durable checkpoint, so that must not go back"
+            );
             *frozen = None;
             *self.durable.lock() = Some(done);
         }

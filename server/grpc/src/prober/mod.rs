@@ -25,6 +25,7 @@ use quorate_coordination::check_targets::CheckTargets;
 use quorate_core::registry::{HealthCheck, Probe, ProbeTls};
 use quorate_core::text::HostPort;
 use quorate_discovery::checks::{ProbeResult, Prober};
+use quorate_runtime::open_files;
 use quorate_transport::connect::connect_any;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Semaphore;
@@ -114,7 +115,7 @@ impl Prober for NetworkProber {
             };
             let host = match self.filter_allowed(found) {
                 Ok(allowed) => Host { address, port: allowed[0].port(), allowed, tls: &self.tls },
-                Err(why) => return ProbeResult::Failed(why),
+                Err(why) => return failure(why),
             };
             let tls = check.tls.as_ref();
             let result = match &check.probe {
@@ -126,9 +127,14 @@ impl Prober for NetworkProber {
                 Probe::Grpc { service } => grpc(&host, service, tls).await,
                 _ => Ok(ProbeResult::Skipped),
             };
-            result.unwrap_or_else(ProbeResult::Failed)
+            result.unwrap_or_else(failure)
         })
     }
+}
+
+/// Blames the instance, unless this member is out of descriptors. A name lookup does not report that cause.
+fn failure(reason: String) -> ProbeResult {
+    if open_files::are_used_up() { ProbeResult::Skipped } else { ProbeResult::Failed(reason) }
 }
 
 /// A plaintext or TLS connection.

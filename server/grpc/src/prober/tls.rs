@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorate_core::registry::ProbeTls;
+use quorate_runtime::open_files::is_shortage;
 use quorate_transport::security::files::{TlsError, at};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
@@ -80,20 +81,27 @@ impl TlsDialer {
         handshake.map_err(|error| format!("TLS handshake failed: {error}"))
     }
 
-    async fn system_roots(&self) -> Arc<RootCertStore> {
+    async fn system_roots(&self) -> Result<Arc<RootCertStore>, String> {
         let load = async || {
-            let loaded = spawn_blocking(|| rustls_native_certs::load_native_certs().certs).await;
+            let loaded = spawn_blocking(rustls_native_certs::load_native_certs).await.unwrap_or_default();
+            // The result is kept for good, so it must not be that of a passing shortage.
+            for error in &loaded.errors {
+                if matches!(&error.kind, rustls_native_certs::ErrorKind::Io { inner, .. } if is_shortage(inner))
+                {
+                    return Err(error.to_string());
+                }
+            }
             let mut roots = RootCertStore::empty();
-            roots.add_parsable_certificates(loaded.unwrap_or_default());
-            Arc::new(roots)
+            roots.add_parsable_certificates(loaded.certs);
+            Ok(Arc::new(roots))
         };
-        self.system_roots.get_or_init(load).await.clone()
+        self.system_roots.get_or_try_init(load).await.cloned()
     }
 
     async fn roots(&self, ca_pem: &str) -> Result<Arc<RootCertStore>, String> {
         let shared = match &self.shared_roots {
             Some(shared) => {
-                let system = self.system_roots().await;
+                let system = self.system_roots().await?;
                 let load = move |path: &PathBuf| {
                     let alone = read_cas(path)?;
                     let with_system = Arc::new(alone.roots.iter().chain(&system.roots).cloned().collect());
@@ -105,7 +113,7 @@ impl TlsDialer {
         };
         let roots = match shared {
             Some(shared) if ca_pem.is_empty() => shared.with_system.clone(),
-            None if ca_pem.is_empty() => self.system_roots().await,
+            None if ca_pem.is_empty() => self.system_roots().await?,
             // A check's own CA is a copy from its registration, which must not hold up a rotation.
             shared => {
                 let mut roots = shared.map_or_else(RootCertStore::empty, |shared| shared.alone.clone());

@@ -44,11 +44,13 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate_core::record::file::PieceError;
 use quorate_runtime::memory;
+use quorate_runtime::open_files::is_shortage;
 
 use super::blocks::{self, BlockWrite};
 use super::error::CheckpointError;
 use super::meta::{CheckpointMeta, MetaError};
 use super::panics;
+use crate::files::descriptors::with_descriptors;
 use crate::files::{self, DiskFiles, Files};
 
 /// Size of sled's page cache in bytes. Pages are only needed while a checkpoint is written or loaded.
@@ -263,7 +265,7 @@ impl Database {
 
     fn sync_blobs(&self) -> Result<(), CheckpointError> {
         let directory = self.path.join("blobs");
-        let names = match std::fs::read_dir(&directory) {
+        let names = match with_descriptors(|| std::fs::read_dir(&directory)) {
             Ok(names) => names,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             Err(error) => return Err(CheckpointError::io("list", &directory)(error)),
@@ -271,7 +273,7 @@ impl Database {
         let mut any = false;
         for entry in names {
             let path = entry.map_err(CheckpointError::io("list", &directory))?.path();
-            match File::open(&path).and_then(|blob| blob.sync_all()) {
+            match with_descriptors(|| File::open(&path)).and_then(|blob| blob.sync_all()) {
                 Ok(()) => any = true,
                 // A blob file may disappear at any time, because sled removes them in the background.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -377,7 +379,12 @@ fn remove_half_written(path: &Path) -> Result<(), CheckpointError> {
 /// thread, the allocator takes fresh pages from the OS. These are already zero, so they are never touched and
 /// never become resident.
 fn open_on_new_thread(path: &Path, config: &sled::Config) -> Result<sled::Result<sled::Db>, CheckpointError> {
-    quorate_runtime::threads::on_new_thread("open-checkpoint", || guarded(path, || config.open()))
+    let open = || guarded(path, || config.open());
+    with_descriptors(|| match quorate_runtime::threads::on_new_thread("open-checkpoint", open) {
+        Ok(Err(sled::Error::Io(error))) if is_shortage(&error) => Err(error),
+        opened => Ok(opened),
+    })
+    .map_err(CheckpointError::io("open", path))?
 }
 
 /// Runs a sled operation and converts a panic into an error, because sled panics on some kinds of corruption.
@@ -429,7 +436,9 @@ pub fn checksum_closed(path: &Path) -> io::Result<u32> {
 }
 
 fn sync_file(path: &Path) -> Result<(), CheckpointError> {
-    File::open(path).and_then(|file| file.sync_data()).map_err(CheckpointError::io("sync", path))
+    with_descriptors(|| File::open(path))
+        .and_then(|file| file.sync_data())
+        .map_err(CheckpointError::io("sync", path))
 }
 
 /// Evicts the database's files from the page cache, on a best-effort basis.
@@ -444,7 +453,9 @@ fn evict_page_cache(path: &Path) {
 
 /// Syncs a directory, making its entries durable.
 pub fn sync_directory(path: &Path) -> Result<(), CheckpointError> {
-    File::open(path).and_then(|directory| directory.sync_all()).map_err(CheckpointError::io("sync", path))
+    with_descriptors(|| File::open(path))
+        .and_then(|directory| directory.sync_all())
+        .map_err(CheckpointError::io("sync", path))
 }
 
 #[cfg(all(test, target_os = "linux"))]

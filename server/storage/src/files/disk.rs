@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use rustix::io::Errno;
 
+use super::descriptors::with_descriptors;
 use super::{File, Files, ignore_missing};
 
 /// A deleted file is truncated in steps of this many bytes. If the file system discards (TRIMs) freed blocks,
@@ -31,7 +32,7 @@ impl Files for DiskFiles {
 
     fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in fs::read_dir(directory).map_err(unreadable)? {
+        for entry in with_descriptors(|| fs::read_dir(directory)).map_err(unreadable)? {
             // Skip names that are not UTF-8. Quorate never creates such files.
             if let Ok(name) = entry.map_err(unreadable)?.file_name().into_string() {
                 names.push(name);
@@ -42,17 +43,18 @@ impl Files for DiskFiles {
     }
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        let file = fs::OpenOptions::new().read(true).write(true).create_new(true).open(path)?;
+        let file = with_descriptors(|| fs::File::create_new(path))?;
         Ok(Arc::new(DiskFile::new(file)))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        let file = fs::OpenOptions::new().read(true).write(true).open(path).map_err(unreadable)?;
+        let file = with_descriptors(|| fs::OpenOptions::new().read(true).write(true).open(path))
+            .map_err(unreadable)?;
         Ok(Arc::new(DiskFile::new(file)))
     }
 
     fn open_for_reading(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        Ok(Arc::new(DiskFile::new(fs::File::open(path).map_err(unreadable)?)))
+        Ok(Arc::new(DiskFile::new(with_descriptors(|| fs::File::open(path)).map_err(unreadable)?)))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -69,11 +71,11 @@ impl Files for DiskFiles {
         let names = self.list(path).unwrap_or_default();
         // Dropping the handles frees the files' space gradually.
         let _handles: Vec<_> = names.iter().map(|name| self.open(&path.join(name))).collect();
-        ignore_missing(fs::remove_dir_all(path))
+        ignore_missing(with_descriptors(|| fs::remove_dir_all(path)))
     }
 
     fn sync_directory(&self, path: &Path) -> io::Result<()> {
-        fs::File::open(path).map_err(unreadable)?.sync_all()
+        with_descriptors(|| fs::File::open(path)).map_err(unreadable)?.sync_all()
     }
 }
 

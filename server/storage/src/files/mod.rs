@@ -6,6 +6,7 @@
 //! interface, so the simulator replaces the whole [`CheckpointStore`](crate::checkpoint::CheckpointStore)
 //! instead.
 
+pub(crate) mod descriptors;
 mod disk;
 mod read_only;
 mod window;

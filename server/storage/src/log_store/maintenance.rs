@@ -31,6 +31,13 @@ pub struct DamagedSegment {
     pub damage: String,
 }
 
+/// Where a batch begins.
+#[derive(Clone, Copy, Debug)]
+pub struct BatchLocation {
+    segment: u64,
+    offset: u64,
+}
+
 impl LogMaintenance {
     /// Waits until all earlier writes and the commit index are durable.
     pub async fn flush(&self) -> io::Result<()> {
@@ -71,10 +78,23 @@ impl LogMaintenance {
         Ok(None)
     }
 
-    /// Returns whether another file has taken the name of a segment. Unlike [`LogMaintenance::verify`], it reads no data.
-    pub fn has_replaced_segment(&self) -> bool {
+    /// Returns the location of the newest batch.
+    pub fn last_batch(&self) -> Option<BatchLocation> {
+        let view = self.view.lock();
+        view.segments
+            .back()
+            .map(|segment| BatchLocation { segment: segment.number, offset: segment.last_batch })
+    }
+
+    /// Returns whether another file has taken the name of a segment, or an older copy has overwritten one of `batches`.
+    /// Unlike [`LogMaintenance::verify`], it reads only a few bytes.
+    pub fn has_replaced_segment(&self, batches: [Option<BatchLocation>; 2]) -> bool {
         let segments = self.view.lock().segments.clone();
-        segments.iter().any(|segment| segment.file.is_replaced_at(&segment.path))
+        segments.iter().any(|segment| {
+            let mut own = batches.iter().flatten().filter(|batch| batch.segment == segment.number);
+            segment.file.is_replaced_at(&segment.path)
+                || own.any(|batch| segment.has_lost_batch(batch.offset))
+        })
     }
 
     async fn submit(&self, job: impl FnOnce(oneshot::Sender<io::Result<()>>) -> Job) -> io::Result<()> {

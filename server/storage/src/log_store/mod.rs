@@ -47,7 +47,7 @@ use prometheus::Histogram;
 use tokio::sync::{mpsc, oneshot};
 
 pub use error::LogError;
-pub use maintenance::{DamagedSegment, LogMaintenance};
+pub use maintenance::{BatchLocation, DamagedSegment, LogMaintenance};
 pub use opening::{InspectedLog, LogOpened, OpenMode};
 pub use payloads::Payloads;
 pub use reader::{LogReader, LogStats};

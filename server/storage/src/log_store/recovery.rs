@@ -169,7 +169,7 @@ fn open_segments(files: &dyn Files, directory: &Path) -> Result<Vec<Segment>, Lo
         }
         let file = files.open(&path).map_err(LogError::io("open", &path))?;
         let length = file.length().map_err(LogError::io("get the size of", &path))?;
-        segments.push(Segment { number, path, file, length, end: 0, highest_index: None });
+        segments.push(Segment { number, path, file, length, end: 0, last_batch: 0, highest_index: None });
     }
     Ok(segments)
 }

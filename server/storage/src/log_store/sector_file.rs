@@ -35,12 +35,15 @@ impl<const N: usize> SectorFile<N> {
 
     /// Returns the stored value, or `None` if the file does not exist.
     pub fn read(&self) -> Result<Option<[u64; N]>, LogError> {
+        self.read_opened(self.files.open_for_reading(&self.path))
+    }
+
+    fn read_opened(&self, opened: io::Result<Arc<dyn File>>) -> Result<Option<[u64; N]>, LogError> {
         let mut sector = [0; 512];
-        let length =
-            match self.files.open_for_reading(&self.path).and_then(|file| file.read_at(0, &mut sector)) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-                read => read.map_err(LogError::io("read", &self.path))?,
-            };
+        let length = match opened.and_then(|file| file.read_at(0, &mut sector)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            read => read.map_err(LogError::io("read", &self.path))?,
+        };
         let value = std::array::from_fn(|index| u64::from_le_bytes(sector.as_chunks().0[1 + index]));
         if sector[..length] != self.encode(value) {
             return Err(LogError::damaged(&self.path, 0, "its length or checksum is wrong"));
@@ -84,9 +87,13 @@ impl<const N: usize> SectorFile<N> {
 
     /// Rewrites the file if it does not hold the current value, and returns whether it did.
     pub fn repair(&self) -> Result<bool, LogError> {
+        if !self.is_created() {
+            return Ok(false);
+        }
+        // Opening may wait for a descriptor, which must not hold up the log's writer.
+        let opened = self.files.open_for_reading(&self.path);
         let current = self.current.lock();
-        let is_intact = match self.read() {
-            _ if current.file.is_none() => true,
+        let is_intact = match self.read_opened(opened) {
             Err(error) if error.damage().is_none() => return Err(error),
             stored => stored.ok().flatten() == Some(current.value),
         };

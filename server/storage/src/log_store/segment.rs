@@ -43,11 +43,20 @@ pub struct Segment {
     pub length: u64,
     /// The offset after the last batch. All later bytes are zero.
     pub end: u64,
+    /// The offset of the last batch that this process has written, or 0.
+    pub last_batch: u64,
     /// The highest index of any entry written to this segment, including truncated entries.
     pub highest_index: Option<u64>,
 }
 
 impl Segment {
+    /// Returns whether the batch that was written at `offset` has given way to zeros, as in an older copy of the file.
+    pub fn has_lost_batch(&self, offset: u64) -> bool {
+        debug_assert!(offset <= self.last_batch, "a segment is only appended to");
+        let mut header = [0; 16];
+        self.file.read_at(offset, &mut header).is_ok() && header == [0; 16]
+    }
+
     /// Syncs the segment file.
     pub fn sync(&self) -> Result<(), LogError> {
         self.file.sync().map_err(LogError::io("sync", &self.path))
@@ -76,7 +85,15 @@ impl ActiveSegment {
         // A crash may have left a temporary file.
         files::ignore_missing(files.remove(&unfinished)).map_err(LogError::io("remove", &unfinished))?;
         let file = files.create(&unfinished).map_err(LogError::io("create", &unfinished))?;
-        let segment = Segment { number: header.number, path, file, length: 0, end: 0, highest_index: None };
+        let segment = Segment {
+            number: header.number,
+            path,
+            file,
+            length: 0,
+            end: 0,
+            last_batch: 0,
+            highest_index: None,
+        };
         let mut active = ActiveSegment { segment, growth };
         active.append(&header.encode()).map_err(LogError::io("write", &active.segment.path))?;
         debug_assert_eq!(active.segment.end, SEGMENT_HEADER as u64);
@@ -110,6 +127,7 @@ impl ActiveSegment {
             self.segment.length += count;
         }
         self.segment.file.write_at(self.segment.end, bytes)?;
+        self.segment.last_batch = self.segment.end;
         self.segment.end = end;
         Ok(())
     }
