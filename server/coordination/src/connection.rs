@@ -102,6 +102,15 @@ impl Drop for ConnectionGuard {
     }
 }
 
+/// The session of a call that can be retried.
+#[derive(Debug)]
+pub enum Opened {
+    /// This attempt has opened it, and is connected.
+    Now(Box<Connection>),
+    /// Another attempt has the session with this id and password.
+    Earlier((SessionId, [u8; 16])),
+}
+
 impl Sessions {
     /// Opens or resumes a session on a new connection.
     ///
@@ -110,6 +119,17 @@ impl Sessions {
     /// an unknown session or a wrong password; `Unavailable` without a quorum; `Overloaded` if a new
     /// session would exceed a limit.
     pub async fn connect(self: &Arc<Self>, connect: Connect) -> Result<Connection, Error> {
+        match self.connect_with(connect, None).await? {
+            Opened::Now(connection) => Ok(*connection),
+            Opened::Earlier(_) => unreachable!("only a request id identifies an earlier attempt"),
+        }
+    }
+
+    async fn connect_with(
+        self: &Arc<Self>,
+        connect: Connect,
+        request: Option<RequestId>,
+    ) -> Result<Opened, Error> {
         self.availability.ensure_serving().await?;
         self.reads
             .wait_zxid(
@@ -142,7 +162,13 @@ impl Sessions {
         };
         let reply = self
             .writes
-            .call(self.writes.next_ticket(), connect.identities.clone(), operation, None, Some(attaching))
+            .call(
+                self.writes.next_ticket(),
+                connect.identities.clone(),
+                operation,
+                request.clone(),
+                Some(attaching),
+            )
             .await?;
         let attachment = match reply.result? {
             WriteResult::SessionOpened(attachment) | WriteResult::Attached(attachment) => attachment,
@@ -153,6 +179,10 @@ impl Sessions {
                 ));
             }
         };
+        // The local state keeps the sender only while this attempt has the session.
+        if request.is_some() && confirmed_at.has_changed().is_err() {
+            return Ok(Opened::Earlier((attachment.session, attachment.password)));
+        }
         let (inbox, requests) = inbox(backlog);
         let closer = outbox.clone();
         let session = SessionLoop {
@@ -172,36 +202,24 @@ impl Sessions {
             _task: TaskGuard::spawn("session", session.run(requests)),
         };
         let zxid = self.local.progress_now().zxid;
-        Ok(Connection { attachment, zxid, inbox, outbox: outbox_reader, confirmed_at, closer, guard })
+        let connection =
+            Connection { attachment, zxid, inbox, outbox: outbox_reader, confirmed_at, closer, guard };
+        Ok(Opened::Now(Box::new(connection)))
     }
 
-    /// Opens a session without attaching it to a connection, and returns its id and password. Retries with
-    /// the same request id return the same session.
+    /// Opens a session, unless an earlier attempt with the same request id has.
     pub async fn open_session_once(
-        &self,
-        timeout_ms: u32,
-        identities: Vec<Identity>,
+        self: &Arc<Self>,
+        connect: Connect,
         request: RequestId,
-    ) -> Result<(SessionId, [u8; 16]), Error> {
-        let timeout_ms = self.limits.session_timeout_ms(timeout_ms);
-        let operation = self.new_session(timeout_ms, &identities)?;
-        let reply = self
-            .writes
-            .call(self.writes.next_ticket(), identities, operation, Some(request.clone()), None)
-            .await;
-        let result = reply.and_then(|reply| reply.result);
+    ) -> Result<Opened, Error> {
+        let result = self.connect_with(connect, Some(request.clone())).await;
         // No retry with this id can succeed. Unlike a write, an earlier session ends by itself, so a new id is safe.
         if result.is_err() && self.local.with_state(|state| state.is_request_expired(&request)) {
             let detail = "the request id is too old to resume its lease; call again with a new id";
             return Err(Error::new(ErrorKind::SessionExpired, detail));
         }
-        match result? {
-            WriteResult::SessionOpened(attachment) => Ok((attachment.session, attachment.password)),
-            other => Err(Error::new(
-                ErrorKind::Internal,
-                format!("unexpected result of opening a session: {other:?}"),
-            )),
-        }
+        result
     }
 
     /// Returns the timeout that ZooKeeper granted to an imported session, which this member's limits do not change.

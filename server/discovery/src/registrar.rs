@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_coordination::connection::Connection;
+use quorate_coordination::connection::{Connection, Opened};
 use quorate_core::access::acl::{Identity, Permissions};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, Zxid};
@@ -157,16 +157,16 @@ impl Registrar {
                 Some(connection)
             }
             Lifetime::Leased { ttl_ms, .. } => {
-                let resume = self.sessions.open_once(ttl_ms, request.as_ref(), &identities).await?;
-                if let Some((session, password)) = resume
+                let (opened, session_guard) =
+                    self.sessions.open(ttl_ms, request.as_ref(), &identities).await?;
+                if let Opened::Earlier((session, password)) = opened
                     && self.sessions.earlier_write(session).is_some()
                 {
                     let resumed = self.resume(service, &instance, (session, password), &identities).await?;
                     return resumed.ok_or_else(|| removed(service, &instance.id));
                 }
-                let (lease, opened) = self.sessions.connect(resume, ttl_ms, &identities).await?;
-                guard = Some(opened);
-                Some(lease)
+                guard = Some(session_guard);
+                Some(self.sessions.connect(opened, ttl_ms, &identities).await?)
             }
         };
         let register = Register {

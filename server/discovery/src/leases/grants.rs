@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_coordination::connection::Connection;
+use quorate_coordination::connection::{Connection, Opened};
 use quorate_coordination::inbox::Incoming;
 use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
@@ -69,9 +69,10 @@ impl NewLease<'_> {
     /// Creates an ephemeral node, and returns its lease and stat.
     pub async fn create(self, create: Create) -> Result<(Granted, Stat), Error> {
         let sessions = &self.discovery.registrar().sessions;
-        let resume = sessions.open_once(self.ttl_ms, self.request.as_ref(), self.identities).await?;
-        let has_created = resume.is_some_and(|(session, _)| sessions.earlier_write(session).is_some());
-        let (mut connection, guard) = sessions.connect(resume, self.ttl_ms, self.identities).await?;
+        let (opened, guard) = sessions.open(self.ttl_ms, self.request.as_ref(), self.identities).await?;
+        let has_created =
+            matches!(opened, Opened::Earlier((session, _)) if sessions.earlier_write(session).is_some());
+        let mut connection = sessions.connect(opened, self.ttl_ms, self.identities).await?;
         let lease = self.lease(&connection);
         // A retry must neither create a second node, nor undo the deletion of the first.
         if !has_created && lease.nodes().is_empty() {
@@ -101,8 +102,8 @@ impl NewLease<'_> {
         let deadline = limit.map(|limit| Instant::now() + limit);
         self.discovery.coordinator().limits().validate_path(path)?;
         let sessions = &self.discovery.registrar().sessions;
-        let resume = sessions.open_once(self.ttl_ms, self.request.as_ref(), self.identities).await?;
-        let (mut connection, guard) = sessions.connect(resume, self.ttl_ms, self.identities).await?;
+        let (opened, guard) = sessions.open(self.ttl_ms, self.request.as_ref(), self.identities).await?;
+        let mut connection = sessions.connect(opened, self.ttl_ms, self.identities).await?;
         let lease = self.lease(&connection);
         // A retry must not undo the deletion of the first attempt's contender.
         if let Some(token) = sessions.earlier_write(lease.session)

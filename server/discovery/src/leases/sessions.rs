@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use quorate_coordination::Coordinator;
-use quorate_coordination::connection::{Connect, Connection};
+use quorate_coordination::connection::{Connect, Connection, Opened};
 use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, WriteNumber, Zxid};
@@ -31,15 +31,23 @@ impl LeaseSessions {
         LeaseSessions { coordinator, writers: WeakTable::default() }
     }
 
-    /// Returns the session that all attempts of a call with a `request` id share.
-    pub async fn open_once(
+    /// Opens the session of a new lease, which the guard closes. With a `request` id, all attempts of the call share one
+    /// session. A retry may need that, so it is left to expire.
+    pub async fn open(
         &self,
         ttl_ms: u32,
         request: Option<&RequestId>,
         identities: &[Identity],
-    ) -> Result<Option<LeaseKey>, Error> {
-        let Some(request) = request.cloned() else { return Ok(None) };
-        self.coordinator.sessions().open_session_once(ttl_ms, identities.to_vec(), request).await.map(Some)
+    ) -> Result<(Opened, SessionGuard), Error> {
+        let sessions = self.coordinator.sessions();
+        let connect = connect_request(None, ttl_ms, identities);
+        let guard = |key| SessionGuard { coordinator: self.coordinator.clone(), key };
+        if let Some(request) = request {
+            return Ok((sessions.open_session_once(connect, request.clone()).await?, guard(None)));
+        }
+        let connection = sessions.connect(connect).await?;
+        let key = (connection.attachment.session, connection.attachment.password);
+        Ok((Opened::Now(Box::new(connection)), guard(Some(key))))
     }
 
     /// Returns the zxid of the write that an earlier attempt has made in `session`.
@@ -49,27 +57,19 @@ impl LeaseSessions {
         replies.iter().rfind(|(_, reply)| reply.result.is_ok()).map(|(_, reply)| reply.zxid)
     }
 
-    /// Connects to the session `resume`, or else to a new one, which the guard closes. A retry may need a resumed session,
-    /// so that is left to expire.
+    /// Returns a connection to the session, and takes it over from an earlier call if necessary.
     pub async fn connect(
         &self,
-        resume: Option<LeaseKey>,
-        timeout_ms: u32,
+        opened: Opened,
+        ttl_ms: u32,
         identities: &[Identity],
-    ) -> Result<(Connection, SessionGuard), Error> {
-        let connect = Connect {
-            resume,
-            timeout_ms,
-            last_zxid_seen: Zxid(0),
-            // Acknowledge all earlier replies: their callers have received them or given up.
-            acknowledged: WriteNumber(u64::MAX),
-            identities: identities.to_vec(),
-        };
-        let connection = self.coordinator.sessions().connect(connect).await?;
-        let key = (connection.attachment.session, connection.attachment.password);
-        let guard =
-            SessionGuard { coordinator: self.coordinator.clone(), key: resume.is_none().then_some(key) };
-        Ok((connection, guard))
+    ) -> Result<Connection, Error> {
+        match opened {
+            Opened::Now(connection) => Ok(*connection),
+            Opened::Earlier(key) => {
+                self.coordinator.sessions().connect(connect_request(Some(key), ttl_ms, identities)).await
+            }
+        }
     }
 
     /// Takes over a lease's session in order to write in it, which also renews it. Other calls on this member wait for
@@ -83,7 +83,7 @@ impl LeaseSessions {
         let writers = self.writers.get_or_create(key, || Semaphore::new(1));
         let permit = writers.acquire_owned().await.expect("the semaphore is never closed");
         self.check_renewable(key.0, None).await?;
-        Ok((permit, self.connect(Some(key), ttl.as_millis() as u32, identities).await?.0))
+        Ok((permit, self.connect(Opened::Earlier(key), ttl.as_millis() as u32, identities).await?))
     }
 
     /// Renews a lease, and returns its TTL in milliseconds. Fails with `GuardFailed` while a revocation is overdue.
@@ -127,6 +127,17 @@ impl LeaseSessions {
         let Some(shard) = overdue() else { return Ok(()) };
         let detail = format!("the lease is not renewed until revoked shard {shard} is released");
         Err(Error::new(ErrorKind::GuardFailed, detail))
+    }
+}
+
+fn connect_request(resume: Option<LeaseKey>, timeout_ms: u32, identities: &[Identity]) -> Connect {
+    Connect {
+        resume,
+        timeout_ms,
+        last_zxid_seen: Zxid(0),
+        // Acknowledge all earlier replies: their callers have received them or given up.
+        acknowledged: WriteNumber(u64::MAX),
+        identities: identities.to_vec(),
     }
 }
 

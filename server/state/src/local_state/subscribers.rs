@@ -334,6 +334,8 @@ impl Inner {
 
     fn complete_call(&mut self, state: &State, ticket: u64, outcome: CommandOutcome) {
         let Some(call) = self.calls.remove(&ticket) else { return };
+        // The epoch in a repeated reply belongs to the connection of the first attempt.
+        let attaching = call.attaching.filter(|_| !matches!(outcome, CommandOutcome::Repeat(_)));
         let result = match outcome {
             CommandOutcome::Reply(reply) | CommandOutcome::Repeat(reply) => Ok(reply),
             // A retryable error would promise that the write has no effect. But this rejection is not
@@ -354,7 +356,7 @@ impl Inner {
             )),
         };
         let mut attached = None;
-        if let (Some(attaching), Ok(WriteReply { result: Ok(done), .. })) = (call.attaching, &result)
+        if let (Some(attaching), Ok(WriteReply { result: Ok(done), .. })) = (attaching, &result)
             && let WriteResult::SessionOpened(attachment) | WriteResult::Attached(attachment) = done
         {
             self.attach(state, attachment, attaching);
