@@ -30,6 +30,8 @@ const HISTORY: usize = 16;
 #[derive(Debug, Default)]
 pub struct Catalog {
     services: BTreeMap<ServiceName, Tracked>,
+    /// The services that are imported or exported, so that the work for a link does not grow with the others.
+    linked: BTreeSet<ServiceName>,
     dirty: BTreeMap<ServiceName, Pending>,
     zxid: Zxid,
 }
@@ -276,23 +278,46 @@ impl Catalog {
         self.services.values().map(|tracked| &tracked.current)
     }
 
+    /// Returns the services of one namespace in name order.
+    pub fn services_in<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = &'a Arc<Service>> {
+        let later = self.services.range(ServiceName::lower_bound(namespace)..);
+        later.take_while(move |(name, _)| name.namespace() == namespace).map(|(_, tracked)| &tracked.current)
+    }
+
+    /// Returns the namespaces that have a service, in name order. Does not visit each service.
+    pub fn namespaces(&self) -> impl Iterator<Item = &str> {
+        std::iter::successors(self.services.keys().next().map(ServiceName::namespace), |previous| {
+            let mut later = self.services.range(ServiceName::lower_bound(&format!("{previous}\0"))..);
+            later.next().map(|(name, _)| name.namespace())
+        })
+    }
+
     /// Returns every service that is imported from a linked cluster, with the link's name and a summary of
     /// what was imported. The result is sorted by service, then by link.
     pub fn imports(&self) -> impl Iterator<Item = (&ServiceName, &str, &ImportState)> {
-        self.services.iter().flat_map(|(name, tracked)| {
+        self.linked().flat_map(|(name, tracked)| {
             tracked.imports.iter().map(move |(link, state)| (name, link.as_str(), state))
         })
     }
 
     /// Returns the services that the linked cluster `to` may import, in name order.
     pub fn exported<'a>(&'a self, to: &'a str) -> impl Iterator<Item = &'a Arc<Service>> {
-        let exported = self.services.values().filter(move |tracked| tracked.exports.contains(to));
-        exported.map(|tracked| &tracked.current)
+        let exported = self.linked().filter(move |(_, tracked)| tracked.exports.contains(to));
+        exported.map(|(_, tracked)| &tracked.current)
+    }
+
+    /// Returns each exported service with each cluster that may import it, in name order.
+    pub fn all_exports(&self) -> impl Iterator<Item = (&ServiceName, &str)> {
+        self.linked().flat_map(|(name, tracked)| tracked.exports.iter().map(move |to| (name, to.as_str())))
     }
 
     /// Returns the names of the clusters that may import a service.
     pub fn exports(&self, name: &ServiceName) -> impl Iterator<Item = &str> {
         self.services.get(name).into_iter().flat_map(|tracked| tracked.exports.iter().map(String::as_str))
+    }
+
+    fn linked(&self) -> impl Iterator<Item = (&ServiceName, &Tracked)> {
+        self.linked.iter().filter_map(|name| self.services.get_key_value(name))
     }
 
     fn pending(&mut self, name: ServiceName, zxid: Zxid) -> &mut Pending {
@@ -335,6 +360,11 @@ impl Catalog {
             }
         }
         tracked.merge_imports(&mut pending);
+        if tracked.imports.is_empty() && tracked.exports.is_empty() {
+            self.linked.remove(&name);
+        } else {
+            self.linked.insert(name.clone());
+        }
         for (id, unreadable) in pending.unreadable {
             match unreadable {
                 Some(zxid) => drop(tracked.unreadable.insert(id, zxid)),
@@ -365,6 +395,7 @@ impl Catalog {
         let is_over = !service.has_instances() && service.policy_entry().is_none();
         if is_over && !tracked.exists && tracked.unreadable.is_empty() {
             self.services.remove(&name);
+            self.linked.remove(&name);
         }
         Some(service)
     }

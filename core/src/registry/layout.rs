@@ -24,6 +24,11 @@ pub struct ServiceName {
 }
 
 impl ServiceName {
+    /// Returns a key that sorts directly before the names in `namespace`. It is not a valid name.
+    pub(super) fn lower_bound(namespace: &str) -> ServiceName {
+        ServiceName { namespace: namespace.into(), service: "".into() }
+    }
+
     /// Validates and creates a service name. An empty namespace means the default namespace.
     ///
     /// # Errors

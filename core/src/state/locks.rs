@@ -9,6 +9,7 @@ use crate::kv::layout;
 use crate::operations::command::queue_number;
 use crate::operations::contenders::{self, LockKind, curator_lease, is_kazoo_lease};
 use crate::tree::node::{Node, Slot};
+use crate::tree::path::is_within;
 use crate::tree::znode::Stat;
 
 /// The contenders of one lock.
@@ -102,11 +103,20 @@ impl State {
     }
 
     /// Returns the sorted paths of all nodes that have an ephemeral child named like a lock contender, and of
-    /// all keys that a Consul session holds. Runs in time linear in the total number of ephemeral nodes.
-    pub fn lock_paths(&self) -> Vec<String> {
-        let owned = self.sessions.values().flat_map(|session| &session.ephemerals);
-        let locks: BTreeSet<_> = self.contenders(owned).map(|node| node.parent).collect();
+    /// all keys that a Consul session holds, within `root`. Runs in time linear in the size of that subtree, or in
+    /// the total number of ephemeral nodes if that is lower.
+    pub fn lock_paths(&self, root: &str) -> Vec<String> {
+        let Some(top) = self.tree.lookup(root) else { return Vec::new() };
+        let ephemerals = self.counts().ephemerals as usize;
+        let mut owned: Vec<Slot> = self.tree.descendants(top).take(ephemerals + 1).collect();
+        if owned.len() > ephemerals {
+            owned = self.sessions.values().flat_map(|session| &session.ephemerals).copied().collect();
+        } else {
+            owned.retain(|slot| self.sessions.contains_key(&self.tree.stat(*slot).ephemeral_owner));
+        }
+        let locks: BTreeSet<_> = self.contenders(owned.iter()).map(|node| node.parent).collect();
         let mut paths: Vec<String> = locks.into_iter().map(|lock| self.tree.path(lock)).collect();
+        paths.retain(|path| is_within(path, root));
         paths.sort_unstable();
         paths
     }

@@ -264,6 +264,18 @@ impl State {
     /// # Errors
     /// [`ErrorKind::WatchGap`] if some of those changes have been evicted from the change log.
     pub fn changes_since(&self, position: Position) -> Result<impl Iterator<Item = Change> + '_, Error> {
+        self.changes_within("/", position)
+    }
+
+    /// Like [`State::changes_since`], for the subtree at `root`. Changes elsewhere cost almost nothing.
+    ///
+    /// # Errors
+    /// [`ErrorKind::WatchGap`] if any change after `position` has been evicted from the change log.
+    pub fn changes_within<'a>(
+        &'a self,
+        root: &'a str,
+        position: Position,
+    ) -> Result<impl Iterator<Item = Change> + 'a, Error> {
         if position < self.changes.floor {
             let floor = self.changes.floor;
             let detail = format!(
@@ -272,7 +284,7 @@ impl State {
             );
             return Err(Error::new(ErrorKind::WatchGap, detail));
         }
-        Ok(self.changes.since(position, &self.acls))
+        Ok(self.changes.since(position, root, &self.acls))
     }
 
     /// Reads the log of recent changes backwards. The log is stored in blocks, and each call reads the newest

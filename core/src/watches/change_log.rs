@@ -8,6 +8,7 @@
 //! towards the size limit, once for every block that refers to the ACL.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::OnceLock;
 
 use crate::access::acl_table::{AclId, AclTable};
 use crate::codec::primitives::{DecodeError, Reader};
@@ -17,7 +18,7 @@ use crate::record::PART_BYTES;
 use crate::record::change::{Encoded, decode};
 use crate::registry::layout;
 use crate::ring::hash_key;
-use crate::tree::path::PATH_BYTES_MAX;
+use crate::tree::path::{PATH_BYTES_MAX, ancestors, is_within};
 use crate::watches::change::Change;
 
 /// The size in bytes at which a block is full.
@@ -45,6 +46,9 @@ pub(crate) struct Block {
     acl_weight: u64,
     /// Whether [`ChangeLog::registry_index`] refers to this block.
     is_indexed: bool,
+    /// The sorted hashes of the changed paths and their ancestors. The first search of a full block computes them, so
+    /// writes do not pay for it.
+    subtrees: OnceLock<Box<[u32]>>,
 }
 
 /// An ACL id and the estimated size of the ACL in bytes.
@@ -74,6 +78,19 @@ impl Block {
         })
     }
 
+    /// Returns false only if no change is in the subtree with this [hash](subtree_key).
+    fn may_affect(&self, subtree: u32) -> bool {
+        if self.bytes.len() < BLOCK_BYTES {
+            return true;
+        }
+        let subtrees = self.subtrees.get_or_init(|| {
+            let paths = self.changes().map(|(encoded, _)| encoded.path);
+            let keys = paths.flat_map(|path| ancestors(path).chain([path])).map(subtree_key);
+            BTreeSet::from_iter(keys).into_iter().collect()
+        });
+        subtrees.binary_search(&subtree).is_ok()
+    }
+
     fn add(&mut self, encoded: &[u8], hash: u128, position: Position, acls: [SizedAcl; 2]) {
         self.bytes.extend_from_slice(encoded);
         self.hash = self.hash.wrapping_add(hash);
@@ -89,6 +106,10 @@ impl Block {
             }
         }
     }
+}
+
+fn subtree_key(root: &str) -> u32 {
+    hash_key(root) as u32
 }
 
 fn index_key(path: &str) -> Option<u64> {
@@ -153,6 +174,8 @@ impl ChangeLog {
             self.blocks.push_back(Block { bytes: Vec::with_capacity(BLOCK_BYTES + 256), ..Block::default() });
         }
         let block = self.blocks.back_mut().expect("an empty log is at a block's end");
+        // The last change must not double the buffer, because an allocator may ignore the later shrinking.
+        block.bytes.reserve_exact(encoded.len());
         let known = block.acl_weight;
         block.add(encoded, hash, position, acls);
         self.acl_weight += block.acl_weight - known;
@@ -205,15 +228,23 @@ impl ChangeLog {
         Some((number, block))
     }
 
-    /// Returns the changes after `position`, oldest first. The caller must first check that none of them has
-    /// been evicted, that is, that `position` is not below [`ChangeLog::floor`].
-    pub fn since<'a>(&'a self, position: Position, acls: &'a AclTable) -> impl Iterator<Item = Change> + 'a {
+    /// Returns the changes in the subtree at `root` after `position`, oldest first. The caller must first check
+    /// that none of them has been evicted, that is, that `position` is not below [`ChangeLog::floor`].
+    pub fn since<'a>(
+        &'a self,
+        position: Position,
+        root: &'a str,
+        acls: &'a AclTable,
+    ) -> impl Iterator<Item = Change> + 'a {
+        let subtree = subtree_key(root);
         let repeats = is_injected(InjectedBug::ReplayRepeats);
         let start = self.blocks.partition_point(|block| block.last <= position && !repeats);
         self.blocks
             .range(start..)
+            .filter(move |block| root == "/" || block.may_affect(subtree))
             .flat_map(|block| block.changes().map(|(encoded, _)| encoded))
             .filter(move |encoded| encoded.position > position || (repeats && encoded.position == position))
+            .filter(move |encoded| is_within(encoded.path, root))
             .skip(usize::from(is_injected(InjectedBug::ReplaySkips)))
             .map(|encoded| encoded.open(acls))
     }
@@ -309,7 +340,7 @@ mod tests {
         Change {
             position: Position { zxid: Zxid(zxid), ordinal },
             kind: [ChangeKind::Created, ChangeKind::Deleted, ChangeKind::DataChanged][zxid as usize % 3],
-            path: format!("/node-{zxid}").into(),
+            path: format!("/group-{}/node-{zxid}", zxid / 50).into(),
             stat,
             value: values[ordinal as usize % 3].clone(),
             acl: AclEntry::open().into(),
@@ -335,9 +366,14 @@ mod tests {
         assert_eq!(log.count(), kept as u64);
         for (index, from) in model.iter().enumerate() {
             if from.position >= log.floor {
-                assert!(log.since(from.position, &acls).eq(model[index + 1..].iter().cloned()));
+                assert!(log.since(from.position, "/", &acls).eq(model[index + 1..].iter().cloned()));
+                for root in ancestors(&from.path).take(1).chain([&*from.path]) {
+                    let within = model[index + 1..].iter().filter(|change| is_within(&change.path, root));
+                    assert!(log.since(from.position, root, &acls).eq(within.cloned()));
+                }
             }
         }
-        assert_eq!(log.since(Position::after(Zxid(9_999)), &acls).count(), 0);
+        assert_eq!(log.since(Position::after(Zxid(9_999)), "/", &acls).count(), 0);
+        assert!(!log.blocks[0].may_affect(subtree_key("/other")));
     }
 }

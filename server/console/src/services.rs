@@ -252,7 +252,7 @@ pub async fn services(principal: Principal, query: ServicesQuery) -> JsonResult<
     directory.wait_fresh(Consistency::Session).await?;
     let mut found = Vec::new();
     let lister = directory.lister(principal.identities.clone());
-    let services = directory.readable_services(&lister);
+    let services = directory.readable_services(None, &lister);
     let search = query.search.to_lowercase();
     let matches = |text: &str| text.to_lowercase().contains(&search);
     let is_match = |entry: &&ParsedEntry| {

@@ -14,9 +14,9 @@ use quorate_core::kv::session::CLIENT_ADDRESS;
 use quorate_core::operations::request::Consistency;
 use quorate_core::registry::{Service, layout};
 use quorate_discovery::Directory;
-use quorate_discovery::directory::RegistryChange;
+use quorate_discovery::directory::followers::Follower;
 use quorate_discovery::directory::pacing::{Api, DELAY_MAX};
-use tokio::sync::{broadcast, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::failure::Failure;
@@ -273,14 +273,18 @@ async fn until_stale(call: &Call<'_>) -> Result<(), Failure> {
 /// Notifies of the changes that may affect a query.
 enum Changes {
     Service(watch::Receiver<Arc<Service>>),
-    Registry(broadcast::Receiver<RegistryChange>),
+    Namespace(Follower),
 }
 
 impl Changes {
     fn subscribe(directory: &Directory, query: &Query) -> Changes {
         match query.service() {
             Some(name) => Changes::Service(directory.subscribe(name)),
-            None => Changes::Registry(directory.subscribe_all()),
+            None => {
+                let mut follower = directory.follower();
+                follower.follow_namespace(&query.namespace);
+                Changes::Namespace(follower)
+            }
         }
     }
 
@@ -288,10 +292,10 @@ impl Changes {
     async fn next(&mut self) {
         let is_open = match self {
             Changes::Service(service) => service.changed().await.is_ok(),
-            Changes::Registry(registry) => {
-                let received = registry.recv().await;
-                *registry = registry.resubscribe();
-                !matches!(received, Err(broadcast::error::RecvError::Closed))
+            Changes::Namespace(follower) => {
+                follower.changed().await;
+                follower.take();
+                true
             }
         };
         if !is_open {

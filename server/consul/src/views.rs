@@ -250,7 +250,7 @@ impl Cached {
         if same_permissions.as_ref().is_some_and(|last| last.registry == registry) {
             return;
         }
-        let mut services = only.map_or_else(|| directory.services(), |only| vec![only]);
+        let mut services = only.map_or_else(|| directory.services_in(&query.namespace), |only| vec![only]);
         services.retain(|service| service.name().namespace() == query.namespace);
         let newest = services.iter().map(|service| service.version()).max().unwrap_or(Zxid(0));
         self.version = self.version.max(registry.max(newest).0).max(1);

@@ -8,8 +8,8 @@ use quorate_core::access::roles::Role;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, Timestamp, Zxid};
 use quorate_core::operations::contenders::LockKind;
-use quorate_core::state::{QueuedNode, State};
-use quorate_core::tree::path::{is_within, join};
+use quorate_core::state::QueuedNode;
+use quorate_core::tree::path::join;
 use quorate_state::local_state::Acquired;
 
 use crate::Reads;
@@ -80,9 +80,9 @@ impl Reads {
         after: &str,
         page_size: usize,
     ) -> LockPage {
-        let paths = self.run_long_read(|| self.local.with_state(State::lock_paths)).await;
+        let paths = self.run_long_read(|| self.local.with_state(|state| state.lock_paths(root))).await;
         let mut page = LockPage::default();
-        for path in paths.into_iter().filter(|path| path.as_str() > after && is_within(path, root)) {
+        for path in paths.into_iter().filter(|path| path.as_str() > after) {
             let shown_max = if path == root { SHOWN_MAX } else { LISTED_MAX };
             // A lock may have been released in the meantime.
             let Some(lock) = self.describe(identities, &path, shown_max).ok().filter(|lock| lock.holders > 0)

@@ -52,7 +52,7 @@ pub struct LastLoad<'a> {
     service: &'a ServiceName,
     node: String,
     stored_at: i64,
-    has_room: bool,
+    is_within_limit: bool,
     /// The stored load, or 0.
     pub load: f64,
 }
@@ -65,7 +65,7 @@ impl LastLoad<'_> {
         let decision = decide(permille / 1000.0);
         let is_expiring = demand.coordinator.view().cluster_time().0 - self.stored_at > LAST_LOAD_TTL_MS / 2;
         let is_due = decision != decide(self.load) || is_expiring && decision != decide(0.0);
-        if is_due && self.has_room {
+        if is_due && self.is_within_limit {
             let written = demand
                 .store(service, &self.node, permille as u32, LAST_LOAD_TTL_MS, &[Identity::superuser()])
                 .await;
@@ -131,8 +131,8 @@ impl Demand {
         let (load, stored_at) =
             stored.map_or((0.0, 0), |(_, permille, at)| (f64::from(*permille) / 1000.0, *at));
         let loads = reports.iter().filter(|(name, ..)| name.starts_with(LAST_LOAD)).count();
-        let has_room = stored.is_some() || loads < LAST_LOADS_MAX;
-        Ok(LastLoad { demand: self, service, node, stored_at, has_room, load })
+        let is_within_limit = node == LAST_LOAD || stored.is_some() || loads < LAST_LOADS_MAX;
+        Ok(LastLoad { demand: self, service, node, stored_at, is_within_limit, load })
     }
 
     /// Returns whether callers have waited for the service, or it has had load, not long ago.

@@ -16,6 +16,7 @@ use quorate_core::registry::source::{self, SourceRecord};
 use quorate_core::registry::{Entry, Service, registration};
 use tokio::time::Instant;
 
+use crate::directory::feed::{ChangeFeed, Changed};
 use crate::{Directory, Discovery};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -64,10 +65,10 @@ struct Upkeep {
     /// When this leader first saw each source without a syncer. After an outage of the cluster, syncers thus have
     /// the whole time to return.
     unattended: BTreeMap<String, Instant>,
+    /// The sources of the last complete scan, and the changes of services since.
+    scanned: Option<(Abandoned, ChangeFeed)>,
     /// Whether some instance may be marked as stale.
     has_marks: bool,
-    /// The input of the last complete scan: the count of the directory's changes, and the sources.
-    scanned: Option<(Option<u64>, Abandoned)>,
 }
 
 /// The names of the sources whose instances the leader must change.
@@ -147,18 +148,26 @@ impl Upkeep {
     }
 
     async fn scan(&mut self, abandoned: Abandoned) -> Result<(), Error> {
-        let changes = self.directory.changes();
-        // The directory counts no changes while the registry is unused, and reading it would load it.
-        if abandoned == Abandoned::default() && (!self.has_marks || changes.is_none()) {
+        let is_any_abandoned = abandoned != Abandoned::default();
+        if !is_any_abandoned && !self.has_marks {
             return Ok(());
         }
-        let input = Some((changes, abandoned.clone()));
-        if self.scanned == input {
-            return Ok(());
+        if is_any_abandoned {
+            // The feed is empty until the directory is loaded, and a removed source must not leave instances behind.
+            self.directory.with_catalog(|_| ());
         }
-        self.has_marks = abandoned != Abandoned::default();
+        // A new feed starts with all services, as a failed scan and a change of the sources require.
+        let scanned = self.scanned.take().filter(|(earlier, _)| *earlier == abandoned);
+        let mut feed = scanned.map(|(_, feed)| feed).unwrap_or_default();
+        let services = match feed.poll(&self.directory) {
+            Changed::All(services) => {
+                self.has_marks = is_any_abandoned;
+                services
+            }
+            Changed::Only(services) => services,
+        };
         let mut outcome = Ok(());
-        for service in self.directory.services() {
+        for service in services {
             self.has_marks |= service.parsed_entries().any(|entry| entry.is_stale && !entry.is_imported());
             for batch in abandoned.writes(&service).chunks(BATCH_MAX) {
                 // One service's failure, such as a full quota, must not hold up the others.
@@ -166,7 +175,7 @@ impl Upkeep {
             }
         }
         outcome?;
-        self.scanned = input;
+        self.scanned = Some((abandoned, feed));
         Ok(())
     }
 

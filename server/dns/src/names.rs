@@ -3,6 +3,7 @@
 //! with a port (`_http._tcp.`).
 
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 
 use hickory_proto::rr::Name;
 use quorate_core::registry::ServiceName;
@@ -65,13 +66,16 @@ impl ReverseName {
         self.prefix_bits == self.address_bits
     }
 
-    /// Returns whether the reverse name of `address` is this name, or is below it.
-    pub fn contains(&self, address: IpAddr) -> bool {
-        let (value, bits) = match address {
-            IpAddr::V4(address) => (u128::from(address.to_bits()), 32),
-            IpAddr::V6(address) => (address.to_bits(), 128),
+    /// Returns the addresses whose reverse name is this name, or is below it.
+    pub fn addresses(&self) -> RangeInclusive<IpAddr> {
+        let host_bits = self.address_bits - self.prefix_bits;
+        let first = self.prefix.unbounded_shl(host_bits);
+        let last = first | !u128::MAX.unbounded_shl(host_bits);
+        let address = |bits: u128| match self.address_bits {
+            32 => IpAddr::V4((bits as u32).into()),
+            _ => IpAddr::V6(bits.into()),
         };
-        bits == self.address_bits && value >> (bits - self.prefix_bits) == self.prefix
+        address(first)..=address(last)
     }
 }
 
@@ -175,7 +179,9 @@ mod tests {
             ("0.ip6.arpa", false, "::1", "0.0.0.1"),
         ] {
             let Some(QueryName::Reverse(reverse)) = parse(name) else { panic!("{name} is a reverse name") };
-            let contains = |address: &str| reverse.contains(address.parse().expect("valid address"));
+            let contains = |address: &str| {
+                reverse.addresses().contains(&address.parse::<IpAddr>().expect("valid address"))
+            };
             assert_eq!(
                 (reverse.is_complete(), contains(inside), contains(outside)),
                 (is_complete, true, false)

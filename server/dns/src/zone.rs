@@ -230,8 +230,8 @@ impl Lookup<'_> {
     /// of a service instance that the client may see.
     fn reverse(&self, reverse: &ReverseName) -> Option<Response> {
         let mut names = Vec::new();
-        for service in self.directory.services() {
-            let is_inside = |entry: &&Arc<Entry>| ip(&entry.instance).is_some_and(|ip| reverse.contains(ip));
+        for (address, service) in self.directory.services_at(reverse.addresses()) {
+            let is_inside = |entry: &&Arc<Entry>| ip(&entry.instance) == Some(address);
             for entry in self.visible(&service, service.entries().iter().filter(is_inside)) {
                 if !reverse.is_complete() {
                     return Some(Response::default());

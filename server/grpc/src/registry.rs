@@ -188,17 +188,14 @@ impl v1::registry_server::Registry for RegistryService {
         let consistency = consistency_or_default(message.consistency).map_err(to_status)?;
         let zxid = directory.wait_fresh(consistency).await.map_err(to_status)?;
         let identities = directory.lister(identities);
-        if !message.namespace.is_empty() {
-            directory.check_namespace(&message.namespace, &identities).map_err(to_status)?;
+        let namespace = Some(message.namespace.as_str()).filter(|namespace| !namespace.is_empty());
+        if let Some(namespace) = namespace {
+            directory.check_namespace(namespace, &identities).map_err(to_status)?;
         }
-        let services = directory.readable_services(&identities);
+        let services = directory.readable_services(namespace, &identities);
         // The state thread may have applied more entries since the wait.
         let zxid = services.iter().map(|service| service.version()).fold(zxid, Ord::max);
-        let selected = services.iter().filter(|service| {
-            let namespace = service.name().namespace();
-            message.namespace.is_empty() || message.namespace == namespace
-        });
-        let shown = selected.filter(|service| directory.listed(service, &identities).is_some());
+        let shown = services.iter().filter(|service| directory.listed(service, &identities).is_some());
         let services = shown.map(|service| v1::ServiceSummary::from(service.as_ref()));
         Ok(Response::new(v1::ListServicesResponse { services: services.collect(), zxid: zxid.0 }))
     }

@@ -54,11 +54,8 @@ pub async fn targets(
     directory.wait_fresh(Consistency::Linearizable).await.map_err(|error| unavailable(error.to_string()))?;
     let selects = |filter: &Option<String>, own: &str| filter.as_ref().is_none_or(|filter| filter == own);
     let mut found = Vec::new();
-    for service in directory.services() {
+    for service in directory.services_matching(query.namespace.as_deref(), query.service.as_deref()) {
         let name = service.name();
-        if !selects(&query.namespace, name.namespace()) || !selects(&query.service, name.service()) {
-            continue;
-        }
         for entry in directory.visible(name, service.parsed_entries(), &[]) {
             let instance = &entry.instance;
             let has_tag = query.tag.as_ref().is_none_or(|tag| entry.has_tag(tag));
@@ -91,8 +88,7 @@ fn check_access(directory: &Directory, query: &TargetQuery) -> Result<(), Error>
         return namespace.map_or(Ok(()), |namespace| directory.check_namespace(namespace, &[]));
     };
     // Without a namespace, the query selects the services of this name in all namespaces.
-    let mut named = directory.services();
-    named.retain(|one| namespace.is_none() && one.name().service() == service);
+    let mut named = directory.services_matching(namespace, Some(service));
     if named.is_empty() {
         named.extend(
             ServiceName::new(namespace.unwrap_or_default(), service).map(|name| directory.service(&name)),

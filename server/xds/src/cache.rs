@@ -18,6 +18,7 @@ use quorate_core::registry::Service;
 use quorate_core::registry::locality::Locale;
 use quorate_core::registry::{Policy, ServiceName};
 use quorate_discovery::Directory;
+use quorate_discovery::directory::followers::Follower;
 use quorate_discovery::directory::readers::Readers;
 use quorate_proto::xds;
 use xxhash_rust::xxh3::xxh3_64;
@@ -237,6 +238,8 @@ pub struct ClientCache {
     shared: Cache,
     /// The registry.
     pub directory: Directory,
+    /// Follows each service and namespace that was read for the client. Changes wait there until the client is ready.
+    pub follower: Follower,
     identities: Vec<Identity>,
     /// The client's properties.
     pub client: ClientInfo,
@@ -253,6 +256,7 @@ impl ClientCache {
     pub fn new(shared: Cache, directory: Directory, identities: Vec<Identity>) -> ClientCache {
         ClientCache {
             shared,
+            follower: directory.follower(),
             directory,
             identities,
             client: ClientInfo::default(),
@@ -297,15 +301,17 @@ impl ClientCache {
     }
 
     /// Returns the names of all services that wildcard subscriptions [cover](Self::covers).
-    pub fn covered_services(&self) -> BTreeSet<ServiceName> {
-        let services = self.directory.services();
-        services.iter().map(|service| service.name()).filter(|name| self.covers(name)).cloned().collect()
+    pub fn covered_services(&mut self) -> BTreeSet<ServiceName> {
+        self.namespaces.iter().for_each(|namespace| self.follower.follow_namespace(namespace));
+        let services = self.namespaces.iter().flat_map(|namespace| self.directory.services_in(namespace));
+        services.map(|service| service.name().clone()).collect()
     }
 
     /// Returns this client's snapshot of a service, and loads it if it is not cached. An unregistered service
     /// yields a snapshot without instances.
     pub fn snapshot(&mut self, name: &ServiceName) -> Snapshot {
         let mut snapshot = self.snapshots.get(name).cloned().unwrap_or_else(|| {
+            self.follower.follow(name);
             let snapshot = self.load(name);
             self.snapshots.insert(name.clone(), snapshot.clone());
             snapshot

@@ -73,11 +73,10 @@ impl XdsService {
         // instances, and the client would then stop sending traffic to it.
         directory.wait_fresh(Consistency::Linearizable).await.map_err(to_status)?;
         let client = self.clients.register(caller.address);
-        let notifications = directory.subscribe_all();
         let grace = directory.restore_grace().map(|grace| grace.left);
         let cache = ClientCache::new(self.cache.clone(), directory, identities);
         let backlog = self.context.coordinator.backlog().for_client(caller.payer());
-        let stream = XdsStream::<V>::new(cache, notifications, client, backlog, grace, request.into_inner());
+        let stream = XdsStream::<V>::new(cache, client, backlog, grace, request.into_inner());
         let responses = try_unfold(stream, |mut stream| async move {
             let response = stream.next().await?;
             Ok::<_, Status>(response.map(|response| (response, stream)))

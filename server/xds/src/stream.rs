@@ -9,12 +9,10 @@ use std::time::Duration;
 use prost::Message;
 use quorate_coordination::client_memory::{Backlog, LARGE_MESSAGE_BYTES};
 use quorate_core::registry::ServiceName;
-use quorate_discovery::directory::RegistryChange;
+use quorate_discovery::directory::followers::ChangedServices;
 use quorate_discovery::directory::pacing::Api;
 use quorate_frontends::xds_clients::ClientHandle;
 use quorate_grpc::caller::to_status;
-use tokio::sync::broadcast;
-use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::time::{Instant, sleep_until};
 use tonic::{Code, Status, Streaming};
 
@@ -37,14 +35,6 @@ const RESUME_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the next response to a client that [needs one at a time](Limitation::CrashesOnBatches) waits for an ACK.
 const ACK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The services that may have changed since the last response of one resource type.
-#[derive(Debug, Default)]
-struct Dirty {
-    /// Whether any service may have changed, so that all resources must be checked.
-    is_all: bool,
-    services: BTreeSet<ServiceName>,
-}
-
 /// The state of one client's ADS stream.
 #[derive(Debug)]
 pub struct XdsStream<V: Variant> {
@@ -55,7 +45,6 @@ pub struct XdsStream<V: Variant> {
     backlog: Backlog,
     has_node: bool,
     requests: Streaming<V::Request>,
-    notifications: broadcast::Receiver<RegistryChange>,
     subscriptions: [Subscriptions; Kind::ALL.len()],
     order: UpdateOrder,
     rejections: Rejections,
@@ -63,10 +52,8 @@ pub struct XdsStream<V: Variant> {
     /// The client's next [turn](quorate_discovery::directory::pacing), if it follows a busy service. No change wakes the
     /// stream before that, because so many wake-ups would cost as much as the updates.
     paused_until: Option<Instant>,
-    /// The changes that wait until the client is ready for a newer state.
-    pending: Dirty,
     /// For each resource type, the services that may have changed since the last response was built.
-    dirty: [Dirty; Kind::ALL.len()],
+    dirty: [ChangedServices; Kind::ALL.len()],
     /// Resource types that must get a response even if nothing changed.
     due: BTreeSet<Kind>,
     /// The deadline for a reconnected client's EDS request. While it is set, no resources are sent. See
@@ -90,7 +77,6 @@ impl<V: Variant> XdsStream<V> {
     /// Creates the state for a newly connected client. `grace` is the rest of the grace period after a restore.
     pub fn new(
         cache: ClientCache,
-        notifications: broadcast::Receiver<RegistryChange>,
         client: ClientHandle,
         backlog: Backlog,
         grace: Option<Duration>,
@@ -102,13 +88,11 @@ impl<V: Variant> XdsStream<V> {
             backlog,
             has_node: false,
             requests,
-            notifications,
             subscriptions: Default::default(),
             order: UpdateOrder::default(),
             rejections: Rejections::default(),
             pacing: Pacing::default(),
             paused_until: None,
-            pending: Dirty::default(),
             dirty: Default::default(),
             due: BTreeSet::new(),
             resume_deadline: None,
@@ -153,11 +137,7 @@ impl<V: Variant> XdsStream<V> {
                     Some(request) => self.handle_request(V::read(request))?,
                     None => return Ok(None),
                 },
-                received = self.notifications.recv(), if self.paused_until.is_none() => match received {
-                    Ok(change) => self.mark_dirty(change),
-                    Err(RecvError::Lagged(_)) => self.mark_dirty(RegistryChange::All),
-                    Err(RecvError::Closed) => return Ok(None),
-                },
+                () = self.cache.follower.changed(), if self.paused_until.is_none() => {}
                 () = async { sleep_until(deadline.unwrap_or_else(Instant::now)).await }, if deadline.is_some() => {}
             }
         }
@@ -167,16 +147,9 @@ impl<V: Variant> XdsStream<V> {
         self.grace_deadline.filter(|_| self.has_resources)
     }
 
-    fn mark_dirty(&mut self, change: RegistryChange) {
-        match change {
-            RegistryChange::All => self.pending.is_all = true,
-            RegistryChange::Service(name) => _ = self.pending.services.insert(name),
-        }
-    }
-
     /// Moves to the newest state.
     fn apply_pending(&mut self) {
-        let pending = std::mem::take(&mut self.pending);
+        let pending = self.cache.follower.take();
         if pending.is_all {
             self.cache.invalidate_beyond(0);
         }
@@ -354,13 +327,6 @@ impl<V: Variant> XdsStream<V> {
     /// Builds and queues the responses that bring the client up to date. Changes that could make its requests
     /// fail, such as a route to a cluster that it does not have yet, are left for a later call.
     fn build_responses(&mut self) {
-        for _ in 0..self.notifications.len() {
-            match self.notifications.try_recv() {
-                Ok(change) => self.mark_dirty(change),
-                Err(TryRecvError::Lagged(_)) => self.mark_dirty(RegistryChange::All),
-                Err(TryRecvError::Empty | TryRecvError::Closed) => break,
-            }
-        }
         let now = Instant::now();
         self.paused_until.take_if(|turn| *turn <= now);
         self.resume_deadline.take_if(|deadline| *deadline <= now);
@@ -413,7 +379,7 @@ impl<V: Variant> XdsStream<V> {
     /// `dirty` lists the services that have changed. This function adds the services whose routes were held
     /// back earlier. New routes are held back until the client has the xDS clusters that they refer to. `is_idle`
     /// says whether it has acknowledged all earlier responses.
-    fn update_routes(&mut self, dirty: &mut Dirty, is_idle: bool, now: Instant) -> bool {
+    fn update_routes(&mut self, dirty: &mut ChangedServices, is_idle: bool, now: Instant) -> bool {
         let [clusters, assignments, secrets, _, routes, _] = &self.subscriptions;
         // An Envoy that reconnects while a cluster waits for its endpoints requests no clusters until it has those. With
         // another bootstrap file, it may have static clusters and never request any.
@@ -460,7 +426,7 @@ impl<V: Variant> XdsStream<V> {
     }
 
     /// Queues the virtual hosts whose routes have changed.
-    fn respond_with_hosts(&mut self, dirty: &Dirty) {
+    fn respond_with_hosts(&mut self, dirty: &ChangedServices) {
         let [.., routes, hosts] = &self.subscriptions;
         // A client that reconnects may request the hosts first, and no routes are published until it requests those.
         if !self.uses_vhds || !hosts.has_begun || !routes.names.contains(ALL_ROUTES) {
@@ -481,7 +447,12 @@ impl<V: Variant> XdsStream<V> {
     /// - the resources that the client should have and that may have changed;
     /// - resources that were already sent and may now be obsolete. The caller must remove each of these from
     ///   the client, unless it is also in the first collection.
-    fn names(&mut self, kind: Kind, dirty: &Dirty, now: Instant) -> (BTreeSet<String>, Vec<String>) {
+    fn names(
+        &mut self,
+        kind: Kind,
+        dirty: &ChangedServices,
+        now: Instant,
+    ) -> (BTreeSet<String>, Vec<String>) {
         let subscribed = &self.subscriptions[kind as usize];
         let (mut names, mut held) = (BTreeSet::new(), Vec::new());
         if dirty.is_all {

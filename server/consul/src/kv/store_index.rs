@@ -4,7 +4,6 @@ use parking_lot::Mutex;
 use quorate_core::id::{Position, Zxid};
 use quorate_core::kv::layout;
 use quorate_core::state::State;
-use quorate_core::tree::path::is_within;
 
 #[derive(Debug, Default)]
 pub struct StoreIndex(Mutex<Known>);
@@ -20,11 +19,10 @@ impl StoreIndex {
     pub fn get(&self, state: &State) -> Zxid {
         let mut known = self.0.lock();
         if known.as_of != state.zxid() {
-            let changed = match state.changes_since(Position::after(known.as_of)) {
+            let changed = match state.changes_within(layout::ROOT, Position::after(known.as_of)) {
                 // A small store is quicker to read than the changes of a busy cluster.
                 Ok(changes) if state.kv_prefix_exceeds(b"", super::QUICK_NODES_MAX) => {
-                    let last = changes.filter(|change| is_within(&change.path, layout::ROOT)).last();
-                    last.map_or(known.index, |change| change.position.zxid)
+                    changes.last().map_or(known.index, |change| change.position.zxid)
                 }
                 _ => state.kv_prefix_changed(b""),
             };

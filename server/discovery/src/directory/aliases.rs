@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use quorate_core::id::Zxid;
-use quorate_core::registry::{ParsedEntry, Service, ServiceName};
+use quorate_core::registry::{Delta, ParsedEntry, Service, ServiceName};
 
 use crate::Directory;
 
@@ -64,8 +64,8 @@ impl Directory {
 }
 
 impl Aliases {
-    /// Indexes a new version of a service.
-    pub(super) fn update(&mut self, service: &Arc<Service>) {
+    /// Indexes a new version of a service. Returns the previous version, and the changes since.
+    pub(super) fn update(&mut self, service: &Arc<Service>) -> (Arc<Service>, Delta) {
         let name = service.name();
         let old = match service.has_instances() {
             true => self.services.insert(name.clone(), service.clone()),
@@ -80,6 +80,7 @@ impl Aliases {
         for entry in service.parsed_changes(&delta) {
             self.set_claims(name, entry, true);
         }
+        (old, delta)
     }
 
     fn set_claims(&mut self, service: &ServiceName, entry: &ParsedEntry, is_claimed: bool) {
@@ -141,7 +142,7 @@ mod tests {
                 Some(&instance.encode()),
                 &Stat { mzxid: Zxid(zxid), ..Stat::default() },
             );
-            catalog.settle().iter().for_each(|service| aliases.update(service));
+            catalog.settle().iter().for_each(|service| _ = aliases.update(service));
         }
         let ids = |index, node, id| -> String {
             find(index, node, id).iter().map(|(_, entry)| entry.instance.id.as_str()).collect()
@@ -157,7 +158,7 @@ mod tests {
         for id in ["a", "b"] {
             catalog.remove(&name.instance_path(id), Zxid(4));
         }
-        catalog.settle().iter().for_each(|service| aliases.update(service));
+        catalog.settle().iter().for_each(|service| _ = aliases.update(service));
         assert!(aliases.services.is_empty() && aliases.instances.is_empty() && aliases.checks.is_empty());
     }
 }

@@ -1,17 +1,15 @@
-//! Tells a periodic task which services have changed, so that its work does not grow with the others.
+//! Lists the changed services for a periodic task, so that its work does not grow with the others.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_core::registry::Service;
-use tokio::sync::broadcast::Receiver;
-use tokio::sync::broadcast::error::TryRecvError;
 
-use super::{Directory, RegistryChange};
+use super::Directory;
+use super::followers::Follower;
 
 /// One task's position in the registry's changes.
 #[derive(Default)]
-pub(crate) struct ChangeFeed(Option<Receiver<RegistryChange>>);
+pub(crate) struct ChangeFeed(Option<Follower>);
 
 /// The current versions of services, sorted by name.
 pub(crate) enum Changed {
@@ -25,20 +23,13 @@ impl ChangeFeed {
     /// Returns what has changed since the last call.
     pub(crate) fn poll(&mut self, directory: &Directory) -> Changed {
         // A cluster that does not use the registry must not start to watch it.
-        if directory.changes().is_none() {
+        if !directory.refresh_if_watching() {
             return Changed::Only(Vec::new());
         }
-        let mut names = BTreeSet::new();
-        while let Some(notifications) = &mut self.0 {
-            match notifications.try_recv() {
-                Ok(RegistryChange::Service(name)) => _ = names.insert(name),
-                Err(TryRecvError::Empty) => {
-                    return Changed::Only(names.iter().map(|name| directory.service(name)).collect());
-                }
-                Ok(RegistryChange::All) | Err(_) => break,
-            }
+        if let Some(changed) = self.0.as_ref().map(Follower::take).filter(|changed| !changed.is_all) {
+            return Changed::Only(changed.services.iter().map(|name| directory.service(name)).collect());
         }
-        self.0 = Some(directory.subscribe_all());
+        self.0.get_or_insert_with(|| directory.follow_all());
         Changed::All(directory.services())
     }
 }

@@ -12,8 +12,10 @@
 //!   instance is delivered, using the ACLs at that time.
 //! - The catalog's lock is always taken before the state machine's lock.
 
+mod addresses;
 mod aliases;
 pub(crate) mod feed;
+pub mod followers;
 pub mod pacing;
 pub mod readers;
 mod rings;
@@ -45,11 +47,13 @@ use quorate_runtime::opaque::Opaque;
 use quorate_state::client_memory::Backlog;
 use quorate_state::local_state::LocalState;
 use quorate_state::sessions::outbox::{OutboxReader, Outgoing, client_outbox};
-use tokio::sync::{Notify, broadcast, watch};
+use tokio::sync::{Notify, watch};
 
 pub use self::aliases::Found;
 
+use self::addresses::Addresses;
 use self::aliases::Aliases;
+use self::followers::Followers;
 use self::pacing::Pacer;
 use self::readers::Readers;
 use crate::restore_grace::{Grace, RestorePoint};
@@ -64,18 +68,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RELOADS_MAX: usize = 3;
 /// The size of the pages in which the registry is loaded. Without pages, a list fails above the size of a response.
 const PAGE_CHILDREN: u32 = 1000;
-
-/// Capacity of the notification channel. A subscriber that lags further must rescan all services.
-const NOTIFICATIONS_MAX: usize = 4096;
-
-/// A change notification for subscribers to the whole registry.
-#[derive(Clone, Debug)]
-pub enum RegistryChange {
-    /// Any service may have changed.
-    All,
-    /// This service has changed.
-    Service(ServiceName),
-}
 
 /// This member's in-memory copy of the service registry, and the subscribers to its changes. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -94,19 +86,18 @@ struct Shared {
 
 #[derive(Debug)]
 struct Inner {
-    /// Notifies the subscribers to the whole registry.
-    notifications: broadcast::Sender<RegistryChange>,
+    followers: Arc<Mutex<Followers>>,
     registry_watch: Option<RegistryWatch>,
     catalog: Catalog,
     aliases: Aliases,
+    /// Built at the first lookup by address, which most clusters never make.
+    addresses: Option<Addresses>,
     /// The registry's version: the zxid of the last transaction that changed any service, or the zxid at
     /// which the whole registry was last loaded, if that is later.
     version: Zxid,
     /// The zxid at which the catalog was last loaded in full.
     loaded: Zxid,
     subscriptions: HashMap<ServiceName, Subscription>,
-    /// A change counter, for tasks that poll the whole catalog.
-    changes: u64,
     /// The threshold for cleaning up `subscriptions`. When the map reaches this many entries, the services
     /// that no longer have subscribers are removed from it.
     sweep_at: usize,
@@ -126,14 +117,14 @@ struct Subscription {
 impl Default for Inner {
     fn default() -> Inner {
         Inner {
-            notifications: broadcast::Sender::new(NOTIFICATIONS_MAX),
+            followers: Arc::default(),
             registry_watch: None,
             catalog: Catalog::default(),
             aliases: Aliases::default(),
+            addresses: None,
             version: Zxid(0),
             loaded: Zxid(0),
             subscriptions: HashMap::new(),
-            changes: 0,
             sweep_at: 0,
         }
     }
@@ -187,6 +178,28 @@ impl Directory {
     /// Returns all services, sorted by name.
     pub fn services(&self) -> Vec<Arc<Service>> {
         self.refreshed().catalog.services().cloned().collect()
+    }
+
+    /// Returns the services of one namespace, sorted by name.
+    pub fn services_in(&self, namespace: &str) -> Vec<Arc<Service>> {
+        self.refreshed().catalog.services_in(namespace).cloned().collect()
+    }
+
+    /// Returns the services that match a namespace and a name, where `None` matches all. They are sorted by name.
+    pub fn services_matching(&self, namespace: Option<&str>, service: Option<&str>) -> Vec<Arc<Service>> {
+        let Some(service) = service else {
+            return namespace.map_or_else(|| self.services(), |namespace| self.services_in(namespace));
+        };
+        let catalog = &self.refreshed().catalog;
+        let find = |namespace: &str| {
+            let found = catalog.service(&ServiceName::new(namespace, service).ok()?)?;
+            // An empty namespace would otherwise match the default one.
+            (found.name().namespace() == namespace).then(|| found.clone())
+        };
+        match namespace {
+            Some(namespace) => find(namespace).into_iter().collect(),
+            None => catalog.namespaces().filter_map(find).collect(),
+        }
     }
 
     /// Returns a zxid that increases whenever a service changes or is removed. It never decreases on one member,
@@ -248,11 +261,6 @@ impl Directory {
         }
     }
 
-    /// Subscribes to change notifications for all services.
-    pub fn subscribe_all(&self) -> broadcast::Receiver<RegistryChange> {
-        self.refreshed().notifications.subscribe()
-    }
-
     /// Returns the current grace period after a restore, if there is one.
     pub fn restore_grace(&self) -> Option<Grace> {
         self.shared.restore_point.grace(self.coordinator.view())
@@ -272,11 +280,13 @@ impl Directory {
         inspect(&self.refreshed().catalog)
     }
 
-    /// Returns a counter that increases whenever a service changes, or `None` while the registry is not being
-    /// watched.
-    pub(super) fn changes(&self) -> Option<u64> {
+    /// Brings the catalog up to date if the registry is being watched, and returns whether it is.
+    fn refresh_if_watching(&self) -> bool {
         let is_watching = self.shared.inner.lock().registry_watch.is_some();
-        is_watching.then(|| self.refreshed().changes)
+        if is_watching {
+            drop(self.refreshed());
+        }
+        is_watching
     }
 
     /// Runs the background task that keeps this member's in-memory copy of the service registry up to date.
@@ -386,7 +396,7 @@ impl Inner {
         let (zxid, root, nodes) =
             local.with_state(|state| (state.zxid(), state.children_changed(layout::ROOT), read_all(state)));
         self.catalog = Catalog::new(zxid);
-        self.changes += 1;
+        self.addresses = None;
         (self.loaded, self.version, self.aliases) = (zxid, root, Aliases::default());
         for (path, data, stat) in nodes {
             self.version = self.version.max(stat.mzxid).max(stat.pzxid);
@@ -394,8 +404,7 @@ impl Inner {
         }
         self.registry_watch = Some(RegistryWatch { watcher, reader });
         self.settle();
-        // Sending fails only if there are no subscribers.
-        let _ = self.notifications.send(RegistryChange::All);
+        self.followers.lock().notify_all();
         // Services that were deleted meanwhile are reported as empty.
         for (name, subscription) in &self.subscriptions {
             if self.catalog.service(name).is_none() {
@@ -436,14 +445,18 @@ impl Inner {
 
     fn settle(&mut self) {
         for service in self.catalog.settle() {
-            self.changes += 1;
             self.version = self.version.max(service.version());
-            self.aliases.update(&service);
-            // Sending fails only if there are no subscribers.
-            let _ = self.notifications.send(RegistryChange::Service(service.name().clone()));
+            let (old, delta) = self.aliases.update(&service);
+            if let Some(addresses) = &mut self.addresses {
+                addresses.update(&old, &delta);
+            }
+            self.followers.lock().notify(service.name());
             if let Some(subscription) = self.subscriptions.get_mut(service.name()) {
                 subscription.readers = None;
-                subscription.now.send_replace(service);
+                // Without subscribers, it would only keep old versions and their rings in memory.
+                if subscription.now.send(service.clone()).is_err() {
+                    self.subscriptions.remove(service.name());
+                }
             }
         }
     }

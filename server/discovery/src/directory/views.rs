@@ -17,9 +17,9 @@ use quorate_core::state::Caller;
 use crate::Directory;
 
 impl Directory {
-    /// Returns the services that roles allow the caller to read, sorted by name.
-    pub fn readable_services(&self, identities: &[Identity]) -> Vec<Arc<Service>> {
-        let mut services = self.services();
+    /// Returns the services of one namespace or of all that roles allow the caller to read, sorted by name.
+    pub fn readable_services(&self, namespace: Option<&str>, identities: &[Identity]) -> Vec<Arc<Service>> {
+        let mut services = self.services_matching(namespace, None);
         self.coordinator.authorizer().audit_read("list_services", layout::ROOT, identities, None);
         services.retain(|service| self.check_roles(service.name(), identities).is_ok());
         services
@@ -156,11 +156,9 @@ impl Directory {
     /// `NoAuth` if the caller may read neither the namespace nor any service in it.
     pub fn check_namespace(&self, namespace: &str, identities: &[Identity]) -> Result<(), Error> {
         let path = format!("{}/{namespace}", layout::ROOT);
-        let is_readable = |service: &Arc<Service>| {
-            service.name().namespace() == namespace && self.check_roles(service.name(), identities).is_ok()
-        };
+        let is_readable = |service: &Arc<Service>| self.check_roles(service.name(), identities).is_ok();
         match self.coordinator.authorizer().roles_permit(&path, Permissions::READ, identities)
-            || self.services().iter().any(is_readable)
+            || self.services_in(namespace).iter().any(is_readable)
         {
             true => Ok(()),
             false => Err(Error::new(ErrorKind::NoAuth, path)),

@@ -94,8 +94,8 @@ fn catch_up(
     state: &State,
 ) -> Option<(ShardTable, Zxid)> {
     let root = name.shards_path();
-    let mut changes = state.changes_since(Position::after(through)).ok()?;
-    for change in changes.by_ref().take(CHANGES_MAX).filter(|change| change.path.starts_with(&root)) {
+    let mut changes = state.changes_within(&root, Position::after(through)).ok()?;
+    for change in changes.by_ref().take(CHANGES_MAX) {
         match (change.kind, change.value) {
             (ChangeKind::Deleted, _) => table.remove(&change.path, &change.stat, change.position.zxid),
             (_, Value::Kept(data)) => table.put(&change.path, data.as_deref(), &change.stat),

@@ -18,13 +18,12 @@ use quorate_core::registry::plan::with_modes;
 use quorate_core::registry::{Entry, Service, ServiceName, configuration};
 use quorate_core::tree::znode::CreateMode;
 use quorate_proto::v1;
-use tokio::sync::broadcast;
 use tokio::time::{Instant, sleep_until};
 
 use super::acceptance::Item;
 use super::send_queue::{SendQueue, Update, service_version};
 use super::{Links, cluster_text, digest};
-use crate::directory::RegistryChange;
+use crate::directory::followers::Follower;
 
 /// Minimum interval between two comparisons of the exports with what an importer has.
 const SEND_INTERVAL: Duration = Duration::from_secs(1);
@@ -74,10 +73,8 @@ impl Links {
     pub fn exports(&self) -> BTreeMap<String, Vec<ServiceName>> {
         let mut exports: BTreeMap<String, Vec<ServiceName>> = BTreeMap::new();
         self.writer.directory.with_catalog(|catalog| {
-            for service in catalog.services() {
-                for to in catalog.exports(service.name()) {
-                    exports.entry(to.to_owned()).or_default().push(service.name().clone());
-                }
+            for (service, to) in catalog.all_exports() {
+                exports.entry(to.to_owned()).or_default().push(service.clone());
             }
         });
         exports
@@ -111,7 +108,7 @@ pub struct ExportStream {
     /// The configuration values that the importing cluster has, by name. Each has its version, and a flag
     /// that is set if some clients of this cluster may not read the value.
     sent_values: BTreeMap<String, (Zxid, bool)>,
-    notifications: broadcast::Receiver<RegistryChange>,
+    registry: Follower,
     /// The number of services and values that are exported to the importer, but that it may not read.
     withheld: u32,
     /// The zxid of the restore, if the last comparison was in its grace period.
@@ -171,7 +168,7 @@ impl ExportStream {
             }
         }
         Ok(ExportStream {
-            notifications: links.writer.directory.subscribe_all(),
+            registry: links.writer.directory.follow_all(),
             links,
             name: request.name,
             identities,
@@ -198,8 +195,7 @@ impl ExportStream {
         if let Some(compared) = self.compared.filter(|_| self.queue.is_empty()) {
             sleep_until(compared + SEND_INTERVAL).await;
             tokio::select! {
-                // Ignore the result: a `Lagged` error also means that something has changed.
-                _ = self.notifications.recv() => {}
+                () = self.registry.changed() => {}
                 () = sleep_until(compared + HEARTBEAT_INTERVAL) => {}
             }
         }
@@ -230,7 +226,7 @@ impl ExportStream {
 
     /// Queues what has changed since the last comparison.
     async fn compare(&mut self) -> Result<(), Error> {
-        self.notifications = self.notifications.resubscribe();
+        self.registry.take();
         self.links.writer.directory.wait_fresh(Consistency::Linearizable).await?;
         (self.withheld, self.restored) =
             (0, self.links.writer.directory.restore_grace().map(|grace| grace.zxid));

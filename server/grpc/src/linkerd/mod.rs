@@ -77,7 +77,8 @@ impl LinkerdService {
     /// one with an identity is preferred.
     fn instance_at(&self, address: SocketAddr, identities: &[Identity]) -> Option<View> {
         let directory = self.context.discovery.directory();
-        let mut services = directory.services();
+        let mut services =
+            Vec::from_iter(directory.services_at(address.ip()..=address.ip()).map(|(_, service)| service));
         services
             .retain(|service| service.entries().iter().any(|entry| has_address(&entry.instance, address)));
         services.sort_by_key(|service| service.identity().is_none());

@@ -420,7 +420,7 @@ impl Inner {
     ) -> Result<bool, Error> {
         let once = !matches!(kind, WatchKind::Persistent | WatchKind::Recursive);
         let (outbox, caller) = (&reader.outbox, reader.caller());
-        for change in state.changes_since(since)? {
+        for change in state.changes_within(path, since)? {
             for (event, list) in Watches::replay(id, path, kind, with_value, &change) {
                 let event = filter_by_roles(state, &change, event, caller.identities);
                 if let Some(event) = event

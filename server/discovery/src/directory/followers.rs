@@ -1,0 +1,191 @@
+//! Notifies each client stream of the services that it follows, so that a change does not wake the other streams.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use parking_lot::Mutex;
+use quorate_core::registry::ServiceName;
+use tokio::sync::Notify;
+
+use super::Directory;
+
+/// A follower that has not taken the changes of this many services must check all.
+const CHANGED_MAX: usize = 4096;
+/// A follower never gives up a topic. Beyond this number, it follows the whole registry instead.
+const TOPICS_MAX: usize = 1024;
+
+/// The services that may have changed.
+#[derive(Debug, Default)]
+pub struct ChangedServices {
+    /// Whether any service may have changed.
+    pub is_all: bool,
+    /// The services that are known to have changed.
+    pub services: BTreeSet<ServiceName>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Topic {
+    Service(ServiceName),
+    Namespace(String),
+    All,
+}
+
+impl Topic {
+    fn including(name: &ServiceName) -> [Topic; 3] {
+        [Topic::Service(name.clone()), Topic::Namespace(name.namespace().into()), Topic::All]
+    }
+}
+
+#[derive(Debug, Default)]
+struct Inbox {
+    changed: Mutex<ChangedServices>,
+    wake: Notify,
+}
+
+impl Inbox {
+    /// Records a change of one service, or with `None` of all.
+    fn push(&self, name: Option<&ServiceName>) {
+        let mut changed = self.changed.lock();
+        match name.filter(|_| changed.services.len() < CHANGED_MAX) {
+            Some(name) => _ = changed.services.insert(name.clone()),
+            None => changed.is_all = true,
+        }
+        self.wake.notify_one();
+    }
+}
+
+/// The followers of each topic, by their ids.
+#[derive(Debug, Default)]
+pub(super) struct Followers {
+    by_topic: BTreeMap<Topic, BTreeMap<u64, Arc<Inbox>>>,
+    last_id: u64,
+}
+
+impl Followers {
+    pub(super) fn notify(&self, name: &ServiceName) {
+        for followers in Topic::including(name).iter().filter_map(|topic| self.by_topic.get(topic)) {
+            followers.values().for_each(|inbox| inbox.push(Some(name)));
+        }
+    }
+
+    pub(super) fn notify_all(&self) {
+        self.by_topic.values().flat_map(BTreeMap::values).for_each(|inbox| inbox.push(None));
+    }
+}
+
+/// Receives the changes of some services. Follow a service before reading it, so that no change falls in between.
+#[derive(Debug)]
+pub struct Follower {
+    followers: Arc<Mutex<Followers>>,
+    id: u64,
+    topics: BTreeSet<Topic>,
+    inbox: Arc<Inbox>,
+}
+
+impl Directory {
+    /// Returns a follower of no service yet.
+    pub fn follower(&self) -> Follower {
+        Follower::new(self.refreshed().followers.clone())
+    }
+
+    /// Returns a follower of the whole registry.
+    pub(crate) fn follow_all(&self) -> Follower {
+        let mut follower = self.follower();
+        follower.add(Topic::All);
+        follower
+    }
+}
+
+impl Follower {
+    fn new(followers: Arc<Mutex<Followers>>) -> Follower {
+        let id = {
+            let mut followers = followers.lock();
+            followers.last_id += 1;
+            followers.last_id
+        };
+        Follower { followers, id, topics: BTreeSet::new(), inbox: Arc::default() }
+    }
+
+    /// Follows a service, which need not exist.
+    pub fn follow(&mut self, name: &ServiceName) {
+        if !Topic::including(name).iter().any(|topic| self.topics.contains(topic)) {
+            self.add(Topic::Service(name.clone()));
+        }
+    }
+
+    /// Follows the present and future services of a namespace.
+    pub fn follow_namespace(&mut self, namespace: &str) {
+        self.add(Topic::Namespace(namespace.into()));
+    }
+
+    /// Waits for a change since the last wait. Cancel safe.
+    pub async fn changed(&self) {
+        self.inbox.wake.notified().await;
+    }
+
+    /// Returns the changes since the last call. They end no later wait.
+    pub fn take(&self) -> ChangedServices {
+        self.changed().now_or_never();
+        std::mem::take(&mut self.inbox.changed.lock())
+    }
+
+    fn add(&mut self, topic: Topic) {
+        let topic = if self.topics.len() < TOPICS_MAX { topic } else { Topic::All };
+        if self.topics.insert(topic.clone()) {
+            self.followers.lock().by_topic.entry(topic).or_default().insert(self.id, self.inbox.clone());
+        }
+    }
+}
+
+impl Drop for Follower {
+    fn drop(&mut self) {
+        let by_topic = &mut self.followers.lock().by_topic;
+        for topic in &self.topics {
+            let Some(followers) = by_topic.get_mut(topic) else { continue };
+            followers.remove(&self.id);
+            if followers.is_empty() {
+                by_topic.remove(topic);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn name(text: &str) -> ServiceName {
+        text.parse().expect("a valid name")
+    }
+
+    fn is_notified(follower: &Follower, service: &str) -> bool {
+        follower.followers.lock().notify(&name(service));
+        let is_woken = follower.changed().now_or_never().is_some();
+        assert_eq!(follower.take().services.contains(&name(service)), is_woken);
+        is_woken
+    }
+
+    #[test]
+    fn a_follower_is_woken_only_by_what_it_follows() {
+        let mut follower = Follower::new(Arc::default());
+        follower.follow(&name("shop/orders"));
+        follower.follow_namespace("pay");
+        assert!(is_notified(&follower, "shop/orders"));
+        assert!(is_notified(&follower, "pay/new"));
+        assert!(!is_notified(&follower, "shop/carts"));
+    }
+
+    #[test]
+    fn a_follower_of_many_services_misses_none_and_leaves_nothing_behind() {
+        let followers = Arc::new(Mutex::new(Followers::default()));
+        let mut follower = Follower::new(followers.clone());
+        for number in 0..2 * TOPICS_MAX {
+            follower.follow(&name(&format!("service-{number}")));
+            assert!(is_notified(&follower, &format!("service-{number}")));
+        }
+        assert_eq!(followers.lock().by_topic.len(), TOPICS_MAX + 1);
+        drop(follower);
+        assert!(followers.lock().by_topic.is_empty());
+    }
+}
