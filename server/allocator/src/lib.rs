@@ -38,6 +38,15 @@ pub fn configure() {
         libmimalloc_sys::mi_option_set_enabled(ABANDONED_PAGE_PURGE, true);
         libmimalloc_sys::mi_option_set(PURGE_DELAY, PURGE_DELAY_MS);
     }
+    // mimalloc takes a collection of the main thread's original heap for the end of the program, and gives that heap the
+    // segments of all exited threads. The main thread would then keep one more segment in use after each checkpoint.
+    // SAFETY: the heap belongs to this thread, and is never deleted.
+    unsafe {
+        let heap = libmimalloc_sys::mi_heap_new();
+        if !heap.is_null() {
+            libmimalloc_sys::mi_heap_set_default(heap);
+        }
+    }
 }
 
 /// Returns the memory freed by this thread, and by exited threads, to the OS. Takes about a millisecond on a
