@@ -54,18 +54,7 @@ impl MemberNames {
     /// # Errors
     /// No name matches.
     pub fn check(&self, names: &Names) -> Result<(), Rejection> {
-        let is_known =
-            |name: &String, between| self.patterns.iter().any(|pattern| matches(pattern, name, between));
-        let is_in = |list: &[String], name: &str| list.iter().any(|listed| listed.eq_ignore_ascii_case(name));
-        let is_member_host = |host: &String| {
-            if host.contains('*') { is_in(&self.patterns, host) } else { is_known(host, '.') }
-        };
-        if self.patterns.is_empty()
-            || names.uris.iter().any(|uri| is_known(uri, '/'))
-            || names.hosts.iter().any(is_member_host)
-            || names.addresses.iter().any(|address| is_in(&self.patterns, &address.to_string()))
-            || names.sole_common_name.as_ref().is_some_and(|name| is_in(&self.common_names, name))
-        {
+        if self.accepts(names) {
             return Ok(());
         }
         let shown = [names.uris.clone(), names.endpoints()].concat().join(", ");
@@ -84,6 +73,45 @@ impl MemberNames {
             self.patterns.join(", ")
         )))
     }
+
+    fn accepts(&self, names: &Names) -> bool {
+        // The CA signs only members' certificates.
+        if self.patterns.is_empty() {
+            return true;
+        }
+        let has_uri = names.uris.iter().any(|uri| self.any_pattern_matches(uri, '/'));
+        let has_host = names.hosts.iter().any(|host| self.accepts_host(host));
+        // An address is never matched by a wildcard, which is meant for host names.
+        let has_address =
+            names.addresses.iter().any(|address| is_listed(&self.patterns, &address.to_string()));
+        let has_common_name =
+            names.sole_common_name.as_ref().is_some_and(|name| is_listed(&self.common_names, name));
+        has_uri || has_host || has_address || has_common_name
+    }
+
+    fn accepts_host(&self, host: &str) -> bool {
+        // Other services may share a wildcard certificate, so the operator must have named that very wildcard.
+        if host.contains('*') {
+            return is_listed(&self.patterns, host);
+        }
+        self.any_pattern_matches(host, '.')
+    }
+
+    fn any_pattern_matches(&self, name: &str, separator: char) -> bool {
+        self.patterns.iter().any(|pattern| matches(pattern, name, separator))
+    }
+}
+
+fn is_listed(list: &[String], name: &str) -> bool {
+    list.iter().any(|listed| listed.eq_ignore_ascii_case(name))
+}
+
+/// Distinguishes a URI from a host name, and from a host name with a port, which is a mistake.
+fn is_uri(pattern: &str) -> bool {
+    let Some((head, tail)) = pattern.rsplit_once(':') else { return false };
+    let ends_like_a_port = tail.parse::<u16>().is_ok();
+    // A URI's path and a URN can end in a number too.
+    !ends_like_a_port || head.contains('/') || head.starts_with("urn:")
 }
 
 fn parse_pattern(text: &str) -> Result<String, String> {
@@ -101,10 +129,9 @@ fn parse_pattern(text: &str) -> Result<String, String> {
     if let Some(Ok(address)) = pattern.trim_matches(['[', ']']).split('%').next().map(str::parse::<IpAddr>) {
         return Ok(address.to_string());
     }
-    let is_uri = pattern.rsplit_once(':').is_some_and(|(head, tail)| {
-        head.contains('/') || tail.parse::<u16>().is_err() || head.starts_with("urn:")
-    });
-    let (pattern, between) = match pattern.strip_prefix("spiffe:").filter(|id| id.starts_with("spiffe:")) {
+    let is_uri = is_uri(pattern);
+    // An identity that was copied from an ACL repeats its scheme.
+    let (pattern, separator) = match pattern.strip_prefix("spiffe:").filter(|id| id.starts_with("spiffe:")) {
         Some(id) => (id, '/'),
         None if is_uri => (pattern, '/'),
         None => (pattern.trim_end_matches('.'), '.'),
@@ -112,10 +139,10 @@ fn parse_pattern(text: &str) -> Result<String, String> {
     let is_allowed = |letter: char| {
         letter.is_ascii_alphanumeric() || "-_.*".contains(letter) || is_uri && letter.is_ascii_graphic()
     };
-    if pattern.starts_with("x509:")
-        || !pattern.chars().all(is_allowed)
-        || pattern.split(between).any(|part| part.matches('*').count() > 1)
-    {
+    // Members are recognised by their alternative names, not by their subject.
+    let is_subject = pattern.starts_with("x509:");
+    let has_repeated_wildcard = pattern.split(separator).any(|segment| segment.matches('*').count() > 1);
+    if is_subject || has_repeated_wildcard || !pattern.chars().all(is_allowed) {
         return Err(format!(
             "{text:?} matches no certificate; give a DNS name or an IP address without a port, or a URI, with at most one * in each segment"
         ));
@@ -124,9 +151,12 @@ fn parse_pattern(text: &str) -> Result<String, String> {
 }
 
 /// Matches `name` against `pattern`, segment by segment.
-fn matches(pattern: &str, name: &str, between: char) -> bool {
-    pattern.split(between).count() == name.split(between).count()
-        && pattern.split(between).zip(name.split(between)).all(|(pattern, part)| part_matches(pattern, part))
+fn matches(pattern: &str, name: &str, separator: char) -> bool {
+    pattern.split(separator).count() == name.split(separator).count()
+        && pattern
+            .split(separator)
+            .zip(name.split(separator))
+            .all(|(pattern, part)| part_matches(pattern, part))
 }
 
 fn part_matches(pattern: &str, part: &str) -> bool {
@@ -145,7 +175,7 @@ mod tests {
     #[test]
     fn wildcard_matches_within_one_segment() {
         let own = MemberNames::of_cluster("prod").patterns.remove(0);
-        for (pattern, name, between, expected) in [
+        for (pattern, name, separator, expected) in [
             (own.as_str(), "spiffe://example.org/quorate/prod/member/1", '/', true),
             (&own, "spiffe://example.org/quorate/staging/member/1", '/', false),
             (&own, "spiffe://example.org/quorate/prod/member/1/x", '/', false),
@@ -156,7 +186,7 @@ mod tests {
             ("quorate-*.example.org", "quorate-2.Example.org", '.', true),
             ("quorate-*.example.org", "quorate-.example.org", '.', false),
         ] {
-            assert_eq!(matches(pattern, name, between), expected, "{pattern} {name}");
+            assert_eq!(matches(pattern, name, separator), expected, "{pattern} {name}");
         }
     }
 

@@ -60,7 +60,7 @@ impl Move {
         let Some((host, source)) = admit_start(config)?.zip(config.zookeeper_source.clone()) else {
             return Ok(Some(Move { record, directory: None, plan: None, import: None }));
         };
-        let (replica, directory) = (&config.replica, &host.directory);
+        let directory = &host.directory;
         let mut plan = host.plan();
         let mut loaded = None;
         let mut is_repeated = host.marker.as_ref().is_some_and(|marker| marker.is_repeated);
@@ -77,34 +77,15 @@ impl Move {
                 directory.begin_import(plan, is_repeated)?;
             }
         } else {
+            // Voters that start later must adopt this plan, instead of comparing their files again.
             Offer::Member(plan).publish(&platform.switch);
         }
         let is_pending = is_new || host.phase == Phase::Importing;
-        if plan.is_some() {
-            match directory.take_over((replica.initial_members.len() == 1).then_some(replica.member.0)) {
-                // Stopping a member that has served clients would not keep ZooKeeper out.
-                Err(error) if !is_pending => tracing::error!("cannot keep ZooKeeper from starting: {error}"),
-                fenced => fenced?,
-            }
-        } else {
-            host.remove_obsolete_marker()?;
-            if directory.history().is_ok_and(|history| history != History::default()) {
-                tracing::warn!(
-                    "ZooKeeper's files in {} are not imported into an existing cluster",
-                    directory.data_dir.display()
-                );
-            }
+        match plan {
+            Some(_) => keep_zookeeper_out(config, directory, is_pending)?,
+            None => skip_import(&host)?,
         }
-        if let Some(keys) = recorded::opening_changes(&host.record, &record) {
-            tracing::warn!(
-                "these settings have changed since the last start, and may make the member more open: {keys}"
-            );
-        }
-        if is_unfinished(config) {
-            tracing::warn!(
-                "purging ZooKeeper's package would delete this member's data or settings; run `quorate migrate finish` first"
-            );
-        }
+        warn_of_risks(config, &host, &record);
         let import = is_pending.then_some(Import { source, loaded, is_repeated });
         Ok(Some(Move { record, directory: Some(host.directory), plan, import }))
     }
@@ -118,6 +99,45 @@ impl Move {
         }
         blocking_io(move || recorded::store(&record, directory.as_ref(), plan)).await;
         Ok(())
+    }
+}
+
+/// Keeps ZooKeeper from starting on the imported files, where it would grant the same locks as Quorate.
+fn keep_zookeeper_out(config: &Config, directory: &Directory, is_import_pending: bool) -> Result {
+    let is_standalone = config.replica.initial_members.len() == 1;
+    match directory.take_over(is_standalone.then_some(config.replica.member.0)) {
+        // Stopping a member that has served clients would not keep ZooKeeper out.
+        Err(error) if !is_import_pending => {
+            tracing::error!("cannot keep ZooKeeper from starting: {error}");
+            Ok(())
+        }
+        fenced => fenced,
+    }
+}
+
+/// Prepares a member whose cluster imports nothing, and warns if that leaves data behind.
+fn skip_import(host: &Host) -> Result {
+    host.remove_obsolete_marker()?;
+    let has_data = host.directory.history().is_ok_and(|history| history != History::default());
+    if has_data {
+        tracing::warn!(
+            "ZooKeeper's files in {} are not imported into an existing cluster",
+            host.directory.data_dir.display()
+        );
+    }
+    Ok(())
+}
+
+fn warn_of_risks(config: &Config, host: &Host, record: &MemberRecord) {
+    if let Some(keys) = recorded::opening_changes(&host.record, record) {
+        tracing::warn!(
+            "these settings have changed since the last start, and may make the member more open: {keys}"
+        );
+    }
+    if is_unfinished(config) {
+        tracing::warn!(
+            "purging ZooKeeper's package would delete this member's data or settings; run `quorate migrate finish` first"
+        );
     }
 }
 
@@ -261,12 +281,19 @@ pub(crate) fn admit_start(config: &Config) -> Result<Option<Host>> {
         recorded::check_variables(&host.record, record)?;
     }
     // A new member compares its files with the other voters' again.
-    let Some(Plan { history: imported, .. }) = host.plan().filter(|_| !is_new(config)) else {
-        return Ok(Some(host));
-    };
+    if !is_new(config)
+        && let Some(plan) = host.plan()
+    {
+        check_no_later_writes(directory, plan.history)?;
+    }
+    Ok(Some(host))
+}
+
+/// Fails if ZooKeeper has accepted writes since the import, because a start would silently discard them.
+fn check_no_later_writes(directory: &Directory, imported: History) -> Result {
     let found = directory.history()?;
     if found <= imported {
-        return Ok(Some(host));
+        return Ok(());
     }
     Err(Error::conflict(format!(
         "ZooKeeper has run since the import: its files in {} ({found}) are newer than the imported ones ({imported})",

@@ -4,6 +4,7 @@
 //! and is all that a cluster before version 6 enforces.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use quorate_core::access::acl::Permissions;
 use quorate_core::access::roles::{self, Line};
@@ -49,18 +50,11 @@ pub(super) async fn places_by_team(
         };
         let mut places: Vec<String> =
             roles::lines(&role.data.unwrap_or_default()).flatten().filter_map(place).collect();
-        let mut given = super::places(&role.name, &format!("/apps/{}", role.name), &role.name);
-        // `team create` writes the subtree's rule directly before the three fixed ones, and the keys' rule after them.
-        if let Some(start) = places.windows(4).position(|rules| rules[1..] == given[1..4]) {
-            let keys = places.get(start + 4).filter(|path| kv::layout::key_of(path).is_some());
-            for (index, written) in [(0, places.get(start)), (4, keys)] {
-                if let Some(written) = written.filter(|_| !places.contains(&given[index])) {
-                    given[index].clone_from(written);
-                }
-            }
-        }
-        places.retain(|place| includes_shared || given.contains(place));
-        if places.contains(&format!("{}/{}", layout::ROOT, role.name)) {
+        let owned = owned_places(&role.name, &places);
+        places.retain(|place| includes_shared || owned.contains(place));
+        // Only a team's role has all rights on the namespace with its own name.
+        let is_team = places.contains(&format!("{}/{}", layout::ROOT, role.name));
+        if is_team {
             teams.insert(role.name, places);
         }
     }
@@ -68,6 +62,31 @@ pub(super) async fn places_by_team(
         budgets(context).await?.into_iter().map(|(team, budget)| (team, Vec::from_iter(budget.places))),
     );
     Ok(teams)
+}
+
+/// Returns the places that `team create` gave to a team without a budget. `rules` are the paths on which its role has
+/// all rights, in their order.
+///
+/// That command writes the rule for the team's subtree, then three that depend only on the team's name, and then the
+/// rule for its keys. The operator could choose the first and the last, so only their position identifies them.
+fn owned_places(team: &str, rules: &[String]) -> Vec<String> {
+    const SUBTREE: usize = 0;
+    const KEYS: usize = 4;
+    const FIXED: Range<usize> = SUBTREE + 1..KEYS;
+    let mut owned = super::places(team, &format!("/apps/{team}"), team);
+    let Some(start) = rules.windows(FIXED.end).position(|window| window[FIXED] == owned[FIXED]) else {
+        return owned;
+    };
+    let written_subtree = rules.get(start + SUBTREE);
+    let written_keys = rules.get(start + KEYS).filter(|path| kv::layout::key_of(path).is_some());
+    for (index, written) in [(SUBTREE, written_subtree), (KEYS, written_keys)] {
+        // If the role has the default path, another rule in that position may be for a shared path.
+        let has_default = rules.contains(&owned[index]);
+        if !has_default && let Some(written) = written {
+            owned[index].clone_from(written);
+        }
+    }
+    owned
 }
 
 /// Sets the `places` of a team, and changes the given limits of its budget and of its subtrees' quotas.

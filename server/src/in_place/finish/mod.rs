@@ -5,6 +5,7 @@
 //! [`Plan::new`] makes every check and changes nothing, which is all that a dry run does. [`relocation`] ensures that
 //! only one copy of the data can ever start, wherever the command is interrupted.
 
+mod inputs;
 mod owner;
 mod relocation;
 mod render;
@@ -23,6 +24,7 @@ use quorate_runtime::metrics::Metrics;
 use quorate_storage::bootstrap_file;
 use rustix::fs::Access;
 
+use self::inputs::{Inputs, ZooKeeperPaths};
 use self::owner::Owner;
 use self::relocation::Relocation;
 use super::preflight::{check_writable, nearest, resolve};
@@ -139,72 +141,35 @@ impl Plan {
         }
         let reserve_bytes = check_settings(settings.clone())?;
         let owner = Owner::find(&options.user)?;
-        let theirs = resolve(&host.directory.data_dir);
-        if theirs.exists() {
-            check_writable(&theirs)?;
+        let zookeeper = ZooKeeperPaths::new(zoo_cfg, &host.directory.data_dir);
+        // The member's destination is recorded there.
+        if zookeeper.data_dir.exists() {
+            check_writable(&zookeeper.data_dir)?;
         }
-        let conf = resolve(zoo_cfg).parent().map(Path::to_owned);
-        let is_zookeepers = |path: &Path| {
-            [path.to_owned(), resolve(path)].iter().any(|path| {
-                path.iter().any(|name| name == "zookeeper")
-                    || conf.iter().chain([&theirs]).any(|own| path.starts_with(own))
-            })
-        };
 
         let from = resolve(&host.origin);
-        let default = if is_zookeepers(&from) { DATA_DIR.into() } else { from.clone() };
+        let default = if zookeeper.may_purge(&from) { DATA_DIR.into() } else { from.clone() };
         let to = resolve(options.to_data_dir.as_ref().unwrap_or(&default));
-        let (config, unit) = (resolve(&options.to_config), resolve(&options.to_unit));
+        let config = resolve(&options.to_config);
+        let unit = resolve(&options.to_unit);
         let audit_log = settings.audit_log.take().map(|old| resolve(&old)).map(|old| {
-            let stays = !is_zookeepers(&old) && owner.may(Access::WRITE_OK, directory_of(&old));
-            (old.clone(), if stays { old } else { resolve(&options.to_audit_log) })
+            let can_stay = !zookeeper.may_purge(&old) && owner.may(Access::WRITE_OK, directory_of(&old));
+            (old.clone(), if can_stay { old } else { resolve(&options.to_audit_log) })
         });
-        (settings.data_dir, settings.audit_log) = (Some(to.clone()), audit_log.clone().map(|(_, new)| new));
-        let files = || [&config, &unit].into_iter().chain(&settings.audit_log);
-        if let Some(path) = files().chain([&to]).find(|path| path.starts_with(&theirs)) {
-            let error =
-                Error::usage(format!("{} is in ZooKeeper's dataDir, which a purge deletes", path.display()));
-            return Err(error.with_hint("choose a path outside it").into());
-        }
-        for path in files() {
-            check_file(path, &to)?;
-        }
+        let new_audit_log = audit_log.as_ref().map(|(_, new)| new.as_path());
+        let new_files = Vec::from_iter([&*config, &*unit].into_iter().chain(new_audit_log));
+        check_targets(&new_files, &to, &zookeeper)?;
         check_config_is_unused(&config, &[&from, &to])?;
-        for directory in [directory_of(&to), directory_of(&config)] {
-            owner.require(Access::EXEC_OK, &nearest(directory))?;
-        }
-        if let Some(directory) = settings.audit_log.as_deref().map(directory_of) {
-            let access = if directory.exists() { Access::WRITE_OK } else { Access::EXEC_OK };
-            owner.require(access, &nearest(directory))?;
-        }
-        let relocation = Relocation::new(from, to, reserve_bytes)?;
+        check_owner_reaches(&owner, [&to, &config], new_audit_log)?;
+        let relocation = Relocation::new(from, to.clone(), reserve_bytes)?;
 
-        let (keytab, jaas_file) =
-            (settings.sasl()?.kerberos.and_then(|own| own.keytab), settings.zookeeper_jaas_file.clone());
-        let mut copies = BTreeMap::new();
-        let mut locate = |path: &Path, is_forced: bool| {
-            let path = record.working_dir.join(path);
-            if !path.exists() || !is_forced && !is_zookeepers(&path) && owner.may(Access::READ_OK, &path) {
-                return path;
-            }
-            let name = format!("{}-{}", copies.len() + 1, path.file_name().unwrap_or_default().display());
-            copies.entry(path).or_insert_with(|| config.with_file_name(COPIES).join(name)).clone()
-        };
-        let mut jaas = None;
-        if let Some((keytab, file)) = keytab.zip(jaas_file) {
-            let moved = locate(Path::new(&keytab), false);
-            if moved != Path::new(&keytab) {
-                let text = fs::read_to_string(&file).map_err(|error| Error::in_file(&file, error))?;
-                jaas = Some((locate(&file, true), text.replace(&keytab, &moved.to_string_lossy())));
-            }
-        }
-        let copied_jaas = jaas.as_ref().map(|(path, _)| path.clone());
-        settings.zookeeper_jaas_file.take_if(|_| copied_jaas.is_some());
-        // Every other path names something that the member reads.
-        let outputs = (settings.data_dir.take(), settings.audit_log.take());
-        settings.map_paths(|path| locate(path, false));
-        (settings.data_dir, settings.audit_log) = outputs;
-        settings.zookeeper_jaas_file = settings.zookeeper_jaas_file.or(copied_jaas);
+        // Without the data directory and the audit log, every path names something that the member reads.
+        settings.data_dir = None;
+        let mut inputs = Inputs::new(&record.working_dir, config.with_file_name(COPIES), &zookeeper, &owner);
+        let jaas = inputs.redirect(&mut settings)?;
+        let copies = inputs.copies;
+        settings.data_dir = Some(to);
+        settings.audit_log = new_audit_log.map(Path::to_owned);
 
         let program = std::env::current_exe()
             .map_err(|error| Error::other(format!("cannot locate quorated: {error}")))?;
@@ -269,11 +234,35 @@ fn check_settings(settings: Settings) -> Result<u64, ServerError> {
     Ok(config.replica.disk_reserve_bytes)
 }
 
-fn check_file(path: &Path, data_dir: &Path) -> Result {
-    if path.is_dir() || path.starts_with(data_dir) {
-        return Err(Error::usage(format!("{} must be a file outside the data directory", path.display())));
+/// Checks that the new `files` can be written, and that they and the new `data_dir` survive a purge.
+fn check_targets(files: &[&Path], data_dir: &Path, zookeeper: &ZooKeeperPaths) -> Result {
+    if let Some(path) =
+        files.iter().copied().chain([data_dir]).find(|path| path.starts_with(&zookeeper.data_dir))
+    {
+        let problem = format!("{} is in ZooKeeper's dataDir, which a purge deletes", path.display());
+        return Err(Error::usage(problem).with_hint("choose a path outside it"));
     }
-    check_writable(directory_of(path))
+    for path in files {
+        if path.is_dir() || path.starts_with(data_dir) {
+            return Err(Error::usage(format!(
+                "{} must be a file outside the data directory",
+                path.display()
+            )));
+        }
+        check_writable(directory_of(path))?;
+    }
+    Ok(())
+}
+
+/// Checks that the service's user can enter the directories of `paths`, and can rotate the audit log.
+fn check_owner_reaches(owner: &Owner, paths: [&Path; 2], audit_log: Option<&Path>) -> Result {
+    for path in paths {
+        owner.require(Access::EXEC_OK, &nearest(directory_of(path)))?;
+    }
+    let Some(directory) = audit_log.map(directory_of) else { return Ok(()) };
+    // A missing directory will be created for that user.
+    let access = if directory.exists() { Access::WRITE_OK } else { Access::EXEC_OK };
+    owner.require(access, &nearest(directory))
 }
 
 /// Fails if `config` belongs to a member whose data is not in one of the `own` directories.
