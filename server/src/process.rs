@@ -63,6 +63,7 @@ pub fn run(
             "any client can change the membership and read all data; set admin_access = \"roles\" to restrict this"
         );
     }
+    let late_stop = stop_signal();
     drop(entered);
     let outcome = runtime.block_on(async {
         let (ready, _) = oneshot::channel();
@@ -77,11 +78,24 @@ pub fn run(
     if let Err(error @ (ServerError::NeedsRestart(_) | ServerError::Removed)) = &outcome {
         tracing::warn!("{error}; restarting");
         log.drain();
+        // An operator stops a member right after its removal, and the new program would not learn of that signal.
+        if has_arrived(late_stop) {
+            log.drain();
+            return Ok(());
+        }
         let error = restart();
         tracing::error!(%error, "failed to restart");
     }
     log.drain();
     outcome
+}
+
+/// Returns whether `signal` has arrived. tokio keeps a signal until some runtime delivers it, which a yield allows.
+fn has_arrived(signal: impl Future<Output = ()>) -> bool {
+    new_runtime().is_ok_and(|runtime| {
+        runtime.block_on(tokio::task::yield_now());
+        signal.now_or_never().is_some()
+    })
 }
 
 /// Creates a runtime that runs its tasks on the calling thread.

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use quorate_core::text::human::duration;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::logging;
 
@@ -38,15 +39,20 @@ pub fn run(snapshot: &Path, options: Options) -> Result<(), ServerError> {
     if json {
         let document = serde_json::json!({
             "data_dir": config.replica.data_dir.to_string_lossy(), "member": member.0,
-            "znodes": restored.znodes, "zxid": restored.zxid,
+            "znodes": restored.znodes, "zxid": restored.zxid, "time_ms": restored.time.0,
         });
         print_output(&format!("{document}\n"));
         return Ok(());
     }
+    // A drill may have left an older snapshot under the same name.
+    let age_ms = Environment::system().wall_clock().0 - restored.time.0;
     print_output(&format!(
-        "Restored {} znodes into {data_dir} for member {member}; transaction ids continue from {}.\n{}",
+        "Restored {} znodes into {data_dir} for member {member}; transaction ids continue from {}.\n\
+         The data is as of {} UTC, {} ago.\n{}",
         restored.znodes,
         restored.zxid,
+        restored.time.in_utc(),
+        duration(age_ms.try_into().unwrap_or(0)),
         next_steps(&config),
     ));
     Ok(())
@@ -56,7 +62,10 @@ pub fn run(snapshot: &Path, options: Options) -> Result<(), ServerError> {
 pub(crate) fn next_steps(config: &Config) -> String {
     let add = match &config.replica.peers[..] {
         [] => "quorate cluster add ID --peer H:P --client H:P, then promote them".into(),
-        peers => format!("quorate cluster reconcile {}", peers.join(" ")),
+        peers => format!(
+            "quorate cluster reconcile {}\nList any observers after --observers instead.",
+            peers.join(" ")
+        ),
     };
     // The `server.N` lines would otherwise make them bootstrap a cluster.
     let join =

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use futures_util::FutureExt;
 use openraft::storage::RaftLogStorage;
 use openraft::vote::RaftLeaderId;
+use quorate_core::id::Timestamp;
 use quorate_core::state::State;
 use quorate_runtime::environment::Environment;
 use quorate_storage::bootstrap_file::{self, BootstrapRecord};
@@ -41,6 +42,8 @@ pub struct Restored {
     pub znodes: u64,
     /// The zxid at which the new cluster starts.
     pub zxid: u64,
+    /// The time of the last restored transaction.
+    pub time: Timestamp,
 }
 
 /// Creates the data directory of a new single-member cluster from a snapshot file.
@@ -153,8 +156,9 @@ fn write(
     let incarnation_id = u128::from_le_bytes(environment.entropy());
     let incarnation_ids = BTreeMap::from([(config.member.0, incarnation_id)]);
     let cluster = cluster_id::by_initial_members(&config.cluster_name, &incarnation_ids);
+    let time = state.time();
     let state = state.into_restored(cluster, old, environment.wall_clock());
-    let restored = Restored { znodes: state.counts().znodes, zxid: state.zxid().0 };
+    let restored = Restored { znodes: state.counts().znodes, zxid: state.zxid().0, time };
     let member = config.member.0;
     let nodes = BTreeMap::from([(member, config.advertise.clone().into())]);
     let membership = Membership::new(vec![[member].into()], nodes)
