@@ -79,6 +79,9 @@ pub fn run() -> ExitCode {
     });
     // Do not wait for blocking tasks, such as a pending read from the terminal.
     runtime.shutdown_background();
+    if let Err(Failure::Signalled(signal)) = outcome {
+        signal.end_process();
+    }
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(format),

@@ -1,11 +1,17 @@
-"""A child command uses its parent's cluster only as a default."""
+"""A child command uses its parent's cluster only as a default, and hides no signal from it."""
+
+import os
+import signal
+import subprocess
 
 import pytest
 from cluster import Cluster
 from command_line import QUORATE, run
+from polling import eventually
+
+pytestmark = pytest.mark.cluster(1)
 
 
-@pytest.mark.cluster(1)
 def test_a_child_with_its_own_endpoints_inherits_no_tls_files(cluster, work, monkeypatch):
     run(QUORATE, "tls", "create-ca", "--dir", work)
     run(QUORATE, "tls", "create-cert", "--dir", work, "member", "1", "--host", "127.0.0.1")
@@ -17,3 +23,19 @@ def test_a_child_with_its_own_endpoints_inherits_no_tls_files(cluster, work, mon
         monkeypatch.setenv("XDG_CONFIG_HOME", str(work))
         run(QUORATE, "--cluster", "prod", "lock", "/lock", "--", *cluster.cli.command, "put", "/own", "value")
     assert cluster.cli.run("get", "/own") == "value"
+
+
+def test_ctrl_c_ends_a_watch_whose_command_handles_it(cluster, work, stack):
+    keyboard, terminal = os.openpty()
+    stack.callback(os.close, keyboard)
+    stack.callback(os.close, terminal)
+    cluster.cli("create", "/watched")
+    # The input arrives only once the watch supervises the command.
+    handler = f"trap 'exit 0' INT; cat; touch {work}/started; while sleep 0.1; do :; done"
+    command = ["setsid", "--ctty", *cluster.cli.command, "watch", "/watched", "--", "sh", "-c", handler]
+    watch = stack.enter_context(subprocess.Popen(command, stdin=terminal, stdout=terminal))
+    stack.callback(watch.kill)
+    eventually(lambda: cluster.cli("set", "/watched", "value") and (work / "started").exists())
+    os.write(keyboard, b"\x03")
+    # A calling script stops only if the watch has died of the signal.
+    eventually(watch.poll, -signal.SIGINT)

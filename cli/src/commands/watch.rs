@@ -100,12 +100,12 @@ pub async fn run(mut arguments: WatchArguments, context: &mut Context) -> Outcom
         return follow(path, arguments, None, context).await;
     }
     let handler = Handler { command, idle: Semaphore::new(1) };
-    let mut signals = Signals::new()?;
+    let mut signals = Signals::fatal()?;
     let stopped = async {
         let signal = signals.next().await;
         // The command gets the signal too. If it outlived this process, it could overwrite the work of the next one.
         let _idle = handler.idle.acquire().await;
-        Failure::Silent(signal.exit_code())
+        Failure::Signalled(signal)
     };
     tokio::select! {
         biased;

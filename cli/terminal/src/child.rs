@@ -45,7 +45,7 @@ pub async fn run(
     }
     let signals = Signals::for_job()?;
     let child = spawn(output, command, environment)?;
-    supervise(output, &command[0], child, signals, lost, fence).await
+    supervise(output, &command[0], child, Job::of, signals, lost, fence).await
 }
 
 /// Runs `command` with `input` on its standard input, and returns its outcome as [`run`] does.
@@ -69,13 +69,14 @@ pub async fn run_with_input(
         }
         std::future::pending().await
     };
-    Ok(supervise(output, &command[0], child, signals, feed, None).await)
+    Ok(supervise(output, &command[0], child, Job::repeated, signals, feed, None).await)
 }
 
 async fn supervise(
     output: &Output,
     program: &str,
     mut child: Child,
+    job_of: fn(&Child) -> Option<Job>,
     mut signals: Signals,
     lost: impl Future<Output = Failure>,
     mut fence: Option<Fence>,
@@ -83,7 +84,7 @@ async fn supervise(
     if let (Some(fence), Some(group)) = (&mut fence, child.id()) {
         fence.attach(group);
     }
-    let mut job = Job::of(&child).ok_or_else(|| {
+    let mut job = job_of(&child).ok_or_else(|| {
         Failure::other(format!("cannot supervise {program}: its process id is not available"))
     })?;
     let mut got_termination_signal = false;

@@ -47,6 +47,8 @@ pub enum Failure {
     },
     /// Exits with this code without a message, for example to pass on a child command's exit code.
     Silent(u8),
+    /// A signal has stopped the command, which has cleaned up. The process ends by that signal.
+    Signalled(crate::job::Signal),
     /// Standard output was closed. Exits successfully without a message.
     ClosedPipe,
 }
@@ -167,6 +169,7 @@ impl Failure {
     pub fn exit_code(&self) -> u8 {
         match self {
             Failure::Message { code, .. } | Failure::Silent(code) => *code,
+            Failure::Signalled(signal) => signal.exit_code(),
             Failure::ClosedPipe => 0,
         }
     }
@@ -203,7 +206,7 @@ impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Failure::Message { message, .. } => f.write_str(message),
-            Failure::Silent(code) => write!(f, "exit code {code}"),
+            Failure::Silent(_) | Failure::Signalled(_) => write!(f, "exit code {}", self.exit_code()),
             Failure::ClosedPipe => f.write_str("the output pipe was closed"),
         }
     }

@@ -35,6 +35,13 @@ impl Signal {
         128 + self.0.as_raw() as u8
     }
 
+    /// Ends this process as the signal would have without a handler. A shell stops its script only if a command has died
+    /// of Ctrl-C, and systemd takes an exit code for a failure.
+    pub fn end_process(self) {
+        // It fails only for an unknown signal, and the caller then exits with a code.
+        let _ = signal_hook::low_level::emulate_default_handler(self.0.as_raw());
+    }
+
     /// Returns whether the signal asks a process to end.
     pub fn is_termination(self) -> bool {
         matches!(self.0, Kind::HUP | Kind::INT | Kind::TERM)
@@ -61,10 +68,19 @@ impl Signals {
         Ok(Signals { listeners })
     }
 
-    /// Listens for the signals of a job that this process outlives. Handlers stay installed, so one for SIGQUIT or SIGTSTP
-    /// would make the process ignore that signal between jobs.
-    pub fn for_repeated_job() -> Outcome<Signals> {
+    /// Listens for all common signals that would end this process.
+    pub fn fatal() -> Outcome<Signals> {
         let mut signals = Signals::new()?;
+        for kind in [Kind::QUIT, Kind::USR1, Kind::USR2] {
+            signals.listeners.push(listen(kind)?);
+        }
+        Ok(signals)
+    }
+
+    /// Listens for the signals of a job that this process outlives. Handlers stay installed, so the caller must listen for
+    /// the [fatal](Signals::fatal) ones between jobs, and one for SIGTSTP would make the process ignore that signal.
+    pub fn for_repeated_job() -> Outcome<Signals> {
+        let mut signals = Signals::fatal()?;
         signals.listeners.extend([listen(Kind::CONT)?, listen(Kind::CHILD)?]);
         Ok(signals)
     }
@@ -72,9 +88,6 @@ impl Signals {
     /// Listens for the termination signals and the job control signals.
     pub fn for_job() -> Outcome<Signals> {
         let mut signals = Signals::for_repeated_job()?;
-        for kind in [Kind::QUIT, Kind::USR1, Kind::USR2] {
-            signals.listeners.push(listen(kind)?);
-        }
         // If the command does not get the terminal, Ctrl-Z reaches only this process, so listen for
         // SIGTSTP in order to forward it. Also install a SIGTTIN handler, which stays installed after the
         // listener is dropped. Without that handler, a pager in the pipeline that reads the terminal from
@@ -122,15 +135,27 @@ pub struct Job {
     /// The command's process id, which is also its process group id.
     group: Pid,
     terminal: Option<Terminal>,
+    /// Whether the command gets the terminal before it tries to use it.
+    is_interactive: bool,
 }
 
 impl Job {
     /// Creates the job for a command that was just spawned in its own process group. Returns `None` if
     /// the command has already exited and been reaped.
     pub fn of(child: &Child) -> Option<Job> {
+        Job::new(child, lends_terminal_immediately())
+    }
+
+    /// Like [`Job::of`], for a job that this process outlives. It keeps the terminal until the command uses it, so that a
+    /// command that handles Ctrl-C cannot hide it.
+    pub fn repeated(child: &Child) -> Option<Job> {
+        Job::new(child, false)
+    }
+
+    fn new(child: &Child, is_interactive: bool) -> Option<Job> {
         let group = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw)?;
-        let mut job = Job { group, terminal: Terminal::of_stdin() };
-        if lends_terminal_immediately() {
+        let mut job = Job { group, terminal: Terminal::of_stdin(), is_interactive };
+        if is_interactive {
             job.lend_terminal();
         }
         Some(job)
@@ -204,7 +229,7 @@ impl Job {
         if let Some(terminal) = &mut self.terminal {
             terminal.is_lent = terminal.foreground() == Some(self.group);
         }
-        if lends_terminal_immediately() {
+        if self.is_interactive {
             self.lend_terminal();
         }
         self.send(Kind::CONT);
