@@ -13,9 +13,21 @@ use crate::values::parse_node_path;
 pub fn check(given: &str, context: &Context) -> Outcome<String> {
     let Ok(path) = parse_node_path(given);
     validate(&path).map_err(|error| Failure::from_cluster(&error, &path))?;
-    // Released scripts may rely on the slash, so it is no error.
     if path != given {
-        context.output.warn(&format!("{given} ends in a slash, as with an unset variable; using {path}"));
+        warn_of_slash(&path, context);
     }
     Ok(path)
+}
+
+/// Warns that `path` was given with a trailing slash. Released scripts may rely on that, so it is no error.
+pub fn warn_of_slash(path: &str, context: &Context) {
+    context.output.warn(&format!("{path}/ ends in a slash, as with an unset variable; using {path}"));
+}
+
+/// Returns the error for a trailing slash that a command does not accept.
+pub fn ambiguous(path: &str) -> Failure {
+    Failure::usage(format!(
+        "{path} could mean that node, or a child whose name is missing, as with an unset variable"
+    ))
+    .with_hint("name the child, or remove the trailing slash")
 }

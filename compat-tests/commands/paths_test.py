@@ -15,3 +15,11 @@ def test_paths_that_scripts_rely_on_keep_working(cluster):
     assert "ends in a slash" in cluster.cli.attempt("put", "/app/", "value").stderr
     assert cluster.cli.run("get", "/app/") == "value"
     assert "app" in cluster.cli.run("ls", "")
+
+
+def test_put_does_not_overwrite_the_parent_of_a_missing_name(cluster):
+    cluster.cli.run("put", "/config", "kept")
+    cluster.cli.run("put", "/config/key", "value")
+    assert cluster.cli.attempt("put", "/config/", "value").returncode == 2
+    assert cluster.cli.run("get", "/config") == "kept"
+    assert "ends in a slash" in cluster.cli.attempt("cp", "/config", "/copy/", "--delete").stderr

@@ -7,6 +7,7 @@ use quorate_proto::v1;
 use serde::Serialize;
 
 use crate::api::{Call, ZnodesClient};
+use crate::changed_path;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::json::AclEntryJson;
@@ -25,7 +26,6 @@ pub enum AclCommand {
     /// Set a node's ACL. ACLs are not inherited by children.
     Set {
         /// Path of the node.
-        #[arg(value_parser = parse_node_path)]
         path: String,
         /// ACL entries as SCHEME:ID:PERMISSIONS, with the permissions c (create), d (delete), r (read), w
         /// (write) and a (admin). Examples: world:anyone:r, ip:10.0.0.0/8:rw, digest:USER:HASH:cdrwa, or
@@ -51,6 +51,7 @@ pub async fn run(command: AclCommand, context: &mut Context) -> Outcome {
     match command {
         AclCommand::Get { path } => get(context, path).await,
         AclCommand::Set { path, entries, version } => {
+            let path = changed_path::check(&path, context)?;
             set(context, path, AclArgument::join(entries), version).await
         }
     }

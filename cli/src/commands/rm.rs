@@ -6,6 +6,7 @@ use clap::Args;
 use quorate::ErrorKind;
 
 use super::delete::{self, DeleteArguments};
+use crate::changed_path;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::human::line;
@@ -26,10 +27,7 @@ pub struct RmArguments {
 
 pub async fn run(RmArguments { path, recursive, force }: RmArguments, context: &mut Context) -> Outcome {
     if path.ends_with('/') {
-        let message = format!(
-            "{path} could mean that node, or a child whose name is missing, as with an unset variable"
-        );
-        return Err(Failure::usage(message).with_hint("name the child, or remove the trailing slash"));
+        return Err(changed_path::ambiguous(&path));
     }
     if recursive && !force && std::io::stdin().is_terminal() {
         confirm(context, &path).await?;

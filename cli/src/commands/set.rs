@@ -42,7 +42,19 @@ pub struct PutArguments {
     data: ValueArguments,
 }
 
+/// Rejects a trailing slash after a node that has children, where the name of a child is probably missing.
+async fn check_names_no_parent(path: &str, context: &mut Context) -> Outcome {
+    let Some(parent) = path.strip_suffix('/').filter(|parent| !parent.is_empty()) else { return Ok(()) };
+    match super::stat::read_stat(context, parent).await {
+        Ok((Some(stat), _)) if stat.num_children > 0 => Err(changed_path::ambiguous(path)),
+        Err(failure) if failure.is_unavailable() => Err(failure),
+        // The caller may have the right to write the node, but not to read it.
+        _ => Ok(()),
+    }
+}
+
 pub async fn put(PutArguments { path, data }: PutArguments, context: &mut Context) -> Outcome {
+    check_names_no_parent(&path, context).await?;
     let path = changed_path::check(&path, context)?;
     let data = data.required()?.read()?;
     // Another client may create or delete the node between two steps.

@@ -102,19 +102,26 @@ pub fn parse(mut text: &str) -> Outcome<Vec<MultiOperation>> {
 
 fn parse_line(grammar: &mut clap::Command, line: &words::Line<'_>) -> Result<MultiOperation, String> {
     let mut parse = |words: &[String]| {
-        let parsed = grammar.try_get_matches_from_mut(words).and_then(|found| Line::from_arg_matches(&found));
-        operation(parsed.map_err(|error| first_sentence(&error))?.operation)
-            .map_err(|failure| failure.to_string())
+        grammar.try_get_matches_from_mut(words).and_then(|found| Line::from_arg_matches(&found))
     };
-    // A generated file may quote its options too, so a quoted word is the value only if it is no valid option.
-    parse(&line.words).or_else(|problem| {
-        let Some(&index) = line.quoted.iter().find(|index| line.words[**index].starts_with('-')) else {
-            return Err(problem);
+    // A generated file may quote every word, so a quoted word is the value only if it is no valid option. In such a
+    // file, a word that begins with -- is more likely a wrong option than a value.
+    let quotes_everything = line.quoted.contains(&0);
+    let may_be_value = |word: &str| {
+        let is_like_option =
+            word.strip_prefix("--").is_some_and(|name| name.starts_with(char::is_alphabetic));
+        word.starts_with('-') && !(quotes_everything && is_like_option)
+    };
+    let parsed = parse(&line.words).or_else(|error| {
+        let Some(&index) = line.quoted.iter().find(|index| may_be_value(&line.words[**index])) else {
+            return Err(error);
         };
         let mut words = line.words.clone();
         words[index].insert_str(0, "--text=");
-        parse(&words).map_err(|_| problem)
-    })
+        parse(&words).map_err(|_| error)
+    });
+    operation(parsed.map_err(|error| first_sentence(&error))?.operation)
+        .map_err(|failure| failure.to_string())
 }
 
 fn operation(line: LineOperation) -> Outcome<MultiOperation> {
@@ -253,5 +260,13 @@ mod tests {
         {
             assert!(parse(text).expect_err(text).to_string().starts_with(line), "{text}");
         }
+    }
+
+    #[test]
+    fn a_quoted_option_does_not_become_the_value() {
+        assert!(parse("set /a '--version=3'").is_err());
+        assert!(parse("'create' '/a' '--ephemeral'").is_err());
+        assert!(parse("create /a '--verbose'").is_ok());
+        assert!(parse("'create' '/a' '-Xmx1g'").is_ok());
     }
 }

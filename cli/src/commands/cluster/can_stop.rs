@@ -12,6 +12,9 @@ use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::values::parse_duration;
 
+/// A heartbeat can take two round trips between members. Beyond this, the holders of short sessions lose their locks.
+const SLOW_ROUND_TRIP_US: u64 = 500_000;
+
 /// Check that the quorum survives stopping a member. Exits with 1 if it does not.
 ///
 /// Nothing is reserved, so only one operator or job may stop members at a time.
@@ -56,19 +59,16 @@ fn verdict(health: &v1::HealthResponse, name: &str) -> Outcome<(u64, bool, Strin
     // During a replacement, two members have one address. The one that runs would stop. If neither
     // responds, that may be the voter.
     let (member, _) = members
-        .clone()
         .filter(|(member, _)| {
             name.parse() == Ok(member.id) || member.peer_address == name || member.client_address == name
         })
         .max_by_key(|(member, known)| (known.responds(), member.role() == MemberRole::Voter))
         .ok_or_else(|| Failure::not_found(format!("no member has the id or address {name}")))?;
-    let voters = members.filter(|(voter, _)| voter.role() == MemberRole::Voter).map(|(_, known)| known);
-    let needed = voters.clone().count() / 2 + 1;
-    let others =
-        voters.clone().filter(|voter| voter.id != member.id && voter.state() == MemberState::Up).count();
+    let needed = quorum_size(health);
+    let others = healthy_voters_without(health, member.id).count();
     // A firewall can reject connections exactly as a host without the process does, so no kind of failure
     // shows that a member is down. Voters that sent no status may have a quorum of their own.
-    let may_hide_quorum = voters.filter(|voter| voter.status.is_none()).count() >= needed;
+    let may_hide_quorum = voters(health).filter(|voter| voter.status.is_none()).count() >= needed;
     let (can_stop, reason) = if !may_hide_quorum && is_isolated(health, member.id) {
         (true, "it is already down, or cut off from the majority".into())
     } else if may_hide_quorum && !health.has_quorum {
@@ -83,29 +83,58 @@ fn verdict(health: &v1::HealthResponse, name: &str) -> Outcome<(u64, bool, Strin
     Ok((member.id, can_stop, reason))
 }
 
-/// Returns a voter with a slow disk, if no quorum can do without one once the member `stopping` is down.
-fn slow_voter_needed_without(health: &v1::HealthResponse, stopping: u64) -> Option<u64> {
+fn voters(health: &v1::HealthResponse) -> impl Iterator<Item = &v1::MemberHealth> {
     let members = health.status.iter().flat_map(|status| &status.members).zip(&health.members);
-    let voters = members.filter(|(member, _)| member.role() == MemberRole::Voter).map(|(_, known)| known);
-    let needed = voters.clone().count() / 2 + 1;
-    let is_slow = |id: &u64| {
-        health
-            .findings
-            .iter()
-            .any(|finding| finding.member_id == Some(*id) && finding.cause == Cause::SlowDisk.name())
-    };
-    let remaining = voters.filter(|voter| voter.id != stopping && voter.state() == MemberState::Up);
-    let (slow, fast): (Vec<u64>, Vec<u64>) = remaining.map(|voter| voter.id).partition(is_slow);
-    slow.first().copied().filter(|_| fast.len() < needed)
+    members.filter(|(member, _)| member.role() == MemberRole::Voter).map(|(_, known)| known)
+}
+
+fn quorum_size(health: &v1::HealthResponse) -> usize {
+    voters(health).count() / 2 + 1
+}
+
+fn healthy_voters_without(
+    health: &v1::HealthResponse,
+    stopping: u64,
+) -> impl Iterator<Item = &v1::MemberHealth> {
+    voters(health).filter(move |voter| voter.id != stopping && voter.state() == MemberState::Up)
+}
+
+/// Returns a voter with a slow disk or link, if no quorum can do without one once the member `stopping` is down.
+fn slow_voter_needed_without(health: &v1::HealthResponse, stopping: u64) -> Option<u64> {
+    let remaining = || healthy_voters_without(health, stopping);
+    let has_slow_disk = |voter: &v1::MemberHealth| has_finding(health, voter.id, Cause::SlowDisk);
+    let with_fast_disks = || remaining().filter(|voter| !has_slow_disk(voter));
+    // Any of them may become the leader.
+    let has_fast_quorum = with_fast_disks().any(|leader| {
+        let distant = distant_peers(leader);
+        with_fast_disks().filter(|voter| !distant.contains(&voter.id)).count() >= quorum_size(health)
+    });
+    if has_fast_quorum {
+        return None;
+    }
+    let slow = remaining().filter(|voter| has_slow_disk(voter) || !distant_peers(voter).is_empty());
+    slow.max_by_key(|voter| (has_slow_disk(voter), distant_peers(voter).len())).map(|voter| voter.id)
+}
+
+/// Returns the ids of the peers to which `member` has a slow round trip.
+fn distant_peers(member: &v1::MemberHealth) -> Vec<u64> {
+    let peers = member
+        .status
+        .iter()
+        .flat_map(|status| &status.diagnostics)
+        .flat_map(|diagnostics| &diagnostics.peers);
+    peers.filter(|peer| peer.round_trip_us() > SLOW_ROUND_TRIP_US).map(|peer| peer.id).collect()
+}
+
+fn has_finding(health: &v1::HealthResponse, member: u64, cause: Cause) -> bool {
+    health.findings.iter().any(|finding| finding.member_id == Some(member) && finding.cause == cause.name())
 }
 
 /// Returns whether no member that sent its status reaches the member `id`. The leader, if there is one, must be
 /// among those members, because its quorum could otherwise include `id`.
 fn is_isolated(health: &v1::HealthResponse, id: u64) -> bool {
     let has_status = |id| health.members.iter().any(|member| member.id == id && member.status.is_some());
-    let is_unreachable =
-        |finding: &v1::Finding| finding.member_id == Some(id) && finding.cause == Cause::Unreachable.name();
-    health.leader_id.is_none_or(has_status) && health.findings.iter().any(is_unreachable)
+    health.leader_id.is_none_or(has_status) && has_finding(health, id, Cause::Unreachable)
 }
 
 #[cfg(test)]
@@ -145,7 +174,7 @@ mod tests {
         for (voters, stopping, expected) in [(3, 1, Some(3)), (3, 3, None), (5, 1, None)] {
             let voter = |id| v1::Member { id, role: MemberRole::Voter.into(), ..Default::default() };
             let up = |id| v1::MemberHealth { id, state: MemberState::Up.into(), ..Default::default() };
-            let health = v1::HealthResponse {
+            let mut health = v1::HealthResponse {
                 status: Some(v1::StatusResponse {
                     members: (1..=voters).map(voter).collect(),
                     ..Default::default()
@@ -158,6 +187,20 @@ mod tests {
                 }],
                 ..Default::default()
             };
+            assert_eq!(slow_voter_needed_without(&health, stopping), expected);
+
+            health.findings.clear();
+            assert_eq!(slow_voter_needed_without(&health, stopping), None);
+            for member in &mut health.members {
+                let distant = (1..=voters).filter(|id| (*id == 3) != (member.id == 3));
+                let peers = distant.map(|id| v1::PeerDiagnostics {
+                    id,
+                    round_trip_us: Some(900_000),
+                    ..Default::default()
+                });
+                let diagnostics = Some(v1::Diagnostics { peers: peers.collect(), ..Default::default() });
+                member.status = Some(v1::StatusResponse { diagnostics, ..Default::default() });
+            }
             assert_eq!(slow_voter_needed_without(&health, stopping), expected);
         }
     }

@@ -22,7 +22,7 @@ pub struct ReconcileArguments {
     /// Advertised peer addresses of all voters.
     #[arg(required = true, value_name = "HOST:PORT", value_delimiter = ',', value_parser = parse_address)]
     voters: Vec<String>,
-    /// Advertised peer addresses of all observers.
+    /// Advertised peer addresses of all observers. Observers that are not listed are removed.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = parse_address)]
     observers: Vec<String>,
     /// Only print the steps.

@@ -37,10 +37,13 @@ pub struct CpArguments {
 
 pub async fn run(arguments: CpArguments, context: &mut Context) -> Outcome {
     let CpArguments { source, target, overwrite, delete, parents, dry_run, recursive: _ } = arguments;
-    let Place::Cluster { path, .. } = &target else {
+    let Place::Cluster { path, has_slash, .. } = &target else {
         return Err(Failure::usage("the target must be in a cluster")
             .with_hint("`quorate export file` writes a file"));
     };
+    if delete && *has_slash {
+        crate::changed_path::warn_of_slash(path, context);
+    }
     let [mut from, mut to] = [source.context()?, target.context()?];
     let path = &to.as_ref().unwrap_or(context).chroot.to_server_path(path);
     let options = CopyOptions { path: path.clone(), delete, dry_run, parents, follow: false };

@@ -134,7 +134,7 @@ pub async fn import(command: ImportCommand, context: &mut Context) -> Outcome {
     let (from, follow, arguments) = match command {
         ImportCommand::Zookeeper { from, follow, arguments } => (from, follow, arguments),
         ImportCommand::File { file, path, delete, parents, dry_run } => {
-            let options = CopyOptions { parents, ..options("--path", path, delete, dry_run)? };
+            let options = CopyOptions { parents, ..options(context, "--path", path, delete, dry_run)? };
             let source = mirror::open_file(&file, &options.path)?;
             return run(context.output, &options, async |progress| {
                 Ok(mirror::import_file(&source, &connect(context).await?, &options, progress).await?)
@@ -152,7 +152,7 @@ pub async fn import(command: ImportCommand, context: &mut Context) -> Outcome {
         }
     };
     let MirrorArguments { path, delete, dry_run, security } = *arguments;
-    let options = CopyOptions { follow, ..options("--path", path, delete, dry_run)? };
+    let options = CopyOptions { follow, ..options(context, "--path", path, delete, dry_run)? };
     let source = security.connect(&from).await?;
     let outcome = run(context.output, &options, async |progress| {
         Ok(mirror::import(&source, &connect(context).await?, &context.api.admin, &options, progress).await?)
@@ -167,15 +167,21 @@ pub async fn export(command: ExportCommand, context: &mut Context) -> Outcome {
         ExportCommand::Zookeeper { to, follow, arguments } => (to, follow, arguments),
         ExportCommand::File { file, path, no_counters, partial, force } => {
             let contents = ExportOptions { with_counters: !no_counters, allows_partial: partial };
-            return export_file(context, file, options("--path", path, false, false)?.path, contents, force)
-                .await;
+            return export_file(
+                context,
+                file,
+                options(context, "--path", path, false, false)?.path,
+                contents,
+                force,
+            )
+            .await;
         }
     };
     if follow {
         return Err(Failure::usage("--follow is only supported for import"));
     }
     let MirrorArguments { path, delete, dry_run, security } = *arguments;
-    let options = options("--path", path, delete, dry_run)?;
+    let options = options(context, "--path", path, delete, dry_run)?;
     let (source, target) = (context.session().await?, security.connect(&to).await?);
     let outcome = run(context.output, &options, async |progress| {
         Ok(mirror::export(source, &target, &options, progress).await?)
@@ -219,7 +225,7 @@ pub async fn write_subtree(
     delete: bool,
     dry_run: bool,
 ) -> Outcome {
-    let options = options("--subtree", context.chroot.to_server_path(&path), delete, dry_run)?;
+    let options = options(context, "--subtree", context.chroot.to_server_path(&path), delete, dry_run)?;
     warn_if_other_cluster(context, origin).await?;
     run(context.output, &options, async |progress| {
         Ok(mirror::restore(state, &connect(context).await?, &options, progress).await?)
@@ -251,8 +257,17 @@ async fn warn_if_other_cluster(context: &mut Context, origin: &ClusterIds) -> Ou
     Ok(())
 }
 
-fn options(flag: &str, path: String, delete: bool, dry_run: bool) -> Outcome<CopyOptions> {
-    let Ok(path) = crate::values::parse_node_path(&path);
+fn options(
+    context: &Context,
+    flag: &str,
+    given: String,
+    delete: bool,
+    dry_run: bool,
+) -> Outcome<CopyOptions> {
+    let Ok(path) = crate::values::parse_node_path(&given);
+    if delete && path != given {
+        crate::changed_path::warn_of_slash(&path, context);
+    }
     quorate_core::tree::path::validate(&path)
         .map_err(|error| Failure::usage(format!("{flag}: {}", error.detail)))?;
     Ok(CopyOptions { path, delete, dry_run, ..CopyOptions::default() })

@@ -15,7 +15,7 @@ use crate::values::parse_node_path;
 /// A subtree: `/PATH`, `CLUSTER:/PATH`, `@FILE` or `@SNAPSHOT:/PATH`.
 #[derive(Clone, Debug)]
 pub enum Place {
-    Cluster { name: Option<String>, path: String },
+    Cluster { name: Option<String>, path: String, has_slash: bool },
     File { file: PathBuf, path: Option<String> },
 }
 
@@ -30,9 +30,11 @@ impl FromStr for Place {
         path.as_deref().map(path::validate).transpose().map_err(|error| error.detail)?;
         match (prefix.strip_prefix('@'), path) {
             (Some(file), path) => Ok(Place::File { file: file.into(), path }),
-            (None, Some(path)) => {
-                Ok(Place::Cluster { name: (!prefix.is_empty()).then(|| prefix.into()), path })
-            }
+            (None, Some(path)) => Ok(Place::Cluster {
+                name: (!prefix.is_empty()).then(|| prefix.into()),
+                has_slash: !text.ends_with(&path),
+                path,
+            }),
             (None, None) => Err("expected /PATH, CLUSTER:/PATH, @FILE or @SNAPSHOT:/PATH".into()),
         }
     }

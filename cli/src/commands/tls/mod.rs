@@ -148,7 +148,8 @@ pub fn run(command: TlsCommand, tls: &TlsArguments, output: &Output) -> Outcome 
     };
     if created.identity.is_some() && created.certificate.exists() {
         return Err(Failure::other(format!("{}: the file exists", created.certificate.display()))
-            .with_hint("to replace a certificate and keep its names, use `quorate tls renew`"));
+            .with_hint("to replace a certificate and keep its names, use `quorate tls renew`; for other names, or after a \
+                 revocation, first move the certificate and its key away"));
     }
     if let Some(directory) = created.key.parent() {
         std::fs::create_dir_all(directory)?;
@@ -173,8 +174,9 @@ fn revoke(arguments: RevokeArguments, output: &Output) -> Outcome {
     lock.lock()?;
     let about = |path: &Path, error: CaError| Failure::usage(format!("{}: {error}", path.display()));
     let previous = path.try_exists()?.then(|| read_text(&path)).transpose()?;
-    let mut list =
-        ca.revoke(previous.as_deref(), &[], arguments.days).map_err(|error| about(&path, error))?;
+    let mut list = ca.revoke(previous.as_deref(), &[], arguments.days).map_err(|error| {
+        about(&path, error).with_hint("if this is the list of a CA that was replaced, move it away")
+    })?;
     let mut predecessors = Vec::new();
     for certificate in &arguments.certificates {
         let longer = ca.revoke(Some(&list), &[&read_text(certificate)?], arguments.days);
