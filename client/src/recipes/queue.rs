@@ -20,6 +20,8 @@ use crate::{Child, ErrorKind, SessionState};
 const PREFIX: &str = "item-";
 /// The most items for which a consumer bids in one round trip.
 const BIDS_MAX: u32 = 256;
+/// How many races a consumer may lose after its deadline. Only one that cannot bid, as under a full quota, loses so many.
+const LATE_ATTEMPTS_MAX: u32 = 100;
 
 /// A queue at a path. Every item is a node, so use it for thousands of items, not millions.
 ///
@@ -127,7 +129,8 @@ impl Queue {
         let _place = until(deadline, Place::wait(&self.client, Recipe::Queue, &self.path, None)).await;
         let mut turn: Option<Turn> = None;
         let mut bids = 4;
-        loop {
+        let mut late_attempts = 0;
+        while late_attempts < LATE_ATTEMPTS_MAX {
             match self.next(deadline).await? {
                 Next::Item(item) => {
                     // A recreated queue reuses the names of its items.
@@ -152,6 +155,7 @@ impl Queue {
                     return Ok(Some(item));
                 }
                 bids = BIDS_MAX.min(4 * bids);
+                late_attempts += 1;
             } else if turn.is_none() {
                 turn = Some(
                     until(deadline, Turn::wait(&self.client, &self.path, Some(PREFIX)))
@@ -160,6 +164,7 @@ impl Queue {
                 );
             }
         }
+        Ok(None)
     }
 
     /// Takes the first of the next `count` items that is still there, if any. A distant consumer that tried one item in
