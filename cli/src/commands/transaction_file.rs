@@ -112,7 +112,14 @@ fn parse_line(grammar: &mut clap::Command, line: &words::Line<'_>) -> Result<Mul
             word.strip_prefix("--").is_some_and(|name| name.starts_with(char::is_alphabetic));
         word.starts_with('-') && !(quotes_everything && is_like_option)
     };
-    let parsed = parse(&line.words).or_else(|error| {
+    // Standard input holds the transaction itself, so a quoted - can only be text.
+    let mut words = line.words.clone();
+    for &index in line.quoted.iter().filter(|index| line.words[**index] == "-") {
+        if index > 0 && words[index - 1] != "--text" {
+            words[index] = "--text=-".into();
+        }
+    }
+    let parsed = parse(&words).or_else(|error| {
         let Some(&index) = line.quoted.iter().find(|index| may_be_value(&line.words[**index])) else {
             return Err(error);
         };
