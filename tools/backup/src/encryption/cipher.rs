@@ -2,17 +2,19 @@
 
 use std::collections::HashSet;
 use std::io::{self, BufReader, Read, Write};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use age::stream::StreamWriter;
 use age::{DecryptError, EncryptError, Identity, Recipient};
 use age_core::format::{FileKey, Stanza};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use super::Label;
 use crate::{Error, Result};
 
 const IN_MEMORY: &str = "a write to memory cannot fail";
+/// A part's ciphertext also has authentication tags, and up to 64 KiB that the previous part has left over.
+const OUTPUT_SPARE: usize = 128 << 10;
 
 pub struct PublicKey(Box<dyn Recipient + Send + Sync>);
 
@@ -76,14 +78,20 @@ impl Encryptor {
 
     /// Encrypts the next part, and returns the ciphertext that is complete.
     pub fn push(&mut self, plaintext: &[u8]) -> Bytes {
-        self.writer.write_all(plaintext).expect(IN_MEMORY);
+        self.write(plaintext);
         self.output.take()
     }
 
     /// Encrypts the last part, and returns the remaining ciphertext.
     pub fn finish(mut self, plaintext: &[u8]) -> Bytes {
-        self.writer.write_all(plaintext).expect(IN_MEMORY);
+        self.write(plaintext);
         self.writer.finish().expect(IN_MEMORY).take()
+    }
+
+    fn write(&mut self, plaintext: &[u8]) {
+        // This reuses the previous part's memory, which saves the page faults and copies of a growing buffer.
+        self.output.lock().reserve(plaintext.len() + OUTPUT_SPARE);
+        self.writer.write_all(plaintext).expect(IN_MEMORY);
     }
 }
 
@@ -115,17 +123,22 @@ impl Recipient for Labelled<'_> {
 
 /// A buffer that is shared with the [`StreamWriter`], which gives no access to its output before the end.
 #[derive(Clone, Default)]
-struct Ciphertext(Arc<Mutex<Vec<u8>>>);
+struct Ciphertext(Arc<Mutex<BytesMut>>);
 
 impl Ciphertext {
     fn take(&self) -> Bytes {
-        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner)).into()
+        self.lock().split().freeze()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BytesMut> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Write for Ciphertext {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).write(bytes)
+        self.lock().extend_from_slice(bytes);
+        Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
