@@ -60,8 +60,8 @@ pub(crate) struct AttemptError {
 
 impl AttemptError {
     fn new(error: Rejection, is_certificate_denied: bool) -> AttemptError {
-        let kind = if is_certificate_denied { ErrorKind::AuthFailed } else { error.kind };
-        AttemptError { error: Rejection { kind, ..error }, is_certificate_denied }
+        let error = if is_certificate_denied { crate::tls::denial(error.detail) } else { error };
+        AttemptError { error, is_certificate_denied }
     }
 }
 

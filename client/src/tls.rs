@@ -1,6 +1,7 @@
 //! TLS for client connections. Without the `tls` feature only plaintext is supported, and rustls and ring are
 //! not compiled.
 
+use quorate_core::error::{Error as Rejection, ErrorCause, ErrorKind};
 use tonic::transport::Endpoint;
 
 use crate::error::{Error, Result, chain, with_sources};
@@ -11,11 +12,12 @@ pub use files::TlsFiles;
 pub(crate) use files::read as read_pem;
 
 const UNTRUSTED: &str = "the member rejected the client certificate: check that it is signed by the CA in tls_client_ca, and followed by its intermediate CAs";
+const REVOKED: &str = "the client certificate has been revoked: request a new one";
 /// The TLS alerts with which a member rejects a client's certificate (RFC 8446, section 6.2), and their meaning.
 const REJECTIONS: [(&str, &str); 8] = [
     ("CertificateRequired", "the member requires a client certificate, but none was provided"),
     ("CertificateExpired", "the client certificate has expired: renew it"),
-    ("CertificateRevoked", "the client certificate has been revoked: request a new one"),
+    ("CertificateRevoked", REVOKED),
     ("CertificateUnknown", "the member rejected the client certificate: `quorate tls check` explains why"),
     ("UnsupportedCertificate", "the member rejected the client certificate: it lacks the usage clientAuth"),
     ("UnknownCA", UNTRUSTED),
@@ -126,6 +128,14 @@ fn alert(error: &(dyn std::error::Error + 'static)) -> Option<String> {
 /// client's certificate.
 pub fn is_rejection(explanation: &str) -> bool {
     REJECTIONS.iter().any(|(_, meaning)| explanation.ends_with(meaning))
+}
+
+/// Returns the denial for an `explanation` that ends with a result of [`explain`]. Only a revocation has a cause,
+/// because a renewal or a change on the member ends any other denial.
+pub(crate) fn denial(explanation: String) -> Rejection {
+    let cause =
+        if explanation.ends_with(REVOKED) { ErrorCause::CredentialExpired } else { ErrorCause::Other };
+    Rejection::new(ErrorKind::AuthFailed, explanation).with_cause(cause)
 }
 
 /// Formats an error as its TLS explanation if it has one, otherwise as its chain of sources.

@@ -36,7 +36,7 @@ impl Error {
 
     pub(super) fn unreachable(endpoints: &[String], cause: Unreachable, is_denied: bool) -> Error {
         match cause.tls {
-            Some(reason) if is_denied => Error::Rejected(Rejection::new(ErrorKind::AuthFailed, reason)),
+            Some(reason) if is_denied => Error::Rejected(crate::tls::denial(reason)),
             tls => Error::Unreachable { endpoints: endpoints.to_vec(), tls },
         }
     }

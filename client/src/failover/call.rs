@@ -74,7 +74,7 @@ pub enum CallError {
 /// certificate becomes `AuthFailed`.
 pub fn classify(status: &Status) -> Rejection {
     if let Some(reason) = explain(status) {
-        return Rejection::new(ErrorKind::AuthFailed, reason);
+        return crate::tls::denial(reason);
     }
     let error = error_from_status(status);
     // tonic reports a stream that was reset, or that ends within a message, as INTERNAL.
