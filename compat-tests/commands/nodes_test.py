@@ -111,7 +111,7 @@ def test_a_terminated_watch_ends_its_command_first(cluster, work):
         watch.stdout.readline()
         watch.terminate()
     assert (work / "ended").exists()
-    assert watch.returncode == 128 + signal.SIGTERM
+    assert watch.returncode == -signal.SIGTERM
 
 
 @pytest.mark.parametrize("value", ["-Xmx1g", "one\n# two"])
