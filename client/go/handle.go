@@ -95,6 +95,9 @@ func (h *handle) hold(node *holding, claim claim) error {
 	if err := claim.await(ctx, node); err != nil {
 		return err
 	}
+	// In this order, either unblockLock sees the holder, or awaitValid sees that the session is about to end.
+	node.isHeld.Store(true)
+	defer node.isHeld.Store(false)
 	period, err := retry(ctx, node.client, maintaining, func(ctx context.Context) (*validity, error) {
 		term, period, err := node.client.session.awaitValid(ctx)
 		if err == nil && term != node.term {
@@ -105,8 +108,6 @@ func (h *handle) hold(node *holding, claim claim) error {
 	if err != nil {
 		return err
 	}
-	node.isHeld.Store(true)
-	defer node.isHeld.Store(false)
 	h.node = node
 	h.held = period.newHeldContext()
 	close(h.task.ready)

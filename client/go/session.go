@@ -197,7 +197,7 @@ func (s *sessionKeeper) awaitValid(ctx context.Context) (*term, *validity, error
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for hasWaited := false; ctx.Err() == nil; hasWaited = true {
-		if s.term != nil && s.term.period.remaining() > 0 {
+		if s.term != nil && !s.term.isCondemned && s.term.period.remaining() > 0 {
 			return s.term, s.term.period, nil
 		}
 		if hasWaited && s.fault != nil {

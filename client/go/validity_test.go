@@ -36,3 +36,13 @@ func TestLocksWaitForOneTTLAfterARestore(t *testing.T) {
 		}
 	}
 }
+
+func TestSessionThatIsAboutToEndGrantsNothing(t *testing.T) {
+	period := newValidity(t.Context(), time.Now().Add(time.Hour))
+	keeper := &sessionKeeper{term: &term{period: period, isCondemned: true}}
+	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+	defer cancel()
+	if _, _, err := keeper.awaitValid(ctx); err == nil {
+		t.Fatal("the session counts as valid")
+	}
+}
