@@ -40,7 +40,7 @@ public abstract sealed class Holding permits LeasedNode, Shard {
 
   /**
    * Returns a future that completes when this is lost or released. It is done as soon as {@link #isValid} is false, and
-   * polling it takes no memory.
+   * polling it takes bounded memory. After 64 polls the future can be shared, so cancel only its {@code copy()}.
    */
   public final CompletableFuture<Void> lost() {
     return lost.future();

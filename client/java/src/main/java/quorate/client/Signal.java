@@ -11,11 +11,15 @@ import java.util.concurrent.TimeoutException;
 
 /**
  * Hands out futures for something that happens once. Each callback gets a future of its own, so that a slow one delays
- * no other. A future without callbacks is handed out again, so that polling takes no memory.
+ * no other. Once many are pending, a future without callbacks is handed out again, so that polling takes bounded
+ * memory.
  */
 final class Signal {
   /** How many futures one call inspects for reuse. */
   private static final int SEARCH_MAX = 64;
+
+  /** Up to this many pending futures, each caller gets its own, because a shared one cannot be cancelled. */
+  private static final int PRIVATE_MAX = 64;
 
   private final Executor executor;
   private final Runnable refresh;
@@ -65,7 +69,7 @@ final class Signal {
         continue;
       }
       views.add(view);
-      if (mayShare && view.getNumberOfDependents() == 0) {
+      if (mayShare && views.size() >= PRIVATE_MAX && view.getNumberOfDependents() == 0) {
         view.isShared = true;
         return view;
       }

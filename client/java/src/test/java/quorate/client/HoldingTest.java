@@ -2,7 +2,6 @@ package quorate.client;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
-import static org.junit.jupiter.api.Assertions.assertSame;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
@@ -29,12 +28,23 @@ class HoldingTest extends ClusterFixture {
   void allQueriesAgreeAndPollingTakesNoMemory() {
     var lock = client.lock("/lock");
     var polled = lock.lost();
-    assertSame(polled, lock.lost());
+    assertTrue(Stream.generate(lock::lost).limit(10_000).distinct().count() < 100);
     lock.lost().cancel(true);
     assertThrows(CompletionException.class, lock.lost().orTimeout(1, TimeUnit.MILLISECONDS)::join);
     assertFalse(polled.isDone());
     lock.close();
     assertTrue(lock.lost().isDone() && polled.isDone() && lock.remaining().isZero());
+  }
+
+  @Test
+  void futureCanBeCancelledAfterAnEarlierQuery() {
+    try (var lock = client.lock("/lock")) {
+      var earlier = lock.lost();
+      var own = lock.lost();
+      var callback = own.thenRun(() -> {});
+      assertTrue(own.cancel(false) && callback.isCompletedExceptionally());
+      assertFalse(earlier.isDone());
+    }
   }
 
   @Test
