@@ -2,9 +2,13 @@ package quorate.client;
 
 import java.util.List;
 import java.util.TreeMap;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Consumer;
+import java.util.function.Supplier;
 import quorate.client.v1.DiscoverRequest;
+import quorate.client.v1.GetFeaturesRequest;
 import quorate.client.v1.Instance;
 import quorate.client.v1.RegistryGrpc;
 import quorate.client.v1.WatchServiceRequest;
@@ -23,8 +27,10 @@ final class Instances {
     var byId = new TreeMap<String, Instance>();
     var reported = new AtomicReference<List<Instance>>();
     var method = RegistryGrpc.getWatchServiceMethod();
-    return new Watch(calls, "the instances of " + name, method, request::build, response -> {
-      request.setSinceVersion(response.getVersion());
+    // Each stream starts with a snapshot, because a rebuilt cluster reuses versions.
+    Supplier<CompletableFuture<WatchServiceRequest>> requests =
+        () -> afterRestore(calls, reported.get() != null, request.build());
+    return Watch.stream(calls, "the instances of " + name, method, requests, response -> {
       if (response.getSnapshot()) {
         byId.clear();
       }
@@ -35,6 +41,16 @@ final class Instances {
       if (!instances.equals(reported.getAndSet(instances))) {
         listener.accept(instances);
       }
-    });
+    }).awaitStarted();
+  }
+
+  /** Delays a request while a restored cluster may lack instances, because an old copy is then the better one. */
+  static <Q> CompletableFuture<Q> afterRestore(Calls calls, boolean hasCopy, Q request) {
+    if (!hasCopy) {
+      return CompletableFuture.completedFuture(request);
+    }
+    return calls.idempotentAsync(RegistryGrpc.getGetFeaturesMethod(), GetFeaturesRequest.getDefaultInstance())
+        .thenCompose(features -> new CompletableFuture<Q>()
+            .completeOnTimeout(request, features.getRestoreGraceMs(), TimeUnit.MILLISECONDS));
   }
 }

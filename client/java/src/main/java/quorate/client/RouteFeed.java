@@ -9,13 +9,10 @@ import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CopyOnWriteArrayList;
-import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Consumer;
 import java.util.function.Supplier;
 import quorate.client.QuorateException.Kind;
-import quorate.client.v1.GetFeaturesRequest;
-import quorate.client.v1.RegistryGrpc;
 import quorate.client.v1.RingGrpc;
 import quorate.client.v1.RoutingGrpc;
 import quorate.client.v1.ShardsGrpc;
@@ -172,14 +169,8 @@ final class RouteFeed {
     Waits.await(Waits.never(), applied);
   }
 
-  /** Delays a request while a restored cluster may lack instances, because the old copy is then the better one. */
   private <Q> CompletableFuture<Q> afterRestore(Q request) {
-    if (!isLoaded) {
-      return CompletableFuture.completedFuture(request);
-    }
-    return calls.idempotentAsync(RegistryGrpc.getGetFeaturesMethod(), GetFeaturesRequest.getDefaultInstance())
-        .thenCompose(features -> new CompletableFuture<Q>()
-            .completeOnTimeout(request, features.getRestoreGraceMs(), TimeUnit.MILLISECONDS));
+    return Instances.afterRestore(calls, isLoaded, request);
   }
 
   private void failed(QuorateException error) {

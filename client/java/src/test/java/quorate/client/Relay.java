@@ -16,6 +16,7 @@ final class Relay implements AutoCloseable {
   private final List<Socket> sockets = new ArrayList<>();
   private volatile CompletableFuture<Void> responses = CompletableFuture.completedFuture(null);
   private final Duration startDelay;
+  private volatile String member;
   private boolean isCut;
 
   Relay(String member) throws IOException {
@@ -24,11 +25,12 @@ final class Relay implements AutoCloseable {
 
   /** Holds back the responses of each new connection for {@code startDelay}. */
   Relay(String member, Duration startDelay) throws IOException {
+    this.member = member;
     this.startDelay = startDelay;
     Task.THREADS.execute(() -> {
       try {
         while (true) {
-          connect(listener.accept(), URI.create("//" + member));
+          connect(listener.accept(), URI.create("//" + this.member));
         }
       } catch (IOException closed) {
         // The test is over.
@@ -54,6 +56,12 @@ final class Relay implements AutoCloseable {
   synchronized void heal() {
     isCut = false;
     responses.complete(null);
+  }
+
+  void redirect(String member) throws IOException {
+    this.member = member;
+    cut();
+    heal();
   }
 
   @Override

@@ -63,6 +63,22 @@ class ServiceTest extends RoutingFixture {
   }
 
   @Test
+  void instancesAreFollowedIntoARebuiltCluster() throws Exception {
+    // The new cluster must be behind the version that the watch has seen.
+    for (int index = 0; index < 50; index++) {
+      client.ensurePath("/" + index);
+    }
+    client.register("web", instance("a", 1));
+    var seen = new LinkedBlockingQueue<List<Instance>>();
+    connect(relayed()).watchInstances("web", seen::add);
+    assertEquals(1, seen.take().size());
+    try (var rebuilt = new DevServer(System.getenv("QUORATED"))) {
+      relay.redirect(rebuilt.endpoint());
+      assertEquals(List.of(), seen.poll(30, TimeUnit.SECONDS));
+    }
+  }
+
+  @Test
   void instancesAreListedAndFollowedAcrossAnOutage() throws Exception {
     var seen = new LinkedBlockingQueue<List<Instance>>();
     connect(relayed()).watchInstances("web", seen::add);
