@@ -3,6 +3,7 @@ package quorate
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"os"
 	"reflect"
@@ -44,6 +45,15 @@ func TestInvalidConfigIsRejectedBeforeConnecting(t *testing.T) {
 	} {
 		if _, err := New(ended, config); !errors.Is(err, ErrBadArguments) {
 			t.Errorf("%+v: got %v", config, err)
+		}
+	}
+}
+
+func TestWildcardDoesNotCoverANamespace(t *testing.T) {
+	certificate := &x509.Certificate{DNSNames: []string{"*.default", "*.example.com", "own.default"}}
+	for name, want := range map[string]bool{"web.default": false, "web.example.com": true, "own.default": true} {
+		if got := verifyNames(certificate, []string{name}) == nil; got != want {
+			t.Errorf("%s: got %v", name, got)
 		}
 	}
 }

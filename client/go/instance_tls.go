@@ -121,10 +121,18 @@ func verifyNames(certificate *x509.Certificate, names []string) error {
 		uris = append(uris, uri.String())
 	}
 	for _, name := range names {
-		if slices.Contains(uris, name) || !isSpiffeID(name) && certificate.VerifyHostname(name) == nil {
+		if slices.Contains(uris, name) || !isSpiffeID(name) && coversHost(certificate, name) {
 			return nil
 		}
 	}
 	return fmt.Errorf("the instance's certificate names %q, but the service requires one of %q",
 		append(uris, certificate.DNSNames...), names)
+}
+
+// coversHost accepts a wildcard only before two more labels, because *.default would cover a whole namespace.
+func coversHost(certificate *x509.Certificate, host string) bool {
+	if strings.Count(host, ".") == 1 {
+		return slices.ContainsFunc(certificate.DNSNames, func(own string) bool { return strings.EqualFold(own, host) })
+	}
+	return certificate.VerifyHostname(host) == nil
 }

@@ -161,8 +161,8 @@ func (c *httpConnection) dialTLS(ctx context.Context) (net.Conn, error) {
 func (c *httpConnection) reporting(dial instanceDialer) func(context.Context, string, string) (net.Conn, error) {
 	return func(ctx context.Context, _, _ string) (net.Conn, error) {
 		conn, err := dial(ctx)
-		if err == nil {
-			return conn, nil
+		if err == nil || !c.failsAllRequests(err) {
+			return conn, err
 		}
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -175,15 +175,24 @@ func (c *httpConnection) reporting(dial instanceDialer) func(context.Context, st
 	}
 }
 
+// failsAllRequests reports whether a dial's error concerns the instance. If only a request's URL has asked for TLS, a
+// rejected handshake says nothing about other requests.
+func (c *httpConnection) failsAllRequests(err error) bool {
+	failure, isNetwork := errors.AsType[*net.OpError](err)
+	isUnreachable := isNetwork && failure.Op == "dial" || errors.Is(err, context.DeadlineExceeded)
+	return isUnreachable || c.caller.usesTLS(c.backend.Address)
+}
+
 // probe returns the instance to the traffic once it accepts a connection.
 func (c *httpConnection) probe(dial instanceDialer) {
 	for delay := instanceRedialDelayMin; sleep(c.open, delay); delay = min(2*delay, instanceRedialDelayMax) {
 		conn, err := dial(c.open)
-		if err != nil {
+		if err == nil {
+			conn.Close()
+		} else if c.failsAllRequests(err) {
 			c.backend.ConnectFailed(err)
 			continue
 		}
-		conn.Close()
 		c.mu.Lock()
 		c.isProbing = false
 		c.backend.Connected()

@@ -103,3 +103,11 @@ func TestTransportErrorsAreTyped(t *testing.T) {
 	f.is(errorOf(web.Get("http://web/")), context.DeadlineExceeded)
 	f.is(errorOf(web.Get("http://web/away")), quorate.ErrBadArguments)
 }
+
+func TestHTTPSRequestLeavesPlaintextInstancesUsable(t *testing.T) {
+	f := setUp(t)
+	f.serveHTTP(f.listenAs("a", ""), echoAs("a"))
+	web := f.httpClient()
+	f.equal(errorOf(web.Get("https://web/")) != nil, true)
+	f.equal(bodyOf(web.Get("http://web/")), "a web ")
+}

@@ -226,3 +226,10 @@ func TestRestartEndsAnEjectionButAReconnectDoesNot(t *testing.T) {
 		b.hasShares(plain, 50, 50)
 	})
 }
+
+func TestEmptyTableSaysNothingAboutTLS(t *testing.T) {
+	b := newBench(t, oneTier)
+	ring := &pb.GetRingResponse{Members: []*pb.RingMember{{InstanceId: "a", Endpoint: "a:1", Points: 1}}}
+	b.Update(b.table.ApplyRing(ring))
+	equal(t, b.backends["a"].Address.IsTLSUnknown, true)
+}

@@ -16,7 +16,7 @@ const legacyGroup = 1
 // keeps what the newer one said.
 func (t *Table) ApplyRing(ring *pb.GetRingResponse) *Table {
 	decided := t.decided
-	if !t.isLegacy && t.Plan != nil {
+	if !t.isLegacy && (len(t.targets) > 0 || t.Plan.GetIdentity() != nil) {
 		decided = &Table{Plan: t.Plan, targets: t.targets}
 	}
 	tier := &pb.RoutingTier{Groups: []uint64{legacyGroup}, Pools: []*pb.RoutingPool{{Weight: 1}}}

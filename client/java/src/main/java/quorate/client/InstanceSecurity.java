@@ -30,8 +30,8 @@ record InstanceSecurity(boolean usesTls, List<String> names, String serverName) 
       var identified = new InstanceSecurity(true, List.copyOf(routes.plan.getIdentity().getNamesList()), host);
       return target -> identified;
     }
-    // A ring has no protocols, so the caller's options decide.
-    if (routes.isRingOnly && options.tls == null) {
+    // A ring has no protocols, so the caller's options decide, unless a newer member has asked for TLS.
+    if (routes.isRingOnly && !routes.hadTls && options.tls == null) {
       return target -> PLAINTEXT;
     }
     String name = Objects.requireNonNullElse(options.serverName, host);

@@ -28,7 +28,7 @@ import quorate.client.v1.WatchShardsResponse;
 /** An immutable copy of a service's routing table and shard holders, as a member has decided them. */
 final class Routes {
   static final Routes EMPTY =
-      new Routes(new TreeMap<>(), RoutingPlan.getDefaultInstance(), new Owner[0], false, Map.of());
+      new Routes(new TreeMap<>(), RoutingPlan.getDefaultInstance(), new Owner[0], false, false, Map.of());
 
   /** The one group and the plan that stand for a bare ring: round robin, without ejection. */
   private static final long RING_GROUP = 1;
@@ -44,6 +44,8 @@ final class Routes {
   final RoutingPlan plan;
   /** Whether the table was made from the ring alone, because the member is older than 0.8.0. */
   final boolean isRingOnly;
+  /** Whether the last full table had an instance with TLS. */
+  final boolean hadTls;
   private final SortedMap<String, RoutingTarget> targets;
   /** Each shard's holder, or null. Empty unless the service is sharded. */
   private final Owner[] holders;
@@ -53,11 +55,12 @@ final class Routes {
   private List<RoutingTarget> callable;
 
   private Routes(SortedMap<String, RoutingTarget> targets, RoutingPlan plan, Owner[] holders, boolean isRingOnly,
-      Map<Ring, Placement> earlier) {
+      boolean hadTls, Map<Ring, Placement> earlier) {
     this.targets = targets;
     this.plan = plan;
     this.holders = holders;
     this.isRingOnly = isRingOnly;
+    this.hadTls = hadTls;
     this.earlier = earlier;
   }
 
@@ -65,7 +68,8 @@ final class Routes {
     SortedMap<String, RoutingTarget> updated = response.getSnapshot() ? new TreeMap<>() : new TreeMap<>(targets);
     response.getRemovedList().forEach(updated::remove);
     response.getPutList().forEach(target -> updated.put(target.getId(), target));
-    return new Routes(updated, response.hasPlan() ? response.getPlan() : plan, holders, false, reusable());
+    boolean hasTls = updated.values().stream().anyMatch(RoutingTarget::getTls);
+    return new Routes(updated, response.hasPlan() ? response.getPlan() : plan, holders, false, hasTls, reusable());
   }
 
   Routes withRing(GetRingResponse response) {
@@ -79,7 +83,7 @@ final class Routes {
     }
     // Failing over to an older member must not switch off the verification of instances.
     var kept = plan.toBuilder().clearRules().clearPolicy().clearEnforcesOwnership();
-    return new Routes(updated, kept.mergeFrom(RING_PLAN).build(), holders, true, reusable());
+    return new Routes(updated, kept.mergeFrom(RING_PLAN).build(), holders, true, hadTls, reusable());
   }
 
   Routes withShards(WatchShardsResponse response) {
@@ -88,7 +92,7 @@ final class Routes {
       Owner holder = route.getInstanceId().isEmpty() ? null : new Owner(route.getInstanceId(), route.getEndpoint());
       route.getShardsList().forEach(shard -> updated[shard] = holder);
     }
-    return new Routes(targets, plan, updated, isRingOnly, reusable());
+    return new Routes(targets, plan, updated, isRingOnly, hadTls, reusable());
   }
 
   Policy policy() {

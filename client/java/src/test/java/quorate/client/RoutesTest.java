@@ -17,6 +17,7 @@ import quorate.client.v1.OutlierEjection;
 import quorate.client.v1.Policy;
 import quorate.client.v1.RingMember;
 import quorate.client.v1.RoutingPlan;
+import quorate.client.v1.RoutingTarget;
 import quorate.client.v1.ServiceIdentity;
 import quorate.client.v1.TrafficSplit;
 import quorate.client.v1.WatchRoutingResponse;
@@ -64,6 +65,15 @@ class RoutesTest {
     assertTrue(RouteFeed.hasUnknownSettings(policy.clone().setBalancingValue(99).build()));
     policy.addSplit(TrafficSplit.newBuilder().setUnknownFields(unknown));
     assertTrue(RouteFeed.hasUnknownSettings(policy.build()));
+  }
+
+  @Test
+  void anOlderMemberDoesNotSwitchOffTls() {
+    var table = WatchRoutingResponse.newBuilder().addPut(RoutingTarget.newBuilder().setId("a").setTls(true));
+    var ring = GetRingResponse.newBuilder().addMembers(RingMember.newBuilder().setInstanceId("a").setEndpoint("a:1"));
+    var routes = Routes.EMPTY.withRouting(table.build()).withRing(ring.build());
+    var securities = InstanceSecurity.of(routes, new ServiceName("", "web"), CallerOptions.DEFAULT);
+    assertTrue(securities.apply(routes.callable().get(0)).usesTls());
   }
 
   @Test
