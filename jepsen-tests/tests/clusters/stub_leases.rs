@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use jepsen_tests::cluster::{Cluster, Options};
+use jepsen_tests::cluster::{Cluster, NetworkConditions, Options};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
 use quorate::registry::{Health, Instance, Mode};
@@ -426,6 +426,40 @@ fn a_drain_and_a_deregistration_outlast_the_lease_of_a_process_that_resumes() ->
         register(&new_process()).await.expect("a replacement");
         end(lease).await;
         assert_eq!(register(&second).await, Err(Code::NotFound));
+        Ok(())
+    })
+}
+
+#[test]
+fn a_drain_and_a_deregistration_hold_at_a_member_that_has_not_applied_them() -> Result<(), Failure> {
+    run_local(async {
+        let cluster = Cluster::start(Options::members(3).with_fault_injection()).await?;
+        let leader = cluster.leader().await?;
+        let lagging = leader % 3 + 1;
+        let client = Client::builder().endpoints([cluster.member(leader).client.clone()]).connect().await?;
+        let registry = client.registry();
+        let delay = NetworkConditions { delay_ms: (200, 200), ..Default::default() };
+        cluster.network()?.set(leader, lagging, delay);
+        let draining = Mode::Draining { window_ms: 0 };
+
+        for (id, expected) in [("drained", Ok(())), ("removed", Err(Code::NotFound))] {
+            let mut request = v1::RegisterRequest { resume: true, ..registration(id, LONG_MS) };
+            let first = RegistryClient::new(channel(&cluster, leader)).register(request.clone()).await;
+            if expected.is_ok() {
+                registry.update("store", id, |instance| instance.mode = draining).await?;
+            } else {
+                registry.deregister("store", id).await?;
+            }
+            let release = v1::ReleaseRequest { lease: first.expect("a registration").into_inner().lease };
+            LocksClient::new(channel(&cluster, leader)).release(release).await.expect("a release");
+
+            let issued_at_ms = UNIX_EPOCH.elapsed().expect("a time").as_millis() as i64;
+            request.request_id = Some(v1::RequestId { issued_at_ms, nonce: format!("{id:16}").into() });
+            let second = RegistryClient::new(channel(&cluster, lagging)).register(request).await;
+            assert_eq!(second.map(drop).map_err(|status| status.code()), expected);
+            let mode = registry.service("store").await?.entry(id).map(|entry| entry.instance.mode);
+            assert_eq!(mode, expected.ok().map(|()| draining));
+        }
         Ok(())
     })
 }

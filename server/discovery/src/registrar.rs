@@ -122,14 +122,7 @@ impl Registrar {
         if authorized.is_ok() {
             self.limit_registrations(service, &instance.id)?;
         }
-        // A new instance of Consul's API needs no read barrier. It is persistent, so it has no maintenance node to
-        // inherit. If this member lags and the instance does exist, the create fails and is retried as a change.
-        let is_new_persistent = lifetime == Lifetime::Persistent
-            && self.writer.directory.service(service).entry(&instance.id).is_none();
-        if !(is_new_persistent
-            && instance.alias().is_some()
-            && self.writer.cluster_version().supports_tags_and_checks())
-        {
+        if self.needs_read_barrier(service, &instance, lifetime, request.as_ref()) {
             self.writer.directory.wait_fresh(Consistency::Linearizable).await?;
         }
         if instance.has_checks() || instance.has_extensions() {
@@ -137,11 +130,11 @@ impl Registrar {
         }
         check_supported(self.writer.cluster_version(), &instance)?;
         let resumes = matches!(lifetime, Lifetime::Leased { resumes: true, .. });
-        if resumes && authorized.is_ok() {
-            resumption::carry_over(&self.writer, service, &mut instance)?;
+        let carries_over = resumes && authorized.is_ok();
+        // Check for a removal or a conflict first, to avoid opening a session for a registration that would fail.
+        if carries_over {
+            resumption::previous_record(&self.writer, service, &instance)?;
         }
-        // Check for a conflicting registration first, to avoid opening a session for a registration that
-        // would fail.
         let existing = self.writer.directory.service(service).entry(&instance.id).cloned();
         if let (Some(existing), Lifetime::Leased { .. }, None) = (&existing, lifetime, &request) {
             registration::register(service, &instance, Some(SessionId(0)), Some(existing))
@@ -169,6 +162,9 @@ impl Registrar {
                 Some(self.sessions.connect(opened, ttl_ms, &identities).await?)
             }
         };
+        if carries_over {
+            resumption::carry_over(&self.writer, service, &mut instance)?;
+        }
         let register = Register {
             service,
             instance: &instance,
@@ -189,6 +185,34 @@ impl Registrar {
         let lease = lease.map(|lease| lease.attachment);
         let lease = lease.map(|lease| (lease.session, lease.password, lease.timeout_ms));
         Ok(Registered { zxid, lease })
+    }
+
+    /// Returns whether this member must catch up before it checks a registration. The barrier costs a quorum round,
+    /// which the usual new instance can do without.
+    fn needs_read_barrier(
+        &self,
+        service: &ServiceName,
+        instance: &Instance,
+        lifetime: Lifetime,
+        request: Option<&RequestId>,
+    ) -> bool {
+        let version = self.writer.cluster_version();
+        if self.writer.directory.service(service).entry(&instance.id).is_some() {
+            return true;
+        }
+        match lifetime {
+            // An instance of Consul's API has no maintenance node to inherit. If this member lags and the instance
+            // does exist, the create fails and is retried as a change.
+            Lifetime::Persistent => instance.alias().is_none() || !version.supports_tags_and_checks(),
+            // Opening the session is a write, after which this member has caught up. Only a rejection before that
+            // write could rest on stale state.
+            Lifetime::Leased { .. } => {
+                request.is_none()
+                    || check_supported(version, instance).is_err()
+                    || resumption::has_history(&self.writer, service, &instance.id)
+            }
+            Lifetime::Shared { .. } => true,
+        }
     }
 
     /// Renews a lease, and returns its registration of `instance` without changing it. Returns `None` if the lease

@@ -23,6 +23,12 @@ pub(crate) fn is_marker(path: &str) -> bool {
     matches!(classify(parent(path)), RegistryPath::Service(_))
 }
 
+/// Returns whether this member's change log has an earlier registration with this id.
+pub(crate) fn has_history(writer: &Writer, service: &ServiceName, id: &str) -> bool {
+    let path = service.instance_path(id);
+    writer.coordinator.view().with_state(|state| state.registry_history(&path).next().is_some())
+}
+
 /// Gives `instance` the drain, weight and reported health of the same process's previous registration, if it had one.
 ///
 /// # Errors
@@ -32,6 +38,18 @@ pub(crate) fn carry_over(
     service: &ServiceName,
     instance: &mut Instance,
 ) -> Result<(), Error> {
+    if let Some(previous) = previous_record(writer, service, instance)? {
+        inherit(instance, &previous);
+    }
+    Ok(())
+}
+
+/// Returns the last record of the same process's previous registration, and fails as [`carry_over`] does.
+pub(crate) fn previous_record(
+    writer: &Writer,
+    service: &ServiceName,
+    instance: &Instance,
+) -> Result<Option<Instance>, Error> {
     let current = writer.directory.service(service);
     if current.entry(&instance.id).is_some_and(|entry| entry.instance.generation > instance.generation) {
         return Err(removed(service, &instance.id));
@@ -51,10 +69,7 @@ pub(crate) fn carry_over(
         }
     }
     let previous = history.iter().find(|change| change.kind != ChangeKind::Deleted).and_then(record);
-    if let Some(previous) = previous.filter(|previous| previous.generation == instance.generation) {
-        inherit(instance, &previous);
-    }
-    Ok(())
+    Ok(previous.filter(|previous| previous.generation == instance.generation))
 }
 
 fn record(change: &Change) -> Option<Instance> {
