@@ -112,14 +112,7 @@ fn parse_line(grammar: &mut clap::Command, line: &words::Line<'_>) -> Result<Mul
             word.strip_prefix("--").is_some_and(|name| name.starts_with(char::is_alphabetic));
         word.starts_with('-') && !(quotes_everything && is_like_option)
     };
-    // Standard input holds the transaction itself, so a quoted - can only be text.
-    let mut words = line.words.clone();
-    for &index in line.quoted.iter().filter(|index| line.words[**index] == "-") {
-        if index > 0 && words[index - 1] != "--text" {
-            words[index] = "--text=-".into();
-        }
-    }
-    let parsed = parse(&words).or_else(|error| {
+    let parsed = parse(&line.words).or_else(|error| {
         let Some(&index) = line.quoted.iter().find(|index| may_be_value(&line.words[**index])) else {
             return Err(error);
         };
@@ -127,11 +120,20 @@ fn parse_line(grammar: &mut clap::Command, line: &words::Line<'_>) -> Result<Mul
         words[index].insert_str(0, "--text=");
         parse(&words).map_err(|_| error)
     });
-    operation(parsed.map_err(|error| first_sentence(&error))?.operation)
+    let has_quoted_dash = line.quoted.iter().any(|index| line.words[*index] == "-");
+    operation(parsed.map_err(|error| first_sentence(&error))?.operation, has_quoted_dash)
         .map_err(|failure| failure.to_string())
 }
 
-fn operation(line: LineOperation) -> Outcome<MultiOperation> {
+fn operation(line: LineOperation, has_quoted_dash: bool) -> Outcome<MultiOperation> {
+    // Standard input holds the transaction itself, so a quoted - can only be text.
+    let read = |data: DataArgument| match data {
+        DataArgument::Stdin if has_quoted_dash => Ok(bytes::Bytes::from_static(b"-")),
+        DataArgument::Stdin => {
+            Err(Failure::usage("cannot read data from standard input inside a transaction; use @FILE"))
+        }
+        data => data.read(),
+    };
     Ok(match line {
         LineOperation::Create { path, data, sequential, container, ttl, acl } => {
             MultiOperation::Create(Create {
@@ -168,15 +170,6 @@ pub fn name_of(operation: &MultiOperation) -> String {
         MultiOperation::Guard(Guard::Absent { path }) => ("guard absent", path),
     };
     format!("{what} {path}")
-}
-
-fn read(data: DataArgument) -> Outcome<bytes::Bytes> {
-    match data {
-        DataArgument::Stdin => {
-            Err(Failure::usage("cannot read data from standard input inside a transaction; use @FILE"))
-        }
-        data => data.read(),
-    }
 }
 
 /// Returns the first paragraph of a clap error as one line.
@@ -262,6 +255,7 @@ mod tests {
                 MultiOperation::SetData { path: "/a".into(), data: Some(value.into()), version: 3 };
             assert_eq!(parse(&format!("# it's\nset /a '{value}' --version 3\n")).expect(value), [expected]);
         }
+        assert_eq!(one("set /a -- '-'"), one("set /a --text=-"));
         for (text, line) in
             [("set /a 'x\ny'\nset /a -Xmx1g", "line 3"), ("set /a it's\nset /b it's", "line 1")]
         {
