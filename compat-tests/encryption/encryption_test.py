@@ -142,6 +142,33 @@ def test_a_missing_key_does_not_restore_an_earlier_state_instead(cli, work, new_
         assert not list(work.glob("out*"))
 
 
+def test_a_job_that_returns_to_its_key_does_not_need_the_key_in_between(cli, work, new_key):
+    right, wrong, location = new_key(), new_key(), work / "backup"
+    back_up(cli, location, right.to)
+    snapshots = set(location.glob("*.qsnap"))
+    write(cli, "confidential-1")
+    back_up(cli, location, wrong.to)
+    # As if that job had been stopped before its snapshot was complete.
+    (unfinished,) = set(location.glob("*.qsnap")) - snapshots
+    unfinished.unlink()
+    write(cli, "confidential-2")
+    back_up(cli, location, right.to)
+    assert restored(cli, location, right.opens) == "confidential-2"
+
+
+def test_a_backup_continues_once_its_missing_archive_file_is_created_again(cli, work, new_key):
+    key, location = new_key(), work / "backup"
+    back_up(cli, location, key.to)
+    (location / "archive.json").unlink()
+    for command in ["list", "--from"], ["run", "--once", key.to, "--to"]:
+        assert "create it again" in cli.attempt("backup", *command, location).stderr
+    cluster_id = cli("snapshot", "inspect", next(location.glob("*.qsnap")), key.opens)["cluster_id"]
+    (location / "archive.json").write_text(f'{{"format":2,"cluster_id":"{cluster_id}"}}')
+    write(cli, "confidential-1")
+    back_up(cli, location, key.to)
+    assert restored(cli, location, key.opens) == "confidential-1"
+
+
 def test_a_job_without_a_private_key_notices_a_rolled_back_cluster(cluster, cli, work, new_key):
     key, data = new_key(), cluster.directory / "1"
     back_up(cli, work / "backup", key.to)

@@ -175,7 +175,10 @@ impl<'a> Archiver<'a> {
         let later_files = stored
             .iter()
             .filter(|stored| newest.is_some_and(|newest| newest.object.last() < stored.object.last()));
-        let has_old_keys = has_new_keys(&store, newest, report).await?;
+        // A job with other keys may have stored segments, and stopped before its snapshot.
+        let last_segment = later_files.clone().max_by_key(|stored| stored.object.last());
+        let has_old_keys =
+            has_new_keys(&store, newest, report).await? || has_new_keys(&store, last_segment, report).await?;
         let snapshot = LastSnapshot {
             last_ms: newest.filter(|_| !options.new_snapshot).map_or(0, |newest| newest.object.time_ms()),
             bytes: newest.map_or(0, |newest| newest.bytes),

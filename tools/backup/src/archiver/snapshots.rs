@@ -26,7 +26,7 @@ pub async fn take(store: &Store, cluster: &mut Admin) -> Result<StoredObject> {
     Ok(StoredObject { object, bytes: saved.bytes })
 }
 
-/// Returns whether the `newest` snapshot is protected by other keys than new files are, and then warns of that.
+/// Returns whether the `newest` snapshot or segment has other keys than new files get, and then warns of that.
 pub async fn has_new_keys(store: &Store, newest: Option<&StoredObject>, report: &dyn Report) -> Result<bool> {
     let Some(newest) = newest else { return Ok(false) };
     let label = store.check_label(newest).await?;

@@ -57,7 +57,7 @@ impl Label {
         if !is_encrypted(start) {
             return None;
         }
-        let text = String::from_utf8_lossy(start);
+        let text = String::from_utf8_lossy(&start[..start.len().min(Label::BYTES_MAX as usize)]);
         let words = Vec::from_iter(text.lines().nth(1).unwrap_or_default().split(' '));
         let ["->", Label::TAG, keys, entry @ ..] = &words[..] else { return Some(Label::default()) };
         let last_entry = match entry {

@@ -55,6 +55,10 @@ pub(crate) struct LocalFile {
     _copy: Option<PartialFile>,
 }
 
+/// A bucket's expiry rule deletes `archive.json` first, because it is the oldest file.
+const RECREATE_HINT: &str = "keep the other files, which hold the data, and create it again as in \
+    docs/reference/backup-details.md#damaged-backups";
+
 impl Store {
     /// Opens an existing backup.
     ///
@@ -67,6 +71,10 @@ impl Store {
             Some(archive) => {
                 store.cluster.replace(archive.cluster);
                 Ok(store)
+            }
+            None if store.list().await.is_ok_and(|files| !files.is_empty()) => {
+                Err(Error::usage(format!("{} is missing in {location}", Archive::NAME))
+                    .with_hint(RECREATE_HINT))
             }
             None => Err(Error::usage(format!("no backup found in {location}: {} is missing", Archive::NAME))),
         }
@@ -106,6 +114,10 @@ impl Store {
                 store.cluster.replace(archive.cluster);
             }
             None if store.names().await?.is_empty() => store.write_archive(Archive::NAME, cluster).await?,
+            None if store.list().await.is_ok_and(|files| !files.is_empty()) => {
+                let what = format!("{} is missing in {location}", Archive::NAME);
+                return Err(Error::conflict(what).with_hint(RECREATE_HINT));
+            }
             None => {
                 let what =
                     format!("{location} contains unrelated files; use an empty location for the backup");
