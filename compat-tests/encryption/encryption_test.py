@@ -162,8 +162,11 @@ def test_a_backup_continues_once_its_missing_archive_file_is_created_again(cli, 
     (location / "archive.json").unlink()
     for command in ["list", "--from"], ["run", "--once", key.to, "--to"]:
         assert "create it again" in cli.attempt("backup", *command, location).stderr
-    cluster_id = cli("snapshot", "inspect", next(location.glob("*.qsnap")), key.opens)["cluster_id"]
-    (location / "archive.json").write_text(f'{{"format":2,"cluster_id":"{cluster_id}"}}')
+    archive = '{"format":2,"cluster_id":"unknown"}'
+    (location / "archive.json").write_text(archive)
+    verified = cli.attempt("backup", "verify", "--from", location, key.opens)
+    cluster_id = re.search(r"belongs to cluster (\w+)", verified.stdout + verified.stderr)[1]
+    (location / "archive.json").write_text(archive.replace("unknown", cluster_id))
     write(cli, "confidential-1")
     back_up(cli, location, key.to)
     assert restored(cli, location, key.opens) == "confidential-1"
