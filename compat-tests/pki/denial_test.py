@@ -181,7 +181,7 @@ class TestDenial(Fixture):
         assert [name for name, process in running.items() if process.poll() is not None] == []
         assert self.admin(nodes) == before
         self.admin("quorate token revoke ci")
-        self.expect_denial(running, "authentication failed: the token is invalid", may_recover=True)
+        self.expect_denial(running, "authentication failed: expired: the token is invalid", may_recover=True)
 
     def test_an_acl_suspends_a_watch(self) -> None:
         self.start("ann")
