@@ -67,7 +67,7 @@ helm package deploy/helm/quorate --destination "$work" >/dev/null
 cp "$work/quorate-$version.tgz" "$out/quorate-chart-$version.tgz"
 
 echo "== the wheel" >&2
-PATH=$work/venv/bin:$PATH maturin build --locked --zig --compatibility manylinux_2_28 \
+PATH=$work/venv/bin:$PATH maturin build --release --locked --zig --compatibility manylinux_2_28 \
   --manifest-path client/python/Cargo.toml --out "$work" >&2
 "$work/venv/bin/wheel" unpack --dest "$work/wheel" "$work"/*.whl >&2
 metadata=$(echo "$work"/wheel/*/*.dist-info)
