@@ -7,6 +7,9 @@ from pathlib import Path
 
 import pytest
 from cluster import Cluster, Servers, tails
+from command_line import run
+
+LAST_RELEASE = "2ac6d73"  # 0.7.0
 
 
 @pytest.fixture(scope="module")
@@ -17,6 +20,19 @@ def cluster(request):
     kind = options.pop("kind", Cluster)
     with kind(*mark.args, **options) as started:
         yield started
+
+
+@pytest.fixture
+def released(work):
+    """The directory with the last release's programs."""
+    directory = Path(os.environ.get("QUORATE_RELEASED", work), LAST_RELEASE)
+    if (directory / "quorated").exists():
+        return directory
+    packed = directory / f"binaries-{os.uname().machine}.tar.xz"
+    if not packed.exists():
+        pytest.skip(f"QUORATE_RELEASED has no programs of {LAST_RELEASE}")
+    run("tar", "--extract", "--file", packed, "--directory", work)
+    return work
 
 
 @pytest.fixture

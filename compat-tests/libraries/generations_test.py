@@ -3,16 +3,25 @@
 A `released` driver is that release's program and library. A `rebuilt` one is the same program with this library.
 """
 
+import os
+import signal
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
 import pytest
 import workload
-from driver import LANGUAGES, SHARDS, CommandError, Driver, assert_exclusive
+from cluster import Cluster
+from driver import LANGUAGES, SHARDS, TTL, CommandError, Driver, assert_exclusive
 from polling import eventually
+
+NAMES = [f"{language}-{generation}" for language in LANGUAGES for generation in ("released", "rebuilt")]
 
 
 @pytest.fixture
 def drivers(cluster, stack):
-    names = [f"{language}-{generation}" for language in LANGUAGES for generation in ("released", "rebuilt")]
-    return [stack.enter_context(Driver(name, cluster.endpoints)) for name in names]
+    return [stack.enter_context(Driver(name, cluster.endpoints)) for name in NAMES]
 
 
 @pytest.mark.parametrize("step", [1, -1], ids=["released_first", "rebuilt_first"])
@@ -42,4 +51,42 @@ def test_shards_move_between_the_generations(cluster, drivers):
     for count, driver in enumerate(drivers[:-1], 1):
         driver("leave", "orders")
         check(drivers[count:])
+    assert_exclusive(drivers)
+
+
+@contextmanager
+def calling(drivers, holders):
+    """Calls the service during the block. Each call must reach its key's holder."""
+    expected = workload.holders_of_keys(holders)
+    eventually(lambda: [workload.route(driver) for driver in drivers], [expected] * len(drivers))
+    stop = threading.Event()
+
+    def call(driver):
+        while not stop.wait(0.2):
+            assert workload.route(driver) == expected, driver
+
+    with ThreadPoolExecutor() as pool:
+        callers = pool.map(call, drivers)
+        try:
+            yield
+        finally:
+            stop.set()
+        list(callers)
+
+
+def test_a_rolling_upgrade_and_rollback_lose_no_write_lock_or_call(stack, released):
+    cluster = stack.enter_context(Cluster(3, program=released / "quorated"))
+    drivers = [stack.enter_context(Driver(name, cluster.endpoints)) for name in NAMES]
+    workload.hold_and_wait(cluster, drivers)
+    held = [driver.held() for driver in drivers]
+    with workload.writing(drivers), calling(drivers, workload.settle(cluster, drivers)):
+        for program in os.environ["QUORATED"], released / "quorated":
+            for index in range(3):
+                cluster.kill(index, signal.SIGTERM)
+                cluster.restart(index, program)
+            # A lease that this release does not renew is lost by then.
+            time.sleep(TTL + 2)
+            assert [driver.held() for driver in drivers] == held
+    for driver in drivers:
+        driver("fenced", f"/locks/{driver}", f"/alive-{driver}", "still")
     assert_exclusive(drivers)

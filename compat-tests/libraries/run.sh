@@ -2,6 +2,7 @@
 # Drives the Go and Java libraries through faults, beside the Rust and Python SDKs. Requires Go, a JDK and Maven.
 # Arguments go to pytest, and runner.sh lists further variables.
 #
+# QUORATE_RELEASED=path  the directory with past releases, for the test of an upgrade
 # WHEEL=path             use this Python SDK instead of building it
 # SHARDED_COUNTER=path   use this build of the Rust example sharded_counter. An empty value skips its test
 set -euo pipefail

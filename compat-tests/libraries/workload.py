@@ -18,8 +18,12 @@ KEYS = [f"customer-{number}" for number in range(20)]
 
 
 def start(cluster: Cluster, drivers: list[Driver]) -> None:
-    """Each driver holds a lock, an ephemeral node and shards, watches its node, and waits for the others' locks."""
     caches.start(cluster, drivers)
+    hold_and_wait(cluster, drivers)
+
+
+def hold_and_wait(cluster: Cluster, drivers: list[Driver]) -> None:
+    """Each driver holds a lock, an ephemeral node and shards, watches its node, and waits for the others' locks."""
     for driver in drivers:
         cluster.superuser.run("create", f"/{driver}", "0")
         driver("watch", f"/{driver}")

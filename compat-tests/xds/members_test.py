@@ -6,38 +6,21 @@ import subprocess
 import time
 from concurrent import futures
 from contextlib import ExitStack
-from pathlib import Path
 
 import pytest
 from certificates import caller_options
 from clients import ENVOYS, GRPC, start_clients
 from cluster import Cluster
-from command_line import run
 from libraries import GO_RACES_WITH_A_NEW_CLUSTER, IS_OLD, NO_TLS, NODE_STALLS_ON_A_RING
 from load import Load
 from polling import eventually
 from relay import Relay
 from services import Service
 
-LAST_RELEASE = "2ac6d73"  # 0.7.0
-
 
 @pytest.fixture
 def cluster(stack):
     return stack.enter_context(Cluster(3))
-
-
-@pytest.fixture
-def released(work):
-    """The directory with the last release's programs."""
-    directory = Path(os.environ.get("QUORATE_RELEASED", work), LAST_RELEASE)
-    if (directory / "quorated").exists():
-        return directory
-    packed = directory / f"binaries-{os.uname().machine}.tar.xz"
-    if not packed.exists():
-        pytest.skip(f"QUORATE_RELEASED has no programs of {LAST_RELEASE}")
-    run("tar", "--extract", "--file", packed, "--directory", work)
-    return work
 
 
 @pytest.mark.parametrize("servers", [pytest.param("list", marks=pytest.mark.slow), "one-address"])
