@@ -35,6 +35,8 @@ type Registration struct {
 	name   serviceName
 	// instance does not change.
 	instance *Instance
+	// adjustments has an operator's drain and weight, for registering again. Only the task uses it.
+	adjustments *pb.Adjustments
 
 	mu sync.Mutex
 	// reported has the latest health and load, for registering again.
@@ -93,7 +95,7 @@ func (r *Registration) register(ctx context.Context, id *pb.RequestId) (*pb.Leas
 	c := r.client
 	response, err := pb.NewRegistryClient(c.conn).Register(ctx, &pb.RegisterRequest{
 		Namespace: r.name.namespace, Service: r.name.service, Instance: r.reportedInstance(),
-		TtlMs: toMillis(c.config.TTL), Resume: true, RequestId: id,
+		TtlMs: toMillis(c.config.TTL), Resume: true, Adjustments: r.adjustments, RequestId: id,
 	})
 	if err != nil && fromStatus(err).isOverload() {
 		c.session.yield()
@@ -207,6 +209,7 @@ func (r *Registration) keep(lease *lease) error {
 		if !held.Registered && len(held.Shards) == 0 {
 			return ErrRemoved
 		}
+		r.adjustments = held.Adjustments
 		// The lease can survive an outage in which its validity has lapsed. The shards of that period stay lost.
 		if period == nil || !period.extend(deadline) {
 			period = newValidity(ctx, deadline)

@@ -4,16 +4,14 @@ import os
 import shutil
 
 import caches
-import grpc
 import pytest
+import workload
 from caches import ROOT
 from cluster import Cluster, frozen
 from command_line import run
 from driver import LANGUAGES, Driver
-from polling import TIMEOUT, eventually
+from polling import eventually
 from proxy import Proxy
-
-from quorate.v1 import znodes_pb2, znodes_pb2_grpc
 
 
 @pytest.fixture
@@ -49,13 +47,9 @@ def test_a_cache_reloads_after_a_gap(cluster, proxy, drivers):
     watchers = drivers[: len(LANGUAGES)]
     for driver in watchers:
         driver("watch", f"{ROOT}/first")
-    cluster.cli.run("create", "/filler", "")
-    with proxy.partition(0), grpc.insecure_channel(cluster.endpoints[0]) as channel:
+    with proxy.partition(0):
         diverge(cluster, "missed")
-        # The change log retains 32 MiB.
-        filler = znodes_pb2.MultiRequest(operations=[{"set_data": {"path": "/filler", "data": bytes(1000)}}] * 500)
-        for _ in range(80):
-            znodes_pb2_grpc.ZnodesStub(channel).Multi(filler, timeout=TIMEOUT)
+        workload.overflow_change_log(cluster)
     eventually(lambda: [driver.gaps for driver in watchers], [[f"{ROOT}/first"]] * len(watchers))
     for driver in watchers:
         driver.gaps.clear()

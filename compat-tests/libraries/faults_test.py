@@ -77,6 +77,30 @@ def test_a_rolling_restart_costs_no_lease(cluster, drivers):
             cluster.restart(index)
 
 
+def test_a_drain_outlasts_the_change_log_and_the_lease_unless_it_is_undone(stack):
+    cluster = stack.enter_context(Cluster(1))
+    drivers = [stack.enter_context(Driver(language, cluster.endpoints)) for language in LANGUAGES]
+
+    def statuses(service):
+        return [instance["status"] for instance in cluster.cli("service", "show", service)["instances"]]
+
+    for driver in drivers:
+        for service in "drained", "resumed":
+            driver("register", service, 0)
+            cluster.cli.run("service", "drain", service, driver.id)
+    # Each lease has been renewed by then.
+    time.sleep(TTL)
+    workload.overflow_change_log(cluster)
+    with frozen(*(driver.process for driver in drivers)):
+        # A pending renewal waits for a tenth of the TTL, and must not report what follows.
+        time.sleep(TTL / 5)
+        for driver in drivers:
+            cluster.cli.run("service", "resume", "resumed", driver.id)
+        workload.close_sessions(cluster)
+    for service, status in ("drained", "draining"), ("resumed", "passing"):
+        eventually(partial(statuses, service), [status] * len(drivers), ignoring=AssertionError)
+
+
 def test_throttled_writes_cost_no_lease(cluster, drivers):
     with history.recording(cluster, drivers), history.throttled(cluster, drivers), losing_nothing(cluster, drivers):
         pass

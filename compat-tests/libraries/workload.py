@@ -12,7 +12,7 @@ from cluster import Cluster
 from driver import SHARDS, Driver
 from polling import TIMEOUT, eventually
 
-from quorate.v1 import ring_pb2, ring_pb2_grpc
+from quorate.v1 import ring_pb2, ring_pb2_grpc, znodes_pb2, znodes_pb2_grpc
 
 KEYS = [f"customer-{number}" for number in range(20)]
 
@@ -63,6 +63,15 @@ def close_sessions(cluster: Cluster) -> None:
     """Ends all sessions and leases. A client may close some of them first."""
     results = [cluster.cli.attempt("session", "close", session) for session in sessions(cluster)]
     assert any(result.returncode == 0 for result in results), results
+
+
+def overflow_change_log(cluster: Cluster) -> None:
+    """Writes more than the 32 MiB that the change log retains."""
+    cluster.cli.run("put", "/filler", "")
+    filler = znodes_pb2.MultiRequest(operations=[{"set_data": {"path": "/filler", "data": bytes(1000)}}] * 500)
+    with grpc.insecure_channel(cluster.endpoints[0]) as channel:
+        for _ in range(80):
+            znodes_pb2_grpc.ZnodesStub(channel).Multi(filler, timeout=TIMEOUT)
 
 
 def holders_of_keys(holders: dict[int, str]) -> list[str]:

@@ -1278,6 +1278,61 @@ func (x *ErrorDetail) GetCause() ErrorCause {
 	return ErrorCause_ERROR_CAUSE_UNSPECIFIED
 }
 
+// What an operator may have changed in a running instance.
+type Adjustments struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The instance's weight.
+	Weight uint32 `protobuf:"varint,1,opt,name=weight,proto3" json:"weight,omitempty"`
+	// Present if the instance is draining. 0 means no deadline.
+	DrainWindowMs *uint32 `protobuf:"varint,2,opt,name=drain_window_ms,json=drainWindowMs,proto3,oneof" json:"drain_window_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Adjustments) Reset() {
+	*x = Adjustments{}
+	mi := &file_quorate_v1_common_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Adjustments) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Adjustments) ProtoMessage() {}
+
+func (x *Adjustments) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_common_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Adjustments.ProtoReflect.Descriptor instead.
+func (*Adjustments) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_common_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *Adjustments) GetWeight() uint32 {
+	if x != nil {
+		return x.Weight
+	}
+	return 0
+}
+
+func (x *Adjustments) GetDrainWindowMs() uint32 {
+	if x != nil && x.DrainWindowMs != nil {
+		return *x.DrainWindowMs
+	}
+	return 0
+}
+
 var File_quorate_v1_common_proto protoreflect.FileDescriptor
 
 const file_quorate_v1_common_proto_rawDesc = "" +
@@ -1351,7 +1406,11 @@ const file_quorate_v1_common_proto_rawDesc = "" +
 	"\x05cause\x18\x06 \x01(\x0e2\x16.quorate.v1.ErrorCauseR\x05causeB\f\n" +
 	"\n" +
 	"_operationB\a\n" +
-	"\x05_zxid*\xe0\x01\n" +
+	"\x05_zxid\"f\n" +
+	"\vAdjustments\x12\x16\n" +
+	"\x06weight\x18\x01 \x01(\rR\x06weight\x12+\n" +
+	"\x0fdrain_window_ms\x18\x02 \x01(\rH\x00R\rdrainWindowMs\x88\x01\x01B\x12\n" +
+	"\x10_drain_window_ms*\xe0\x01\n" +
 	"\n" +
 	"CreateMode\x12\x1a\n" +
 	"\x16CREATE_MODE_PERSISTENT\x10\x00\x12%\n" +
@@ -1427,7 +1486,7 @@ func file_quorate_v1_common_proto_rawDescGZIP() []byte {
 }
 
 var file_quorate_v1_common_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_quorate_v1_common_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_quorate_v1_common_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_quorate_v1_common_proto_goTypes = []any{
 	(CreateMode)(0),        // 0: quorate.v1.CreateMode
 	(WatchKind)(0),         // 1: quorate.v1.WatchKind
@@ -1446,6 +1505,7 @@ var file_quorate_v1_common_proto_goTypes = []any{
 	(*EventValue)(nil),     // 14: quorate.v1.EventValue
 	(*WatchEvent)(nil),     // 15: quorate.v1.WatchEvent
 	(*ErrorDetail)(nil),    // 16: quorate.v1.ErrorDetail
+	(*Adjustments)(nil),    // 17: quorate.v1.Adjustments
 }
 var file_quorate_v1_common_proto_depIdxs = []int32{
 	8,  // 0: quorate.v1.Acl.entries:type_name -> quorate.v1.AclEntry
@@ -1470,13 +1530,14 @@ func file_quorate_v1_common_proto_init() {
 	}
 	file_quorate_v1_common_proto_msgTypes[8].OneofWrappers = []any{}
 	file_quorate_v1_common_proto_msgTypes[10].OneofWrappers = []any{}
+	file_quorate_v1_common_proto_msgTypes[11].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quorate_v1_common_proto_rawDesc), len(file_quorate_v1_common_proto_rawDesc)),
 			NumEnums:      6,
-			NumMessages:   11,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1740,6 +1740,9 @@ type RegisterRequest struct {
 	// first, with `ttl_ms` and one `generation` for the life of the process. The instance then keeps its drain, weight
 	// and reported health. If it was deregistered or replaced, the call fails with NOT_FOUND.
 	Resume bool `protobuf:"varint,6,opt,name=resume,proto3" json:"resume,omitempty"`
+	// With `resume`, the latest `adjustments` from Shards.Renew. They apply if the instance's last change is no longer
+	// in the change log.
+	Adjustments *Adjustments `protobuf:"bytes,7,opt,name=adjustments,proto3" json:"adjustments,omitempty"`
 	// An idempotency key that makes retries safe on any member: a retry returns the lease of the first call. If
 	// a call fails or is cancelled, its lease expires after `ttl_ms`, or immediately if it had no id. Once the
 	// lease has ended, a retry fails with ERROR_KIND_SESSION_EXPIRED: register again with a new id.
@@ -1820,6 +1823,13 @@ func (x *RegisterRequest) GetResume() bool {
 		return x.Resume
 	}
 	return false
+}
+
+func (x *RegisterRequest) GetAdjustments() *Adjustments {
+	if x != nil {
+		return x.Adjustments
+	}
+	return nil
 }
 
 func (x *RegisterRequest) GetRequestId() *RequestId {
@@ -4816,14 +4826,15 @@ const file_quorate_v1_registry_proto_rawDesc = "" +
 	"\tHttpCheck\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\"%\n" +
 	"\tGrpcCheck\x12\x18\n" +
-	"\aservice\x18\x01 \x01(\tR\aservice\"\xc3\x02\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\"\xfe\x02\n" +
 	"\x0fRegisterRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x120\n" +
 	"\binstance\x18\x03 \x01(\v2\x14.quorate.v1.InstanceR\binstance\x12\x15\n" +
 	"\x06ttl_ms\x18\x04 \x01(\rR\x05ttlMs\x12'\n" +
 	"\x05lease\x18\x05 \x01(\v2\x11.quorate.v1.LeaseR\x05lease\x12\x16\n" +
-	"\x06resume\x18\x06 \x01(\bR\x06resume\x124\n" +
+	"\x06resume\x18\x06 \x01(\bR\x06resume\x129\n" +
+	"\vadjustments\x18\a \x01(\v2\x17.quorate.v1.AdjustmentsR\vadjustments\x124\n" +
 	"\n" +
 	"request_id\x18\x0e \x01(\v2\x15.quorate.v1.RequestIdR\trequestId\x128\n" +
 	"\vcredentials\x18\x0f \x03(\v2\x16.quorate.v1.CredentialR\vcredentials\"k\n" +
@@ -5172,9 +5183,10 @@ var file_quorate_v1_registry_proto_goTypes = []any{
 	nil,                          // 63: quorate.v1.InstanceFilter.MetadataEntry
 	nil,                          // 64: quorate.v1.DiscoverResponse.TrafficEntry
 	(*Lease)(nil),                // 65: quorate.v1.Lease
-	(*RequestId)(nil),            // 66: quorate.v1.RequestId
-	(*Credential)(nil),           // 67: quorate.v1.Credential
-	(*Consistency)(nil),          // 68: quorate.v1.Consistency
+	(*Adjustments)(nil),          // 66: quorate.v1.Adjustments
+	(*RequestId)(nil),            // 67: quorate.v1.RequestId
+	(*Credential)(nil),           // 68: quorate.v1.Credential
+	(*Consistency)(nil),          // 69: quorate.v1.Consistency
 }
 var file_quorate_v1_registry_proto_depIdxs = []int32{
 	61, // 0: quorate.v1.Instance.ports:type_name -> quorate.v1.Instance.PortsEntry
@@ -5202,90 +5214,91 @@ var file_quorate_v1_registry_proto_depIdxs = []int32{
 	18, // 22: quorate.v1.HealthCheck.grpc:type_name -> quorate.v1.GrpcCheck
 	6,  // 23: quorate.v1.RegisterRequest.instance:type_name -> quorate.v1.Instance
 	65, // 24: quorate.v1.RegisterRequest.lease:type_name -> quorate.v1.Lease
-	66, // 25: quorate.v1.RegisterRequest.request_id:type_name -> quorate.v1.RequestId
-	67, // 26: quorate.v1.RegisterRequest.credentials:type_name -> quorate.v1.Credential
-	65, // 27: quorate.v1.RegisterResponse.lease:type_name -> quorate.v1.Lease
-	65, // 28: quorate.v1.KeepResponse.lease:type_name -> quorate.v1.Lease
-	65, // 29: quorate.v1.HeartbeatRequest.lease:type_name -> quorate.v1.Lease
-	65, // 30: quorate.v1.DeregisterRequest.lease:type_name -> quorate.v1.Lease
-	66, // 31: quorate.v1.DeregisterRequest.request_id:type_name -> quorate.v1.RequestId
-	67, // 32: quorate.v1.DeregisterRequest.credentials:type_name -> quorate.v1.Credential
-	1,  // 33: quorate.v1.SetModeRequest.mode:type_name -> quorate.v1.Mode
-	66, // 34: quorate.v1.SetModeRequest.request_id:type_name -> quorate.v1.RequestId
-	67, // 35: quorate.v1.SetModeRequest.credentials:type_name -> quorate.v1.Credential
-	68, // 36: quorate.v1.ListServicesRequest.consistency:type_name -> quorate.v1.Consistency
-	67, // 37: quorate.v1.ListServicesRequest.credentials:type_name -> quorate.v1.Credential
-	30, // 38: quorate.v1.ListServicesResponse.services:type_name -> quorate.v1.ServiceSummary
-	63, // 39: quorate.v1.InstanceFilter.metadata:type_name -> quorate.v1.InstanceFilter.MetadataEntry
-	31, // 40: quorate.v1.DiscoverRequest.filter:type_name -> quorate.v1.InstanceFilter
-	68, // 41: quorate.v1.DiscoverRequest.consistency:type_name -> quorate.v1.Consistency
-	67, // 42: quorate.v1.DiscoverRequest.credentials:type_name -> quorate.v1.Credential
-	6,  // 43: quorate.v1.DiscoverResponse.instances:type_name -> quorate.v1.Instance
-	45, // 44: quorate.v1.DiscoverResponse.policy:type_name -> quorate.v1.Policy
-	64, // 45: quorate.v1.DiscoverResponse.traffic:type_name -> quorate.v1.DiscoverResponse.TrafficEntry
-	59, // 46: quorate.v1.DiscoverResponse.warnings:type_name -> quorate.v1.OwnershipWarning
-	31, // 47: quorate.v1.WatchServiceRequest.filter:type_name -> quorate.v1.InstanceFilter
-	67, // 48: quorate.v1.WatchServiceRequest.credentials:type_name -> quorate.v1.Credential
-	6,  // 49: quorate.v1.WatchServiceResponse.put:type_name -> quorate.v1.Instance
-	45, // 50: quorate.v1.WatchServiceResponse.policy:type_name -> quorate.v1.Policy
-	43, // 51: quorate.v1.ReportRequest.reports:type_name -> quorate.v1.InstanceReport
-	67, // 52: quorate.v1.ReportRequest.credentials:type_name -> quorate.v1.Credential
-	0,  // 53: quorate.v1.ReportCheckRequest.health:type_name -> quorate.v1.Health
-	67, // 54: quorate.v1.ReportCheckRequest.credentials:type_name -> quorate.v1.Credential
-	67, // 55: quorate.v1.ReportDemandRequest.credentials:type_name -> quorate.v1.Credential
-	0,  // 56: quorate.v1.InstanceReport.health:type_name -> quorate.v1.Health
-	3,  // 57: quorate.v1.Policy.balancing:type_name -> quorate.v1.Balancing
-	49, // 58: quorate.v1.Policy.split:type_name -> quorate.v1.TrafficSplit
-	50, // 59: quorate.v1.Policy.rate_limit:type_name -> quorate.v1.RateLimit
-	51, // 60: quorate.v1.Policy.circuit_breaker:type_name -> quorate.v1.CircuitBreaker
-	52, // 61: quorate.v1.Policy.retry_budget:type_name -> quorate.v1.RetryBudget
-	53, // 62: quorate.v1.Policy.outlier:type_name -> quorate.v1.OutlierEjection
-	46, // 63: quorate.v1.Policy.routes:type_name -> quorate.v1.RouteList
-	58, // 64: quorate.v1.Policy.keys:type_name -> quorate.v1.KeyOptions
-	60, // 65: quorate.v1.Policy.identity:type_name -> quorate.v1.ServiceIdentity
-	47, // 66: quorate.v1.RouteList.routes:type_name -> quorate.v1.Route
-	48, // 67: quorate.v1.Route.headers:type_name -> quorate.v1.HeaderMatch
-	49, // 68: quorate.v1.Route.split:type_name -> quorate.v1.TrafficSplit
-	68, // 69: quorate.v1.GetPolicyRequest.consistency:type_name -> quorate.v1.Consistency
-	67, // 70: quorate.v1.GetPolicyRequest.credentials:type_name -> quorate.v1.Credential
-	45, // 71: quorate.v1.GetPolicyResponse.policy:type_name -> quorate.v1.Policy
-	59, // 72: quorate.v1.GetPolicyResponse.warnings:type_name -> quorate.v1.OwnershipWarning
-	45, // 73: quorate.v1.SetPolicyRequest.policy:type_name -> quorate.v1.Policy
-	67, // 74: quorate.v1.SetPolicyRequest.credentials:type_name -> quorate.v1.Credential
-	4,  // 75: quorate.v1.KeyOptions.ring_key:type_name -> quorate.v1.RingKey
-	19, // 76: quorate.v1.Registry.Register:input_type -> quorate.v1.RegisterRequest
-	19, // 77: quorate.v1.Registry.Keep:input_type -> quorate.v1.RegisterRequest
-	22, // 78: quorate.v1.Registry.Heartbeat:input_type -> quorate.v1.HeartbeatRequest
-	24, // 79: quorate.v1.Registry.Deregister:input_type -> quorate.v1.DeregisterRequest
-	26, // 80: quorate.v1.Registry.SetMode:input_type -> quorate.v1.SetModeRequest
-	28, // 81: quorate.v1.Registry.ListServices:input_type -> quorate.v1.ListServicesRequest
-	32, // 82: quorate.v1.Registry.Discover:input_type -> quorate.v1.DiscoverRequest
-	34, // 83: quorate.v1.Registry.WatchService:input_type -> quorate.v1.WatchServiceRequest
-	36, // 84: quorate.v1.Registry.Report:input_type -> quorate.v1.ReportRequest
-	37, // 85: quorate.v1.Registry.ReportCheck:input_type -> quorate.v1.ReportCheckRequest
-	39, // 86: quorate.v1.Registry.GetFeatures:input_type -> quorate.v1.GetFeaturesRequest
-	41, // 87: quorate.v1.Registry.ReportDemand:input_type -> quorate.v1.ReportDemandRequest
-	54, // 88: quorate.v1.Registry.GetPolicy:input_type -> quorate.v1.GetPolicyRequest
-	56, // 89: quorate.v1.Registry.SetPolicy:input_type -> quorate.v1.SetPolicyRequest
-	20, // 90: quorate.v1.Registry.Register:output_type -> quorate.v1.RegisterResponse
-	21, // 91: quorate.v1.Registry.Keep:output_type -> quorate.v1.KeepResponse
-	23, // 92: quorate.v1.Registry.Heartbeat:output_type -> quorate.v1.HeartbeatResponse
-	25, // 93: quorate.v1.Registry.Deregister:output_type -> quorate.v1.DeregisterResponse
-	27, // 94: quorate.v1.Registry.SetMode:output_type -> quorate.v1.SetModeResponse
-	29, // 95: quorate.v1.Registry.ListServices:output_type -> quorate.v1.ListServicesResponse
-	33, // 96: quorate.v1.Registry.Discover:output_type -> quorate.v1.DiscoverResponse
-	35, // 97: quorate.v1.Registry.WatchService:output_type -> quorate.v1.WatchServiceResponse
-	44, // 98: quorate.v1.Registry.Report:output_type -> quorate.v1.ReportResponse
-	38, // 99: quorate.v1.Registry.ReportCheck:output_type -> quorate.v1.ReportCheckResponse
-	40, // 100: quorate.v1.Registry.GetFeatures:output_type -> quorate.v1.GetFeaturesResponse
-	42, // 101: quorate.v1.Registry.ReportDemand:output_type -> quorate.v1.ReportDemandResponse
-	55, // 102: quorate.v1.Registry.GetPolicy:output_type -> quorate.v1.GetPolicyResponse
-	57, // 103: quorate.v1.Registry.SetPolicy:output_type -> quorate.v1.SetPolicyResponse
-	90, // [90:104] is the sub-list for method output_type
-	76, // [76:90] is the sub-list for method input_type
-	76, // [76:76] is the sub-list for extension type_name
-	76, // [76:76] is the sub-list for extension extendee
-	0,  // [0:76] is the sub-list for field type_name
+	66, // 25: quorate.v1.RegisterRequest.adjustments:type_name -> quorate.v1.Adjustments
+	67, // 26: quorate.v1.RegisterRequest.request_id:type_name -> quorate.v1.RequestId
+	68, // 27: quorate.v1.RegisterRequest.credentials:type_name -> quorate.v1.Credential
+	65, // 28: quorate.v1.RegisterResponse.lease:type_name -> quorate.v1.Lease
+	65, // 29: quorate.v1.KeepResponse.lease:type_name -> quorate.v1.Lease
+	65, // 30: quorate.v1.HeartbeatRequest.lease:type_name -> quorate.v1.Lease
+	65, // 31: quorate.v1.DeregisterRequest.lease:type_name -> quorate.v1.Lease
+	67, // 32: quorate.v1.DeregisterRequest.request_id:type_name -> quorate.v1.RequestId
+	68, // 33: quorate.v1.DeregisterRequest.credentials:type_name -> quorate.v1.Credential
+	1,  // 34: quorate.v1.SetModeRequest.mode:type_name -> quorate.v1.Mode
+	67, // 35: quorate.v1.SetModeRequest.request_id:type_name -> quorate.v1.RequestId
+	68, // 36: quorate.v1.SetModeRequest.credentials:type_name -> quorate.v1.Credential
+	69, // 37: quorate.v1.ListServicesRequest.consistency:type_name -> quorate.v1.Consistency
+	68, // 38: quorate.v1.ListServicesRequest.credentials:type_name -> quorate.v1.Credential
+	30, // 39: quorate.v1.ListServicesResponse.services:type_name -> quorate.v1.ServiceSummary
+	63, // 40: quorate.v1.InstanceFilter.metadata:type_name -> quorate.v1.InstanceFilter.MetadataEntry
+	31, // 41: quorate.v1.DiscoverRequest.filter:type_name -> quorate.v1.InstanceFilter
+	69, // 42: quorate.v1.DiscoverRequest.consistency:type_name -> quorate.v1.Consistency
+	68, // 43: quorate.v1.DiscoverRequest.credentials:type_name -> quorate.v1.Credential
+	6,  // 44: quorate.v1.DiscoverResponse.instances:type_name -> quorate.v1.Instance
+	45, // 45: quorate.v1.DiscoverResponse.policy:type_name -> quorate.v1.Policy
+	64, // 46: quorate.v1.DiscoverResponse.traffic:type_name -> quorate.v1.DiscoverResponse.TrafficEntry
+	59, // 47: quorate.v1.DiscoverResponse.warnings:type_name -> quorate.v1.OwnershipWarning
+	31, // 48: quorate.v1.WatchServiceRequest.filter:type_name -> quorate.v1.InstanceFilter
+	68, // 49: quorate.v1.WatchServiceRequest.credentials:type_name -> quorate.v1.Credential
+	6,  // 50: quorate.v1.WatchServiceResponse.put:type_name -> quorate.v1.Instance
+	45, // 51: quorate.v1.WatchServiceResponse.policy:type_name -> quorate.v1.Policy
+	43, // 52: quorate.v1.ReportRequest.reports:type_name -> quorate.v1.InstanceReport
+	68, // 53: quorate.v1.ReportRequest.credentials:type_name -> quorate.v1.Credential
+	0,  // 54: quorate.v1.ReportCheckRequest.health:type_name -> quorate.v1.Health
+	68, // 55: quorate.v1.ReportCheckRequest.credentials:type_name -> quorate.v1.Credential
+	68, // 56: quorate.v1.ReportDemandRequest.credentials:type_name -> quorate.v1.Credential
+	0,  // 57: quorate.v1.InstanceReport.health:type_name -> quorate.v1.Health
+	3,  // 58: quorate.v1.Policy.balancing:type_name -> quorate.v1.Balancing
+	49, // 59: quorate.v1.Policy.split:type_name -> quorate.v1.TrafficSplit
+	50, // 60: quorate.v1.Policy.rate_limit:type_name -> quorate.v1.RateLimit
+	51, // 61: quorate.v1.Policy.circuit_breaker:type_name -> quorate.v1.CircuitBreaker
+	52, // 62: quorate.v1.Policy.retry_budget:type_name -> quorate.v1.RetryBudget
+	53, // 63: quorate.v1.Policy.outlier:type_name -> quorate.v1.OutlierEjection
+	46, // 64: quorate.v1.Policy.routes:type_name -> quorate.v1.RouteList
+	58, // 65: quorate.v1.Policy.keys:type_name -> quorate.v1.KeyOptions
+	60, // 66: quorate.v1.Policy.identity:type_name -> quorate.v1.ServiceIdentity
+	47, // 67: quorate.v1.RouteList.routes:type_name -> quorate.v1.Route
+	48, // 68: quorate.v1.Route.headers:type_name -> quorate.v1.HeaderMatch
+	49, // 69: quorate.v1.Route.split:type_name -> quorate.v1.TrafficSplit
+	69, // 70: quorate.v1.GetPolicyRequest.consistency:type_name -> quorate.v1.Consistency
+	68, // 71: quorate.v1.GetPolicyRequest.credentials:type_name -> quorate.v1.Credential
+	45, // 72: quorate.v1.GetPolicyResponse.policy:type_name -> quorate.v1.Policy
+	59, // 73: quorate.v1.GetPolicyResponse.warnings:type_name -> quorate.v1.OwnershipWarning
+	45, // 74: quorate.v1.SetPolicyRequest.policy:type_name -> quorate.v1.Policy
+	68, // 75: quorate.v1.SetPolicyRequest.credentials:type_name -> quorate.v1.Credential
+	4,  // 76: quorate.v1.KeyOptions.ring_key:type_name -> quorate.v1.RingKey
+	19, // 77: quorate.v1.Registry.Register:input_type -> quorate.v1.RegisterRequest
+	19, // 78: quorate.v1.Registry.Keep:input_type -> quorate.v1.RegisterRequest
+	22, // 79: quorate.v1.Registry.Heartbeat:input_type -> quorate.v1.HeartbeatRequest
+	24, // 80: quorate.v1.Registry.Deregister:input_type -> quorate.v1.DeregisterRequest
+	26, // 81: quorate.v1.Registry.SetMode:input_type -> quorate.v1.SetModeRequest
+	28, // 82: quorate.v1.Registry.ListServices:input_type -> quorate.v1.ListServicesRequest
+	32, // 83: quorate.v1.Registry.Discover:input_type -> quorate.v1.DiscoverRequest
+	34, // 84: quorate.v1.Registry.WatchService:input_type -> quorate.v1.WatchServiceRequest
+	36, // 85: quorate.v1.Registry.Report:input_type -> quorate.v1.ReportRequest
+	37, // 86: quorate.v1.Registry.ReportCheck:input_type -> quorate.v1.ReportCheckRequest
+	39, // 87: quorate.v1.Registry.GetFeatures:input_type -> quorate.v1.GetFeaturesRequest
+	41, // 88: quorate.v1.Registry.ReportDemand:input_type -> quorate.v1.ReportDemandRequest
+	54, // 89: quorate.v1.Registry.GetPolicy:input_type -> quorate.v1.GetPolicyRequest
+	56, // 90: quorate.v1.Registry.SetPolicy:input_type -> quorate.v1.SetPolicyRequest
+	20, // 91: quorate.v1.Registry.Register:output_type -> quorate.v1.RegisterResponse
+	21, // 92: quorate.v1.Registry.Keep:output_type -> quorate.v1.KeepResponse
+	23, // 93: quorate.v1.Registry.Heartbeat:output_type -> quorate.v1.HeartbeatResponse
+	25, // 94: quorate.v1.Registry.Deregister:output_type -> quorate.v1.DeregisterResponse
+	27, // 95: quorate.v1.Registry.SetMode:output_type -> quorate.v1.SetModeResponse
+	29, // 96: quorate.v1.Registry.ListServices:output_type -> quorate.v1.ListServicesResponse
+	33, // 97: quorate.v1.Registry.Discover:output_type -> quorate.v1.DiscoverResponse
+	35, // 98: quorate.v1.Registry.WatchService:output_type -> quorate.v1.WatchServiceResponse
+	44, // 99: quorate.v1.Registry.Report:output_type -> quorate.v1.ReportResponse
+	38, // 100: quorate.v1.Registry.ReportCheck:output_type -> quorate.v1.ReportCheckResponse
+	40, // 101: quorate.v1.Registry.GetFeatures:output_type -> quorate.v1.GetFeaturesResponse
+	42, // 102: quorate.v1.Registry.ReportDemand:output_type -> quorate.v1.ReportDemandResponse
+	55, // 103: quorate.v1.Registry.GetPolicy:output_type -> quorate.v1.GetPolicyResponse
+	57, // 104: quorate.v1.Registry.SetPolicy:output_type -> quorate.v1.SetPolicyResponse
+	91, // [91:105] is the sub-list for method output_type
+	77, // [77:91] is the sub-list for method input_type
+	77, // [77:77] is the sub-list for extension type_name
+	77, // [77:77] is the sub-list for extension extendee
+	0,  // [0:77] is the sub-list for field type_name
 }
 
 func init() { file_quorate_v1_registry_proto_init() }

@@ -279,7 +279,9 @@ type RenewResponse struct {
 	// A hash of `registered`, `locks` and `shards`.
 	Digest uint64 `protobuf:"fixed64,5,opt,name=digest,proto3" json:"digest,omitempty"`
 	// Why the instance gets no further shards for now, such as a quota. For logs.
-	Warning       string `protobuf:"bytes,6,opt,name=warning,proto3" json:"warning,omitempty"`
+	Warning string `protobuf:"bytes,6,opt,name=warning,proto3" json:"warning,omitempty"`
+	// Present if the lease's node is an instance. Pass the latest to Registry.Register after the lease has ended.
+	Adjustments   *Adjustments `protobuf:"bytes,7,opt,name=adjustments,proto3" json:"adjustments,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -354,6 +356,13 @@ func (x *RenewResponse) GetWarning() string {
 		return x.Warning
 	}
 	return ""
+}
+
+func (x *RenewResponse) GetAdjustments() *Adjustments {
+	if x != nil {
+		return x.Adjustments
+	}
+	return nil
 }
 
 // The request for Shards.Watch.
@@ -560,7 +569,7 @@ const file_quorate_v1_shards_proto_rawDesc = "" +
 	"\fknown_digest\x18\x06 \x01(\x06R\vknownDigest\x12\x17\n" +
 	"\await_ms\x18\a \x01(\rR\x06waitMs\x122\n" +
 	"\x15revocation_timeout_ms\x18\b \x01(\rR\x13revocationTimeoutMs\x128\n" +
-	"\vcredentials\x18\x0f \x03(\v2\x16.quorate.v1.CredentialR\vcredentials\"\xa2\x02\n" +
+	"\vcredentials\x18\x0f \x03(\v2\x16.quorate.v1.CredentialR\vcredentials\"\xdd\x02\n" +
 	"\rRenewResponse\x12\x19\n" +
 	"\bvalid_ms\x18\x01 \x01(\rR\avalidMs\x12\x1e\n" +
 	"\n" +
@@ -569,7 +578,8 @@ const file_quorate_v1_shards_proto_rawDesc = "" +
 	"\x05locks\x18\x03 \x03(\v2$.quorate.v1.RenewResponse.LocksEntryR\x05locks\x12.\n" +
 	"\x06shards\x18\x04 \x03(\v2\x16.quorate.v1.ShardGrantR\x06shards\x12\x16\n" +
 	"\x06digest\x18\x05 \x01(\x06R\x06digest\x12\x18\n" +
-	"\awarning\x18\x06 \x01(\tR\awarning\x1a8\n" +
+	"\awarning\x18\x06 \x01(\tR\awarning\x129\n" +
+	"\vadjustments\x18\a \x01(\v2\x17.quorate.v1.AdjustmentsR\vadjustments\x1a8\n" +
 	"\n" +
 	"LocksEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -620,6 +630,7 @@ var file_quorate_v1_shards_proto_goTypes = []any{
 	nil,                         // 7: quorate.v1.RenewResponse.LocksEntry
 	(*Lease)(nil),               // 8: quorate.v1.Lease
 	(*Credential)(nil),          // 9: quorate.v1.Credential
+	(*Adjustments)(nil),         // 10: quorate.v1.Adjustments
 }
 var file_quorate_v1_shards_proto_depIdxs = []int32{
 	8,  // 0: quorate.v1.RenewRequest.lease:type_name -> quorate.v1.Lease
@@ -629,17 +640,18 @@ var file_quorate_v1_shards_proto_depIdxs = []int32{
 	9,  // 4: quorate.v1.RenewRequest.credentials:type_name -> quorate.v1.Credential
 	7,  // 5: quorate.v1.RenewResponse.locks:type_name -> quorate.v1.RenewResponse.LocksEntry
 	1,  // 6: quorate.v1.RenewResponse.shards:type_name -> quorate.v1.ShardGrant
-	9,  // 7: quorate.v1.WatchShardsRequest.credentials:type_name -> quorate.v1.Credential
-	6,  // 8: quorate.v1.WatchShardsResponse.routes:type_name -> quorate.v1.ShardRoute
-	2,  // 9: quorate.v1.Shards.Renew:input_type -> quorate.v1.RenewRequest
-	4,  // 10: quorate.v1.Shards.Watch:input_type -> quorate.v1.WatchShardsRequest
-	3,  // 11: quorate.v1.Shards.Renew:output_type -> quorate.v1.RenewResponse
-	5,  // 12: quorate.v1.Shards.Watch:output_type -> quorate.v1.WatchShardsResponse
-	11, // [11:13] is the sub-list for method output_type
-	9,  // [9:11] is the sub-list for method input_type
-	9,  // [9:9] is the sub-list for extension type_name
-	9,  // [9:9] is the sub-list for extension extendee
-	0,  // [0:9] is the sub-list for field type_name
+	10, // 7: quorate.v1.RenewResponse.adjustments:type_name -> quorate.v1.Adjustments
+	9,  // 8: quorate.v1.WatchShardsRequest.credentials:type_name -> quorate.v1.Credential
+	6,  // 9: quorate.v1.WatchShardsResponse.routes:type_name -> quorate.v1.ShardRoute
+	2,  // 10: quorate.v1.Shards.Renew:input_type -> quorate.v1.RenewRequest
+	4,  // 11: quorate.v1.Shards.Watch:input_type -> quorate.v1.WatchShardsRequest
+	3,  // 12: quorate.v1.Shards.Renew:output_type -> quorate.v1.RenewResponse
+	5,  // 13: quorate.v1.Shards.Watch:output_type -> quorate.v1.WatchShardsResponse
+	12, // [12:14] is the sub-list for method output_type
+	10, // [10:12] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_quorate_v1_shards_proto_init() }

@@ -20,6 +20,7 @@ use quorate_runtime::rate_limit::{Rate, RateLimiter};
 use crate::admission::{check_acceptable, check_supported, wait_first_upgrade};
 use crate::leases::LeaseSessions;
 use crate::resumption;
+pub use crate::resumption::Adjustments;
 use crate::writer::Writer;
 
 /// How often one instance may register. Further registrations are rejected with `Throttled`.
@@ -38,6 +39,8 @@ pub enum Lifetime {
         ttl_ms: u32,
         /// Whether the instance continues an earlier registration of the same generation, whose lease has ended.
         resumes: bool,
+        /// What the process has last seen of that registration.
+        adjustments: Option<Adjustments>,
     },
     /// The instance is tied to an existing session.
     Shared {
@@ -111,6 +114,13 @@ impl Registrar {
     ) -> Result<Registered, Error> {
         instance.normalize_address()?;
         registration::validate(&instance)?;
+        let last_seen = match lifetime {
+            Lifetime::Leased { adjustments, .. } => adjustments,
+            Lifetime::Persistent | Lifetime::Shared { .. } => None,
+        };
+        if let Some(adjustments) = last_seen {
+            adjustments.validate(&instance)?;
+        }
         self.writer.coordinator.limits().check_targets.check(&instance)?;
         // A caller without permission is rejected later, and must not use up the instance's registrations.
         let path = service.instance_path(&instance.id);
@@ -163,7 +173,7 @@ impl Registrar {
             }
         };
         if carries_over {
-            resumption::carry_over(&self.writer, service, &mut instance)?;
+            resumption::carry_over(&self.writer, service, &mut instance, last_seen)?;
         }
         let register = Register {
             service,

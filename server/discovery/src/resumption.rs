@@ -1,17 +1,52 @@
 //! Carries an operator's decisions over to the registration that a process makes after its lease has ended.
 //!
-//! The registration's node is gone by then, so the change log is the only record. As in the SDK, each such
-//! registration has a second ephemeral node: an expiry deletes both at once, and a deregistration only the instance's.
+//! The registration's node is gone by then. The change log has its recent changes, and the process brings the older ones.
+//! As in the SDK, each such registration has a second ephemeral node: an expiry deletes both at once, and a
+//! deregistration only the instance's.
 
 use quorate_core::error::Error;
 use quorate_core::id::SessionId;
 use quorate_core::registry::layout::{RegistryPath, classify};
-use quorate_core::registry::{Instance, Mode, ServiceName};
+use quorate_core::registry::{Instance, Mode, ServiceName, registration};
 use quorate_core::tree::path::parent;
 use quorate_core::watches::change::{Change, ChangeKind, Value};
 
 use crate::registrar::removed;
 use crate::writer::Writer;
+
+/// What an operator may have changed in a running instance. Maintenance is left out, because it has a node of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Adjustments {
+    /// The instance's weight.
+    pub weight: u32,
+    /// The window of its drain, if it is draining.
+    pub drain_window_ms: Option<u32>,
+}
+
+impl Adjustments {
+    pub(crate) fn of(instance: &Instance) -> Adjustments {
+        let drain_window_ms = match instance.mode {
+            Mode::Draining { window_ms } => Some(window_ms),
+            Mode::Serving | Mode::Maintenance => None,
+        };
+        Adjustments { weight: instance.weight, drain_window_ms }
+    }
+
+    /// Checks that `instance` would still be valid with these adjustments.
+    pub(crate) fn validate(self, instance: &Instance) -> Result<(), Error> {
+        let mut adjusted = instance.clone();
+        self.apply(&mut adjusted);
+        registration::validate(&adjusted)
+            .map_err(|error| Error::new(error.kind, format!("adjustments: {}", error.detail)))
+    }
+
+    fn apply(self, instance: &mut Instance) {
+        instance.weight = self.weight;
+        if let Some(window_ms) = self.drain_window_ms {
+            instance.set_mode(Mode::Draining { window_ms }, "");
+        }
+    }
+}
 
 /// Returns the path of a registration's second node. The generation identifies the process.
 pub(crate) fn marker_path(service: &ServiceName, session: SessionId, instance: &Instance) -> String {
@@ -30,6 +65,7 @@ pub(crate) fn has_history(writer: &Writer, service: &ServiceName, id: &str) -> b
 }
 
 /// Gives `instance` the drain, weight and reported health of the same process's previous registration, if it had one.
+/// The change log takes precedence over what the process has `last_seen`, because it also covers the outage.
 ///
 /// # Errors
 /// `NoNode` if that registration was deregistered or replaced.
@@ -37,9 +73,12 @@ pub(crate) fn carry_over(
     writer: &Writer,
     service: &ServiceName,
     instance: &mut Instance,
+    last_seen: Option<Adjustments>,
 ) -> Result<(), Error> {
     if let Some(previous) = previous_record(writer, service, instance)? {
         inherit(instance, &previous);
+    } else if let Some(adjustments) = last_seen {
+        adjustments.apply(instance);
     }
     Ok(())
 }
@@ -78,11 +117,7 @@ fn record(change: &Change) -> Option<Instance> {
 }
 
 fn inherit(instance: &mut Instance, previous: &Instance) {
-    instance.weight = previous.weight;
-    // Maintenance has a node of its own, and may have been ended since.
-    if matches!(previous.mode, Mode::Draining { .. }) {
-        instance.set_mode(previous.mode, "");
-    }
+    Adjustments::of(previous).apply(instance);
     // Checks decide the health of an instance that has them.
     if !instance.has_checks() && !previous.has_checks() {
         instance.health = previous.health;

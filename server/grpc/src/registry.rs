@@ -13,7 +13,7 @@ use quorate_core::registry::{Filter, Instance, KeyOptions, Service, ServiceIdent
 use quorate_discovery::checks::CheckResult;
 use quorate_discovery::leases::{Granted, Lease};
 use quorate_discovery::policies::{Expected, PolicyParts};
-use quorate_discovery::registrar::{Inheritance, Lifetime, Registered, removed};
+use quorate_discovery::registrar::{Adjustments, Inheritance, Lifetime, Registered, removed};
 use quorate_discovery::reports::Report;
 use quorate_discovery::{Directory, Discovery};
 use quorate_proto::convert::consistency_or_default;
@@ -57,13 +57,16 @@ impl RegistryService {
             return Err(to_status(reserved_key_error(key)));
         }
         let instance = Instance::try_from(instance).map_err(to_status)?;
+        let adjustments = message
+            .adjustments
+            .map(|wire| Adjustments { weight: wire.weight, drain_window_ms: wire.drain_window_ms });
         let lifetime = match (&message.lease, message.ttl_ms) {
             (Some(lease), _) => {
                 let (session, password) = leases::key(Some(lease)).map_err(to_status)?;
                 Lifetime::Shared { session, password }
             }
             (None, 0) => Lifetime::Persistent,
-            (None, ttl_ms) => Lifetime::Leased { ttl_ms, resumes: message.resume },
+            (None, ttl_ms) => Lifetime::Leased { ttl_ms, resumes: message.resume, adjustments },
         };
         if message.resume && instance.generation == 0 {
             return Err(to_status(Error::bad_arguments(

@@ -46,6 +46,9 @@ impl v1::shards_server::Shards for ShardsService {
             shards: grants.collect(),
             locks: holdings.locks.into_iter().map(|(path, token)| (path, token.0)).collect(),
             warning: holdings.warning.unwrap_or_default(),
+            adjustments: holdings
+                .adjustments
+                .map(|own| v1::Adjustments { weight: own.weight, drain_window_ms: own.drain_window_ms }),
         }))
     }
 

@@ -224,6 +224,16 @@ pub struct ErrorDetail {
     #[prost(enumeration = "ErrorCause", tag = "6")]
     pub cause: i32,
 }
+/// What an operator may have changed in a running instance.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Adjustments {
+    /// The instance's weight.
+    #[prost(uint32, tag = "1")]
+    pub weight: u32,
+    /// Present if the instance is draining. 0 means no deadline.
+    #[prost(uint32, optional, tag = "2")]
+    pub drain_window_ms: ::core::option::Option<u32>,
+}
 /// The kind of node to create. The name of a sequential node gets its parent's create counter as a ten-digit
 /// suffix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -5013,6 +5023,10 @@ pub struct RegisterRequest {
     /// and reported health. If it was deregistered or replaced, the call fails with NOT_FOUND.
     #[prost(bool, tag = "6")]
     pub resume: bool,
+    /// With `resume`, the latest `adjustments` from Shards.Renew. They apply if the instance's last change is no longer
+    /// in the change log.
+    #[prost(message, optional, tag = "7")]
+    pub adjustments: ::core::option::Option<Adjustments>,
     /// An idempotency key that makes retries safe on any member: a retry returns the lease of the first call. If
     /// a call fails or is cancelled, its lease expires after `ttl_ms`, or immediately if it had no id. Once the
     /// lease has ended, a retry fails with ERROR_KIND_SESSION_EXPIRED: register again with a new id.
@@ -6879,6 +6893,9 @@ pub struct RenewResponse {
     /// Why the instance gets no further shards for now, such as a quota. For logs.
     #[prost(string, tag = "6")]
     pub warning: ::prost::alloc::string::String,
+    /// Present if the lease's node is an instance. Pass the latest to Registry.Register after the lease has ended.
+    #[prost(message, optional, tag = "7")]
+    pub adjustments: ::core::option::Option<Adjustments>,
 }
 /// The request for Shards.Watch.
 #[derive(Clone, PartialEq, ::prost::Message)]

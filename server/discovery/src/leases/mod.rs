@@ -27,7 +27,7 @@ use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, Zxid};
 use quorate_core::operations::command::queue_number;
 use quorate_core::operations::request::WatchId;
-use quorate_core::registry::layout::ROOT;
+use quorate_core::registry::layout::{ROOT, RegistryPath, classify};
 use quorate_core::ring::hash_key;
 use quorate_core::tree::path::last_name;
 use quorate_core::tree::znode::Stat;
@@ -44,6 +44,7 @@ pub use self::shards::{ShardGrant, ShardReport};
 
 use self::shards::ShardTaker;
 use crate::restore_grace::GRACE;
+use crate::resumption::Adjustments;
 use crate::{Discovery, resumption};
 
 /// The steps that a call takes even without time to wait: enough to declare the shards, join and claim.
@@ -92,6 +93,8 @@ pub struct Holdings {
     pub shards: Vec<ShardGrant>,
     /// Why the instance gets no further shards for now.
     pub warning: Option<String>,
+    /// What the instance should bring if it has to register again.
+    pub adjustments: Option<Adjustments>,
 }
 
 impl Holdings {
@@ -182,6 +185,7 @@ impl Lease<'_> {
                 .warning
                 .get_or_insert_with(|| format!("locks and shards move only at each renewal: {shortage}"));
         }
+        holdings.adjustments = self.adjustments(&renewal.path);
         // An expiry during the wait must not look like a deregistration.
         self.authenticate().await?;
         Ok(holdings)
@@ -233,6 +237,13 @@ impl Lease<'_> {
 
     fn owns(&self, path: &str) -> bool {
         self.discovery.directory().stat(path).is_some_and(|stat| stat.ephemeral_owner == self.session)
+    }
+
+    fn adjustments(&self, path: &str) -> Option<Adjustments> {
+        let RegistryPath::Instance(name, id) = classify(path) else { return None };
+        let service = self.discovery.directory().service(&name);
+        let own = service.entry(id).filter(|entry| entry.owner == self.session)?;
+        Some(Adjustments::of(&own.instance))
     }
 
     fn nodes(&self) -> Vec<(String, Stat)> {

@@ -4,6 +4,7 @@ import java.lang.System.Logger.Level;
 import java.time.Duration;
 import java.util.Optional;
 import quorate.client.QuorateException.Kind;
+import quorate.client.v1.Adjustments;
 import quorate.client.v1.DeregisterRequest;
 import quorate.client.v1.Instance;
 import quorate.client.v1.InstanceReport;
@@ -24,6 +25,8 @@ final class Registrar {
   /** Null between two leases. */
   private volatile Renewer renewer;
   private volatile boolean isRegistered;
+  /** An operator's drain and weight, for the next lease. Null unless the last renewal had them. */
+  private Adjustments adjustments;
   private boolean isLeaving;
   private boolean isDraining;
   private boolean mayHaveOrphan;
@@ -61,6 +64,9 @@ final class Registrar {
         .setInstance(instance)
         .setTtlMs((int) calls.ttl.toMillis())
         .setResume(task.established.isDone() || !Generations.wasClosed(name, instance.build()));
+    if (adjustments != null) {
+      request.setAdjustments(adjustments);
+    }
     var call = calls.write(
         RegistryGrpc.getRegisterMethod(), id -> request.setRequestId(id).build(), Waits.after(calls.timeout));
     call.onHindered = task::interrupted;
@@ -143,6 +149,7 @@ final class Registrar {
 
   private void onRenewed(RenewResponse held, boolean followsDrain) {
     isRegistered = held.getRegistered();
+    adjustments = held.hasAdjustments() ? held.getAdjustments() : null;
     shards.update(held, renewer);
     task.succeeded();
     if (held.getShardsCount() == 0 && followsDrain) {
