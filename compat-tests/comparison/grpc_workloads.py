@@ -98,6 +98,10 @@ class Nodes(GrpcWorkload):
 class Locks(GrpcWorkload):
     steps_per_round = 600
 
+    def state(self) -> Outcome:
+        # A contender that came and went within one call still changes the names of later ones.
+        return super().state() | {"child_versions": self.member.child_versions()}
+
     def calls(self, chance: Random, data: bytes, lease: int) -> list[tuple[int, Call]]:
         lock: dict[str, Any] = {"path": HOME + chance.choices(["/a", "/b/c", "/a/"], [14, 5, 1])[0]}
         contender = lock | {"ttl_ms": TTL_MS}

@@ -115,6 +115,10 @@ class Member:
         """Returns the data of the nodes in the team's subtree, by path."""
         return {node.path: node.data for node in self.admin("Znodes.Scan", path=HOME, with_data=True).nodes}
 
+    def child_versions(self) -> dict[str, int]:
+        """Returns how often the children of each node in the team's subtree have changed."""
+        return {node.path: node.stat.cversion for node in self.admin("Znodes.Scan", path=HOME).nodes}
+
     def usage(self) -> dict[str, int]:
         quotas = self.admin("Cluster.ListQuotas").quotas
         used = {quota.kind: quota.used for quota in quotas if quota.path == f"team:{TEAM}"}

@@ -27,13 +27,17 @@ class ZooKeeper(Workload):
         member.stack.callback(self.disconnect)
 
     def steps(self, chance: Random) -> Iterator[Step]:
+        had_wrong_token = False
         for _ in range(100):
             action = chance.choices(["request", "connect", "delete", "budget"], [20, 2, 1, 1])[0]
             if action == "connect" or not self.connection:
                 kind = chance.choice(["new", "resumed"]) if self.session[0] else "new"
                 other = chance.choice(list(self.member.tokens))
                 callers = chance.choice([["team"], ["team"], [other], [other, "team"]])
-                yield Step(f"login ({kind} session, {', '.join(callers)})", "", methodcaller("log_in", kind, callers))
+                had_wrong_token = had_wrong_token and kind == "resumed"
+                situation = f"{kind} session after a wrong token" if had_wrong_token else f"{kind} session"
+                yield Step(f"login ({situation}, {', '.join(callers)})", "", methodcaller("log_in", kind, callers))
+                had_wrong_token = had_wrong_token or "truncated" in callers
             elif action == "delete":
                 yield self.deletion_step(chance)
             elif action == "budget":
