@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
 	"quorate.invalid/quorate"
@@ -36,6 +37,7 @@ type fleet struct {
 	clients       []*quorate.Client
 	registrations []*quorate.Registration
 	updates       atomic.Int64
+	grants        atomic.Int64
 	lastTerm      uint64
 	report        fleetReport
 }
@@ -129,7 +131,8 @@ func (f *fleet) start(ctx context.Context) error {
 	if f.options.Observers > 0 {
 		members = members[memberCount:]
 	}
-	config := libraryConfig(members, observeRoutes(func(proto.Message) { f.updates.Add(1) }))
+	countUpdates := observeRoutes(func(proto.Message) { f.updates.Add(1) })
+	config := libraryConfig(members, countUpdates, grpc.WithChainUnaryInterceptor(f.countGrants))
 	config.TTL = time.Duration(f.options.TTL) * time.Second
 	f.clients = make([]*quorate.Client, f.options.Clients)
 	f.registrations = make([]*quorate.Registration, f.options.Instances)
@@ -154,6 +157,19 @@ func (f *fleet) start(ctx context.Context) error {
 	}
 	sleep(ctx, quietPeriod)
 	return nil
+}
+
+// countGrants counts the leases that instances get. The members' count of expiries would include empty sessions, which
+// a busy client may leave to expire.
+func (f *fleet) countGrants(
+	ctx context.Context, method string, request, response any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker,
+	options ...grpc.CallOption,
+) error {
+	err := invoke(ctx, method, request, response, conn, options...)
+	if err == nil && method == pb.Registry_Register_FullMethodName {
+		f.grants.Add(1)
+	}
+	return err
 }
 
 func (f *fleet) register(ctx context.Context, n int) (err error) {
@@ -188,7 +204,7 @@ func (f *fleet) deploy(ctx context.Context) error {
 // killLeader compares the instances' leases before and after, because the library hides a loss by registering again.
 func (f *fleet) killLeader(ctx context.Context) error {
 	before, err := f.listLeases(ctx)
-	if err := errors.Join(err, f.countExpiredLeases(ctx)); err != nil {
+	if err != nil {
 		return err
 	}
 	leader := f.status(ctx, f.cluster.members[0]).GetLeaderId()
@@ -213,6 +229,9 @@ func (f *fleet) killLeader(ctx context.Context) error {
 	fmt.Println(f.report)
 	if f.report.Kept != f.options.Instances {
 		return fmt.Errorf("only %d of %d registrations have lasted", f.report.Kept, f.options.Instances)
+	}
+	if started := f.options.Instances + f.options.Rate*f.options.Seconds; f.grants.Load() != int64(started) {
+		return fmt.Errorf("%d instances have needed %d leases", started, f.grants.Load())
 	}
 	return nil
 }
