@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes the results of `quorate-bench compare --build tuned=PATH --json FILE` into the manual's tables.
+"""Writes the results of `quorate-bench compare --json FILE` into the manual's tables.
 
 Usage: bench/tables.py FILE...
 
@@ -18,9 +18,9 @@ Json = dict[str, Any]
 Rounds = list[Json]
 Row = dict[str, Rounds]
 
-PLAIN, TUNED = "quorate", "quorate@tuned"
+QUORATE = "quorate"
 PEERS = ("zookeeper", "etcd")
-TARGETS = (PLAIN, *PEERS)
+TARGETS = (QUORATE, *PEERS)
 ROOT = Path(__file__).resolve().parent.parent
 ROUNDS_MIN = 5
 SECONDS_MIN = 10
@@ -85,18 +85,18 @@ def idle_cpu(rounds: Rounds) -> str:
     return f"{short(median(rounds, 'server_cpu') / 1000)} ms per second"
 
 
-def ratio(row: Row, ours: str, theirs: str, field: str = "throughput") -> str:
-    """Formats the median and the range of the ratios within each round."""
-    if theirs not in row:
+def ratio(row: Row, peer: str) -> str:
+    """Formats the median and the range of the ratios of throughputs within each round."""
+    if peer not in row:
         return "–"
-    pairs = zip(row[ours], row[theirs], strict=True)
-    ratios = [our["figures"][field] / their["figures"][field] for our, their in pairs]
+    pairs = zip(row[QUORATE], row[peer], strict=True)
+    ratios = [our["figures"]["throughput"] / their["figures"]["throughput"] for our, their in pairs]
     middle = statistics.median(ratios)
     digits = 2 if middle < 2 else 1
     return f"{middle:.{digits}f}× ({min(ratios):.{digits}f} to {max(ratios):.{digits}f})"
 
 
-def bottleneck(rounds: Rounds, workload: str) -> list[str]:
+def bottleneck(rounds: Rounds) -> list[str]:
     """Formats the leader's busiest thread, and the rate at which that thread would fill a core."""
     threads = [run["figures"]["busiest_threads"][run["leader"]] for run in rounds]
     name = statistics.mode(thread["name"] for thread in threads)
@@ -104,7 +104,7 @@ def bottleneck(rounds: Rounds, workload: str) -> list[str]:
     name = "consensus" if name == "quorated" else name.removeprefix("quorate-")
     micros = statistics.median(thread["cpu"] for thread in threads)
     estimate = float(f"{1e6 / micros:.2g}")
-    return [f"{name}, {short(micros)} µs", "–" if workload in SERIAL else f"{estimate:,.0f}/s"]
+    return [f"{name}, {short(micros)} µs", f"{estimate:,.0f}/s"]
 
 
 def find_row(reports: list[Json], label: str) -> tuple[Json, Row]:
@@ -121,8 +121,8 @@ def find_row(reports: list[Json], label: str) -> tuple[Json, Row]:
 
 def flaw(report: Json, row: Row, workload: str) -> str | None:
     """Returns why a row of throughput is unfit to publish, if it is."""
-    if TUNED not in row:
-        return "it was not measured with --build tuned=PATH"
+    if QUORATE not in row:
+        return "it was not measured"
     if any(failure["workload"] == workload for failure in report["broken"]):
         return "it has failed rounds"
     if report["seconds"] < SECONDS_MIN or min(map(len, row.values())) < ROUNDS_MIN:
@@ -164,23 +164,22 @@ def main() -> None:
     reports = [json.loads(Path(name).read_text(encoding="utf-8")) for name in sys.argv[1:]]
 
     page, readme = ROOT / "docs/reference/performance.md", ROOT / "README.md"
-    speeds, ratios, builds, threads = [], [], [], []
+    speeds, ratios, threads = [], [], []
     for label, workload, name in RATES:
         report, row = find_row(reports, label)
         if reason := flaw(report, row, workload):
             print(f"left out '{name}': {reason}", file=sys.stderr)
             continue
         if label == "set":
-            replace_row(readme, by_target("sets per second", row, rate))
+            replace_row(readme, by_target("sets per second, from Rust", row, rate))
         speeds.append(by_target(name, row, speed))
-        ratios.append([name, *(ratio(row, ours, peer) for ours in (PLAIN, TUNED) for peer in PEERS)])
-        builds.append([name, speed(row[TUNED]), ratio(row, TUNED, PLAIN), ratio(row, TUNED, PLAIN, "server_cpu")])
-        threads.append([name, *bottleneck(row[PLAIN], workload), *bottleneck(row[TUNED], workload)])
+        ratios.append([name, *(ratio(row, peer) for peer in PEERS)])
+        if workload not in SERIAL:
+            threads.append([name, *bottleneck(row[QUORATE])])
 
     replace_table(page, "| workload | Quorate | ZooKeeper | etcd |", speeds)
-    replace_table(page, "| workload | plain ÷ ZooKeeper | plain ÷ etcd | PGO ÷ ZooKeeper | PGO ÷ etcd |", ratios)
-    replace_table(page, "| workload | PGO | throughput ÷ plain | CPU time ÷ plain |", builds)
-    replace_table(page, "| workload | plain: busiest thread | estimate | PGO: busiest thread | estimate |", threads)
+    replace_table(page, "| workload | Quorate ÷ ZooKeeper | Quorate ÷ etcd |", ratios)
+    replace_table(page, "| workload | busiest thread | estimate |", threads)
 
     for file, name, label, cell in (
         (page, "leader killed: until the next write succeeds", "failover", recovery),
