@@ -73,6 +73,16 @@ def test_a_split_follows_its_weights_while_a_release_gains_and_loses_instances(c
         load.reach(one, two)
 
 
+def test_a_route_to_a_new_cluster_fails_no_call(clients, service):
+    releases = [service.add(release, f"--release={release}") for release in ("v1", "v2", "v3")]
+    # The race is short, so the calls have no pause.
+    with Load(clients.only("go", "java"), service, pause=0) as load:
+        for change in range(int(os.environ.get("CHANGES", "20"))):
+            chosen = releases[change % len(releases)]
+            service.policy(f"--split={chosen.label}=1")
+            load.reach(chosen)
+
+
 def test_a_change_of_policy_fails_no_call(clients, service):
     running = [service.add("a"), service.add("b")]
     changes = [f"--balancing={balancing}" for balancing in BALANCING]

@@ -70,6 +70,12 @@ static TABLE: &[Row] = &[
     row(JAVA, None, KeepsLastEndpoint, "ignores that a cluster has become empty, so it is routed to another"),
     row(JAVA, None, OtherRing, "misses the owners of most keys; use Quorate's Java library"),
     row(JAVA, Some((1, 72)), OtherRing, "can keep an outdated ring, and call instances that have left it"),
+    row(
+        JAVA,
+        Some((1, 72)),
+        RacesWithNewCluster,
+        "can fail a call if routes changed while it was disconnected",
+    ),
     row(JAVA, None, ReusesLocalities, "confuses localities of the same name, so it gets unique names"),
     row(NODE, Some((1, 15)), NeedsTotalWeight, "can crash on a split, so it gets the sum of the weights"),
     row(NODE, None, Unavoidable, "can stall a call until its deadline when a ring changes"),
