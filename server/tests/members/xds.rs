@@ -1,6 +1,7 @@
 //! Tests the xDS protocol behaviour that clients rely on, using raw ADS streams.
 
 mod model;
+mod resizing;
 
 use std::collections::HashMap;
 use std::time::Duration;

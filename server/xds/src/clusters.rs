@@ -60,10 +60,12 @@ pub fn cluster(view: &ServiceView, name: &str, subset: Subset<'_>) -> xds::Clust
 pub fn settings(view: &ServiceView, subset: Subset<'_>) -> Settings {
     // A release's cluster has the other releases' instances while it has none of its own.
     let may_switch = view.client.is_envoy && subset.release.is_some();
+    // A client with twins gains nothing from a new name for each size, and would reconnect to all instances.
+    let names_size = view.is_keyed() && !view.has_twin_clusters();
     Settings {
         transport: subset.transport,
         http: if may_switch { HttpVersion::of(view, subset.release) } else { HttpVersion::default() },
-        ring_size: view.is_keyed().then(|| ring(view, subset).size),
+        ring_size: names_size.then(|| ring(view, subset).size),
     }
 }
 

@@ -15,6 +15,7 @@
 //! - [`cache`] shares the encoded resources between clients;
 //! - [`subscriptions`] tracks what one client has requested and received;
 //! - [`ordering`] delays changes until they are safe for that client (make before break);
+//! - [`resizing`] keeps keys in place for a client that cannot resize a ring in one step;
 //! - [`stream`] serves one client, in either of the protocol's [`variants`];
 //! - [`Clients`] lists the connected clients and their NACKs.
 //!
@@ -29,6 +30,7 @@ pub mod ordering;
 pub mod pacing;
 pub mod protocols;
 pub mod rejections;
+pub mod resizing;
 pub mod resources;
 pub mod routes;
 pub mod security;

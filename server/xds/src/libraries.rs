@@ -20,6 +20,8 @@ pub enum Limitation {
     Unavoidable,
     /// It must have a cluster before a route uses it.
     RacesWithNewCluster,
+    /// Its calls must avoid a ring while the ring's size changes.
+    ResizesEarly,
     /// It must get one response at a time, with at most one assignment.
     CrashesOnBatches,
     /// It must get all routes in one resource.
@@ -65,6 +67,7 @@ static TABLE: &[Row] = &[
     row(ENVOY, Some((1, 40)), NoVirtualHosts, "gets all routes again when one service's routes change"),
     row(C_CORE, Some((59, 0)), NoIdHashing, "misses the owners of keys on a ring of ids; use grpcio 1.86"),
     row(GO, Some((1, 80)), NoIdHashing, "misses the owners of keys on a ring of ids"),
+    row(GO, Some((1, 80)), ResizesEarly, "resizes a ring too early, so it gets two clusters that take turns"),
     row(GO, None, RacesWithNewCluster, "can fail a few calls if routes changed while it was disconnected"),
     row(JAVA, None, HangsWithEjection, "gets no ejection of failing instances, as its calls would hang"),
     row(JAVA, None, KeepsLastEndpoint, "ignores that a cluster has become empty, so it is routed to another"),

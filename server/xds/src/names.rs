@@ -53,7 +53,7 @@ impl ClusterName {
             None => (name, None),
         };
         let (service, suffix) = service.split_at(service.find('+').unwrap_or(service.len()));
-        // The longer names are in the routes of a client that comes from a member of release 0.6.0.
+        // The longer names are those of twins, or in the routes of a client that comes from a member of release 0.6.0.
         let part = match suffix {
             "" | "+plaintext" | "+plaintext+tls" | "+plaintext-fallback" => Part::Main,
             "+tls" | "+tls+plaintext" | "+tls-fallback" => Part::Tls,
@@ -183,6 +183,25 @@ pub fn aggregated(cluster: &str) -> Option<[String; 2]> {
     Some([format!("{first}{release}"), format!("{service}+{second}-fallback{release}")])
 }
 
+/// Returns the other of two names for the same instances, between which a client's calls
+/// [alternate](super::resizing). Members of release 0.7.0 serve both too, so a client can move to one at any time.
+pub fn twin(cluster: &str) -> String {
+    let (head, release) = split_release(cluster);
+    let (service, part) = head.split_once('+').unwrap_or((head, ""));
+    let suffix = match part {
+        "plaintext-fallback" => "",
+        "tls-fallback" => "+tls",
+        "tls" => "+tls-fallback",
+        _ => "+plaintext-fallback",
+    };
+    format!("{service}{suffix}{release}")
+}
+
+/// Returns whether `cluster` is the [`twin`] of a usual name.
+pub fn is_fallback(cluster: &str) -> bool {
+    split_release(cluster).0.split_once('+').is_some_and(|(_, part)| part.ends_with("-fallback"))
+}
+
 /// Splits a name before its `@`. The release can be any text, so nothing may follow it.
 fn split_release(name: &str) -> (&str, &str) {
     name.split_at(name.find('@').unwrap_or(name.len()))
@@ -225,6 +244,16 @@ mod tests {
         assert_eq!(ClusterName::parse("default/billing").expect("valid name").to_string(), "billing");
         for name in ["", "Billing", "a/b/c", "@2"] {
             assert_eq!(ClusterName::parse(name), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn twins_name_the_same_instances() {
+        for name in ["billing", "shop/a-fallback", "billing@1+tls-fallback", "billing+tls", "billing+tls@2"] {
+            let other = twin(name);
+            assert_eq!(ClusterName::parse(&other), ClusterName::parse(name));
+            assert_eq!(twin(&other), name);
+            assert!(is_fallback(&other) && !is_fallback(name), "{name}");
         }
     }
 

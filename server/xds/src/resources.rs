@@ -216,6 +216,11 @@ impl ServiceView {
         self.policy.balancing.is_keyed()
     }
 
+    /// Returns whether the client gets each cluster twice, so that its rings can be [resized](super::resizing).
+    pub fn has_twin_clusters(&self) -> bool {
+        self.is_keyed() && self.client.has(Limitation::ResizesEarly)
+    }
+
     /// Returns whether the client must not move a key by ejection, a retry or a failover.
     pub fn enforces_ownership(&self) -> bool {
         self.is_keyed() && self.service.enforces_ownership()

@@ -16,7 +16,7 @@ use quorate_proto::xds::route_action::ClusterSpecifier;
 use quorate_proto::xds::route_match::PathSpecifier;
 
 use super::libraries::Limitation;
-use super::names::{ALL_ROUTES, ClusterName, Part};
+use super::names::{ALL_ROUTES, ClusterName, Part, twin};
 use super::resources::{Refusal, ServiceView, ads_source, any, duration};
 use super::{targets, virtual_hosts};
 
@@ -58,6 +58,21 @@ impl Routing {
             configuration.virtual_hosts.first_mut()?.routes.push(unused);
         }
         let clusters = [self.clusters.clone(), new].concat();
+        Some(Routing { alone: configuration.encode_to_vec(), clusters, ..self.clone() })
+    }
+
+    /// Returns these routes for a gRPC client, with each cluster replaced by its [`twin`].
+    pub fn to_twins(&self) -> Option<Routing> {
+        let mut configuration = xds::RouteConfiguration::decode(&self.alone[..]).ok()?;
+        for route in &mut configuration.virtual_hosts.first_mut()?.routes {
+            match route.route.as_mut()?.cluster_specifier.as_mut()? {
+                ClusterSpecifier::Cluster(name) => *name = twin(name),
+                ClusterSpecifier::WeightedClusters(split) => {
+                    split.clusters.iter_mut().for_each(|cluster| cluster.name = twin(&cluster.name));
+                }
+            }
+        }
+        let clusters = self.clusters.iter().map(|name| twin(name)).collect();
         Some(Routing { alone: configuration.encode_to_vec(), clusters, ..self.clone() })
     }
 }
@@ -156,7 +171,11 @@ pub fn routing(view: &ServiceView) -> Routing {
         domains.push(name.service().into());
     }
     let separate = host(virtual_hosts::name(name), domains.clone()).encode_to_vec();
-    Routing { alone: encode(vec!["*".into()]), among_all: encode(domains), separate, clusters }
+    let routing = Routing { alone: encode(vec!["*".into()]), among_all: encode(domains), separate, clusters };
+    if !view.has_twin_clusters() {
+        return routing;
+    }
+    routing.to_twins().and_then(|twins| routing.announcing(&twins)).unwrap_or(routing)
 }
 
 fn refuse(service: &ServiceName, refusal: Refusal) -> xds::DirectResponseAction {

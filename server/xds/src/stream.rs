@@ -16,12 +16,13 @@ use quorate_grpc::caller::to_status;
 use tokio::time::{Instant, sleep_until};
 use tonic::{Code, Status, Streaming};
 
-use super::cache::{ClientCache, Resource};
+use super::cache::{ClientCache, Resource, ServiceResources};
 use super::libraries::{self, Limitation};
-use super::names::{ALL_ROUTES, AssignmentName, ClusterName, service_of, target};
+use super::names::{ALL_ROUTES, AssignmentName, ClusterName, is_fallback, service_of, target};
 use super::ordering::{Published, UpdateOrder};
 use super::pacing::Pacing;
 use super::rejections::Rejections;
+use super::resizing::Resizes;
 use super::resources::Kind;
 use super::subscriptions::{NAMES_MAX, Subscriptions, TooManyNames};
 use super::variants::{Named, Names, Variant, XdsRequest, XdsResponse, split_into_messages};
@@ -47,6 +48,7 @@ pub struct XdsStream<V: Variant> {
     requests: Streaming<V::Request>,
     subscriptions: [Subscriptions; Kind::ALL.len()],
     order: UpdateOrder,
+    resizes: Resizes,
     rejections: Rejections,
     pacing: Pacing,
     /// The client's next [turn](quorate_discovery::directory::pacing), if it follows a busy service. No change wakes the
@@ -90,6 +92,7 @@ impl<V: Variant> XdsStream<V> {
             requests,
             subscriptions: Default::default(),
             order: UpdateOrder::default(),
+            resizes: Resizes::default(),
             rejections: Rejections::default(),
             pacing: Pacing::default(),
             paused_until: None,
@@ -129,7 +132,9 @@ impl<V: Variant> XdsStream<V> {
             }
             let deadline = self.in_flight.map(|(_, deadline)| deadline).or(self.resume_deadline);
             let ordered = self.order.next_deadline(self.pacing.last_answered >= self.nonces);
-            let timers = [ordered, self.rejections.retry_at(), self.pacing.deadline(), self.paused_until];
+            // If a step of a resize had nothing to send, no ACK will begin the next.
+            let paced = self.pacing.deadline().or_else(|| self.resizes.is_in_progress().then(Instant::now));
+            let timers = [ordered, self.rejections.retry_at(), paced, self.paused_until];
             let deadline = deadline.or(self.held_until()).or(timers.into_iter().flatten().min());
             tokio::select! {
                 biased;
@@ -150,6 +155,13 @@ impl<V: Variant> XdsStream<V> {
     /// Moves to the newest state.
     fn apply_pending(&mut self) {
         let pending = self.cache.follower.take();
+        // Only the state that the client has now can show which of its rings are about to change their size.
+        let mut previous = Vec::new();
+        if self.cache.client.has(Limitation::ResizesEarly) {
+            let routed = self.order.published().keys();
+            let changed = routed.filter(|service| pending.is_all || pending.services.contains(service));
+            previous.extend(changed.map(|service| self.cache.snapshot(service).resources));
+        }
         if pending.is_all {
             self.cache.invalidate_beyond(0);
         }
@@ -157,6 +169,10 @@ impl<V: Variant> XdsStream<V> {
         for dirty in &mut self.dirty {
             dirty.is_all |= pending.is_all;
             dirty.services.extend(pending.services.iter().cloned());
+        }
+        for old in previous {
+            let new = self.cache.snapshot(old.view.service.name()).resources;
+            self.resizes.begin(old, &new);
         }
     }
 
@@ -335,7 +351,14 @@ impl<V: Variant> XdsStream<V> {
             return;
         }
         let is_idle = self.pacing.is_ready(now);
-        if is_idle && self.paused_until.is_none() {
+        if is_idle {
+            let resized = self.resizes.advance();
+            for kind in [Kind::Cluster, Kind::Assignment, Kind::Route] {
+                self.dirty[kind as usize].services.extend(resized.iter().cloned());
+            }
+        }
+        // During a resize, a newer state would change the ring to which the calls are moving.
+        if is_idle && !self.resizes.is_in_progress() && self.paused_until.is_none() {
             self.apply_pending();
         }
         let [_, assignments, .., routes, hosts] = &self.subscriptions;
@@ -402,9 +425,10 @@ impl<V: Variant> XdsStream<V> {
             let snapshot = may_be_subscribed.then(|| self.cache.snapshot(service));
             let Some(snapshot) = snapshot.filter(|snapshot| is_named || snapshot.is_listed) else {
                 self.order.withdraw(service);
+                self.resizes.remove(service);
                 continue;
             };
-            let routing = snapshot.resources.routing();
+            let routing = self.resizes.routing(&snapshot.resources);
             let secret_names = security::secret_names(&snapshot.resources.view);
             let has_secrets = secret_names.iter().all(|name| secrets.sent.contains_key(*name));
             // A user's own cluster takes the place of ours, and has the bare name.
@@ -624,17 +648,26 @@ impl<V: Variant> XdsStream<V> {
                 routes::configuration(name, [&published.routing.alone[..]])
             }
             Kind::Cluster => {
-                return self.cache.snapshot(&ClusterName::parse(name)?.service).resources.cluster(name);
+                return self.resources_of(&ClusterName::parse(name)?.service, name).cluster(name);
             }
             Kind::Assignment => {
                 let service = service_of(name)?;
-                let resources = self.cache.snapshot(&service).resources;
+                let cluster = AssignmentName::parse(name).cluster;
+                let resources = self.resources_of(&service, &cluster);
                 self.client.record_warnings(service, resources.warnings());
                 let assignment = resources.assignment(name);
-                self.client.left_out(&AssignmentName::parse(name).cluster, assignment.left_out);
+                // Its twin has the same instances, which must not count twice.
+                if !is_fallback(&cluster) {
+                    self.client.left_out(&cluster, assignment.left_out);
+                }
                 return Some(assignment);
             }
         };
         Some(Arc::new(value.into()))
+    }
+
+    /// Returns the version of `service` from which its cluster `cluster` is built.
+    fn resources_of(&mut self, service: &ServiceName, cluster: &str) -> Arc<ServiceResources> {
+        self.resizes.previous(service, cluster).unwrap_or_else(|| self.cache.snapshot(service).resources)
     }
 }
