@@ -75,10 +75,21 @@ def test_the_example_and_the_manual_run_with_the_oldest_grpc_in_a_shaded_jar(clu
             try (var client = Quorate.builder(endpoints).connect()) {{ {"".join(snippets("java-calling.md"))} }}
           }}
         }}""")
+    # An application's own channel needs gRPC's service files, which Quorate's channels do not.
+    (project / "src/main/java/Plain.java").write_text("""
+        import io.grpc.*;
+        import io.grpc.health.v1.*;
+        public class Plain {
+          public static void main(String[] endpoints) {
+            var channel = Grpc.newChannelBuilder(endpoints[0], InsecureChannelCredentials.create()).build();
+            System.out.println(HealthGrpc.newBlockingStub(channel).check(HealthCheckRequest.getDefaultInstance()));
+          }
+        }""")
     build(project, REPOSITORY.as_uri(), f"-Dgrpc.version={OLDEST_GRPC}", f"-DargLine={' '.join(JAVA[1:])}")
     assert (project / "target/surefire-reports/example.CounterTest.txt").exists()
     output = run(*JAVA, "-cp", project / "target/counter.jar", "Manual", cluster.endpoints[0])
     assert "orders-1 INSTANCE_STATUS_PASSING" in output
+    assert "status: SERVING" in run(*JAVA, "-cp", project / "target/counter.jar", "Plain", cluster.endpoints[0])
 
 
 @pytest.mark.parametrize("boot", ["3.5.16", "4.2.0"])
