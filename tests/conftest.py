@@ -1,69 +1,8 @@
-"""The fixtures and options of all suites. runner.sh provides their environment."""
+"""Prepares a run of any part of the tests. docs/internals/testing.md describes the suites and their variables."""
 
-import os
-import tempfile
-from contextlib import ExitStack
-from pathlib import Path
+from support import environment
 
-import pytest
-from cluster import Cluster, Servers, tails
-from command_line import run
+# The plugins and the suites import packages that this installs.
+environment.prepare()
 
-LAST_RELEASE = "2ac6d73"  # 0.7.0
-
-
-@pytest.fixture(scope="module")
-def cluster(request):
-    """The cluster that a module's tests share: three members, or what the module's `cluster` mark says."""
-    mark = request.node.get_closest_marker("cluster", pytest.mark.cluster(3).mark)
-    options = dict(mark.kwargs)
-    kind = options.pop("kind", Cluster)
-    with kind(*mark.args, **options) as started:
-        yield started
-
-
-@pytest.fixture
-def released(work):
-    """The directory with the last release's programs."""
-    directory = Path(os.environ.get("QUORATE_RELEASED", work), LAST_RELEASE)
-    if (directory / "quorated").exists():
-        return directory
-    packed = directory / f"binaries-{os.uname().machine}.tar.xz"
-    if not packed.exists():
-        pytest.skip(f"QUORATE_RELEASED has no programs of {LAST_RELEASE}")
-    run("tar", "--extract", "--file", packed, "--directory", work)
-    return work
-
-
-@pytest.fixture
-def stack():
-    """Closes what a test enters into it, such as a cluster of its own, when the test ends."""
-    with ExitStack() as entered:
-        yield entered
-
-
-@pytest.fixture
-def work(stack):
-    """A test's directory. Unlike `tmp_path`, it is short enough for Unix sockets, and a failure shows its logs."""
-    return Path(stack.enter_context(tempfile.TemporaryDirectory(dir=os.environ["WORK"])))
-
-
-def pytest_addoption(parser):
-    parser.addoption("--slow", action="store_true", help="also run the tests that are marked as slow")
-
-
-def pytest_runtest_setup(item):
-    if item.get_closest_marker("slow") and not item.config.getoption("slow"):
-        pytest.skip("needs --slow")
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(item):
-    """Adds the servers' logs to a failure. A fixture cannot, because it does not see the test's exception."""
-    report = yield
-    if report.failed:
-        logs = [log for servers in Servers.running for log in servers.directory.glob("*.log")]
-        if "work" in item.funcargs:
-            logs += item.funcargs["work"].rglob("*.log")
-        report.sections.append(("logs", tails(logs)))
-    return report
+pytest_plugins = ["pytest_timeout", "support.fixtures", "support.namespaces", "support.omissions"]

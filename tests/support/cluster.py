@@ -14,9 +14,9 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any, ClassVar, Self
 
-from command_line import Quorate
-from polling import TIMEOUT, eventually
-from ports import free_port
+from .command_line import Quorate
+from .polling import TIMEOUT, eventually
+from .ports import free_port
 
 
 class Servers:

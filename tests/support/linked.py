@@ -1,7 +1,7 @@
 """Starts a second cluster for client tests. The cluster under test, `east`, links to it, by default as `west`."""
 
 import grpc
-from cluster import Cluster
+from .cluster import Cluster
 
 from quorate.v1 import links_pb2, links_pb2_grpc, registry_pb2_grpc
 

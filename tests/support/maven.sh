@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Prints the class path of Maven artifacts with their dependencies, or of all the dependencies of a POM.
 # Maven takes seconds to start, so the result is cached in the target directory.
-# usage: compat-tests/maven.sh GROUP:ARTIFACT:VERSION[:TYPE[:CLASSIFIER]]... | POM
+# usage: tests/support/maven.sh GROUP:ARTIFACT:VERSION[:TYPE[:CLASSIFIER]]... | POM
 set -euo pipefail
-root=$(cd "$(dirname "$0")/.." && pwd)
+root=$(cd "$(dirname "$0")/../.." && pwd)
 : "${1:?expected Maven coordinates or a POM}"
 cache=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-$root/target}/maven")
 mkdir -p "$cache"
@@ -11,7 +11,7 @@ mkdir -p "$cache"
 print_pom() {
   local coordinates group artifact version type classifier
   echo "<project><modelVersion>4.0.0</modelVersion>"
-  echo "<groupId>quorate</groupId><artifactId>compat-tests</artifactId><version>0</version><dependencies>"
+  echo "<groupId>quorate</groupId><artifactId>tests</artifactId><version>0</version><dependencies>"
   for coordinates in "$@"; do
     IFS=: read -r group artifact version type classifier <<<"$coordinates"
     : "${version:?$coordinates is neither a file nor GROUP:ARTIFACT:VERSION}"

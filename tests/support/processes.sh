@@ -47,7 +47,7 @@ expect_running() {
 # wait_for_listener WHAT PID PORT: waits until that process, or a descendant, listens on the port. A connection would
 # not prove this, because another program may have the port.
 wait_for_listener() {
-  python3 -B "$(dirname "${BASH_SOURCE[0]}")/programs.py" "$@" || fail "$1 did not start"
+  PYTHONPATH=$(dirname "${BASH_SOURCE[0]}")/.. python3 -B -m support.programs "$@" || fail "$1 did not start"
 }
 
 # free_ports COUNT: prints the first of COUNT ports, at most 128, which stay reserved until this script exits.
@@ -60,7 +60,7 @@ free_ports() {
 # shellcheck disable=SC2120
 find_programs() {
   if [[ -z ${QUORATED:-} ]]; then
-    QUORATED=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && cargo build --locked "$@" && realpath "${CARGO_TARGET_DIR:-target}/debug/quorated")
+    QUORATED=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && cargo build --locked "$@" && realpath "${CARGO_TARGET_DIR:-target}/debug/quorated")
   fi
   QUORATED=$(realpath "$QUORATED")
   QUORATE=$(realpath "${QUORATE:-$(dirname "$QUORATED")/quorate}")

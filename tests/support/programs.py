@@ -3,7 +3,7 @@
 A response on a port does not prove that: if the program fails to bind the port, whatever holds it responds instead. So
 the program must own the listening socket, must still run when the test ends, and the port must close when it stops.
 
-As a script, `programs.py NAME PID PORT` waits until that process listens on the port.
+As a script, `python -m support.programs NAME PID PORT` waits until that process listens on the port.
 """
 
 import contextlib
@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from types import TracebackType
 
-from polling import eventually
+from .polling import eventually
 
 LISTEN = "0A"  # the state of a listening socket in /proc/net/tcp
 

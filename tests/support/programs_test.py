@@ -6,8 +6,8 @@ import subprocess
 import sys
 
 import pytest
-from ports import free_port
-from programs import Program, wait_for_listener
+from .ports import free_port
+from .programs import Program, wait_for_listener
 
 
 @pytest.fixture

@@ -3,10 +3,10 @@
 import json
 
 import pytest
-from cluster import Cluster
-from command_line import run
-from polling import eventually
-from ports import free_port
+from support.cluster import Cluster
+from support.command_line import run
+from support.polling import eventually
+from support.ports import free_port
 
 
 @pytest.fixture

@@ -1,6 +1,6 @@
 """A revocation leaves no earlier certificate of the same holder valid."""
 
-from command_line import QUORATE, run
+from support.command_line import QUORATE, run
 from cryptography import x509
 
 

@@ -5,9 +5,9 @@ import signal
 import subprocess
 
 import pytest
-from cluster import Cluster
-from command_line import QUORATE, run
-from polling import eventually
+from support.cluster import Cluster
+from support.command_line import QUORATE, run
+from support.polling import eventually
 
 pytestmark = pytest.mark.cluster(1)
 

@@ -8,7 +8,7 @@ import shlex
 from pathlib import Path
 
 import pytest
-from command_line import Quorate
+from support.command_line import Quorate
 
 HERE = Path(__file__).parent
 USAGE_ERROR = 2

@@ -1,6 +1,6 @@
 """A member warns of its memory well before it rejects writes."""
 
-from cluster import Cluster
+from support.cluster import Cluster
 
 
 def test_a_growing_tree_raises_the_warning_while_a_tenth_of_the_headroom_is_left():

@@ -1,8 +1,8 @@
 """A member that has moved takes a certificate for its new host."""
 
-from cluster import Cluster
-from command_line import QUORATE, run
-from polling import eventually
+from support.cluster import Cluster
+from support.command_line import QUORATE, run
+from support.polling import eventually
 
 
 def test_a_certificate_for_the_advertised_host_replaces_one_for_the_old_host(work):

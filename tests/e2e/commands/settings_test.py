@@ -3,9 +3,9 @@
 import os
 
 import pytest
-from cluster import Cluster
-from command_line import attempt
-from polling import eventually
+from support.cluster import Cluster
+from support.command_line import attempt
+from support.polling import eventually
 
 QUORATED = os.environ["QUORATED"]
 

@@ -6,9 +6,9 @@ import tempfile
 from pathlib import Path
 
 import pytest
-from cluster import Cluster
-from command_line import run
-from polling import eventually
+from support.cluster import Cluster
+from support.command_line import run
+from support.polling import eventually
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,6 @@
 """A team owns what it was given, and keeps its limits and its locks."""
 
-from command_line import Quorate
+from support.command_line import Quorate
 
 
 def budget(cluster, team):

@@ -8,8 +8,8 @@ from operator import methodcaller
 from pathlib import Path
 from random import Random
 
-from member import HOME
-from workload import Outcome, Step, Workload, operator_step, stable
+from .member import HOME
+from .workload import Outcome, Step, Workload, operator_step, stable
 
 HERE = Path(__file__).parent
 SPELLINGS = ("options first", "options last", "operands after --")

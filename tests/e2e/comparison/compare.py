@@ -16,12 +16,12 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from command_workload import Commands
-from consul_workload import Consul
-from grpc_workloads import Locks, Nodes, Registry
-from member import Member, read_schema
-from workload import Workload
-from zookeeper_workload import ZooKeeper
+from .command_workload import Commands
+from .consul_workload import Consul
+from .grpc_workloads import Locks, Nodes, Registry
+from .member import Member, read_schema
+from .workload import Workload
+from .zookeeper_workload import ZooKeeper
 
 WORKLOADS: dict[str, type[Workload]] = {
     "nodes": Nodes,

@@ -7,9 +7,9 @@ from typing import Any
 
 import differential_test as discovery
 import kv_differential_test as kv
-from fixtures import Api
-from member import TEAM, Member
-from workload import Outcome, Step, Workload, operator_step
+from third_party.consul.fixtures import Api
+from .member import TEAM, Member
+from .workload import Outcome, Step, Workload, operator_step
 
 
 class Consul(Workload):

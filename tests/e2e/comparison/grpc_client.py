@@ -8,9 +8,9 @@ from typing import Any
 import grpc
 from google.protobuf.json_format import MessageToDict
 from grpc_status import rpc_status
-from member import Member
-from polling import TIMEOUT, eventually
-from workload import Outcome, stable
+from .member import Member
+from support.polling import TIMEOUT, eventually
+from .workload import Outcome, stable
 
 from quorate.v1.common_pb2 import ErrorDetail, ErrorKind
 

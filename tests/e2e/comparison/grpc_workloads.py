@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from random import Random
 from typing import Any
 
-from grpc_client import Call, GrpcClient, marker
-from member import HOME, TEAM, TTL_MS, Member
-from workload import Outcome, Step, Workload, operator_step
+from .grpc_client import Call, GrpcClient, marker
+from .member import HOME, TEAM, TTL_MS, Member
+from .workload import Outcome, Step, Workload, operator_step
 
 SEQUENCE_STEPS = 80
 LEASE_FORMS: dict[str, dict[str, Any]] = {"no path": {"path": ""}, "wrong password": {"password": bytes(16)}}

@@ -9,11 +9,11 @@ from pathlib import Path
 from typing import Any
 
 import grpc
-from cluster import Cluster
+from support.cluster import Cluster
 from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.message_factory import GetMessageClass
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
-from polling import TIMEOUT
+from support.polling import TIMEOUT
 
 TEAM = "shop"
 HOME = f"/apps/{TEAM}"

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Any
 
-from member import RESOURCES, TEAM, Member
+from .member import RESOURCES, TEAM, Member
 
 Outcome = dict[str, Any]
 # These fields differ between two runs of one build, or are wording. Only whether they are set is compared.

@@ -1,14 +1,15 @@
 """Runs a command with the console test's clusters: a new one, and one member on the data of an earlier release."""
 
+from support.tools import ROOT
 import json
 import os
 import subprocess
 import sys
 from pathlib import Path
 
-from cluster import Cluster
+from support.cluster import Cluster
 
-RELEASED = Path(__file__).parent / "../../jepsen-tests/released/0.1.0/members.tar.gz"
+RELEASED = ROOT / "jepsen-tests/released/0.1.0/members.tar.gz"
 
 new = Cluster(3, "--console-writes", frontends=["console"])
 old = Cluster(1, "--console-writes", "--admin-access=roles", frontends=["console"])

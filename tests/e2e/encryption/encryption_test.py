@@ -8,10 +8,10 @@ from types import SimpleNamespace
 from urllib.request import Request, urlopen
 
 import pytest
-from cluster import Cluster, Servers
-from command_line import attempt, run
-from polling import eventually
-from ports import free_port
+from support.cluster import Cluster, Servers
+from support.command_line import attempt, run
+from support.polling import eventually
+from support.ports import free_port
 
 NODE = "/confidential-path"
 

@@ -12,7 +12,7 @@ from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
-from command_line import run
+from support.command_line import run
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]

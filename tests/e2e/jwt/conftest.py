@@ -11,7 +11,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import jwt
 import pytest
-from cluster import Cluster
+from support.cluster import Cluster
 from cryptography.hazmat.primitives.asymmetric import ec
 
 

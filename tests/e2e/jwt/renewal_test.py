@@ -4,10 +4,10 @@ from queue import SimpleQueue
 
 import grpc
 import pytest
-from command_line import Quorate, replace
+from support.command_line import Quorate, replace
 from kazoo.client import KazooClient
 from kazoo.exceptions import AuthFailedError, NoAuthError
-from polling import eventually
+from support.polling import eventually
 
 from quorate.v1 import session_pb2, session_pb2_grpc
 

@@ -3,9 +3,9 @@
 import re
 import subprocess
 
-from manual import adapt, blocks
-from polling import TIMEOUT, eventually
-from workstation import certificate, query
+from .manual import adapt, blocks
+from support.polling import TIMEOUT, eventually
+from .workstation import certificate, query
 
 # The location in backup.md, and the one in the production guide.
 LOCATION = {"/var/backups/quorate": "backups"}

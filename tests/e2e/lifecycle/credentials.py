@@ -7,11 +7,11 @@ import tempfile
 from pathlib import Path
 from socket import create_connection
 
-from deployment import Deployment
-from invariants import wait_until_healthy
-from manual import adapt, blocks
-from polling import TIMEOUT, eventually
-from workstation import certificate, query, run
+from .deployment import Deployment
+from .invariants import wait_until_healthy
+from .manual import adapt, blocks
+from support.polling import TIMEOUT, eventually
+from .workstation import certificate, query, run
 
 CLIENTS = "clients/ann.pem clients/shop.pem clients/backup.pem"
 

@@ -3,10 +3,10 @@
 import random
 from collections.abc import Iterable
 
-from backup_service import BackupService
-from load import Load
-from manual import adapt, blocks
-from workstation import query, run
+from .backup_service import BackupService
+from .load import Load
+from .manual import adapt, blocks
+from .workstation import query, run
 
 # Enough for five voters, two observers, and the target of a move.
 HOSTS = [f"10.0.0.{number}" for number in range(1, 9)]

@@ -2,9 +2,9 @@
 
 import json
 
-from deployment import Deployment
-from polling import TIMEOUT, eventually
-from workstation import attempt, query
+from .deployment import Deployment
+from support.polling import TIMEOUT, eventually
+from .workstation import attempt, query
 
 DENIED = 6
 

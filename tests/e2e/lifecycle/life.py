@@ -11,12 +11,12 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-import credentials
-import invariants
-import members
-import restores
-from deployment import Deployment
-from workstation import SHOP
+from . import credentials
+from . import invariants
+from . import members
+from . import restores
+from .deployment import Deployment
+from .workstation import SHOP
 
 Procedure = Callable[[Deployment], None]
 

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
-from polling import eventually
-from workstation import SHOP, attempt, query
+from support.polling import eventually
+from .workstation import SHOP, attempt, query
 
 PARENT = "/apps/shop/orders"
 INTERVAL_SECONDS = 0.5

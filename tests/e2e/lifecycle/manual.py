@@ -1,10 +1,10 @@
 """Takes commands from the pages of docs/operate, so that the test runs what a reader would."""
 
+from support.tools import ROOT
 import re
 import textwrap
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
 # A block is matched as a whole, so that a comment in it cannot pass for a heading.
 HEADING_OR_BLOCK = re.compile(
     r"^#+ (?P<heading>[^\n]+)|^ *```(?P<language>\w*)\n(?P<text>.*?)^ *```", re.MULTILINE | re.DOTALL

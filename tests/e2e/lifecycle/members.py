@@ -1,10 +1,10 @@
 """The procedures of operations.md, and the production guide's first drill."""
 
-from credentials import revoke
-from deployment import HOSTS, SAMPLE_VOTERS, Deployment
-from invariants import wait_until_healthy
-from manual import adapt, blocks
-from workstation import attempt, query, run
+from .credentials import revoke
+from .deployment import HOSTS, SAMPLE_VOTERS, Deployment
+from .invariants import wait_until_healthy
+from .manual import adapt, blocks
+from .workstation import attempt, query, run
 
 
 def restart_members(site: Deployment) -> None:

@@ -6,8 +6,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from deployment import HOSTS
-from manual import ROOT
+from .deployment import HOSTS
+from .manual import ROOT
 
 # The PID namespace ends all members with the test.
 NAMESPACES = ["--user", "--map-root-user", "--net", "--mount", "--pid", "--mount-proc", "--kill-child"]

@@ -6,7 +6,7 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
-import command_line
+from support import command_line
 
 # The manual's commands with `sudo` are for a member's machine, and must never run on the workstation.
 PROLOGUE = """sudo() { ssh "${machine:?sudo needs a machine}" "${@@Q}"; }

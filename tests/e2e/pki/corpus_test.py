@@ -8,10 +8,10 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from cluster import Cluster
-from fixture import Fixture
-from polling import eventually
-from ports import free_port
+from support.cluster import Cluster
+from .fixture import Fixture
+from support.polling import eventually
+from support.ports import free_port
 
 HERE = Path(__file__).parent
 CHAIN = "root regional issuing"

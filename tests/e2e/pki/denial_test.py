@@ -9,13 +9,13 @@ import subprocess
 from contextlib import closing
 
 import pytest
-from cluster import Cluster
-from dns_query import NOERROR, REFUSED, dns_code
-from fixture import TIMEOUT, Fixture, client_files
+from support.cluster import Cluster
+from support.dns_query import NOERROR, REFUSED, dns_code
+from .fixture import TIMEOUT, Fixture, client_files
 from kazoo.client import KazooClient
 from kazoo.exceptions import NoAuthError
-from polling import eventually
-from ports import free_port
+from support.polling import eventually
+from support.ports import free_port
 
 # For each user: how it loses access, the reason that commands give, and the status of HTTP requests.
 REVOCATIONS = {

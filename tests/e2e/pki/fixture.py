@@ -7,7 +7,7 @@ import ssl
 import subprocess
 
 import pytest
-from cluster import Cluster
+from support.cluster import Cluster
 
 TIMEOUT = 90.0
 

@@ -1,7 +1,7 @@
 """Gives commands and settings input that can never work."""
 
-from fixture import Fixture
-from ports import free_port
+from .fixture import Fixture
+from support.ports import free_port
 
 SECRET = "0123456789abcdef" * 2
 TOKEN = f"qt_{SECRET[:16]}_{SECRET}"

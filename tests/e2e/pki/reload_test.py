@@ -1,16 +1,17 @@
 """Changes the TLS files of running members."""
 
+from support.tools import ROOT
 import re
 import signal
 import socket
 import ssl
 from pathlib import Path
 
-from cluster import Cluster
-from fixture import TIMEOUT, Fixture, client_files
-from polling import eventually
+from support.cluster import Cluster
+from .fixture import TIMEOUT, Fixture, client_files
+from support.polling import eventually
 
-MANUAL = (Path(__file__).parent / "../../docs/operate/tls.md").read_text()
+MANUAL = (ROOT / "docs/operate/tls.md").read_text()
 
 
 class TestReload(Fixture):

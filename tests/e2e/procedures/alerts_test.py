@@ -6,12 +6,12 @@ from datetime import UTC, datetime, timedelta
 
 import grpc
 import pytest
-from cluster import Cluster
-from command_line import QUORATE, replace, run
+from support.cluster import Cluster
+from support.command_line import QUORATE, replace, run
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
-from polling import TIMEOUT, eventually
-from prometheus import RULES, Prometheus
+from support.polling import TIMEOUT, eventually
+from .prometheus import RULES, Prometheus
 
 from quorate.v1 import znodes_pb2, znodes_pb2_grpc
 

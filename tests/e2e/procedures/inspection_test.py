@@ -7,9 +7,9 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from command_line import QUORATE
-from operators import Site
-from polling import TIMEOUT
+from support.command_line import QUORATE
+from .operators import Site
+from support.polling import TIMEOUT
 
 pytestmark = pytest.mark.cluster(kind=Site)
 # More than one page.

@@ -8,10 +8,10 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from typing import Self
 
-from command_line import QUORATE, attempt
-from fixtures import Api, Quorate
+from support.command_line import QUORATE, attempt
+from third_party.consul.fixtures import Api, Quorate
 from kazoo.client import KazooClient
-from polling import TIMEOUT
+from support.polling import TIMEOUT
 
 PASSWORD = "ann:secret"
 

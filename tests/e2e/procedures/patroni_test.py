@@ -8,12 +8,12 @@ import threading
 from pathlib import Path
 
 import pytest
-from command_line import run
-from fixtures import POOL, fetch
-from operators import Site
-from polling import TIMEOUT, eventually
-from ports import free_port
-from programs import Program
+from support.command_line import run
+from third_party.consul.fixtures import POOL, fetch
+from .operators import Site
+from support.polling import TIMEOUT, eventually
+from support.ports import free_port
+from support.programs import Program
 
 pytestmark = pytest.mark.cluster(kind=Site)
 # PostgreSQL cannot run as root.

@@ -1,5 +1,6 @@
 """A real Prometheus that monitors a cluster with the shipped rules."""
 
+from support.tools import ROOT
 import json
 import re
 import time
@@ -8,12 +9,12 @@ from typing import Any
 from urllib.parse import urlencode
 from urllib.request import urlopen
 
-from cluster import Cluster
-from polling import TIMEOUT, eventually
-from ports import free_port
-from programs import Program
+from support.cluster import Cluster
+from support.polling import TIMEOUT, eventually
+from support.ports import free_port
+from support.programs import Program
 
-RULES = Path(__file__).parents[2] / "deploy/monitoring/alerts.yml"
+RULES = ROOT / "deploy/monitoring/alerts.yml"
 WAIT = re.compile(r"(for:|offset) (\d+)m")
 # All waits shrink by one factor, so the rules fire in their usual order.
 SECONDS_PER_MINUTE = 5

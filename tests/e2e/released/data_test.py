@@ -1,16 +1,17 @@
 """This build opens all that a released cluster stored. jepsen-tests/released/cluster.sh records the data."""
 
+from support.tools import ROOT
 import json
 import os
 from pathlib import Path
 from urllib.request import urlopen
 
 import pytest
-from cluster import Servers
-from command_line import Quorate, run
-from polling import TIMEOUT
+from support.cluster import Servers
+from support.command_line import Quorate, run
+from support.polling import TIMEOUT
 
-FIXTURES = Path(__file__).parents[2] / "jepsen-tests/released"
+FIXTURES = ROOT / "jepsen-tests/released"
 RELEASES = sorted(path.name for path in FIXTURES.glob("[0-9]*"))
 # Each member's client port. Its ports for peers, HTTP and Consul's API follow.
 PORTS = {1: 25300, 2: 25310, 3: 25320}

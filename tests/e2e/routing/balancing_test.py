@@ -5,8 +5,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import grpc
 import pytest
-from caller import BATCH, TOLERANCE, Caller
-from polling import TIMEOUT
+from .caller import BATCH, TOLERANCE, Caller
+from support.polling import TIMEOUT
 
 from quorate.v1 import registry_pb2, registry_pb2_grpc
 

@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import grpc
-from cluster import Cluster
-from instances import KEYS, ZONE, Service
-from polling import TIMEOUT, eventually
+from support.cluster import Cluster
+from .instances import KEYS, ZONE, Service
+from support.polling import TIMEOUT, eventually
 
 STATUS_NAMES = {str(code.value[0]): code.name for code in grpc.StatusCode}
 TOLERANCE = 0.03

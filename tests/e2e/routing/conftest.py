@@ -5,11 +5,11 @@ import os
 from contextlib import ExitStack, closing
 
 import pytest
-from caller import Caller, Callers
-from certificates import Authority
-from cluster import Cluster
-from instances import Service
-from table import TABLE
+from .caller import Caller, Callers
+from third_party.xds.certificates import Authority
+from support.cluster import Cluster
+from .instances import Service
+from .table import TABLE
 
 LANGUAGES = os.environ["LANGUAGES"].split()
 NUMBERS = itertools.count()

@@ -4,7 +4,7 @@ import importlib
 import inspect
 from pathlib import Path
 
-from table import TABLE
+from .table import TABLE
 
 from quorate.v1.registry_pb2 import Policy
 

@@ -8,9 +8,9 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import grpc
-from cluster import Cluster
+from support.cluster import Cluster
 from google.protobuf.wrappers_pb2 import StringValue
-from ports import free_port
+from support.ports import free_port
 
 # The zone of all callers.
 ZONE = "near"

@@ -3,7 +3,7 @@
 import time
 
 import pytest
-from polling import eventually
+from support.polling import eventually
 
 covers = pytest.mark.covers
 EJECTION = "--eject-after and its options"

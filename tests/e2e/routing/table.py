@@ -1,8 +1,9 @@
 """Reads the manual's table of what each kind of caller follows."""
 
+from support.tools import ROOT
 from pathlib import Path
 
-PAGE = Path(__file__).parents[2] / "docs/develop/mesh.md"
+PAGE = ROOT / "docs/develop/mesh.md"
 
 
 def read_table() -> dict[str, dict[str, str]]:

@@ -3,9 +3,9 @@
 import time
 
 import pytest
-from cluster import Cluster
-from instances import Service
-from polling import eventually
+from support.cluster import Cluster
+from .instances import Service
+from support.polling import eventually
 
 covers = pytest.mark.covers
 HEALTH = "health, draining, --panic-threshold"

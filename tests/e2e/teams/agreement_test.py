@@ -2,7 +2,7 @@
 
 import json
 
-from shared import Host, Shared
+from .shared import Host, Shared
 
 
 def select(rows, *names):

@@ -6,8 +6,8 @@ import signal
 
 import grpc
 from kazoo.exceptions import KazooException
-from polling import eventually
-from shared import Host, RefusedError, Shared
+from support.polling import eventually
+from .shared import Host, RefusedError, Shared
 
 from quorate.v1 import elections_pb2, locks_pb2, registry_pb2, ring_pb2, znodes_pb2
 from quorate.v1.elections_pb2_grpc import ElectionsStub

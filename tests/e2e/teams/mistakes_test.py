@@ -5,11 +5,11 @@ import re
 import subprocess
 
 import pytest
-from cluster import Cluster
-from command_line import QUORATE, run
+from support.cluster import Cluster
+from support.command_line import QUORATE, run
 from kazoo.exceptions import KazooException, NoAuthError
-from polling import eventually
-from shared import Host, RefusedError, Shared
+from support.polling import eventually
+from .shared import Host, RefusedError, Shared
 
 POLICY = "/quorate/roles/.access/policy"
 

@@ -13,10 +13,10 @@ from functools import cached_property
 from typing import Any, Self
 
 import grpc
-from cluster import Cluster
-from command_line import Quorate
+from support.cluster import Cluster
+from support.command_line import Quorate
 from kazoo.client import KazooClient
-from polling import TIMEOUT
+from support.polling import TIMEOUT
 
 from quorate.v1 import common_pb2, session_pb2, session_pb2_grpc
 

@@ -3,7 +3,7 @@
 from concurrent import futures
 
 import grpc
-from cluster import Cluster
+from support.cluster import Cluster
 from opentelemetry.proto.collector.trace.v1 import trace_service_pb2
 
 from quorate.v1 import znodes_pb2, znodes_pb2_grpc

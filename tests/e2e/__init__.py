@@ -1,0 +1,1 @@
+"""End-to-end tests of Quorate's own programs and libraries."""

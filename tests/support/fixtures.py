@@ -1,0 +1,83 @@
+"""The fixtures and options of all suites."""
+
+import os
+import tempfile
+from contextlib import ExitStack
+from pathlib import Path
+from unittest.mock import patch
+
+import pytest
+
+from . import builds, environment, tools
+from .cluster import Cluster, Servers, tails
+
+
+@pytest.fixture(scope="session", autouse=True)
+def built_server():
+    environment.build_server()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def restored_variables():
+    """Undoes what a module and its fixtures change in os.environ."""
+    with patch.dict(os.environ):
+        yield
+
+
+@pytest.fixture(scope="module")
+def cluster(request):
+    """The cluster that a module's tests share: three members, or what the module's `cluster` mark says."""
+    mark = request.node.get_closest_marker("cluster", pytest.mark.cluster(3).mark)
+    options = dict(mark.kwargs)
+    kind = options.pop("kind", Cluster)
+    with kind(*mark.args, **options) as started:
+        yield started
+
+
+@pytest.fixture(scope="session")
+def released():
+    """The directory with the last release's programs."""
+    directory = Path(os.environ.get("QUORATE_RELEASED", tools.TARGET / "released"), builds.release_commit())
+    if (directory / "quorated").exists():
+        return directory
+    packed = directory / f"binaries-{os.uname().machine}.tar.xz"
+    if not packed.exists():
+        pytest.skip(f"{directory} has no programs; jepsen-tests/released/build.sh builds them")
+    unpacked = builds.new_directory()
+    tools.call("tar", "--extract", "--file", packed, "--directory", unpacked)
+    return unpacked
+
+
+@pytest.fixture
+def stack():
+    """Closes what a test enters into it, such as a cluster of its own, when the test ends."""
+    with ExitStack() as entered:
+        yield entered
+
+
+@pytest.fixture
+def work(stack):
+    """A test's directory. Unlike `tmp_path`, it is short enough for Unix sockets, and a failure shows its logs."""
+    return Path(stack.enter_context(tempfile.TemporaryDirectory(dir=os.environ["WORK"])))
+
+
+def pytest_addoption(parser):
+    parser.addoption("--slow", action="store_true", help="also run the tests that are marked as slow")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item):
+    if item.get_closest_marker("slow") and not item.config.getoption("slow"):
+        pytest.skip("needs --slow")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item):
+    """Adds the servers' logs to a failure. A fixture cannot, because it does not see the test's exception."""
+    report = yield
+    if report.failed:
+        logs = [log for servers in Servers.running for log in servers.directory.glob("*.log")]
+        if "work" in item.funcargs:
+            logs += item.funcargs["work"].rglob("*.log")
+        report.sections.append(("logs", tails(logs)))
+    return report
