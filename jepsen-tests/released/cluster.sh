@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Fills three members with one of everything that users store, and writes cluster.tar.xz for compat-tests/released.
-# Requires curl, jq and openssl.
+# Fills three members with one of everything that users store, and writes cluster.tar.xz for tests/e2e/released.
+# It also writes encrypted.tar.gz for tests/e2e/encryption. Requires age, curl, jq and openssl.
 # usage: jepsen-tests/released/cluster.sh BINARIES DIRECTORY
 set -euo pipefail
-# shellcheck source=compat-tests/processes.sh
-. "$(dirname "$0")/../../compat-tests/processes.sh"
+# shellcheck source=tests/support/processes.sh
+. "$(dirname "$0")/../../tests/support/processes.sh"
 binaries=$(realpath "$1")
 out=$(realpath "$2")
 work=$(mktemp -d)
@@ -96,6 +96,10 @@ client set /plain 'the last word'
 "$binaries/quorate" --endpoints 127.0.0.1:25300 service register orders orders-1 --port 8081 --ttl 40s &>instance.log &
 until_true 60 "the instance is registered" grep registered instance.log
 client backup run --once --to backup
+mkdir encrypted
+age-keygen --output encrypted/key.txt
+client backup run --once --to encrypted/backup --encrypt-to "$(age-keygen -y encrypted/key.txt)"
+tar --create --gzip --file "$out/encrypted.tar.gz" encrypted
 client snapshot save snapshot
 client export file subtree.json --path /deep
 

@@ -1,18 +1,16 @@
 #!/usr/bin/env python3
 """Records a release's peer messages and Raft logs as compatibility fixtures for later builds.
 
-usage: peers.py BINARIES_DIR OUT_DIR
+usage: PYTHONPATH=tests peers.py BINARIES_DIR OUT_DIR
 
 The members connect to each other through loopback proxies in this process, which parse the frames and write a few
 examples of each kind of message to OUT_DIR/peers.jsonl. OUT_DIR/logs.tar.gz gets the members' logs, which include
 membership changes and an entry that a new leader truncated.
 """
 
-import contextlib
 import json
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import tarfile
@@ -23,7 +21,10 @@ from pathlib import Path
 from typing import Any
 
 from fill import free_ports, wait_for
+from support.proxy import Proxy
 
+# What peers.jsonl calls each direction.
+WAYS = {"request": "request", "response": "answer"}
 # The length of the preamble that opens a connection, in both directions.
 PREAMBLE_BYTES = 8
 METHODS = {b"quoratec": "Call", b"quoratea": "Append", b"quoratep": "Propose", b"quorates": "Snapshot"}
@@ -70,36 +71,6 @@ class Direction:
                 self.recorder.add(self.method, self.way, frame[1:])
 
 
-def forward(source: socket.socket, sink: socket.socket, direction: Direction) -> None:
-    """Forwards and records bytes until either side closes the connection."""
-    with contextlib.suppress(OSError):
-        while data := source.recv(1 << 16):
-            direction.feed(data)
-            sink.sendall(data)
-    for side in (source, sink):
-        with contextlib.suppress(OSError):
-            side.shutdown(socket.SHUT_RDWR)
-
-
-def proxy(port: int, target: int, recorder: Recorder) -> None:
-    """Starts a recording proxy in front of a member's peer port. It runs until this process exits."""
-    listener = socket.create_server(("127.0.0.1", port))
-
-    def accept() -> None:
-        while True:
-            inside, _ = listener.accept()
-            try:
-                outside = socket.create_connection(("127.0.0.1", target))
-            except OSError:
-                inside.close()
-                continue
-            for source, sink, way in ((inside, outside, "request"), (outside, inside, "answer")):
-                direction = Direction(recorder, way)
-                threading.Thread(target=forward, args=(source, sink, direction), daemon=True).start()
-
-    threading.Thread(target=accept, daemon=True).start()
-
-
 class Cluster:
     """Three initial members and a slot for a fourth, each behind a proxy."""
 
@@ -107,7 +78,8 @@ class Cluster:
         self.binaries, self.work = binaries, work
         self.ports = {member: free_ports(4) for member in (1, 2, 3, 4)}
         for _, peer, _, front in self.ports.values():
-            proxy(front, peer, recorder)
+            # The proxy runs until this process exits.
+            Proxy([peer], port=front, tap=lambda way: Direction(recorder, WAYS[way]).feed).__enter__()
         # The member through which the fourth member joins.
         self.join_through = 1
         self.processes: dict[int, subprocess.Popen[bytes]] = {}

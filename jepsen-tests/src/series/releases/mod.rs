@@ -25,7 +25,7 @@ const ATTEMPTS: usize = 2;
 #[derive(Clone, Debug, clap::Args)]
 pub struct Plan {
     /// The build to test, followed by those to compare it with. Each is `current`, or a release's version.
-    #[arg(long, value_delimiter = ',', value_parser = parse_build, default_value = "current,0.7.0,0.6.0")]
+    #[arg(long, value_delimiter = ',', value_parser = parse_build, default_value = "current,0.8.0,0.7.0")]
     builds: Vec<Build>,
     /// The faults, comma-separated. Default: all.
     #[arg(long, value_delimiter = ',')]
