@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # Records each check's result for the files that it tested. Source it in the root of the checkout.
-mkdir -p "${CARGO_TARGET_DIR:-target}/checks"
+mkdir -p "${CARGO_TARGET_DIR:-target}/checks/omissions"
 target=$(realpath "${CARGO_TARGET_DIR:-target}")
 # One line for each run of a check: tree, check, result, seconds, end.
 results=$target/checks/results.tsv
@@ -17,6 +17,20 @@ current_tree() (
   # git fails if a file vanishes while it reads them. No other run has the id that is printed then.
   if git add --all; then git write-tree | cut -c -12; else echo "unknown_$SRANDOM"; fi
 )
+
+# omissions_file CHECK TREE: names the file with a line for each skipped part and each expected failure of that run.
+omissions_file() { echo "$target/checks/omissions/$2-$1"; }
+
+# count_omissions FILE...: prints a suffix for a result, such as "; 2 skipped; 8 failed as expected".
+count_omissions() {
+  cat /dev/null "$@" | awk '
+    /^skipped: / { skipped++ }
+    /^expected failure: / { expected++ }
+    END {
+      if (skipped) printf "; %d skipped", skipped
+      if (expected) printf "; %d failed as expected", expected
+    }'
+}
 
 # record TREE CHECK RESULT SECONDS
 record() { printf '%s\t%s\t%s\t%s\t%s\n' "$@" "$(date --utc +%FT%TZ)" >>"$results"; }

@@ -24,7 +24,7 @@ run_checks() {
   tree=$(current_tree)
   select_checks "$@"
   # These would test another program, or a part of a suite, under the name of the whole check.
-  unset QUORATED QUORATE TESTS ONLY
+  unset QUORATED QUORATE PREBUILT WHEEL PYTEST_ADDOPTS SUITE_FLAGS SKIP LANGUAGES
   # What the checks of this run share.
   CHECKS_STATE=$(mktemp --directory)
   export CHECKS_STATE
@@ -111,6 +111,8 @@ side_by_side() {
 run_check() {
   local began=$SECONDS result=passed tested
   tested=$(current_tree)
+  export CHECK_OMISSIONS=$CHECKS_STATE/$1.omissions
+  : >"$CHECK_OMISSIONS"
   # Background jobs ignore SIGINT, and so would the programs to which tests send it. The output goes to a file and not
   # a pipe, which a process that outlives its test would hold open.
   if ! env --default-signal=INT,QUIT bash "$script" --child "$1" </dev/null >"$logs/$1.log" 2>&1; then
@@ -120,9 +122,10 @@ run_check() {
   fi
   local seconds=$((SECONDS - began))
   echo "$result $seconds" >"$CHECKS_STATE/$1.result"
-  echo "== $1: $result in $seconds s" >>"$logs/$1.log"
+  echo "== $1: $result in $seconds s$(count_omissions "$CHECK_OMISSIONS")" >>"$logs/$1.log"
   # A check whose files changed under it has tested neither tree.
   if [[ $(current_tree) != "$tested" ]]; then result+=-during-edits; fi
+  cp "$CHECK_OMISSIONS" "$(omissions_file "$1" "$tested")"
   record "$tested" "$1" "$result" "$seconds"
 }
 
@@ -143,8 +146,8 @@ descendants() {
 
 # Ends the output with what was skipped, the first errors and the times. Fails if a check did.
 report() {
-  local check result seconds rows=() failed=()
-  printf '\n== skipped\n'
+  local check result seconds omissions rows=() failed=()
+  printf '\n== skipped parts and expected failures\n'
   for check in "${selected[@]}"; do
     if [[ -e $CHECKS_STATE/$check.result ]]; then
       read -r result seconds <"$CHECKS_STATE/$check.result"
@@ -152,8 +155,10 @@ report() {
       result=failed seconds=0
       echo "error: the check has no result; is it in the schedule?" >"$logs/$check.log"
     fi
-    sed --quiet --regexp-extended "/^== /d; /\<skipp(ed|ing)\>/ s/^ */$check: /p" "$logs/$check.log" | cut -c -300
-    rows+=("$(printf '%5d s  %-8s %s' "$seconds" "$result" "$check")")
+    omissions=$CHECKS_STATE/$check.omissions
+    touch "$omissions"
+    sed "s/^/$check: /" "$omissions" | cut -c -300
+    rows+=("$(printf '%5d s  %-8s %s' "$seconds" "$result" "$check$(count_omissions "$omissions")")")
     if [[ $result == failed ]]; then failed+=("$check"); fi
   done
   for check in "${failed[@]}"; do
@@ -177,11 +182,22 @@ first_errors() {
 # The functions below are for the checks themselves.
 
 # Reports a part of the check that cannot run.
-skip() { echo "skipped $*"; }
+skip() { echo "skipped: $*" | tee --append "$CHECK_OMISSIONS"; }
+
+# expect_failure TEXT COMMAND...: runs a command with a known fault. The check fails once the command passes, or if it
+# fails without printing the text.
+expect_failure() {
+  local output
+  if output=$("${@:2}" 2>&1) || [[ $output != *"$1"* ]]; then
+    printf '%s\n' "$output" "error: expected the failure '$1'; if it is fixed, stop expecting it" >&2
+    return 1
+  fi
+  echo "expected failure: $1" | tee --append "$CHECK_OMISSIONS"
+}
 
 # Ends a check that cannot run at all. It does not fail the run, but it has not passed either.
 skip_check() {
-  echo "skipped: $*"
+  skip "$@"
   touch "$CHECKS_STATE/$check.skipped"
   exit 0
 }

@@ -21,7 +21,7 @@ sed --in-place 's/^Version: .*/Version: 99.0.0/' "$work/later/DEBIAN/control"
 dpkg-deb --root-owner-group --build "$work/later" "$work/later.deb" >/dev/null
 
 if ! unshare --mount true 2>/dev/null; then
-  echo "namespaces are unavailable: ran lintian only, skipped the installation test"
+  echo "skipped: the installation, which needs namespaces" | tee --append "${CHECK_OMISSIONS:-/dev/null}"
   exit 0
 fi
 mkdir "$work/layers" "$work/root"
@@ -50,7 +50,7 @@ unshare --mount --pid --fork --kill-child bash -euo pipefail -c '
   # systemd does not run here, so create the directories as it would.
   logs=$(sed --quiet "s/^LogsDirectory=//p" /lib/systemd/system/quorated.service)
   install --directory --owner quorate --group quorate --mode 700 /var/lib/quorate "/var/log/${logs:?the unit has no LogsDirectory}"
-  # These ports lie below the range of compat-tests/ports.py, whose suites may run at the same time.
+  # These ports lie below the range of tests/support/ports.py, whose suites may run at the same time.
   setpriv --reuid quorate --regid quorate --clear-groups quorated serve --config /etc/quorate/quorate.toml \
     --client-listen 127.0.0.1:10400 --peer-listen 127.0.0.1:10401 --http-listen 127.0.0.1:10480 2>/tmp/log &
   member=$!

@@ -57,7 +57,7 @@ python3 -m venv "$work/venv"
 "$work/venv/bin/kubernetes-validate" --strict "$work/plain.yaml" "$work/other.yaml" "$work/sync.yaml"
 
 if ! unshare --mount --net true 2>/dev/null; then
-  echo "namespaces are unavailable: skipped starting the members"
+  echo "skipped: starting the chart's members, which needs namespaces" | tee --append "${CHECK_OMISSIONS:-/dev/null}"
   exit 0
 fi
 "$work/venv/bin/python" ../container/commands.py "$(dirname "$quorated")"
