@@ -54,14 +54,11 @@ use_releases() {
   flock "$target/checks/released.lock" jepsen-tests/released/build.sh "$@"
 }
 
-# compare_with_last_release DIRECTORY [OPTION...]: sends the same requests to that release and to these programs.
-compare_with_last_release() {
-  local old=$released/${release_commits[$last_release]}
-  if [[ ! -x $old/quorated ]]; then
-    tar --extract --file "$old/binaries-x86_64.tar.xz" --directory "$CHECKS_STATE"
-    old=$CHECKS_STATE
-  fi
-  within 30 compat-tests/comparison/run.sh "$old" "$@"
+# pytest_within MINUTES ARGUMENT...: runs a selection of tests/ with the pinned pytest.
+pytest_within() {
+  local python
+  python=$(python3 tests/support/tools.py)
+  within "$1" "$python" -m pytest --quiet "${@:2}"
 }
 
 # ignored_tests REASON: prints the fault harness's tests whose #[ignore] gives a reason that starts like this.

@@ -1,4 +1,4 @@
-# Weekly updates of what ships. The third-party clients in compat-tests keep the versions that the manual names.
+# Weekly updates of what ships. The third-party clients in tests/ keep the versions that the manual names.
 version: 2
 updates:
   - package-ecosystem: cargo
@@ -19,7 +19,7 @@ updates:
 
   # The other modules use the library's directory, so their requirements must rise with its own.
   - package-ecosystem: gomod
-    directories: [/client/go, /client/examples/go, /compat-tests/libraries/go, /bench/deploy]
+    directories: [/client/go, /client/examples/go, /tests/e2e/libraries/go, /bench/deploy]
     schedule:
       interval: weekly
     groups:

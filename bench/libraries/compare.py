@@ -6,9 +6,10 @@ import time
 from contextlib import ExitStack
 from statistics import median
 
-from cluster import Cluster
 from peers import Etcd, ZooKeeper
 from worker import HERE, Round, Worker
+
+from support.cluster import Cluster
 
 # Each workload is an operation and a number of concurrent callers. Gets are linearizable.
 SERIAL = [("set", 1), ("lock", 1)]

@@ -4,9 +4,9 @@ import os
 import socket
 from pathlib import Path
 
-from cluster import Servers
-from polling import TIMEOUT, eventually
-from ports import free_port
+from support.cluster import Servers
+from support.polling import TIMEOUT, eventually
+from support.ports import free_port
 
 PEERS = Path(os.environ["PEERS"])
 

@@ -8,8 +8,13 @@
 # WHEEL=path        use this Python SDK instead of building it
 set -euo pipefail
 : "${QUORATED:?must name a release build of the server}"
-# shellcheck source=compat-tests/runner.sh
-. "$(dirname "$0")/../../compat-tests/runner.sh"
+here=$(cd "$(dirname "$0")" && pwd)
+root=$(cd "$here/../.." && pwd)
+work=$(mktemp -d)
+trap 'rm -rf -- "$work"' EXIT
+python=$(python3 "$root/tests/support/tools.py")
+QUORATED=$(realpath "$QUORATED")
+export QUORATED WORK=$work PYTHONPATH=$root/tests
 export PEERS=${PEERS:-${CARGO_TARGET_DIR:-$root/target}/peers}
 [[ -e $PEERS/etcd.version ]] || "$root/bench/install-peers.sh"
 
@@ -22,12 +27,12 @@ for language in "${languages[@]}"; do
     mvn --batch-mode --quiet --file "$library" compile dependency:build-classpath -DincludeScope=runtime \
       -Dmdep.outputFile="$work/classpath"
     CLASSPATH=$work/classes:$library/target/classes:$(<"$work/classpath")
-    CLASSPATH+=:$("$root/compat-tests/maven.sh" org.apache.curator:curator-recipes:5.9.0)
+    CLASSPATH+=:$("$root/tests/support/maven.sh" org.apache.curator:curator-recipes:5.9.0)
     export CLASSPATH
     javac -Xlint:all,-path,-classfile -Werror -d "$work/classes" "$here"/java/*.java
     ;;
   python) "$python" -m pip install --quiet --target "$work/sdk" "${WHEEL:-$root/client/python}" ;;
-  *) fail "unknown language: $language" ;;
+  *) echo "unknown language: $language" >&2 && exit 2 ;;
   esac
 done
 ulimit -n "$(ulimit -Hn)"

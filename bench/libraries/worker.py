@@ -15,8 +15,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
 
-from cluster import Cluster
 from peers import Etcd, ZooKeeper
+
+from support.cluster import Cluster
 
 HERE = Path(__file__).parent
 WORK = os.environ["WORK"]

@@ -20,7 +20,7 @@ build() {
 
 git archive "${release_commits[$last_release]}" LICENSE client/java proto/proto | build released
 tar --create --exclude target LICENSE client/java proto/proto | build current
-japicmp=$(compat-tests/maven.sh com.github.siom79.japicmp:japicmp:0.27.0)
+japicmp=$(tests/support/maven.sh com.github.siom79.japicmp:japicmp:0.27.0)
 # A new field adds methods to its message's OrBuilder interface, which only generated classes implement.
 java -XX:TieredStopAtLevel=1 -cp "$japicmp" japicmp.JApiCmp --exclude 'quorate.client.v1.*OrBuilder' \
   --old "$work/released.jar" --old-classpath "$work/released.jar:$(<"$work/released.classpath")" \

@@ -17,7 +17,7 @@ fi
 [[ -x $tools/venv/bin/pip ]] || python3 -m venv "$tools/venv"
 python=$tools/venv/bin/python
 # The type stubs are for mypy, which checks these scripts against this environment.
-"$python" -m pip install --quiet --disable-pip-version-check --constraint compat-tests/requirements.txt \
+"$python" -m pip install --quiet --disable-pip-version-check --constraint tests/requirements.txt \
   grpcio-tools types-protobuf==7.37.0.20261227
 
 if [[ -n ${UPDATE_SCRIPTS:-} ]]; then "$python" deploy/book/grpc_reference.py; fi

@@ -6,8 +6,8 @@
 # LOCK_TIMEOUT=30s lengthens the session that holds a lock throughout, for an overloaded machine.
 set -euo pipefail
 cd "$(dirname "$0")"
-# shellcheck source=compat-tests/processes.sh
-. ../../compat-tests/processes.sh
+# shellcheck source=tests/support/processes.sh
+. ../../tests/support/processes.sh
 [[ ${CLUSTER_DIR:-} ]] || fail "run this script through cluster.sh"
 
 step() { echo "== $namespace, $SECONDS s: $*"; }

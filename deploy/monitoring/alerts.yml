@@ -1,5 +1,5 @@
 # Prometheus alerting rules. Load them with `rule_files: [alerts.yml]`. They assume one scrape job per cluster.
-# docs/operate/runbooks.md has the runbook for each alert. Test changes with deploy/monitoring/check.sh.
+# docs/operate/runbooks.md has the runbook for each alert. Test changes with `pytest tests/e2e/deploy`.
 groups:
   - name: quorate
     rules:

@@ -29,6 +29,11 @@ def rust_example(name: str) -> Path:
     return rust_artifact(f"examples/{name}", "-p", "quorate", "--example", name)
 
 
+def run_manual_test(name: str, **variables: object) -> None:
+    """Runs a page of the manual that the fault harness ignores, because it needs a program from here."""
+    call("cargo", "cluster-test", "--locked", "--quiet", "--test=manual", "--", "--ignored", name, cwd=ROOT, **variables)
+
+
 @cache
 def python_sdk() -> Path:
     """Returns a directory with the SDK, from $WHEEL if that is set. The generated stubs have the same package name."""

@@ -14,7 +14,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any, ClassVar, Self
 
-from .command_line import Quorate
+from .command_line import QUORATE, Quorate, run
 from .polling import TIMEOUT, eventually
 from .ports import free_port
 
@@ -101,6 +101,18 @@ class Cluster(Servers):
 
     def addresses(self, listener: str) -> list[str]:
         return [f"127.0.0.1:{port}" for port in self.ports[listener]]
+
+
+@contextmanager
+def secured_member(pki: Path, *options: str) -> Iterator[Cluster]:
+    """Runs a member that requires TLS and denies by default. The certificate `shop` in `pki` has a team."""
+    for command in ("create-ca", "create-cert member 1 --host 127.0.0.1", "create-cert client shop"):
+        run(QUORATE, "tls", *command.split(), "--dir", pki)
+    flags = ["--default-access=deny", "--client-tls=required", f"--tls-client-ca={pki}/ca.pem"]
+    flags += [f"--tls-certificate={pki}/member-1.pem", f"--tls-key={pki}/member-1-key.pem"]
+    with Cluster(1, *flags, *options) as cluster:
+        run(*cluster.superuser.command, "team", "create", "shop", "x509:CN=shop")
+        yield cluster
 
 
 @contextmanager

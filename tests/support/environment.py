@@ -11,7 +11,7 @@ from . import tools
 from .tools import ROOT, TARGET
 
 IS_SERVER_GIVEN = bool(os.environ.get("QUORATED"))
-PATH_VARIABLES = ("QUORATED", "QUORATE", "QUORATE_RELEASED", "PREBUILT", "WHEEL")
+PATH_VARIABLES = ("QUORATED", "QUORATE", "QUORATE_RELEASED", "PREBUILT", "WHEEL", "LINKERD_PROXY")
 
 
 def prepare() -> None:
@@ -33,6 +33,8 @@ def prepare() -> None:
         if name.startswith("QUORATE_") and name not in PATH_VARIABLES:
             del os.environ[name]
     os.environ.setdefault("MAVEN_OPTS", "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC")
+    # gRPC's servers would log every failed handshake.
+    os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     # HashiCorp's programs would ask for updates.
     os.environ["CHECKPOINT_DISABLE"] = "1"
 
@@ -43,11 +45,13 @@ def prepare() -> None:
 
 
 def build_server() -> None:
-    """Builds the programs with their default features, unless the caller has named them."""
+    """Builds the programs with the features that ship, unless the caller has named them."""
     programs = Path(os.environ["QUORATED"]).parent
     if IS_SERVER_GIVEN or programs.exists():
         return
-    tools.call("cargo", "build", "--locked")
+    # Only a few tests need Kerberos, so a machine without its headers can run the others.
+    features = ["--features=quorate-server/kerberos"] if shutil.which("krb5-config") else []
+    tools.call("cargo", "build", "--locked", *features)
     # The build of an example replaces those in the target directory with programs that have fewer features.
     programs.mkdir()
     for name in ("quorated", "quorate"):

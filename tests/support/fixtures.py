@@ -5,11 +5,13 @@ import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 from unittest.mock import patch
+from urllib.request import Request, urlopen
 
 import pytest
 
 from . import builds, environment, tools
 from .cluster import Cluster, Servers, tails
+from .ports import free_port
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -59,6 +61,45 @@ def stack():
 def work(stack):
     """A test's directory. Unlike `tmp_path`, it is short enough for Unix sockets, and a failure shows its logs."""
     return Path(stack.enter_context(tempfile.TemporaryDirectory(dir=os.environ["WORK"])))
+
+
+@pytest.fixture
+def bucket(stack, monkeypatch):
+    """Runs moto's S3 with the bucket `backups`, directs programs to it, and returns a function for requests."""
+    moto, port = Servers(), free_port()
+    server = tools.venv(tools.ROOT / "tests/requirements-moto.txt") / "moto_server"
+    moto.commands.append([server, "--host=127.0.0.1", f"--port={port}"])
+    moto.probes.append((port, "/"))
+    stack.enter_context(moto)
+    endpoint = f"http://127.0.0.1:{port}"
+    settings = {"ENDPOINT": endpoint, "ALLOW_HTTP": "true", "ACCESS_KEY_ID": "key", "SECRET_ACCESS_KEY": "secret"}
+    for name, value in settings.items():
+        monkeypatch.setenv(f"AWS_{name}", value)
+
+    def request(path, method="GET"):
+        # moto requires a signature, but does not verify it.
+        signature = {"Authorization": "AWS4-HMAC-SHA256 Credential=key/20270101/us-east-1/s3/aws4_request"}
+        with urlopen(Request(f"{endpoint}/backups{path}", headers=signature, method=method)) as response:
+            return response.read()
+
+    request("", "PUT")
+    return request
+
+
+@pytest.fixture(scope="module")
+def recent_patroni():
+    """Puts a Patroni that supports Consul's API on PATH. Debian's is too old."""
+    tools.require("postgresql python3-venv", "/usr/lib/postgresql", "/usr/bin/python3")
+    # It runs as the user postgres, who may be unable to read the checkout, or a Python in a home directory.
+    with tempfile.TemporaryDirectory() as name:
+        home = Path(name)
+        home.chmod(0o755)
+        tools.call("/usr/bin/python3", "-m", "venv", home / "venv")
+        tools.call(home / "venv/bin/python", *tools.PIP_INSTALL, "patroni[consul,psycopg2-binary]==4.1.6")
+        for program in ("patroni", "patronictl"):
+            (home / program).symlink_to(home / "venv/bin" / program)
+        tools.add_to_path(home)
+        yield
 
 
 def pytest_addoption(parser):

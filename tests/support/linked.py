@@ -1,9 +1,10 @@
 """Starts a second cluster for client tests. The cluster under test, `east`, links to it, by default as `west`."""
 
 import grpc
-from .cluster import Cluster
 
 from quorate.v1 import links_pb2, links_pb2_grpc, registry_pb2_grpc
+
+from .cluster import Cluster
 
 CALL_TIMEOUT = 20.0
 

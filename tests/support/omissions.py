@@ -8,17 +8,19 @@ import os
 import pytest
 
 
+def record(kind: str, what: str, reason: str) -> None:
+    with open(os.environ.get("CHECK_OMISSIONS") or os.devnull, "a") as omissions:
+        omissions.write(f"{kind}: {what}: {' '.join(reason.split())}\n")
+
+
 def pytest_runtest_logreport(report: pytest.TestReport | pytest.CollectReport) -> None:
-    path = os.environ.get("CHECK_OMISSIONS")
-    if not path or not report.skipped:
+    if not report.skipped:
         return
     if hasattr(report, "wasxfail"):
-        kind, reason = "expected failure", report.wasxfail
+        record("expected failure", report.nodeid, report.wasxfail)
     else:
         assert isinstance(report.longrepr, tuple)
-        kind, reason = "skipped", report.longrepr[2].removeprefix("Skipped: ")
-    with open(path, "a") as omissions:
-        omissions.write(f"{kind}: {report.nodeid}: {' '.join(reason.split())}\n")
+        record("skipped", report.nodeid, report.longrepr[2].removeprefix("Skipped: "))
 
 
 def pytest_collectreport(report: pytest.CollectReport) -> None:

@@ -2,8 +2,6 @@
 
 A response on a port does not prove that: if the program fails to bind the port, whatever holds it responds instead. So
 the program must own the listening socket, must still run when the test ends, and the port must close when it stops.
-
-As a script, `python -m support.programs NAME PID PORT` waits until that process listens on the port.
 """
 
 import contextlib
@@ -101,6 +99,9 @@ class Program:
         return "\n".join([f"--- last lines of {self.log.name}", *self.log.read_text(errors="replace").splitlines()[-15:]])
 
 
-if __name__ == "__main__":
-    process = int(sys.argv[2])
-    wait_for_listener(sys.argv[1], process, int(sys.argv[3]), lambda: status(process)[:1] not in ([], ["Z"]))
+def spawn(stack: contextlib.ExitStack, command: Sequence[str | Path], log: Path) -> subprocess.Popen[bytes]:
+    """Runs a program that need not listen on a port, until the stack closes."""
+    with log.open("a") as output:
+        process = stack.enter_context(subprocess.Popen(command, stdout=output, stderr=output))
+    stack.callback(process.terminate)
+    return process

@@ -6,6 +6,7 @@ import subprocess
 import sys
 
 import pytest
+
 from .ports import free_port
 from .programs import Program, wait_for_listener
 

@@ -6,6 +6,7 @@ As a script, it prints the Python interpreter that has the packages of requireme
 import fcntl
 import hashlib
 import os
+import shlex
 import shutil
 import subprocess
 import sys
@@ -97,6 +98,11 @@ def require(packages: str, *programs: str) -> None:
     """Fails unless these programs or files exist. Tests do not install Debian packages, which change the machine."""
     missing = [name for name in programs if not (os.path.exists(name) if "/" in name else shutil.which(name))]
     assert not missing, f"cannot find {', '.join(missing)}: run `apt-get install {packages}`"
+
+
+def suite_flags() -> list[str]:
+    """Returns the caller's arguments for a suite that has its own runner, such as `go test`."""
+    return shlex.split(os.environ.get("SUITE_FLAGS", ""))
 
 
 def add_to_path(directory: Path) -> None:

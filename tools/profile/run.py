@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs a suite under one of the fault harness's profiles. Requires root and a C compiler.
 
-usage: QUORATED=path compat-tests/profile/run.py lan|zones|regions COMMAND...
+usage: QUORATED=path tools/profile/run.py lan|zones|regions COMMAND...
 
 The command gets a QUORATED whose syncs are slow, and whose outgoing connections pass through a TUN device. This process
 delays or drops each packet, and then reflects it to loopback. Clients reach the members directly.

@@ -1,13 +1,16 @@
-"""A cluster that all tests share, and a client whose paths are private to its test. test.sh runs them."""
+"""A cluster that all tests share, and a client whose paths are private to its test.
+
+tests/e2e/client_suites/python_test.py builds the package, and runs the tests.
+"""
 
 import os
 import uuid
 from collections.abc import Iterator
 
 import pytest
-from cluster import Cluster
 
 import quorate
+from support.cluster import Cluster
 
 
 @pytest.fixture(scope="session", autouse=True)

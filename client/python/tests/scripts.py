@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from command_line import QUORATE, run
-from polling import TIMEOUT
+from support.command_line import QUORATE, run
+from support.polling import TIMEOUT
 
 ROOT = Path(__file__).parents[3]
 

@@ -6,10 +6,10 @@ import inspect
 import os
 
 import pytest
-from polling import TIMEOUT
 
 import quorate
 from quorate import aio
+from support.polling import TIMEOUT
 
 
 def test_both_apis_have_the_same_documented_names() -> None:

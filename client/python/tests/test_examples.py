@@ -12,12 +12,12 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
-from cluster import Cluster, frozen
-from command_line import run
-from polling import TIMEOUT, eventually
-from support import ROOT, line
+from scripts import ROOT, line
 
 from quorate import Client, UnavailableError, connect
+from support.cluster import Cluster, frozen
+from support.command_line import run
+from support.polling import TIMEOUT, eventually
 
 EXAMPLES = Path(__file__).parents[1] / "examples"
 

@@ -6,12 +6,12 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from cluster import Cluster, frozen
-from polling import TIMEOUT, eventually
-from support import line, script
+from scripts import line, script
 
 import quorate
 from quorate import Client, LockLostError
+from support.cluster import Cluster, frozen
+from support.polling import TIMEOUT, eventually
 
 
 def test_a_lock_excludes_others_and_fences_its_former_holder(client: Client) -> None:

@@ -6,11 +6,11 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from cluster import Cluster, frozen
-from command_line import run
-from support import ROOT, examples, line, script
+from scripts import ROOT, examples, line, script
 
 from quorate import Client
+from support.cluster import Cluster, frozen
+from support.command_line import run
 
 
 @pytest.fixture

@@ -3,10 +3,10 @@
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from polling import TIMEOUT
 
 import quorate
 from quorate import Client
+from support.polling import TIMEOUT
 
 
 def test_nodes_are_written_and_read(client: Client) -> None:

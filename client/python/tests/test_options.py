@@ -3,10 +3,10 @@
 from pathlib import Path
 
 import pytest
-from cluster import Cluster
-from support import cli
+from scripts import cli
 
 import quorate
+from support.cluster import Cluster
 
 
 def test_credentials_come_from_an_argument_a_variable_or_a_file(

@@ -2,10 +2,10 @@
 
 import signal
 
-from polling import eventually
-from support import line, script
+from scripts import line, script
 
 from quorate import Client
+from support.polling import eventually
 
 
 def test_ctrl_c_ends_a_wait_and_leaves_no_contender(client: Client, name: str) -> None:

@@ -4,11 +4,11 @@ import asyncio
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from polling import TIMEOUT
-from support import cli
+from scripts import cli
 
 import quorate
 from quorate import Client, WaitTimeoutError, aio
+from support.polling import TIMEOUT
 
 
 def test_readers_share_a_lock_and_exclude_writers(client: Client) -> None:

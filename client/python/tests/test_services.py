@@ -7,11 +7,11 @@ from collections import Counter
 from contextlib import suppress
 
 import pytest
-from polling import TIMEOUT, eventually
-from support import cli
+from scripts import cli
 
 import quorate
 from quorate import Client
+from support.polling import TIMEOUT, eventually
 
 
 def shares(service: quorate.Service, failing: str = "", error: type[BaseException] = ConnectionError) -> Counter[str]:

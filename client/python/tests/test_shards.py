@@ -5,11 +5,11 @@ import os
 import signal
 
 import pytest
-from polling import TIMEOUT
-from support import cli, line, script
+from scripts import cli, line, script
 
 import quorate
 from quorate import Client, aio
+from support.polling import TIMEOUT
 
 
 def test_a_shard_moves_only_after_its_release(client: Client, name: str) -> None:

@@ -6,12 +6,12 @@ import sys
 from pathlib import Path
 
 import pytest
-from command_line import run
-from polling import TIMEOUT, eventually
 
 import quorate
 from quorate import Client
 from quorate.testing import DevCluster
+from support.command_line import run
+from support.polling import TIMEOUT, eventually
 
 
 def test_events_recipes_and_a_cache_continue_after_expiry(quorate_cluster: DevCluster, quorate_client: Client) -> None:

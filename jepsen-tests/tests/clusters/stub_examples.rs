@@ -78,7 +78,7 @@ async fn settle(programs: &mut [Program]) {
 }
 
 #[test]
-#[ignore = "slow; needs QUORATE_STUBS, a directory that compat-tests/stubs/build.sh has filled"]
+#[ignore = "slow; needs QUORATE_STUBS, a directory that tests/third_party/grpc_stubs/build.sh has filled"]
 fn programs_with_stubs_lose_nothing_while_members_fail() -> Result<(), Failure> {
     run_local(async {
         let directory = std::env::var("QUORATE_STUBS").expect("QUORATE_STUBS is set");

@@ -60,13 +60,13 @@ fn the_on_call_commands_report_what_happens_in_namespaces() {
 }
 
 #[test]
-#[ignore = "needs the Python package, which client/python/test.sh installs"]
+#[ignore = "needs the Python package, which tests/e2e/client_suites installs"]
 fn the_tutorial_with_python_runs() {
     check(&page_named(SHARDS), Setting::DevCluster);
 }
 
 #[test]
-#[ignore = "needs Envoy, which compat-tests/xds/run.sh installs"]
+#[ignore = "needs Envoy, which tests/third_party/xds installs"]
 fn the_tutorial_with_envoy_runs() {
     check(&page_named(ENVOY), Setting::DevCluster);
 }

@@ -10,7 +10,7 @@ untyped=(account actions balancing cluster common configuration console diff edi
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 cp -r ./*.json eslint.config.js ../src/assets "$work"
-cp ../../../compat-tests/xds/callers/caller.js "$work/caller.cjs"
+cp ../../../tests/third_party/xds/callers/caller.js "$work/caller.cjs"
 cd "$work"
 npm ci --silent --no-audit --no-fund --ignore-scripts
 node_modules/.bin/eslint assets

@@ -1,5 +1,5 @@
 //! Tests the verifier with the examples of RFC 7515 and RFC 8037, and with tokens signed by the latter's example key.
-//! compat-tests/jwt covers every algorithm with the tokens of another library.
+//! tests/e2e/jwt covers every algorithm with the tokens of another library.
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine};
 use quorate_core::error::ErrorCause;

@@ -1,4 +1,4 @@
-//! The Kubernetes sync, fed with scripted events. compat-tests/kubernetes tests it with a real API server.
+//! The Kubernetes sync, fed with scripted events. tests/third_party/kubernetes tests it with a real API server.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 //! Tests the Consul frontend with bad input, with requests from web pages, and without permissions.
-//! compat-tests/consul tests it with real clients.
+//! tests/third_party/consul tests it with real clients.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -247,7 +247,7 @@ fn every_route_rejects_an_invalid_token() {
     assert_eq!(
         routes,
         reads.len() + WRITES.len() + store.len(),
-        "give each route a row here and in compat-tests/consul"
+        "give each route a row here and in tests/third_party/consul"
     );
     assert_eq!(send(&member, REGISTER, WEB).0, 200);
     let reads = reads.map(|path| (format!("GET /v1/{path}"), ""));

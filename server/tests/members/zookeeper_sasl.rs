@@ -1,5 +1,5 @@
 //! Tests how a member responds to ZooKeeper clients when SASL is not configured, and when it is required.
-//! Successful SASL logins are tested with real clients in compat-tests/sasl and compat-tests/kazoo.
+//! Successful SASL logins are tested with real clients in tests/third_party/sasl and tests/third_party/kazoo.
 
 use quorate_proto::v1;
 use quorate_proto::v1::znodes_client::ZnodesClient;

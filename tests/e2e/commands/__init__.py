@@ -1,0 +1,1 @@
+"""Uses the command line and the server's settings as a newcomer would."""

@@ -3,6 +3,7 @@
 import json
 
 import pytest
+
 from support.cluster import Cluster
 from support.command_line import run
 from support.polling import eventually

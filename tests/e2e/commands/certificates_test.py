@@ -1,7 +1,8 @@
 """A revocation leaves no earlier certificate of the same holder valid."""
 
-from support.command_line import QUORATE, run
 from cryptography import x509
+
+from support.command_line import QUORATE, run
 
 
 def test_revoke_includes_predecessors_but_no_successor(work):

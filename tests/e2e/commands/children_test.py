@@ -5,6 +5,7 @@ import signal
 import subprocess
 
 import pytest
+
 from support.cluster import Cluster
 from support.command_line import QUORATE, run
 from support.polling import eventually

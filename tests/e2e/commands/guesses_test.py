@@ -8,6 +8,7 @@ import shlex
 from pathlib import Path
 
 import pytest
+
 from support.command_line import Quorate
 
 HERE = Path(__file__).parent

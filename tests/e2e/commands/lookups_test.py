@@ -4,6 +4,7 @@ import json
 from urllib.request import urlopen
 
 import pytest
+
 from support.command_line import run
 
 pytestmark = pytest.mark.cluster(1, frontends=["dns"])

@@ -8,9 +8,10 @@ import subprocess
 import termios
 
 import pytest
+from kazoo.client import KazooClient
+
 from support.cluster import Cluster
 from support.command_line import QUORATE, Quorate, attempt, run
-from kazoo.client import KazooClient
 from support.polling import eventually
 
 pytestmark = pytest.mark.cluster(1, frontends=["zookeeper"])

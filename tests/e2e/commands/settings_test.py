@@ -3,6 +3,7 @@
 import os
 
 import pytest
+
 from support.cluster import Cluster
 from support.command_line import attempt
 from support.polling import eventually

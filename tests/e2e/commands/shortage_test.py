@@ -6,6 +6,7 @@ import tempfile
 from pathlib import Path
 
 import pytest
+
 from support.cluster import Cluster
 from support.command_line import run
 from support.polling import eventually

@@ -1,0 +1,1 @@
+"""Compares this build with the last release. README.md describes how."""

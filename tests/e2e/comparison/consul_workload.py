@@ -5,9 +5,10 @@ from operator import methodcaller
 from random import Random
 from typing import Any
 
-import differential_test as discovery
-import kv_differential_test as kv
+from third_party.consul import differential_test as discovery
+from third_party.consul import kv_differential_test as kv
 from third_party.consul.fixtures import Api
+
 from .member import TEAM, Member
 from .workload import Outcome, Step, Workload, operator_step
 

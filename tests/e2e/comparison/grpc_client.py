@@ -8,11 +8,12 @@ from typing import Any
 import grpc
 from google.protobuf.json_format import MessageToDict
 from grpc_status import rpc_status
-from .member import Member
-from support.polling import TIMEOUT, eventually
-from .workload import Outcome, stable
 
 from quorate.v1.common_pb2 import ErrorDetail, ErrorKind
+from support.polling import TIMEOUT, eventually
+
+from .member import Member
+from .workload import Outcome, stable
 
 QUEUEING = ("Locks.Acquire", "Elections.Campaign")
 

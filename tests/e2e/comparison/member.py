@@ -9,10 +9,11 @@ from pathlib import Path
 from typing import Any
 
 import grpc
-from support.cluster import Cluster
 from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.message_factory import GetMessageClass
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
+
+from support.cluster import Cluster
 from support.polling import TIMEOUT
 
 TEAM = "shop"
@@ -83,7 +84,7 @@ class Member:
         return subprocess.run(
             [self.binaries / "quorate", *arguments],
             cwd=self.cluster.directory,
-            env={"PATH": os.environ["PATH"], "HOME": self.cluster.directory, "QUORATE_TIMEOUT": f"{TIMEOUT}s"},
+            env={"PATH": os.environ["PATH"], "HOME": str(self.cluster.directory), "QUORATE_TIMEOUT": f"{TIMEOUT}s"},
             input=stdin,
             capture_output=True,
             errors="backslashreplace",

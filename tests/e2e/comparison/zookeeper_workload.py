@@ -9,8 +9,10 @@ from typing import Any
 
 from kazoo.protocol import serialization as wire
 from kazoo.security import OPEN_ACL_UNSAFE, READ_ACL_UNSAFE
-from .member import HOME, TTL_MS, Member
+
 from support.polling import TIMEOUT
+
+from .member import HOME, TTL_MS, Member
 from .workload import Outcome, Step, Workload, stable
 
 EVENT_XID = -1

@@ -1,5 +1,5 @@
 // Browser test of the web console against a three-member cluster. Checks that each page shows the cluster's data, that its
-// actions work, that user-supplied text is escaped, and that a killed member is reported. run.sh and clusters.py set the environment.
+// actions work, that user-supplied text is escaped, and that a killed member is reported. console_test.py sets the environment.
 import assert from "node:assert/strict";
 import { spawn, spawnSync } from "node:child_process";
 import { mkdirSync, writeFileSync } from "node:fs";

@@ -1,26 +1,34 @@
-"""Runs a command with the console test's clusters: a new one, and one member on the data of an earlier release."""
+"""Runs console_test.mjs with a new cluster, and with one member on the data of an earlier release."""
 
-from support.tools import ROOT
 import json
 import os
-import subprocess
-import sys
+import shutil
 from pathlib import Path
 
+import pytest
+
 from support.cluster import Cluster
+from support.tools import ROOT, call, require
 
-RELEASED = ROOT / "jepsen-tests/released/0.1.0/members.tar.gz"
+pytestmark = pytest.mark.cluster(3, "--console-writes", frontends=["console"])
 
-new = Cluster(3, "--console-writes", frontends=["console"])
-old = Cluster(1, "--console-writes", "--admin-access=roles", frontends=["console"])
-subprocess.run(["tar", "-xzf", RELEASED, "-C", old.directory, "stopped"], check=True)
-(old.directory / "stopped").rename(old.directory / "1")
-with new, old:
+
+def test_every_page_works_in_a_browser(cluster, stack, work):
+    browser = os.environ.get("CHROMIUM", "chromium")
+    require("chromium", browser)
+    shutil.copytree(Path(__file__).parent, work, dirs_exist_ok=True)
+    call("npm", "ci", "--silent", "--no-audit", "--no-fund", "--ignore-scripts", cwd=work)
+
+    old = Cluster(1, "--console-writes", "--admin-access=roles", frontends=["console"])
+    call("tar", "-xzf", ROOT / "jepsen-tests/released/0.1.0/members.tar.gz", "-C", old.directory, "stopped")
+    (old.directory / "stopped").rename(old.directory / "1")
+    stack.enter_context(old)
     variables = {
-        "QUORATE_ENDPOINTS": ",".join(new.endpoints),
-        "MEMBER_PIDS": json.dumps([member.pid for member in new.processes]),
-        "CONSOLE": new.addresses("console")[0],
+        "CHROMIUM": shutil.which(browser),
+        "QUORATE_ENDPOINTS": ",".join(cluster.endpoints),
+        "MEMBER_PIDS": json.dumps([member.pid for member in cluster.processes]),
+        "CONSOLE": cluster.addresses("console")[0],
         "OLD_CONSOLE": old.addresses("console")[0],
         "OLD_ADMIN": old.admin_socket,
     }
-    subprocess.run(sys.argv[1:], env=os.environ | variables, check=True)
+    call("timeout", "--kill-after=100", 300, "node", work / "console_test.mjs", **variables)

@@ -5,13 +5,13 @@ import re
 import shutil
 import subprocess
 from types import SimpleNamespace
-from urllib.request import Request, urlopen
 
 import pytest
-from support.cluster import Cluster, Servers
+
+from support import tools
+from support.cluster import Cluster
 from support.command_line import attempt, run
 from support.polling import eventually
-from support.ports import free_port
 
 NODE = "/confidential-path"
 
@@ -39,25 +39,9 @@ def new_key(work):
     return create
 
 
-@pytest.fixture
-def bucket(stack, monkeypatch):
-    moto, port = Servers(), free_port()
-    moto.commands.append([os.environ["MOTO"], "--host=127.0.0.1", f"--port={port}"])
-    moto.probes.append((port, "/"))
-    stack.enter_context(moto)
-    endpoint = f"http://127.0.0.1:{port}"
-    settings = {"ENDPOINT": endpoint, "ALLOW_HTTP": "true", "ACCESS_KEY_ID": "key", "SECRET_ACCESS_KEY": "secret"}
-    for name, value in settings.items():
-        monkeypatch.setenv(f"AWS_{name}", value)
-
-    def request(path, method="GET"):
-        # moto requires a signature, but does not verify it.
-        signature = {"Authorization": "AWS4-HMAC-SHA256 Credential=key/20270101/us-east-1/s3/aws4_request"}
-        with urlopen(Request(f"{endpoint}/backups{path}", headers=signature, method=method)) as response:
-            return response.read()
-
-    request("", "PUT")
-    return request
+@pytest.fixture(scope="module", autouse=True)
+def age_on_path():
+    tools.add_to_path(tools.conda("age=1.3.1"))
 
 
 def write(cli, value):

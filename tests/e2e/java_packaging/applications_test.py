@@ -12,16 +12,23 @@ from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
+
 from support.command_line import run
+from support.tools import ROOT, call
 
 HERE = Path(__file__).parent
-ROOT = HERE.parents[1]
-REPOSITORY = Path(os.environ["MAVEN_REPOSITORY"])
+REPOSITORY = Path(os.environ.get("MAVEN_REPOSITORY", f"{os.environ['WORK']}/maven")).resolve()
 VERSION = re.search("<version>(.*?)<", (ROOT / "client/java/pom.xml").read_text())[1]
 OLDEST_GRPC = re.search(r"grpc-java ([\d.]+) or later", (ROOT / "docs/develop/java-packaging.md").read_text())[1]
 JAVA = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
 
 pytestmark = [pytest.mark.cluster(1), pytest.mark.timeout(900)]
+
+
+@pytest.fixture(scope="module", autouse=True)
+def packaged():
+    if "MAVEN_REPOSITORY" not in os.environ:
+        call("client/java/package.sh", REPOSITORY)
 
 
 def snippets(page):

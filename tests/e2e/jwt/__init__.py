@@ -1,0 +1,1 @@
+"""Tests login by JWT on every frontend, with tokens from PyJWT."""

@@ -11,8 +11,9 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import jwt
 import pytest
-from support.cluster import Cluster
 from cryptography.hazmat.primitives.asymmetric import ec
+
+from support.cluster import Cluster
 
 
 class Issuer(ThreadingHTTPServer):

@@ -12,9 +12,10 @@ from queue import SimpleQueue
 import grpc
 import jwt
 import pytest
-from support.command_line import Quorate, replace
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+
+from support.command_line import Quorate, replace
 from support.polling import eventually
 
 

@@ -4,12 +4,12 @@ from queue import SimpleQueue
 
 import grpc
 import pytest
-from support.command_line import Quorate, replace
 from kazoo.client import KazooClient
 from kazoo.exceptions import AuthFailedError, NoAuthError
-from support.polling import eventually
 
 from quorate.v1 import session_pb2, session_pb2_grpc
+from support.command_line import Quorate, replace
+from support.polling import eventually
 
 
 def wait_for_expiry(cluster, token):

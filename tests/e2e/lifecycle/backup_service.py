@@ -3,8 +3,9 @@
 import re
 import subprocess
 
-from .manual import adapt, blocks
 from support.polling import TIMEOUT, eventually
+
+from .manual import adapt, blocks
 from .workstation import certificate, query
 
 # The location in backup.md, and the one in the production guide.

@@ -7,10 +7,11 @@ import tempfile
 from pathlib import Path
 from socket import create_connection
 
+from support.polling import TIMEOUT, eventually
+
 from .deployment import Deployment
 from .invariants import wait_until_healthy
 from .manual import adapt, blocks
-from support.polling import TIMEOUT, eventually
 from .workstation import certificate, query, run
 
 CLIENTS = "clients/ann.pem clients/shop.pem clients/backup.pem"

@@ -2,8 +2,9 @@
 
 import json
 
-from .deployment import Deployment
 from support.polling import TIMEOUT, eventually
+
+from .deployment import Deployment
 from .workstation import attempt, query
 
 DENIED = 6

@@ -11,10 +11,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from . import credentials
-from . import invariants
-from . import members
-from . import restores
+from . import credentials, invariants, members, restores
 from .deployment import Deployment
 from .workstation import SHOP
 
@@ -52,7 +49,7 @@ OUTAGES: list[Procedure] = [
 
 
 def main(seed: int) -> None:
-    assert "MACHINES" in os.environ, "use run.sh: outside its namespaces, the commands would reach real hosts"
+    assert "MACHINES" in os.environ, "use orders_test.py: outside its namespaces, the commands would reach real hosts"
     site = Deployment(random.Random(seed))
     invariants.check(site)
     for procedure in order(site):

@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 from support.polling import eventually
+
 from .workstation import SHOP, attempt, query
 
 PARENT = "/apps/shop/orders"

@@ -1,9 +1,9 @@
 """Takes commands from the pages of docs/operate, so that the test runs what a reader would."""
 
-from support.tools import ROOT
 import re
 import textwrap
-from pathlib import Path
+
+from support.tools import ROOT
 
 # A block is matched as a whole, so that a comment in it cannot pass for a heading.
 HEADING_OR_BLOCK = re.compile(

@@ -5,13 +5,14 @@ import re
 import time
 from pathlib import Path
 
+from support.polling import eventually
+
 from .backup_service import LOCATION
 from .credentials import replace_token
 from .deployment import SAMPLE_VOTERS, Deployment
 from .load import PARENT
 from .manual import adapt, blocks
 from .members import crash_quorum
-from support.polling import eventually
 from .workstation import SHOP, attempt, query, run
 
 DRILL = "production.md#8-drill-restore-the-cluster"

@@ -8,10 +8,13 @@ import subprocess
 from pathlib import Path
 
 import pytest
+
 from support.cluster import Cluster
-from .fixture import Fixture
 from support.polling import eventually
 from support.ports import free_port
+from support.tools import ROOT
+
+from .fixture import Fixture
 
 HERE = Path(__file__).parent
 CHAIN = "root regional issuing"
@@ -152,7 +155,7 @@ class TestCorpus(Fixture):
         return self.spawn("member", f"quorated serve --zoo-cfg zoo.cfg {listeners}")
 
     def test_verdicts_differ_from_openssl_only_as_documented(self) -> None:
-        differences = (HERE / "../../docs/operate/tls.md").read_text().split("### Differences from OpenSSL")[1]
+        differences = (ROOT / "docs/operate/tls.md").read_text().split("### Differences from OpenSSL")[1]
         for chain, trusted, lists, reason, difference in CHAINS:
             with self.subtests.test(chain=chain, trusted=trusted, lists=lists):
                 self.join("chain", chain)

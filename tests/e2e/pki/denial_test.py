@@ -9,13 +9,15 @@ import subprocess
 from contextlib import closing
 
 import pytest
-from support.cluster import Cluster
-from support.dns_query import NOERROR, REFUSED, dns_code
-from .fixture import TIMEOUT, Fixture, client_files
 from kazoo.client import KazooClient
 from kazoo.exceptions import NoAuthError
+
+from support.cluster import Cluster
+from support.dns_query import NOERROR, REFUSED, dns_code
 from support.polling import eventually
 from support.ports import free_port
+
+from .fixture import TIMEOUT, Fixture, client_files
 
 # For each user: how it loses access, the reason that commands give, and the status of HTTP requests.
 REVOCATIONS = {

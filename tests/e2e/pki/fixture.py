@@ -7,6 +7,7 @@ import ssl
 import subprocess
 
 import pytest
+
 from support.cluster import Cluster
 
 TIMEOUT = 90.0

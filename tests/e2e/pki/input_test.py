@@ -1,7 +1,8 @@
 """Gives commands and settings input that can never work."""
 
-from .fixture import Fixture
 from support.ports import free_port
+
+from .fixture import Fixture
 
 SECRET = "0123456789abcdef" * 2
 TOKEN = f"qt_{SECRET[:16]}_{SECRET}"

@@ -1,15 +1,15 @@
 """Changes the TLS files of running members."""
 
-from support.tools import ROOT
 import re
 import signal
 import socket
 import ssl
-from pathlib import Path
 
 from support.cluster import Cluster
-from .fixture import TIMEOUT, Fixture, client_files
 from support.polling import eventually
+from support.tools import ROOT
+
+from .fixture import TIMEOUT, Fixture, client_files
 
 MANUAL = (ROOT / "docs/operate/tls.md").read_text()
 

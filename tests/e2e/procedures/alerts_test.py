@@ -6,14 +6,15 @@ from datetime import UTC, datetime, timedelta
 
 import grpc
 import pytest
-from support.cluster import Cluster
-from support.command_line import QUORATE, replace, run
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
-from support.polling import TIMEOUT, eventually
-from .prometheus import RULES, Prometheus
 
 from quorate.v1 import znodes_pb2, znodes_pb2_grpc
+from support.cluster import Cluster
+from support.command_line import QUORATE, replace, run
+from support.polling import TIMEOUT, eventually
+
+from .prometheus import RULES, Prometheus
 
 MIB = 1 << 20
 HEADROOM = "quorate_memory_headroom_bytes"

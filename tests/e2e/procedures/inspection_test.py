@@ -7,9 +7,11 @@ import subprocess
 from pathlib import Path
 
 import pytest
+
 from support.command_line import QUORATE
-from .operators import Site
 from support.polling import TIMEOUT
+
+from .operators import Site
 
 pytestmark = pytest.mark.cluster(kind=Site)
 # More than one page.

@@ -9,8 +9,10 @@ from pathlib import Path
 
 from kazoo.client import KazooClient
 from kazoo.exceptions import NoAuthError, NoNodeError
-from .operators import PASSWORD, Caller, Site
+
 from support.polling import TIMEOUT, eventually
+
+from .operators import PASSWORD, Caller, Site
 
 KV, APP = "/quorate/kv/db", "/apps/db"
 # Enough data for several transactions, so that a copy can be interrupted between two.

@@ -8,10 +8,11 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from typing import Self
 
-from support.command_line import QUORATE, attempt
-from third_party.consul.fixtures import Api, Quorate
 from kazoo.client import KazooClient
+
+from support.command_line import QUORATE, attempt
 from support.polling import TIMEOUT
+from third_party.consul.fixtures import Api, Quorate
 
 PASSWORD = "ann:secret"
 

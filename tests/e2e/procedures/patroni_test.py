@@ -8,12 +8,14 @@ import threading
 from pathlib import Path
 
 import pytest
+
 from support.command_line import run
-from third_party.consul.fixtures import POOL, fetch
-from .operators import Site
 from support.polling import TIMEOUT, eventually
 from support.ports import free_port
 from support.programs import Program
+from third_party.consul.fixtures import POOL, fetch
+
+from .operators import Site
 
 pytestmark = pytest.mark.cluster(kind=Site)
 # PostgreSQL cannot run as root.
@@ -55,6 +57,7 @@ def insert_until(stop: threading.Event, ports: list[int]) -> dict[int, int]:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("recent_patroni")
 def test_patroni_keeps_one_primary_and_every_row(cluster, stack):
     rest, ports, backup = [free_port(), free_port()], [free_port(), free_port()], cluster.directory / "backup"
 

@@ -1,6 +1,5 @@
 """A real Prometheus that monitors a cluster with the shipped rules."""
 
-from support.tools import ROOT
 import json
 import re
 import time
@@ -13,6 +12,7 @@ from support.cluster import Cluster
 from support.polling import TIMEOUT, eventually
 from support.ports import free_port
 from support.programs import Program
+from support.tools import ROOT
 
 RULES = ROOT / "deploy/monitoring/alerts.yml"
 WAIT = re.compile(r"(for:|offset) (\d+)m")

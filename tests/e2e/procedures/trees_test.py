@@ -8,6 +8,7 @@ from collections.abc import Callable
 import pytest
 from kazoo.client import KazooClient
 from kazoo.security import ACL, OPEN_ACL_UNSAFE, make_acl, make_digest_acl
+
 from .operators import PASSWORD, Caller, Site
 
 pytestmark = pytest.mark.cluster(kind=Site)

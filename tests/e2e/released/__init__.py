@@ -1,0 +1,1 @@
+"""Opens the data that each release stored."""

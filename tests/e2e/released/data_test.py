@@ -1,15 +1,17 @@
 """This build opens all that a released cluster stored. jepsen-tests/released/cluster.sh records the data."""
 
-from support.tools import ROOT
 import json
 import os
+import tempfile
 from pathlib import Path
 from urllib.request import urlopen
 
 import pytest
+
 from support.cluster import Servers
 from support.command_line import Quorate, run
 from support.polling import TIMEOUT
+from support.tools import ROOT, locked
 
 FIXTURES = ROOT / "jepsen-tests/released"
 RELEASES = sorted(path.name for path in FIXTURES.glob("[0-9]*"))
@@ -32,6 +34,13 @@ COMMANDS = {
 DERIVED_LIMITS = ("call_bytes", "queue_bytes", "watch_bytes", "response_bytes")
 
 anonymous = Quorate(ENDPOINTS)
+
+
+@pytest.fixture(autouse=True)
+def recorded_ports():
+    """The data contains the members' ports, so only one run at a time can use it."""
+    with locked(Path(tempfile.gettempdir(), "quorate-released-ports.lock")):
+        yield
 
 
 @pytest.mark.parametrize("release", RELEASES)

@@ -5,10 +5,11 @@ from concurrent.futures import ThreadPoolExecutor
 
 import grpc
 import pytest
-from .caller import BATCH, TOLERANCE, Caller
-from support.polling import TIMEOUT
 
 from quorate.v1 import registry_pb2, registry_pb2_grpc
+from support.polling import TIMEOUT
+
+from .caller import BATCH, TOLERANCE, Caller
 
 covers = pytest.mark.covers
 BY_COST = "least-request, peak-ewma, least-load"

@@ -1,6 +1,5 @@
 """Runs the libraries' callers, and checks where their calls arrive. README.md has the protocol."""
 
-import os
 import select
 import subprocess
 import threading
@@ -12,9 +11,11 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import grpc
+
 from support.cluster import Cluster
-from .instances import KEYS, ZONE, Service
 from support.polling import TIMEOUT, eventually
+
+from .instances import KEYS, ZONE, Service
 
 STATUS_NAMES = {str(code.value[0]): code.name for code in grpc.StatusCode}
 TOLERANCE = 0.03
@@ -27,11 +28,11 @@ T = TypeVar("T")
 class Caller:
     """One library's process. The result of a call is the name of an instance, or of a status."""
 
-    def __init__(self, language: str, cluster: Cluster, tls: list[Path]) -> None:
+    def __init__(self, language: str, program: Path, cluster: Cluster, tls: list[Path]) -> None:
         self.language = language
         self.failures: list[str] = []
         self.mutex = threading.Lock()
-        self.arguments = [f"{os.environ['CALLERS']}/{language}", ",".join(cluster.endpoints), ZONE, *tls]
+        self.arguments = [program, ",".join(cluster.endpoints), ZONE, *tls]
         # A failure's report includes the logs in the cluster's directory.
         self.log = cluster.directory / f"{language}.log"
         self._start()
@@ -45,10 +46,6 @@ class Caller:
         self.process.kill()
         self.process.wait()
 
-    def restart(self) -> None:
-        self.close()
-        self._start()
-
     def command(self, *words: object) -> list[str]:
         with self.mutex:
             print(*words, file=self.process.stdin, flush=True)
@@ -57,7 +54,8 @@ class Caller:
             reply = readable[0].readline().split() if readable else []
             if reply[:1] != ["ok"]:
                 # Later scenarios get a new process.
-                self.restart()
+                self.close()
+                self._start()
                 raise AssertionError(f"the caller has exited or hung during `{words[0]}`")
         return reply[1:]
 

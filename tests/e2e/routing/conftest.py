@@ -3,37 +3,45 @@
 import itertools
 import os
 from contextlib import ExitStack, closing
+from pathlib import Path
 
 import pytest
-from .caller import Caller, Callers
-from third_party.xds.certificates import Authority
+
+from support import builds
 from support.cluster import Cluster
+from third_party.xds.certificates import Authority
+
+from .caller import Caller, Callers
 from .instances import Service
 from .table import TABLE
 
-LANGUAGES = os.environ["LANGUAGES"].split()
+LANGUAGES = os.environ.get("LANGUAGES", "rust python go java").split()
 NUMBERS = itertools.count()
+HERE = Path(__file__).parent
+BUILDS = {
+    "rust": lambda: builds.rust_example("caller"),
+    "python": lambda: builds.python_program(HERE / "callers/main.py"),
+    "go": lambda: builds.go_program(HERE.parent / "libraries/go/caller"),
+    "java": lambda: builds.java_program(HERE / "callers/Caller.java"),
+}
 
 
-def pytest_configure(config):
-    config.addinivalue_line("markers", "covers(row, *settings): what a scenario tests; see README.md")
-
-
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def cluster():
     with Cluster(1) as started:
         yield started
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def authority(cluster):
     return Authority(cluster.directory / "authority")
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def processes(cluster, authority):
+    tls = authority.files("caller")
     with ExitStack() as stack:
-        yield [stack.enter_context(closing(Caller(each, cluster, authority.files("caller")))) for each in LANGUAGES]
+        yield [stack.enter_context(closing(Caller(each, BUILDS[each](), cluster, tls))) for each in LANGUAGES]
 
 
 @pytest.fixture

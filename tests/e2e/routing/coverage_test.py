@@ -4,15 +4,15 @@ import importlib
 import inspect
 from pathlib import Path
 
-from .table import TABLE
-
 from quorate.v1.registry_pb2 import Policy
+
+from .table import TABLE
 
 
 def scenarios():
     """Yields each scenario's row, settings and fixtures, whether or not this run has selected it."""
     for file in Path(__file__).parent.glob("*_test.py"):
-        for name, test in vars(importlib.import_module(file.stem)).items():
+        for name, test in vars(importlib.import_module(f".{file.stem}", __package__)).items():
             for mark in getattr(test, "pytestmark", []) if name.startswith("test_") else []:
                 if mark.name == "covers":
                     yield mark.args[0], mark.args[1:], inspect.signature(test).parameters

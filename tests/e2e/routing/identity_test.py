@@ -1,8 +1,9 @@
 """Mutual TLS, by the steps of docs/develop/mutual-tls.md."""
 
 import pytest
-from third_party.xds.certificates import Authority
+
 from support.command_line import replace
+from third_party.xds.certificates import Authority
 
 covers = pytest.mark.covers
 TLS = "tls, --identity"

@@ -8,8 +8,9 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import grpc
-from support.cluster import Cluster
 from google.protobuf.wrappers_pb2 import StringValue
+
+from support.cluster import Cluster
 from support.ports import free_port
 
 # The zone of all callers.

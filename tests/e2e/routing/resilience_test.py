@@ -3,6 +3,7 @@
 import time
 
 import pytest
+
 from support.polling import eventually
 
 covers = pytest.mark.covers

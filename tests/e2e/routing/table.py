@@ -1,7 +1,7 @@
 """Reads the manual's table of what each kind of caller follows."""
 
+
 from support.tools import ROOT
-from pathlib import Path
 
 PAGE = ROOT / "docs/develop/mesh.md"
 

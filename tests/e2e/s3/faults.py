@@ -10,7 +10,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 conflicted: set[str] = set()
 
 
-class Proxy(BaseHTTPRequestHandler):
+class FaultyStore(BaseHTTPRequestHandler):
     def fault(self) -> tuple[int, str] | None:
         """Returns the status and error code with which to reject the request, if any."""
         is_conditional = "If-None-Match" in self.headers
@@ -49,4 +49,4 @@ class Proxy(BaseHTTPRequestHandler):
     do_GET = do_HEAD = do_PUT = do_POST = do_DELETE = serve
 
 
-ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Proxy).serve_forever()
+ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), FaultyStore).serve_forever()

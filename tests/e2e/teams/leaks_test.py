@@ -6,8 +6,6 @@ import signal
 
 import grpc
 from kazoo.exceptions import KazooException
-from support.polling import eventually
-from .shared import Host, RefusedError, Shared
 
 from quorate.v1 import elections_pb2, locks_pb2, registry_pb2, ring_pb2, znodes_pb2
 from quorate.v1.elections_pb2_grpc import ElectionsStub
@@ -15,6 +13,9 @@ from quorate.v1.locks_pb2_grpc import LocksStub
 from quorate.v1.registry_pb2_grpc import RegistryStub
 from quorate.v1.ring_pb2_grpc import RingStub
 from quorate.v1.znodes_pb2_grpc import ZnodesStub
+from support.polling import eventually
+
+from .shared import Host, RefusedError, Shared
 
 VALUE = "x" * 1000
 # For each resource, the team's limit and the range of steps that succeed.

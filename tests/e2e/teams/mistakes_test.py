@@ -5,10 +5,12 @@ import re
 import subprocess
 
 import pytest
+from kazoo.exceptions import KazooException, NoAuthError
+
 from support.cluster import Cluster
 from support.command_line import QUORATE, run
-from kazoo.exceptions import KazooException, NoAuthError
 from support.polling import eventually
+
 from .shared import Host, RefusedError, Shared
 
 POLICY = "/quorate/roles/.access/policy"

@@ -3,22 +3,22 @@
 import http.client
 import json
 import logging
-import socket
 import subprocess
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Self
 
 import grpc
-from support.cluster import Cluster
-from support.command_line import Quorate
 from kazoo.client import KazooClient
-from support.polling import TIMEOUT
 
 from quorate.v1 import common_pb2, session_pb2, session_pb2_grpc
+from support.cluster import Cluster
+from support.command_line import Quorate
+from support.polling import TIMEOUT
+from support.proxy import Proxy
 
 MEMORY_CAP = 768 << 20
 
@@ -145,26 +145,4 @@ class Host(ExitStack):
 
     def relay(self, listener: str) -> str:
         """Returns an endpoint that leads to a member from this host. grpcio and kazoo cannot choose their address."""
-        server = self.enter_context(socket.create_server(("127.0.0.1", 0)))
-        self.callback(server.shutdown, socket.SHUT_RDWR)
-
-        def accept() -> None:
-            with suppress(OSError):
-                while True:
-                    near = server.accept()[0]
-                    far = socket.create_connection(("127.0.0.1", self.port(listener)), None, (self.address, 0))
-                    for ends in ((near, far), (far, near)):
-                        threading.Thread(target=forward, args=ends, daemon=True).start()
-
-        threading.Thread(target=accept, daemon=True).start()
-        return f"127.0.0.1:{server.getsockname()[1]}"
-
-
-def forward(source: socket.socket, target: socket.socket) -> None:
-    with source:
-        with suppress(OSError):
-            target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            while data := source.recv(1 << 16):
-                target.sendall(data)
-        with suppress(OSError):
-            target.shutdown(socket.SHUT_RDWR)
+        return self.enter_context(Proxy([self.port(listener)], source=self.address)).address

@@ -3,10 +3,10 @@
 from concurrent import futures
 
 import grpc
-from support.cluster import Cluster
 from opentelemetry.proto.collector.trace.v1 import trace_service_pb2
 
 from quorate.v1 import znodes_pb2, znodes_pb2_grpc
+from support.cluster import Cluster
 
 TRACE = "0af7651916cd43dd8448eb211c80319c"
 

@@ -1,6 +1,6 @@
 //! Reserves a block of consecutive loopback ports for the lifetime of a test cluster, across restarts of its
 //! members. Each block has a lock file, so that concurrent tests never use the same ports.
-//! compat-tests/ports.py takes the same locks.
+//! tests/support/ports.py takes the same locks.
 //!
 //! The ports are below the kernel's ephemeral range. Otherwise an outgoing connection could occupy a killed
 //! member's port before the member restarts.
