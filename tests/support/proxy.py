@@ -101,19 +101,18 @@ class Proxy:
         # These connections have lost bytes, so they cannot continue.
         self.reset(*servers)
 
-    @contextmanager
-    def silence(self) -> Iterator[None]:
-        """Holds all bytes back during the block, like an outage that TCP's retransmissions bridge."""
-        self._in_loop(self._flowing.clear)
-        yield
-        self._in_loop(self._flowing.set)
+    def hold_back(self, seconds: float) -> None:
+        """Delays all bytes, like an outage that TCP bridges. Only a tap may call it, and its bytes are the first."""
+        self._flowing.clear()
+        self._loop.call_later(seconds, self._flowing.set)
 
     @contextmanager
     def cut(self) -> Iterator[None]:
         """Aborts all connections. New ones wait for the end of the block."""
-        with self.silence():
-            self.reset()
-            yield
+        self._in_loop(self._flowing.clear)
+        self.reset()
+        yield
+        self._in_loop(self._flowing.set)
 
     def _in_loop(self, action: Callable[[], None]) -> None:
         async def run() -> None:

@@ -2,13 +2,16 @@
 
 import time
 
-import caches
 import pytest
-from cluster import Cluster, frozen
-from command_line import replace
-from driver import LANGUAGES, TTL, CommandError, Driver, assert_exclusive
-from polling import eventually
 
+from support.cluster import Cluster, frozen
+from support.command_line import replace
+from support.polling import eventually
+
+from . import caches
+from .driver import LANGUAGES, TTL, CommandError, Driver, assert_exclusive
+
+DRIVERS = LANGUAGES
 HOME = "/apps/shop"
 CACHED = f"{HOME}/cached"
 

@@ -10,11 +10,12 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 
 import grpc
-from cluster import Cluster
-from driver import Driver
-from polling import eventually
 
 from quorate.v1 import znodes_pb2, znodes_pb2_grpc
+from support.cluster import Cluster
+from support.polling import eventually
+
+from .driver import Driver
 
 ROOT = "/cached"
 NUMBERS = itertools.count()

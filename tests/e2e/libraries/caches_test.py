@@ -3,15 +3,18 @@
 import os
 import shutil
 
-import caches
 import pytest
-import workload
-from caches import ROOT
-from cluster import Cluster, frozen
-from command_line import run
-from driver import LANGUAGES, Driver
-from polling import eventually
-from proxy import Proxy
+
+from support.cluster import Cluster, frozen
+from support.command_line import run
+from support.polling import eventually
+from support.proxy import Proxy
+
+from . import caches, workload
+from .caches import ROOT
+from .driver import LANGUAGES, Driver
+
+DRIVERS = (*LANGUAGES, "python")
 
 
 @pytest.fixture

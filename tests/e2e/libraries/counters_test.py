@@ -1,19 +1,18 @@
 """The counter examples in Go, Java and Rust serve one service together."""
 
-import os
 import signal
 import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
-import pytest
-from cluster import Cluster
-from polling import eventually
+from support.cluster import Cluster
+from support.polling import eventually
+
+from . import programs
 
 KEYS = [f"key-{number}" for number in range(16)]
 ROUNDS = 10
-PROGRAMS = {language: f"{os.environ['DRIVERS']}/{language}-counter" for language in ("go", "java")}
-PROGRAMS["rust"] = os.environ["SHARDED_COUNTER"]
+COUNTERS = ("go", "java", "rust")
 
 
 class Service:
@@ -24,7 +23,8 @@ class Service:
         self.count = 0
 
     def start(self, language, id):
-        instance = self.stack.enter_context(subprocess.Popen([PROGRAMS[language], "serve", self.endpoints, id]))
+        command = [programs.counter(language), "serve", self.endpoints, id]
+        instance = self.stack.enter_context(subprocess.Popen(command))
         self.stack.callback(instance.kill)
         eventually(lambda: self.holds_shards(id), True, interval=0.25)
         return instance
@@ -35,7 +35,8 @@ class Service:
 
     def increment(self, language):
         """Fails if a call fails, or if an increment is lost or repeated."""
-        output = subprocess.check_output([PROGRAMS[language], "increment", self.endpoints, *KEYS * ROUNDS], text=True)
+        command = [programs.counter(language), "increment", self.endpoints, *KEYS * ROUNDS]
+        output = subprocess.check_output(command, text=True)
         assert output.splitlines() == [f"{key} {self.count + round + 1}" for round in range(ROUNDS) for key in KEYS]
         self.count += ROUNDS
 
@@ -73,11 +74,10 @@ def test_no_call_fails_in_a_rolling_deploy_with_killed_members(stack):
     service.await_total()
 
 
-@pytest.mark.skipif(not PROGRAMS["rust"], reason="SHARDED_COUNTER is empty")
 def test_each_language_calls_the_instances_of_all(stack):
     service = Service(stack, 1)
-    for language in PROGRAMS:
+    for language in COUNTERS:
         service.start(language, language)
-    for language in PROGRAMS:
+    for language in COUNTERS:
         service.increment(language)
     service.await_total()

@@ -1,18 +1,20 @@
 """Runs a library's driver, and records what it holds. README.md has the protocol."""
 
 import math
-import os
 import queue
 import subprocess
 import threading
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
 from typing import Self, TextIO
 
-from linearizability import Call
-from polling import TIMEOUT, eventually
+from support.polling import TIMEOUT, eventually
+
+from . import programs
+from .linearizability import Call
 
 LANGUAGES = ("go", "java")
 TTL = 10
@@ -49,9 +51,14 @@ class Driver:
         self.seen: list[str] = []
         self.gaps: list[str] = []
         self.calls: list[Call] = []
+        # For each cache, the values of each state that its listener has seen.
+        self.states: dict[str, list[list[str]]] = defaultdict(list)
+        # For each written path, the call's result, and what a read has found after a failure.
+        self.writes: dict[str, tuple[str, str]] = {}
+        self.notified: dict[str, float] = {}
         self.replies: queue.Queue[list[str]] = queue.Queue()
         self.mutex = threading.Lock()
-        command = [f"{os.environ['DRIVERS']}/{language}", ",".join(endpoints), self.id, str(TTL * 1000)]
+        command = [str(programs.driver(language)), ",".join(endpoints), self.id, str(TTL * 1000)]
         command += [str(token)] if token else []
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, text=True)
         threading.Thread(target=self._read, daemon=True).start()
@@ -75,6 +82,9 @@ class Driver:
     def __call__(self, *words: object) -> str:
         # A test that expects a gap clears it.
         assert not self.gaps, f"{self} has reported a gap: {self.gaps}"
+        return self.send(*words)
+
+    def send(self, *words: object) -> str:
         with self.mutex:
             print(*words, file=self.process.stdin, flush=True)
             return self._reply()
@@ -83,6 +93,10 @@ class Driver:
         """Returns the tokens of the current holdings whose names start with `prefix`."""
         current = (each for each in self.holdings if each.ended == math.inf)
         return {each.name: each.token for each in current if each.name.startswith(prefix)}
+
+    def mirrored(self, path: str) -> list[str]:
+        """Returns the values that a cache's listener has seen last."""
+        return self.states[path][-1] if self.states[path] else []
 
     def wait_for(self, name: str) -> int:
         return eventually(lambda: self.held().get(name))
@@ -110,6 +124,12 @@ class Driver:
                     self.gaps.append(path)
                 case ["called", *words]:
                     self.calls.append(Call.parse(words))
+                case ["mirrored", path, *values]:
+                    self.states[path].append(values)
+                case ["wrote", path, result, found]:
+                    self.writes[path] = result, found
+                case ["notified", name, time]:
+                    self.notified[name] = int(time) / 1e6
                 case reply:
                     self.replies.put(reply)
         self.replies.put(["exited"])

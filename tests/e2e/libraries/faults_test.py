@@ -5,14 +5,16 @@ import time
 from contextlib import contextmanager, nullcontext
 from functools import partial
 
-import caches
-import history
 import pytest
-import workload
-from cluster import Cluster, frozen
-from driver import LANGUAGES, TTL, CommandError, Driver, assert_exclusive
-from polling import eventually
-from proxy import Proxy
+
+from support.cluster import Cluster, frozen
+from support.polling import eventually
+from support.proxy import Proxy
+
+from . import caches, history, workload
+from .driver import LANGUAGES, TTL, CommandError, Driver, assert_exclusive
+
+DRIVERS = LANGUAGES
 
 
 @pytest.fixture

@@ -11,17 +11,19 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import pytest
-import workload
-from cluster import Cluster
-from driver import LANGUAGES, SHARDS, TTL, CommandError, Driver, assert_exclusive
-from polling import eventually
 
-NAMES = [f"{language}-{generation}" for language in LANGUAGES for generation in ("released", "rebuilt")]
+from support.cluster import Cluster
+from support.polling import eventually
+
+from . import workload
+from .driver import LANGUAGES, SHARDS, TTL, CommandError, Driver, assert_exclusive
+
+DRIVERS = [f"{language}-{generation}" for language in LANGUAGES for generation in ("released", "rebuilt")]
 
 
 @pytest.fixture
 def drivers(cluster, stack):
-    return [stack.enter_context(Driver(name, cluster.endpoints)) for name in NAMES]
+    return [stack.enter_context(Driver(name, cluster.endpoints)) for name in DRIVERS]
 
 
 @pytest.mark.parametrize("step", [1, -1], ids=["released_first", "rebuilt_first"])
@@ -76,7 +78,7 @@ def calling(drivers, holders):
 
 def test_a_rolling_upgrade_and_rollback_lose_no_write_lock_or_call(stack, released):
     cluster = stack.enter_context(Cluster(3, program=released / "quorated"))
-    drivers = [stack.enter_context(Driver(name, cluster.endpoints)) for name in NAMES]
+    drivers = [stack.enter_context(Driver(name, cluster.endpoints)) for name in DRIVERS]
     workload.hold_and_wait(cluster, drivers)
     held = [driver.held() for driver in drivers]
     with workload.writing(drivers), calling(drivers, workload.settle(cluster, drivers)):

@@ -3,13 +3,16 @@
 import signal
 import time
 
-import history
 import pytest
-import workload
-from cluster import Cluster, frozen
-from driver import LANGUAGES, Driver
-from polling import eventually
-from proxy import Proxy
+
+from support.cluster import Cluster, frozen
+from support.polling import eventually
+from support.proxy import Proxy
+
+from . import history, workload
+from .driver import LANGUAGES, Driver
+
+DRIVERS = LANGUAGES
 
 
 @pytest.fixture

@@ -6,10 +6,11 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from cluster import Cluster
-from driver import Driver
-from linearizability import check
-from polling import eventually
+from support.cluster import Cluster
+from support.polling import eventually
+
+from .driver import Driver
+from .linearizability import check
 
 PARENT = "/registers"
 REGISTERS = 16

@@ -2,13 +2,13 @@
 
 import re
 import shutil
-from pathlib import Path
 
 import pytest
-from cluster import Cluster
-from command_line import QUORATE, attempt, run
 
-ROOT = Path(__file__).parents[2]
+from support.cluster import Cluster
+from support.command_line import QUORATE, attempt, run
+from support.tools import ROOT
+
 TOUR = ROOT / "client/examples/java/Tour.java"
 JAVA = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
 IMPORTS = """

@@ -1,7 +1,8 @@
 """The checker rejects each kind of bad history. A call is written as `KIND VALUE KNOWN START END RESULT`."""
 
 import pytest
-from linearizability import Call, check
+
+from .linearizability import Call, check
 
 
 def check_text(history, writes):

@@ -1,15 +1,19 @@
 """The libraries share locks, shards and owners with each other, and with the Rust and Python SDKs."""
 
-import os
 import signal
 import statistics
 import subprocess
 from functools import partial
 
 import pytest
-import workload
-from driver import LANGUAGES, SHARDS, CommandError, Driver, assert_exclusive, successions
-from polling import eventually
+
+from support.polling import eventually
+
+from . import programs, workload
+from .driver import LANGUAGES, SHARDS, CommandError, Driver, assert_exclusive, successions
+
+DRIVERS = (*LANGUAGES, "python")
+COUNTERS = ("rust",)
 
 
 @pytest.fixture
@@ -47,12 +51,11 @@ def test_shards_are_shared_with_python(cluster, drivers):
     assert_exclusive(drivers)
 
 
-@pytest.mark.skipif(not os.environ["SHARDED_COUNTER"], reason="SHARDED_COUNTER is empty")
 def test_shards_are_shared_with_rust(cluster, drivers, stack):
     for driver in drivers:
         driver("register", "counter", SHARDS)
     workload.settle(cluster, drivers, "counter")
-    rust = stack.enter_context(subprocess.Popen([os.environ["SHARDED_COUNTER"], "serve", cluster.endpoints[0], "rust"]))
+    rust = stack.enter_context(subprocess.Popen([programs.counter("rust"), "serve", cluster.endpoints[0], "rust"]))
     stack.callback(rust.kill)
     holders = workload.settle(cluster, drivers, "counter", others=1)
     for driver in drivers[:2]:

@@ -5,14 +5,15 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
-import caches
 import grpc
 import xxhash
-from cluster import Cluster
-from driver import SHARDS, Driver
-from polling import TIMEOUT, eventually
 
 from quorate.v1 import ring_pb2, ring_pb2_grpc, znodes_pb2, znodes_pb2_grpc
+from support.cluster import Cluster
+from support.polling import TIMEOUT, eventually
+
+from . import caches
+from .driver import SHARDS, Driver
 
 KEYS = [f"customer-{number}" for number in range(20)]
 

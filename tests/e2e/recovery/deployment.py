@@ -7,11 +7,12 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import jwt
-from cluster import Cluster
-from command_line import Quorate, replace
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
-from polling import eventually
+
+from support.cluster import Cluster
+from support.command_line import Quorate, replace
+from support.polling import eventually
 
 ISSUER = "https://sso.example"
 # The subjects that the faults hit, and their roles.

@@ -5,9 +5,10 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from functools import partial
 
-from cluster import frozen
-from deployment import ROLES, Deployment
-from polling import eventually
+from support.cluster import frozen
+from support.polling import eventually
+
+from .deployment import ROLES, Deployment
 
 
 @dataclass(frozen=True)

@@ -16,12 +16,15 @@ from functools import cache
 from pathlib import Path
 
 import pytest
-import scenarios
-from deployment import Deployment
-from faults import ACCESS, BUDGETS, CONNECTIONS, FAULTS, NODES, SESSIONS, TOKEN
-from polling import eventually
-from scenarios import config_values, instances, leaders, members
-from trial import Trial
+
+from e2e.libraries import programs
+from support.polling import eventually
+
+from . import scenarios
+from .deployment import Deployment
+from .faults import ACCESS, BUDGETS, CONNECTIONS, FAULTS, NODES, SESSIONS, TOKEN
+from .scenarios import config_values, instances, leaders, members
+from .trial import Trial
 
 # Longer than a session's timeout plus that of a new connection, so that no bounded retry can bridge the fault.
 OUTAGE_SECONDS = 30
@@ -85,9 +88,18 @@ ROWS = {f"{client}-{row.name}": (client, row) for row in TABLE for client in row
 CASES = [(fault, name) for fault in FAULTS for name, (_, row) in ROWS.items() if fault in row.faults]
 
 
+@pytest.fixture(scope="module")
+def selected(request):
+    """The parameters of this module's selected tests, after their drivers have been built."""
+    cases = [item.callspec.params for item in request.session.items if item.path == request.path]
+    # Rows of any client may have a Go client as their peer.
+    for client in {"go", *(ROWS[case["name"]][0] for case in cases)} - {"cli"}:
+        programs.driver(client)
+    return cases
+
+
 @pytest.mark.parametrize(("fault", "name"), CASES, ids=[f"{fault.name}-{name}" for fault, name in CASES])
-def test_reports_and_works_again(request, fault, name):
-    selected = [item.callspec.params for item in request.session.items]
+def test_reports_and_works_again(selected, fault, name):
     run = run_together(fault, tuple(each["name"] for each in selected if each["fault"] == fault))[name]
     if isinstance(run, Exception):
         raise run

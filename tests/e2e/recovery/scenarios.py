@@ -8,11 +8,12 @@ import re
 import zlib
 from collections.abc import Callable, Iterator
 
-from api_server import ApiServer
-from cluster import Cluster, frozen
-from command_line import Quorate
-from polling import TIMEOUT, eventually
-from trial import Command, Trial
+from support.cluster import Cluster, frozen
+from support.command_line import Quorate
+from support.polling import TIMEOUT, eventually
+
+from .api_server import ApiServer
+from .trial import Command, Trial
 
 Steps = Iterator[None]
 # Each step publishes another value, and yields it.
@@ -107,8 +108,8 @@ def tree_cache(trial: Trial) -> Steps:
     """Catches up with a change during the fault, without a further change that would prompt it."""
     trial.admin.run("create", trial.path, "first")
     driver = trial.driver()
-    driver("cache", trial.path)
-    yield from mirror(trial, trial.admin, lambda: "".join(driver.seen[-1:]))
+    driver("mirror", trial.path)
+    yield from mirror(trial, trial.admin, lambda: "".join(driver.mirrored(trial.path)))
 
 
 def polled_cache(trial: Trial) -> Steps:

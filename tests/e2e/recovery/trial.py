@@ -6,10 +6,11 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from typing import Self, TextIO, TypeVar
 
-from command_line import Quorate
-from deployment import Deployment
-from driver import CommandError, Driver
-from polling import ANY_TRUE, eventually
+from e2e.libraries.driver import CommandError, Driver
+from support.command_line import Quorate
+from support.polling import ANY_TRUE, eventually
+
+from .deployment import Deployment
 
 T = TypeVar("T")
 

@@ -2,7 +2,7 @@ module quorate.invalid/driver
 
 go 1.26.0
 
-replace quorate.invalid/quorate => ../../../client/go
+replace quorate.invalid/quorate => ../../../../client/go
 
 require (
 	google.golang.org/grpc v1.85.0

@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -36,6 +37,8 @@ type driver struct {
 	stopCallers   func()
 	// guards has the quorate.Op of the latest holding of each name.
 	guards sync.Map
+	// mode has the argument of the latest command `callbacks`.
+	mode atomic.Value
 }
 
 func main() {
@@ -83,10 +86,36 @@ func (d *driver) run(command, name string, args []string) (any, error) {
 			go d.watch(name, node.Zxid)
 		}
 		return nil, err
-	case "cache":
+	case "cache", "mirror":
 		cache, err := d.client.Cache(ctx, name)
 		d.caches[name] = cache
+		if err == nil && command == "mirror" {
+			go d.mirror(name, cache)
+		}
 		return nil, err
+	case "stale":
+		return d.caches[name].Stale(), nil
+	case "config":
+		go d.followConfig(name)
+		return nil, nil
+	case "write":
+		go d.write(name, time.Duration(number(args[0]))*time.Millisecond)
+		return nil, nil
+	case "queue":
+		go d.takeTurn(name)
+		return nil, nil
+	case "lead":
+		go d.lead(name)
+		return nil, nil
+	case "keep":
+		_, err := d.client.KeepEphemeral(ctx, name, nil)
+		return nil, err
+	case "callbacks":
+		d.mode.Store(name)
+		return nil, nil
+	case "close":
+		d.client.Close()
+		return nil, nil
 	case "cached":
 		return describe(d.caches[name]), nil
 	case "callers":
@@ -135,6 +164,7 @@ func (d *driver) watch(path string, afterZxid uint64) {
 		switch {
 		case err == nil:
 			fmt.Println("changed", path, event.Stat.Version)
+			d.waitWhile("block")
 		case errors.Is(err, quorate.ErrWatchGap):
 			fmt.Println("gap", path)
 		default:
@@ -188,6 +218,10 @@ func (d *driver) register(ctx context.Context, service string, shards int) (err 
 	var options []quorate.RegisterOption
 	if shards > 0 {
 		options = append(options, quorate.WithShards(shards, func(shard *quorate.Shard) {
+			d.waitWhile("block")
+			if d.mode.Load() == "throw" {
+				panic("the application has a bug")
+			}
 			shard.Confirm()
 			d.track(fmt.Sprintf("%s/%d", service, shard.Number()), shard.Token(), shard, shard.Revoked())
 		}))

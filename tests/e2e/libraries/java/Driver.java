@@ -13,6 +13,8 @@ import io.grpc.stub.ClientCalls;
 import io.grpc.stub.ServerCalls;
 import java.io.IOException;
 import java.net.InetSocketAddress;
+import java.nio.channels.AsynchronousCloseException;
+import java.nio.channels.spi.AbstractInterruptibleChannel;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.time.Instant;
@@ -22,6 +24,7 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Scanner;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Executors;
 import java.util.concurrent.ScheduledExecutorService;
@@ -56,11 +59,14 @@ public final class Driver {
   private final Map<String, Registration> registrations = new HashMap<>();
   private final Map<String, Service> services = new HashMap<>();
   private final Map<String, Channel> channels = new HashMap<>();
-  private final Map<String, TreeCache> caches = new HashMap<>();
+  private final Map<String, TreeCache> caches = new ConcurrentHashMap<>();
   private final ScheduledExecutorService timer = Executors.newSingleThreadScheduledExecutor();
   private final List<Thread> callers = new ArrayList<>();
   // The monitor of System.out is unfair, and can starve a caller on a busy machine.
   private final ReentrantLock output = new ReentrantLock(true);
+  // Callbacks need this lock, which the thread that runs the commands holds in the mode `block`.
+  private final ReentrantLock application = new ReentrantLock();
+  private volatile String mode = "return";
   private volatile boolean isStopping;
 
   private Driver(String[] arguments) throws IOException {
@@ -85,7 +91,7 @@ public final class Driver {
       while (input.hasNextLine()) {
         try {
           System.out.println(("ok " + driver.run(input.nextLine().split(" "))).strip());
-        } catch (RuntimeException error) {
+        } catch (RuntimeException | AssertionError error) {
           report(error);
         }
       }
@@ -95,12 +101,12 @@ public final class Driver {
     System.exit(0);
   }
 
-  private static void report(RuntimeException error) {
+  private static void report(Throwable error) {
     System.err.println(error);
     System.out.println("error " + kindOf(error));
   }
 
-  private static String kindOf(RuntimeException error) {
+  private static String kindOf(Throwable error) {
     return error instanceof QuorateException typed ? typed.kind().toString() : "OTHER";
   }
 
@@ -119,6 +125,20 @@ public final class Driver {
       case "cached" -> {
         return describe(caches.get(name));
       }
+      case "stale" -> {
+        return Boolean.toString(caches.get(name).isStale());
+      }
+      case "mirror" -> caches.put(name, client.cache(name, (path, node) -> mirror(name)));
+      case "config" -> client.watchConfig(name, value -> {
+        value.ifPresent(current -> System.out.println("saw " + current.text()));
+        callback();
+      });
+      case "write" -> new Thread(() -> write(name, Long.parseLong(words[2]))).start();
+      case "queue" -> new Thread(() -> takeTurn(name)).start();
+      case "lead" -> lead(name);
+      case "keep" -> client.keepEphemeral(name, new byte[0]);
+      case "callbacks" -> setMode(name);
+      case "close" -> client.close();
       case "cache" -> caches.put(name, client.cache(name));
       case "watch" -> watch(name);
       case "callers" -> startCallers(name, Integer.parseInt(words[2]), List.of(words).subList(3, words.length));
@@ -137,6 +157,99 @@ public final class Driver {
       default -> throw new IllegalArgumentException("unknown command: " + words[0]);
     }
     return "";
+  }
+
+  private void setMode(String next) {
+    if (mode.equals("block")) {
+      application.unlock();
+    }
+    mode = next;
+    if (mode.equals("block")) {
+      application.lock();
+    }
+  }
+
+  /** Stands for the application's work in a callback. */
+  private void callback() {
+    application.lock();
+    application.unlock();
+    if (mode.equals("throw")) {
+      throw new AssertionError("the application has a bug");
+    }
+    if (mode.equals("slow")) {
+      sleepUninterruptibly(80);
+    }
+  }
+
+  private static void sleepUninterruptibly(long millis) {
+    new CompletableFuture<Void>().completeOnTimeout(null, millis, TimeUnit.MILLISECONDS).join();
+  }
+
+  /** Hangs in the mode `hang`. As with a FileChannel, interrupting a writer then waits for the disk too. */
+  private final class Disk extends AbstractInterruptibleChannel {
+    void write() throws AsynchronousCloseException {
+      begin();
+      sleepUninterruptibly(50);
+      awaitDisk();
+      end(true);
+    }
+
+    @Override
+    protected void implCloseChannel() {
+      awaitDisk();
+    }
+
+    private void awaitDisk() {
+      while (mode.equals("hang")) {
+        sleepUninterruptibly(50);
+      }
+    }
+  }
+
+  private void lead(String path) {
+    client.lead(path, new byte[0], leadership -> {
+      began(path, leadership);
+      var disk = new Disk();
+      while (true) {
+        disk.write();
+      }
+    });
+  }
+
+  private void takeTurn(String path) {
+    try (var lock = client.lock(path)) {
+      began(path, lock);
+      ended(path, lock);
+    }
+  }
+
+  private void mirror(String path) {
+    // The listener may run before `cache` has returned.
+    if (caches.containsKey(path)) {
+      var values = caches.get(path).nodes().values().stream().map(node -> node.data().toStringUtf8().strip());
+      System.out.println("mirrored " + path + " " + String.join(" ", values.toList()));
+    }
+    callback();
+  }
+
+  private void write(String path, long timeoutMillis) {
+    String result = attempt(timeoutMillis, () -> client.create(path, new byte[0]));
+    String found = result.equals("OK") ? "unread" : switch (attempt(timeoutMillis, () -> client.get(path))) {
+      case "OK" -> "present";
+      case "NO_NODE" -> "absent";
+      default -> "unread";
+    };
+    System.out.println("wrote " + path + " " + result + " " + found);
+  }
+
+  /** Returns OK, or the kind of the call's error. */
+  private String attempt(long timeoutMillis, Runnable call) {
+    try (var deadline = Context.current().withDeadlineAfter(timeoutMillis, TimeUnit.MILLISECONDS, timer)) {
+      deadline.run(call);
+      return "OK";
+    } catch (RuntimeException error) {
+      return kindOf(error);
+    }
   }
 
   private void startCallers(String parent, int registers, List<String> timeouts) {
@@ -198,8 +311,10 @@ public final class Driver {
   }
 
   private void watch(String path) {
-    var watch = client.watch(path, client.get(path).getZxid(),
-        event -> System.out.println("changed " + event.getPath() + " " + event.getStat().getVersion()));
+    var watch = client.watch(path, client.get(path).getZxid(), event -> {
+      System.out.println("changed " + event.getPath() + " " + event.getStat().getVersion());
+      callback();
+    });
     watch.ended().whenComplete((result, error) -> System.out.println("gap " + path));
   }
 
@@ -216,6 +331,7 @@ public final class Driver {
     registrations.put(service, client.register(service, instance, shards, new ShardListener() {
       @Override
       public void load(Shard shard) {
+        callback();
         began(service + "/" + shard.number(), shard);
       }
 
@@ -238,7 +354,12 @@ public final class Driver {
     latest.put(name, holding);
     lastValid.put(holding, now());
     System.out.println("began " + name + " " + holding.token() + " " + lastValid.get(holding));
-    holding.lost().thenRun(() -> ended(name, holding));
+    holding.lost().thenRun(() -> {
+      long started = now();
+      System.out.println("notified " + name + " " + started);
+      ended(name, holding);
+      callback();
+    });
   }
 
   private synchronized void ended(String name, Holding holding) {

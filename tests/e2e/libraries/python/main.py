@@ -1,62 +1,261 @@
-"""A driver for the Python SDK, with only the commands for locks, shards and caches. Only caches outlast faults."""
+"""Exposes the Python SDK through the protocol in ../README.md.
 
+Registrations, shards, services and tree caches are opened once, and must recover by themselves. The other objects end
+with their session, a denial or a full quota, and the driver opens them again on the same client.
+"""
+
+import logging
 import os
+import re
 import sys
 import threading
 import time
 import zlib
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from typing import TypeVar
 
 import quorate
 
-endpoints, instance_id = sys.argv[1:3]
-client = quorate.connect(endpoints)
-locks: dict[str, quorate.Lock] = {}
-services: dict[str, quorate.Shards] = {}
+T = TypeVar("T")
+POLL_INTERVAL = 0.05
+ENDS_A_WATCH = (quorate.SessionExpiredError, quorate.AuthFailedError, quorate.NoAuthError, quorate.QuotaExceededError)
+
+log = logging.getLogger("application")
+logging.basicConfig(level=logging.WARNING)
+endpoints, instance_id, ttl_ms, *token_file = sys.argv[1:]
+auth = f"@{token_file[0]}" if token_file else None
+client = quorate.connect(endpoints, auth=auth, session_timeout=int(ttl_ms) / 1000)
+services: dict[str, quorate.Service] = {}
+registrations: dict[str, quorate.Registration] = {}
+shard_sets: dict[str, quorate.Shards] = {}
 caches: dict[str, quorate.TreeCache] = {}
+holders: dict[str, tuple[threading.Thread, threading.Event]] = {}
+# The argument of the latest command `callbacks`.
+mode = "return"
 
 
-def say(line: str) -> None:
+def say(*words: object) -> None:
     # A single write keeps the lines of different threads apart.
-    os.write(sys.stdout.fileno(), f"{line}\n".encode())
+    os.write(sys.stdout.fileno(), (" ".join(map(str, words)) + "\n").encode())
 
 
-def report(event: str, name: str, token: int) -> None:
-    say(f"{event} {name} {token} {time.time_ns() // 1000}")
+def now() -> int:
+    return time.time_ns() // 1000
 
 
-def acquire(path: str) -> None:
-    locks[path] = client.lock(path)
-    report("began", path, locks[path].token)
+def spawn(work: Callable[..., None], *arguments: object) -> threading.Thread:
+    thread = threading.Thread(target=work, args=arguments, daemon=True)
+    thread.start()
+    return thread
 
 
-def serve(service: str, count: int) -> None:
-    with client.register(service, instance_id, "127.0.0.1", 1) as me, me.shards(count) as shards:
-        services[service] = shards
+def wait_while(blocking_mode: str) -> None:
+    while mode == blocking_mode:
+        time.sleep(POLL_INTERVAL)
+
+
+def kind_of(error: quorate.Error) -> str:
+    return "_".join(re.findall("[A-Z][a-z]*", type(error).__name__)[:-1]).upper() or "OTHER"
+
+
+def retry(call: Callable[[], T]) -> T:
+    """Repeats a call in a live session. Unlike an open object, a new call may be rejected during a fault."""
+    while True:
+        try:
+            client.ensure_session()
+            return call()
+        except (quorate.ClosedError, quorate.WatchGapError):
+            raise
+        except quorate.Error as error:
+            log.warning("a call failed: %r", error)
+            time.sleep(1)
+
+
+def reopening(watch: Callable[[], Iterable[T]]) -> Iterator[T]:
+    while True:
+        try:
+            yield from retry(watch)
+            return
+        except ENDS_A_WATCH as error:
+            log.warning("the watch ended: %r", error)
+            time.sleep(1)
+
+
+def mirror(path: str, cache: quorate.TreeCache) -> None:
+    while True:
+        try:
+            cache.next()
+            say("mirrored", path, *(node.data.decode().strip() for node in cache.snapshot().values()))
+            wait_while("block")
+        except quorate.NoAuthError as error:
+            # This is how the cache reports a denial. It stays open.
+            log.warning("the cache is denied: %r", error)
+            time.sleep(1)
+
+
+def watch_node(path: str, since: int | tuple[int, int]) -> None:
+    def resume() -> Iterable[quorate.Event]:
+        return client.watch(path, since=since)
+
+    try:
+        for event in reopening(resume):
+            since = event.position
+            say("changed", path, event.stat.version)
+            wait_while("block")
+    except quorate.WatchGapError:
+        say("gap", path)
+
+
+def show(values: Iterable[bytes]) -> None:
+    for value in values:
+        say("saw", value.decode())
+        wait_while("block")
+
+
+def track(name: str, holding: quorate.Lock | quorate.Membership | quorate.Lease, stop: threading.Event) -> None:
+    """Prints when a holding begins, and the last time at which it was valid."""
+    valid_at = now()
+    say("began", name, holding.token, valid_at)
+    is_stopped = False
+    while not is_stopped:
+        is_stopped = stop.wait(POLL_INTERVAL)
+        # The clock comes first, so that a pause between the two cannot extend the holding.
+        checked_at = now()
+        if not holding.held:
+            break
+        valid_at = checked_at
+    say("ended", name, holding.token, valid_at)
+
+
+def start_holder(name: str, work: Callable[..., None], *arguments: object) -> None:
+    stop = threading.Event()
+    holders[name] = spawn(work, name, *arguments, stop), stop
+
+
+def stop_holder(name: str) -> None:
+    thread, stop = holders[name]
+    stop.set()
+    thread.join()
+
+
+def hold(path: str, acquire: Callable[[], quorate.Lock | quorate.Membership], stop: threading.Event) -> None:
+    try:
+        with retry(acquire) as holding:
+            track(path, holding, stop)
+    except quorate.LockLostError as error:
+        log.warning("the holding ended: %r", error)
+
+
+def lead(path: str) -> None:
+    while True:
+        hold(path, partial(client.campaign, path, b""), threading.Event())
+        wait_while("hang")
+
+
+def keep(path: str) -> None:
+    while True:
+        retry(partial(client.create, path, ephemeral=True))
+        session = client.session_id
+        while client.session_id == session and client.state != "expired":
+            time.sleep(POLL_INTERVAL)
+
+
+def serve(service: str, shards: quorate.Shards) -> None:
+    with registrations[service], shards:
         for event in shards:
-            report("began" if event.kind == "acquired" else "ended", f"{service}/{event.shard}", event.lease.token)
-            if event.kind == "revoked":
+            wait_while("block")
+            if event.kind == "acquired":
+                start_holder(f"{service}/{event.shard}", track, event.lease)
+            elif event.kind == "revoked":
+                stop_holder(f"{service}/{event.shard}")
                 event.lease.release()
+
+
+def attempt(call: Callable[[str], object], path: str) -> str:
+    """Returns OK, or the kind of the call's error."""
+    try:
+        client.ensure_session()
+        call(path)
+    except quorate.Error as error:
+        return kind_of(error)
+    return "OK"
+
+
+def write(path: str) -> None:
+    result = attempt(client.create, path)
+    read = "" if result == "OK" else attempt(client.get, path)
+    say("wrote", path, result, {"OK": "present", "NO_NODE": "absent"}.get(read, "unread"))
+
+
+def run(words: list[str]) -> str:
+    global mode
+    match words:
+        case ["watch", path]:
+            client.ensure_session()
+            spawn(watch_node, path, client.get(path).zxid)
+        case ["cache", path]:
+            caches[path] = client.tree_cache(path, survive_expiry=True)
+        case ["mirror", path]:
+            caches[path] = client.tree_cache(path, survive_expiry=True)
+            spawn(mirror, path, caches[path])
+        case ["cached", path]:
+            nodes = caches[path].snapshot().items()
+            checksums = [f"{name}:{node.stat.version}:{zlib.crc32(node.data)}" for name, node in nodes]
+            return " ".join(["stale" if caches[path].stale else "current", *checksums])
+        case ["stale", path]:
+            return str(caches[path].stale).lower()
+        case ["observe", path]:
+            spawn(show, (leader.value for leader in reopening(partial(client.watch_leader, path)) if leader))
+        case ["members", path]:
+            lists = reopening(lambda: client.group(path).watch())
+            spawn(show, (member.data for members in lists for member in members))
+        case ["config", name]:
+            revisions = reopening(lambda: client.config(name).watch())
+            spawn(show, (revision.data for revision in revisions if revision))
+        case ["instances", service]:
+            spawn(show, (instance.id.encode() for instances in client.follow(service) for instance in instances))
+        case ["owner", service, key]:
+            if service not in services:
+                services[service] = client.follow(service)
+            owner = services[service].locate(key)
+            return owner.id if owner else ""
+        case ["lock", path]:
+            start_holder(path, hold, partial(client.lock, path))
+        case ["unlock", path]:
+            stop_holder(path)
+        case ["queue", path]:
+            stop = threading.Event()
+            stop.set()
+            spawn(hold, path, partial(client.lock, path), stop)
+        case ["join", path]:
+            start_holder(path, hold, lambda: client.group(path).join(instance_id.encode()))
+        case ["lead", path]:
+            spawn(lead, path)
+        case ["keep", path]:
+            spawn(keep, path)
+        case ["write", path, _]:
+            spawn(write, path)
+        case ["register", service, count]:
+            client.ensure_session()
+            registrations[service] = client.register(service, instance_id, "127.0.0.1", 1)
+            if int(count):
+                shard_sets[service] = registrations[service].shards(int(count))
+                spawn(serve, service, shard_sets[service])
+        case ["leave", service]:
+            shard_sets.pop(service).leave()
+        case ["callbacks", name]:
+            mode = name
+        case ["close", _]:
+            client.close()
+        case _:
+            sys.exit(f"unknown command: {words}")
+    return ""
 
 
 say("ok")
 for command in sys.stdin:
-    match command.split():
-        case ["lock", path]:
-            threading.Thread(target=acquire, args=(path,), daemon=True).start()
-        case ["unlock", path]:
-            report("ended", path, locks[path].token)
-            locks.pop(path).release()
-        case ["register", service, count]:
-            threading.Thread(target=serve, args=(service, int(count)), daemon=True).start()
-        case ["leave", service]:
-            services.pop(service).leave()
-        case ["cache", path]:
-            caches[path] = client.tree_cache(path, survive_expiry=True)
-        case ["cached", path]:
-            nodes = caches[path].snapshot().items()
-            words = [f"{name}:{node.stat.version}:{zlib.crc32(node.data)}" for name, node in nodes]
-            say(" ".join(["ok", "stale" if caches[path].stale else "current", *words]))
-            continue
-        case _:
-            sys.exit(f"unknown command: {command}")
-    say("ok")
+    try:
+        say("ok", run(command.split()))
+    except quorate.Error as failure:
+        say("error", kind_of(failure), repr(failure))

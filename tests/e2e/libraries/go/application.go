@@ -1,0 +1,81 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"strings"
+	"time"
+
+	"quorate.invalid/quorate"
+)
+
+// waitWhile blocks for as long as the command `callbacks` has selected this mode.
+func (d *driver) waitWhile(mode string) {
+	for d.mode.Load() == mode {
+		time.Sleep(pollInterval)
+	}
+}
+
+func (d *driver) takeTurn(path string) {
+	lock, err := d.client.Lock(context.Background(), path)
+	if err != nil {
+		log.Print("queue: ", err)
+		return
+	}
+	defer lock.Close()
+	ended := make(chan struct{})
+	close(ended)
+	d.track(path, lock.Token(), lock, ended)
+}
+
+func (d *driver) lead(path string) {
+	err := d.client.Lead(context.Background(), path, nil, func(ctx context.Context, lock *quorate.Lock) error {
+		d.track(path, lock.Token(), lock, ctx.Done())
+		d.waitWhile("hang")
+		return nil
+	})
+	log.Print("lead: ", err)
+}
+
+func (d *driver) mirror(path string, cache *quorate.Cache) {
+	for range cache.Changes(context.Background()) {
+		words := []any{"mirrored", path}
+		for _, node := range cache.Snapshot() {
+			words = append(words, strings.TrimSpace(string(node.Data)))
+		}
+		fmt.Println(words...)
+		d.waitWhile("block")
+	}
+}
+
+func (d *driver) followConfig(name string) {
+	for value, err := range d.client.WatchConfigValue(context.Background(), name) {
+		if err != nil {
+			log.Print("config: ", err)
+			return
+		}
+		fmt.Println("saw", string(value.Data))
+		d.waitWhile("block")
+	}
+}
+
+func (d *driver) write(path string, timeout time.Duration) {
+	writing, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	_, err := d.client.Create(writing, path, nil)
+	if err == nil {
+		fmt.Println("wrote", path, "OK unread")
+		return
+	}
+	reading, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	found := "unread"
+	if _, err := d.client.Get(reading, path); err == nil {
+		found = "present"
+	} else if errors.Is(err, quorate.ErrNoNode) {
+		found = "absent"
+	}
+	fmt.Println("wrote", path, kindOf(err), found)
+}

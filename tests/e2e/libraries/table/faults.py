@@ -1,0 +1,210 @@
+"""The table's rows: what happens to a client, and what the manual says that it costs.
+
+Each fault is a generator, and is in force while it yields.
+"""
+
+import os
+import shutil
+import threading
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from functools import partial
+
+from support.cluster import frozen, is_ready
+from support.command_line import Quorate, run
+from support.polling import eventually
+
+from ..driver import TTL
+from .deployment import ELECTION, LOCKS, PRESENCE, SERVICE, SHARDED, Deployment, Setup
+
+Steps = Iterator[None]
+SILENCE_SECONDS = 7
+HOLDINGS = ("lock", "waiters", "leader", "ephemeral", "registration", "shards")
+
+
+@dataclass(frozen=True)
+class Fault:
+    """By default, a fault costs the client nothing."""
+
+    inject: Callable[[Deployment], Steps]
+    setup: Setup = field(default_factory=Setup)
+    # A holding that the client has stopped renewing is gone by then.
+    seconds: float = TTL + 2
+    # The activities that must lose what they hold, and those for which the manual leaves that open.
+    takes: tuple[str, ...] = ()
+    may_take: tuple[str, ...] = ()
+    # An operator takes them, so the client cannot know in advance.
+    is_deletion: bool = False
+    # Whether writes succeed, and whether listeners get changes, during the fault.
+    accepts_writes: bool = True
+    delivers: bool = True
+    # Whether the client may read nothing.
+    denies: bool = False
+    # Whether the client starts further activities during the fault.
+    starts_more: bool = False
+    # Whether a call that waits for a callback may fail.
+    disturbs_callbacks: bool = False
+    # Whether nothing changes, and the application makes no calls.
+    is_idle: bool = False
+    # Whether the cluster's state goes back.
+    rewinds: bool = False
+    # Whether the client has ended for good.
+    is_final: bool = False
+
+
+def nothing(_: Deployment) -> Steps:
+    yield
+
+
+def killed_member(deployment: Deployment) -> Steps:
+    deployment.proxy.pinned = None
+    deployment.cluster.kill(deployment.leader)
+    yield
+
+
+def frozen_member(deployment: Deployment) -> Steps:
+    deployment.proxy.pinned = None
+    with frozen(deployment.cluster.processes[deployment.leader]):
+        yield
+
+
+def cut_off_member(deployment: Deployment) -> Steps:
+    deployment.proxy.pinned = None
+    with deployment.proxy.partition(deployment.leader):
+        yield
+
+
+def silence(deployment: Deployment) -> Steps:
+    """Starts at the worst moment: with a heartbeat, when the last confirmed one is oldest."""
+    started = threading.Event()
+
+    def start() -> None:
+        if not started.is_set():
+            deployment.proxy.hold_back(SILENCE_SECONDS)
+            started.set()
+
+    deployment.traffic.on_heartbeat = start
+    assert started.wait(2 * TTL), "the client sends no heartbeats"
+    yield
+
+
+def distant_link(deployment: Deployment) -> Steps:
+    deployment.proxy.round_trip = 0.3
+    yield
+    deployment.proxy.round_trip = 0
+
+
+def full_disks(deployment: Deployment) -> Steps:
+    filler = deployment.data / "filler"
+    # With less than a quarter of its reserve, a member rejects all writes.
+    run("fallocate", "--length", shutil.disk_usage(deployment.data).free - 3 * 2**20, filler)
+    eventually(lambda: is_ready(*deployment.cluster.probes[0]), False)
+    yield
+    filler.unlink()
+    deployment.cluster.wait_until_ready()
+
+
+def throttled(deployment: Deployment) -> Steps:
+    deployment.operator.run("team", "set", "shop", "--writes=5")
+    yield
+    deployment.operator.run("team", "set", "shop", "--writes=1000")
+
+
+def short_of(resource: str, deployment: Deployment) -> Steps:
+    deployment.operator.run("team", "set", "shop", f"--{resource}=1")
+    # A limit rejects only what is new, so the connections must break too, after the clients could react to it.
+    time.sleep(TTL / 2)
+    deployment.proxy.reset()
+    yield
+    deployment.operator.run("team", "set", "shop", f"--{resource}=1000")
+
+
+def expired_token(deployment: Deployment) -> Steps:
+    deployment.issue_token("5s")
+    caller = Quorate(deployment.cluster.endpoints, f"@{deployment.token}")
+    eventually(lambda: caller.attempt("auth").returncode, 6, interval=1)
+    yield
+    deployment.issue_token("1h")
+
+
+def withdrawn_right(deployment: Deployment) -> Steps:
+    deployment.operator.run("role", "revoke", "shop", "token:shop")
+    yield
+    deployment.operator.run("role", "grant", "shop", "token:shop")
+
+
+def deletion(deployment: Deployment) -> Steps:
+    deployment.delete(*(deployment.nodes(LOCKS, 2) | deployment.nodes(ELECTION) | deployment.nodes(PRESENCE)).values())
+    for service in SERVICE, SHARDED:
+        deployment.operator.run("service", "deregister", service, deployment.client.id)
+    yield
+
+
+def restore(deployment: Deployment) -> Steps:
+    cluster = deployment.cluster
+    snapshot = cluster.directory / "snapshot"
+    deployment.operator.run("snapshot", "save", snapshot)
+    # The client sees changes that the restore undoes.
+    seen = len(deployment.reader.changes)
+    eventually(lambda: len(deployment.reader.changes) > seen + 2)
+    cluster.kill(0)
+    shutil.rmtree(deployment.data)
+    member = ["--member-id=1", f"--client-listen={cluster.endpoints[0]}", f"--peer-listen={cluster.peers[0]}"]
+    run(os.environ["QUORATED"], "restore", f"--snapshot={snapshot}", f"--data-dir={deployment.data}", *member)
+    # The manual requires this wait if holders keep running.
+    time.sleep(TTL)
+    cluster.restart(0)
+    yield
+
+
+def paused(deployment: Deployment) -> Steps:
+    with frozen(deployment.client.process):
+        eventually(lambda: deployment.operator("session", "list", "--team=shop")["sessions"], [], interval=1)
+    yield
+
+
+def callbacks(mode: str, deployment: Deployment) -> Steps:
+    deployment.client.send("callbacks", mode)
+    yield
+    deployment.client.send("callbacks", "return")
+
+
+def stuck_job(deployment: Deployment) -> Steps:
+    """The leader's job hangs on its disk, and an operator moves the leadership."""
+    deployment.client.send("callbacks", "hang")
+    deployment.delete(*deployment.nodes(ELECTION).values())
+    yield
+    deployment.client.send("callbacks", "return")
+
+
+def closed(deployment: Deployment) -> Steps:
+    deployment.client.send("callbacks", "slow")
+    deployment.client.send("close", "client")
+    yield
+
+
+Outage = partial(Fault, accepts_writes=False, delivers=False)
+FAULTS = {
+    "at_rest": Outage(nothing, seconds=2 * TTL, is_idle=True),
+    "blocked_callbacks": Fault(partial(callbacks, "block"), delivers=False, starts_more=True, disturbs_callbacks=True),
+    "throwing_callbacks": Fault(partial(callbacks, "throw"), starts_more=True, disturbs_callbacks=True),
+    "stuck_job": Fault(stuck_job, takes=("leader",), is_deletion=True),
+    "killed_member": Fault(killed_member, Setup(members=3), starts_more=True),
+    "full_disks": Outage(full_disks, Setup(has_small_disk=True), seconds=2 * TTL),
+    "frozen_member": Fault(frozen_member, Setup(members=3)),
+    "restore": Fault(restore, seconds=0, takes=HOLDINGS, accepts_writes=False, rewinds=True),
+    "cut_off_member": Fault(cut_off_member, Setup(members=3)),
+    "silence": Fault(silence),
+    "expired_token": Outage(expired_token, takes=HOLDINGS, denies=True),
+    "distant_link": Fault(distant_link, Setup(change_interval=0.05, busy_values=80), starts_more=True),
+    "withdrawn_right": Outage(withdrawn_right, may_take=HOLDINGS, denies=True),
+    "throttled": Fault(throttled, accepts_writes=False),
+    "short_of_sessions": Fault(partial(short_of, "sessions"), Setup(sessions_budget=10, has_reader=True)),
+    # In Rust and Python, a waiter that gets no watch fails, and the application queues again.
+    "short_of_watches": Fault(partial(short_of, "watches"), may_take=("waiters",), delivers=False),
+    "paused": Fault(paused, seconds=0, takes=HOLDINGS, accepts_writes=False),
+    "crowd": Fault(nothing, Setup(waiters=400), seconds=0),
+    "deletion": Fault(deletion, takes=("lock", "leader", "ephemeral", "registration", "shards"), is_deletion=True),
+    "closed": Outage(closed, Setup(locks=480), seconds=0, takes=HOLDINGS, is_final=True),
+}

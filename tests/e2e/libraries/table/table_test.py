@@ -1,0 +1,66 @@
+"""One test for each cell. The cells of a fault and a library share a trial, and trials run side by side."""
+
+import itertools
+import os
+import random
+import traceback
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from .. import programs
+from . import trial
+from .activities import ACTIVITIES
+from .exceptions import EXPECTED_FAILURES, NOT_APPLICABLE, reason
+from .faults import FAULTS
+
+LIBRARIES = ("go", "java", "python", "rust")
+
+
+def applicable(fault, library):
+    return [activity for activity in ACTIVITIES if not reason(NOT_APPLICABLE, fault, library, activity)]
+
+
+def pairs():
+    """Returns all faults with all libraries, or with $TABLE_SEED one fault for each library."""
+    everything = [pair for pair in itertools.product(FAULTS, LIBRARIES) if applicable(*pair)]
+    if not (seed := os.environ.get("TABLE_SEED")):
+        return everything
+    chooser = random.Random(seed)
+    return [chooser.choice([pair for pair in everything if pair[1] == library]) for library in LIBRARIES]
+
+
+def cell(*names):
+    why = reason(EXPECTED_FAILURES, *names)
+    # A trial that could not run raises another exception, and so is never an expected failure.
+    marks = [pytest.mark.xfail(reason=why, strict=True, raises=pytest.fail.Exception)] if why else []
+    return pytest.param(*names, marks=marks)
+
+
+@pytest.fixture(scope="module")
+def trials(request):
+    """Starts the trials of the selected cells."""
+    cells = [item.callspec.params for item in request.session.items if getattr(item, "function", None) is test_cell]
+    selected = dict.fromkeys((each["fault"], each["library"]) for each in cells)
+    for _, library in selected:
+        programs.driver(library)
+    pool = ThreadPoolExecutor(int(os.environ.get("TABLE_JOBS", "6")))
+    yield {(fault, name): pool.submit(trial.run, name, fault, applicable(fault, name)) for fault, name in selected}
+    pool.shutdown(cancel_futures=True)
+
+
+@pytest.mark.parametrize(
+    ("fault", "library", "activity"), [cell(*pair, activity) for pair in pairs() for activity in applicable(*pair)]
+)
+def test_cell(trials, fault, library, activity):
+    if error := trials[fault, library].exception():
+        raise RuntimeError(f"the trial could not run: {error!r}\n{''.join(traceback.format_tb(error.__traceback__))}")
+    if failure := trials[fault, library].result()[activity]:
+        pytest.fail(failure, pytrace=False)
+
+
+def test_each_exception_names_cells_and_a_reason():
+    for *patterns, why in NOT_APPLICABLE + EXPECTED_FAILURES:
+        assert why
+        for pattern, names in zip(patterns, (FAULTS, LIBRARIES, ACTIVITIES), strict=True):
+            assert pattern == "*" or set(pattern.split()) <= set(names)
