@@ -2,7 +2,7 @@
 //!
 //! `cargo run -p quorate --example caller ENDPOINTS ZONE CA CERTIFICATE KEY`
 //!
-//! `compat-tests/routing/README.md` describes the input and the output.
+//! `tests/e2e/routing/README.md` describes the input and the output.
 
 use futures_util::{StreamExt, stream};
 use http::uri::PathAndQuery;
@@ -28,6 +28,8 @@ async fn main() -> Result<(), Failure> {
         let words: Vec<&str> = line.split(' ').collect();
         match words.as_slice() {
             ["open", service, options @ ..] => {
+                // An open channel replaces an expired session itself, but a new one needs a live session.
+                let client = client.ensure_session().await?;
                 let mut builder = Builder::new(&client, service).zone(zone.clone()).tls(tls.clone());
                 if options.contains(&"idempotent") {
                     builder = builder.assume_idempotent();

@@ -3,9 +3,11 @@
 import time
 
 import pytest
+
 from support.cluster import Cluster
-from .instances import Service
 from support.polling import eventually
+
+from .instances import Service
 
 covers = pytest.mark.covers
 HEALTH = "health, draining, --panic-threshold"
@@ -144,7 +146,7 @@ def test_a_linked_cluster_is_the_last_resort(stack, cluster, service, callers):
 
 
 @covers(UNREACHABLE)
-def test_the_loss_of_a_zone_with_quorate_in_it_fails_no_call(stack, cluster, service, callers, others):
+def test_the_loss_of_a_zone_with_quorate_in_it_fails_no_call(cluster, service, callers, others):
     service.policy("--zone-aware=true")
     near = [service.add(name, "--zone=near") for name in "ab"]
     for name in "cd":
@@ -152,9 +154,6 @@ def test_the_loss_of_a_zone_with_quorate_in_it_fails_no_call(stack, cluster, ser
     for group in (callers, others):
         group.open()
         group.follow_traffic("a", "b")
-    # The outage may end a session, without which Rust and Python cannot open the next scenario's service.
-    for caller in callers.members + others.members:
-        stack.callback(caller.restart)
     cluster.kill(0)
     try:
         for instance in near:
@@ -171,6 +170,23 @@ def test_the_loss_of_a_zone_with_quorate_in_it_fails_no_call(stack, cluster, ser
     for instance in near:
         instance.start()
     callers.reach("a", "b")
+
+
+@covers(UNREACHABLE)
+def test_an_open_channel_follows_its_service_after_an_outage_has_ended_its_session(cluster, service, callers, others):
+    service.add("before")
+    for group in (callers, others):
+        group.open()
+        group.reach("before")
+    cluster.kill(0)
+    # The libraries give their sessions up after 10 s.
+    time.sleep(15)
+    cluster.restart(0)
+    service.add("after")
+    for group in (callers, others):
+        group.reach("before", "after")
+        group.open()
+        group.reach("before", "after")
 
 
 @covers(UNREACHABLE)

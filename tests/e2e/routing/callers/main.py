@@ -41,6 +41,8 @@ for line in sys.stdin:
         case ["open", name, *_]:
             opened.close()
             channel.cache_clear()
+            # An open service replaces an expired session itself, but a new one needs a live session.
+            client.ensure_session()
             service = opened.enter_context(client.follow(name, zone=zone))
             print("ok", flush=True)
         case ["call", method, header, concurrency, *keys]:
