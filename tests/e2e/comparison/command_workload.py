@@ -13,8 +13,8 @@ from .workload import Outcome, Step, Workload, operator_step, stable
 
 HERE = Path(__file__).parent
 SPELLINGS = ("options first", "options last", "operands after --")
-# A service's version is a zxid, a token's id is random, and a quota's usage includes cached rings and calls in flight.
-VOLATILE_BY_COMMAND = {"service": ["version"], "ring": ["version"], "auth": ["id"], "quota": ["used"]}
+# A service's version is a zxid, and a token's id is random.
+VOLATILE_BY_COMMAND = {"service": ["version"], "ring": ["version"], "auth": ["id"]}
 
 
 class Commands(Workload):

@@ -15,6 +15,8 @@ VOLATILE = re.compile(
     r".*zxid|token|digest|password|session(_id)?|ephemeral_?[oO]wner|[cm]?time(_ms)?|(age|since|duration|idle)_ms"
     r"|warning|message|reason"
 )
+# The usage of these quotas is the memory of calls in flight and of cached rings, which depends on timing.
+TRANSIENT_QUOTAS = ("call_bytes", "queue_bytes", "response_bytes", "ring_bytes")
 
 
 @dataclass
@@ -69,14 +71,17 @@ def operator_step(command: str, *arguments: str) -> Step:
 
 
 def stable(value: Any, *volatile: str) -> Any:
-    """Reduces the fields that match VOLATILE to whether they are set, and drops those named in `volatile`."""
+    """Reduces the fields that match VOLATILE, or are named in `volatile`, to whether they are set."""
     if hasattr(value, "_asdict"):
         value = value._asdict()
     if isinstance(value, dict):
+        if value.get("kind") in TRANSIENT_QUOTAS:
+            value = value | {"used": None}
         return {
-            name: field not in (None, 0, "0", "") if VOLATILE.fullmatch(name) else stable(field, *volatile)
+            name: field not in (None, 0, "0", "")
+            if name in volatile or VOLATILE.fullmatch(name)
+            else stable(field, *volatile)
             for name, field in value.items()
-            if name not in volatile
         }
     if isinstance(value, list | tuple):
         return [stable(item, *volatile) for item in value]
