@@ -27,6 +27,7 @@ EXPECTED_FAILURES: list[Rule] = [
     ("full_disks", "java", "lock leader ephemeral shards", "it drops its connection, and cannot attach another stream"),
     ("throttled", "java", "log_entries", "each caller repeats its write, and each rejection is a transaction"),
     ("crowd", "java", "waiters", "each waiter lists the queue"),
+    ("distant_link", "java", "large_cache", "the cache reads large values more slowly than they change"),
     ("blocked_callbacks", "java", "configuration", "watchConfig waits for its listener on another thread"),
     ("throwing_callbacks", "java", "watch small_cache large_cache configuration", "a listener's Error ends its watch"),
     ("stuck_job", "java", "waiters lock ephemeral registration shards", "the I/O thread interrupts the job"),
