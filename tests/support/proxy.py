@@ -11,7 +11,7 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from functools import partial
-from typing import Literal, Self
+from typing import Literal, Self, get_args
 
 Direction = Literal["request", "response"]
 # Called for each direction of each connection. The function that it returns sees that direction's bytes.
@@ -159,7 +159,7 @@ class Proxy:
         responses, upstream = await asyncio.open_connection("127.0.0.1", self.ports[server], local_addr=self._source)
         with closing(upstream):
             async with asyncio.TaskGroup() as tasks:
-                for direction, source, sink in ("request", requests, upstream), ("response", responses, client):
+                for direction, source, sink in zip(get_args(Direction), (requests, responses), (upstream, client)):
                     chunks: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue(CHUNKS_MAX)
                     tasks.create_task(self._receive(direction, source, chunks))
                     tasks.create_task(self._deliver(server, chunks, sink))

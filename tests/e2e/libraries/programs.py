@@ -39,16 +39,21 @@ def libraries() -> Path:
 
 def build(language: str, drivers: Path, tree: Path) -> Path:
     """Builds a driver from the directory `drivers` with the library in `tree`."""
+    if language == "go":
+        return build_go(drivers / "go", ".", tree)
     program = builds.new_directory() / language
-    if language == "java":
-        call(tree / "client/java/build-program.sh", drivers / "java/Driver.java", program)
-        return program
+    call(tree / "client/java/build-program.sh", drivers / "java/Driver.java", program)
+    return program
+
+
+def build_go(directory: Path, package: str, tree: Path) -> Path:
+    program = builds.new_directory() / "program"
     # A copy of the module's files can name another library, and take up that library's requirements.
     for name in "go.mod", "go.sum":
-        shutil.copy(drivers / "go" / name, program.parent)
+        shutil.copy(directory / name, program.parent)
     module = program.parent / "go.mod"
     call("go", "mod", "edit", f"-replace=quorate.invalid/quorate={tree}/client/go", module)
-    call("go", "build", "-mod=mod", f"-modfile={module}", "-o", program, ".", cwd=drivers / "go")
+    call("go", "build", "-mod=mod", f"-modfile={module}", "-o", program, package, cwd=directory)
     return program
 
 
@@ -57,7 +62,7 @@ def counter(language: str) -> Path:
     if language == "rust":
         return builds.rust_example("sharded_counter")
     if language == "go":
-        return builds.go_program(ROOT / "client/examples/go/counter")
+        return build_go(ROOT / "client/examples/go", "./counter", libraries())
     # Building the driver compiles the library.
     driver("java")
     target = libraries() / "client/java/target"
