@@ -95,6 +95,9 @@ client create /after-the-checkpoint yes
 client set /plain 'the last word'
 "$binaries/quorate" --endpoints 127.0.0.1:25300 service register orders orders-1 --port 8081 --ttl 40s &>instance.log &
 until_true 60 "the instance is registered" grep registered instance.log
+# The leader changes a ring's policy soon after its first instance has registered.
+has_fixed_ring() { client -o json service policy orders | jq --exit-status .points_per_weight; }
+until_true 60 "the ring's points per weight are fixed" has_fixed_ring
 client backup run --once --to backup
 mkdir encrypted
 age-keygen --output encrypted/key.txt
