@@ -143,7 +143,9 @@
         <artifactId>maven-javadoc-plugin</artifactId>
         <version>3.11.2</version>
         <configuration>
-          <doclint>none</doclint>
+          <!-- A method's first sentence covers its parameters and result, which "missing" would want repeated as tags. -->
+          <doclint>all,-missing</doclint>
+          <excludePackageNames>quorate.client.internal.*</excludePackageNames>
         </configuration>
       </plugin>
     </plugins>

@@ -4,6 +4,8 @@ import io.grpc.ChannelCredentials;
 import java.nio.file.Path;
 import java.util.List;
 import java.util.Objects;
+import quorate.client.internal.routing.CallerSettings;
+import quorate.client.internal.routing.InstanceTls;
 
 /** How a program calls a service. The options are immutable, and each method returns a changed copy. */
 public final class CallerOptions {
@@ -11,20 +13,11 @@ public final class CallerOptions {
   public static final CallerOptions DEFAULT = new CallerOptions("", null, null, null, false);
   private static final String LABEL = "[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?";
 
-  final String zone;
-  // At most one of these two is set.
-  final InstanceTls tls;
-  final ChannelCredentials credentials;
-  final String serverName;
-  final boolean isIdempotent;
+  final CallerSettings settings;
 
   private CallerOptions(
       String zone, InstanceTls tls, ChannelCredentials credentials, String serverName, boolean isIdempotent) {
-    this.zone = zone;
-    this.tls = tls;
-    this.credentials = credentials;
-    this.serverName = serverName;
-    this.isIdempotent = isIdempotent;
+    settings = new CallerSettings(zone, tls, credentials, serverName, isIdempotent);
   }
 
   /** Sets the caller's zone, whose instances a zone-aware policy prefers. Empty means an unknown zone. */
@@ -32,7 +25,8 @@ public final class CallerOptions {
     if (!zone.isEmpty() && !zone.matches(LABEL)) {
       throw new IllegalArgumentException("the zone \"" + zone + "\" must be at most 63 of a-z, 0-9 and inner hyphens");
     }
-    return new CallerOptions(zone, tls, credentials, serverName, isIdempotent);
+    return new CallerOptions(
+        zone, settings.tls(), settings.credentials(), settings.serverName(), settings.isIdempotent());
   }
 
   /**
@@ -42,12 +36,12 @@ public final class CallerOptions {
    * @throws IllegalArgumentException if the file is unusable
    */
   public CallerOptions withTls(Path ca) {
-    return new CallerOptions(zone, new InstanceTls(List.of(ca)), null, serverName, isIdempotent);
+    return withSecurity(new InstanceTls(List.of(ca)), null);
   }
 
   /** Does the same as {@link #withTls(Path)}, and presents a certificate, which may be renewed at any time. */
   public CallerOptions withTls(Path ca, Path certificate, Path key) {
-    return new CallerOptions(zone, new InstanceTls(List.of(ca, certificate, key)), null, serverName, isIdempotent);
+    return withSecurity(new InstanceTls(List.of(ca, certificate, key)), null);
   }
 
   /**
@@ -58,12 +52,12 @@ public final class CallerOptions {
     if (!name.matches("spiffe://\\S+|(?i)" + LABEL + "(\\." + LABEL + ")*")) {
       throw new IllegalArgumentException("the server name \"" + name + "\" is neither a DNS name nor a SPIFFE id");
     }
-    return new CallerOptions(zone, tls, credentials, name, isIdempotent);
+    return new CallerOptions(settings.zone(), settings.tls(), settings.credentials(), name, settings.isIdempotent());
   }
 
   /** Uses these credentials for all instances, whatever their protocols. This replaces {@link #withTls}. */
   public CallerOptions withCredentials(ChannelCredentials credentials) {
-    return new CallerOptions(zone, null, Objects.requireNonNull(credentials), serverName, isIdempotent);
+    return withSecurity(null, Objects.requireNonNull(credentials));
   }
 
   /**
@@ -71,6 +65,10 @@ public final class CallerOptions {
    * response has begun, the channel retries it within the policy's retry budget.
    */
   public CallerOptions withIdempotentCalls() {
-    return new CallerOptions(zone, tls, credentials, serverName, true);
+    return new CallerOptions(settings.zone(), settings.tls(), settings.credentials(), settings.serverName(), true);
+  }
+
+  private CallerOptions withSecurity(InstanceTls tls, ChannelCredentials credentials) {
+    return new CallerOptions(settings.zone(), tls, credentials, settings.serverName(), settings.isIdempotent());
   }
 }

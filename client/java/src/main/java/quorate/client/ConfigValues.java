@@ -2,9 +2,15 @@ package quorate.client;
 
 import java.util.Locale;
 import java.util.Optional;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Consumer;
 import java.util.regex.Pattern;
 import quorate.client.QuorateException.Kind;
+import quorate.client.internal.concurrent.Callbacks;
+import quorate.client.internal.nodes.CacheFeed;
+import quorate.client.internal.nodes.Nodes;
+import quorate.client.internal.nodes.Replica;
+import quorate.client.v1.WatchKind;
 
 /** Reads and writes configuration values. Each is a node, whose children are its latest revisions. */
 final class ConfigValues {
@@ -26,7 +32,17 @@ final class ConfigValues {
   }
 
   Watch watch(String name, Consumer<Optional<ConfigValue>> listener) {
-    return TreeCache.ofNode(nodes, pathOf(name), node -> listener.accept(node.map(ConfigValues::valueOf)));
+    String path = pathOf(name);
+    var replica = new Replica();
+    var isFirst = new AtomicBoolean(true);
+    var feed = new CacheFeed(nodes, path, WatchKind.WATCH_KIND_PERSISTENT, update -> {
+      boolean hasChanged = !replica.apply(update).isEmpty();
+      if (isFirst.getAndSet(false) || hasChanged) {
+        Callbacks.runGuarded(() -> listener.accept(Optional.ofNullable(replica.get(path)).map(ConfigValues::valueOf)));
+      }
+    });
+    feed.start();
+    return new Watch(feed.subscription);
   }
 
   int put(String name, byte[] value) {

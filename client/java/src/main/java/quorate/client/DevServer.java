@@ -12,6 +12,8 @@ import java.util.Comparator;
 import java.util.List;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
+import quorate.client.internal.concurrent.Log;
+import quorate.client.internal.concurrent.Waits;
 
 /** A process of {@code quorated dev} with one member, and its temporary directory. */
 final class DevServer implements AutoCloseable {
@@ -93,7 +95,7 @@ final class DevServer implements AutoCloseable {
         Files.delete(file);
       }
     } catch (IOException error) {
-      Task.LOG.log(Level.WARNING, "cannot delete " + directory, error);
+      Log.LOGGER.log(Level.WARNING, "cannot delete " + directory, error);
     }
   }
 }

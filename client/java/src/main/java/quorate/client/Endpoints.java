@@ -4,6 +4,7 @@ import java.util.ArrayList;
 import java.util.HashSet;
 import java.util.List;
 import java.util.regex.Pattern;
+import quorate.client.internal.nodes.Chroot;
 
 /** A parsed connection string, such as {@code a:7400,b:7400/staging}. */
 record Endpoints(List<String> addresses, Chroot chroot, boolean requiresTls) {

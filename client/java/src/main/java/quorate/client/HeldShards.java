@@ -11,30 +11,38 @@ import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
-import quorate.client.v1.RenewRequest;
-import quorate.client.v1.RenewResponse;
+import quorate.client.internal.concurrent.Callbacks;
+import quorate.client.internal.concurrent.Log;
+import quorate.client.internal.concurrent.Loop;
+import quorate.client.internal.concurrent.Waits;
+import quorate.client.internal.routing.ServiceName;
+import quorate.client.internal.session.Session;
+import quorate.client.v1.InstanceClaim;
+import quorate.client.v1.Notice;
 import quorate.client.v1.ShardGrant;
 import quorate.client.v1.ShardPlacement;
 
-/** Turns the grants in renewals into calls of a {@link ShardListener}, and their results into the next request. */
+/** Turns the grants in notices into calls of a {@link ShardListener}, and their results into the next report. */
 final class HeldShards {
   /** How long a revoked shard stays valid. */
   private static final Duration REVOCATION_TIMEOUT = Duration.ofSeconds(10);
   private static final ThreadLocal<HeldShards> CALLING = new ThreadLocal<>();
 
   final int count;
+  private final Session session;
   private final Loop loop;
   private final ServiceName service;
   private final ShardPlacement placement;
   private final ShardListener listener;
-  /** The lease's latest grant of each shard. Released grants stay, so that no response can revive their tokens. */
+  /** The claim's latest grant of each shard. Released grants stay, so that no notice can revive their tokens. */
   private final Map<Integer, Shard> latest = new ConcurrentHashMap<>();
   /** The end of each shard's last unloading, for which its next loading waits. */
   private final Map<Integer, CompletableFuture<Void>> unloaded = new HashMap<>();
   private Set<Shard> listed = Set.of();
 
-  HeldShards(Loop loop, ServiceName service, int count, ShardPlacement placement, ShardListener listener) {
-    this.loop = loop;
+  HeldShards(Session session, ServiceName service, int count, ShardPlacement placement, ShardListener listener) {
+    this.session = session;
+    loop = session.calls.loop;
     this.service = service;
     this.count = count;
     this.placement = placement;
@@ -54,20 +62,12 @@ final class HeldShards {
     return CALLING.get() == this;
   }
 
-  boolean areReleased() {
-    return listed.stream().allMatch(shard -> shard.isReleased);
-  }
-
-  void revokeAll() {
-    listed.forEach(shard -> shard.stopping.complete(null));
-  }
-
-  RenewRequest.Builder report(Duration ttl) {
-    var request = RenewRequest.newBuilder().setShardCount(count).setPlacement(placement);
+  InstanceClaim.Builder report() {
+    var request = InstanceClaim.newBuilder().setShardCount(count).setPlacement(placement);
     // The client enforces the timeout itself, and may need a failover to report the release.
-    request.setRevocationTimeoutMs((int) REVOCATION_TIMEOUT.plus(ttl).toMillis());
+    request.setRevocationTimeoutMs((int) REVOCATION_TIMEOUT.plus(session.ttl()).toMillis());
     for (Shard shard : listed) {
-      if (shard.isReleased) {
+      if (shard.released.isDone()) {
         request.addReleased(shard.grant);
       } else if (shard.isLoaded) {
         request.addConfirmed(shard.grant);
@@ -76,7 +76,8 @@ final class HeldShards {
     return request;
   }
 
-  void update(RenewResponse held, Renewer renewer) {
+  /** Applies a notice. {@code onChange} runs on the loop whenever the report on one of its grants has changed. */
+  void update(Notice held, Runnable onChange) {
     var current = new HashSet<Shard>();
     for (ShardGrant grant : held.getShardsList()) {
       Shard known = latest.get(grant.getShard());
@@ -90,40 +91,42 @@ final class HeldShards {
         shard.stopping.complete(null);
       }
       if (isNew) {
-        start(shard, renewer);
+        start(shard, onChange);
       }
     }
     listed.stream().filter(shard -> !current.contains(shard)).forEach(Shard::end);
     listed = current;
   }
 
-  /** Ends all grants of the lease, and returns a future that completes once the listener has unloaded them. */
+  /** Ends all grants, and returns a future that completes once the application has had its time to stop. */
   CompletableFuture<Void> loseAll() {
-    latest.values().forEach(Shard::end);
-    latest.clear();
-    listed = Set.of();
-    return CompletableFuture.allOf(unloaded.values().toArray(CompletableFuture<?>[]::new));
+    listed.forEach(Shard::end);
+    return Waits.all(listed.stream().map(shard -> shard.released).toList());
   }
 
-  private void start(Shard shard, Renewer renewer) {
-    shard.begin(renewer.validity());
+  /** Forgets the grants of a claim that has ended. A restored cluster may give the next claim lower tokens. */
+  void reset() {
+    loseAll();
+    latest.clear();
+    listed = Set.of();
+  }
+
+  private void start(Shard shard, Runnable onChange) {
+    shard.begin(session);
     latest.put(shard.number(), shard);
     var loaded = new CompletableFuture<Void>();
     var previous = unloaded.getOrDefault(shard.number(), CompletableFuture.completedFuture(null));
     previous.thenRunAsync(() -> load(shard, 0, loaded), Callbacks.HOLDERS);
-    loaded.thenRunAsync(renewer::wake, loop);
+    loaded.thenRunAsync(onChange, loop);
     var returned = loaded.runAfterBothAsync(shard.stopping, () -> unload(shard), Callbacks.HOLDERS);
     unloaded.put(shard.number(), returned);
 
-    // The cluster stops renewing a lease whose release is overdue. So a slow listener loses this shard instead of all.
+    // The member never takes a shard from a live session, so a slow listener would keep this one from moving.
     shard.stopping.thenCompose(revoked -> loop.atMost(REVOCATION_TIMEOUT, shard.ended)).thenRun(shard::end);
-    Duration timeToStop = renewer.ttl().dividedBy(10);
-    var stopped =
-        shard.ended.thenCompose(lost -> loop.atMost(timeToStop, CompletableFuture.allOf(returned, shard.end())));
-    stopped.thenRunAsync(() -> {
-      shard.isReleased = true;
-      renewer.wake();
-    }, loop);
+    shard.ended.thenCompose(lost -> shard.end().started())
+        .thenCompose(told -> loop.atMost(session.timeToStop(), Waits.all(List.of(returned, shard.end().returned()))))
+        .thenRun(() -> shard.released.complete(null));
+    shard.released.thenRunAsync(onChange, loop);
   }
 
   private void load(Shard shard, int failures, CompletableFuture<Void> done) {
@@ -150,9 +153,8 @@ final class HeldShards {
     try {
       step.run(shard);
       return true;
-    } catch (Exception | Error error) {
-      // An Error would vanish in the future.
-      Task.LOG.log(Level.ERROR, "cannot " + verb + " shard " + shard.number() + " of " + service, error);
+    } catch (Throwable error) {
+      Log.LOGGER.log(Level.ERROR, "cannot " + verb + " shard " + shard.number() + " of " + service, error);
       return false;
     } finally {
       CALLING.remove();

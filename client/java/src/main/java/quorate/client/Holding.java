@@ -2,11 +2,15 @@ package quorate.client;
 
 import java.time.Duration;
 import java.util.concurrent.CompletableFuture;
+import quorate.client.internal.concurrent.Callbacks;
+import quorate.client.internal.concurrent.Signal;
+import quorate.client.internal.session.Session;
 import quorate.client.v1.Guard;
 
 /**
- * A lock, an ephemeral node or a shard. If renewals fail, it is lost before the cluster can give it to another client,
- * and then stays lost. A process can pause after any check, so protect writes with {@link Transaction#guard} or the
+ * A lock, an ephemeral node or a shard, which the client's session holds. It outlasts a lost connection. If no member
+ * has renewed the session for 39/40 of the TTL, it is lost, before the cluster can give it to another client, and then
+ * stays lost. A process can pause after any check, so protect writes with {@link Transaction#guard} or the
  * {@link #token}.
  */
 public abstract sealed class Holding permits LeasedNode, Shard {
@@ -14,7 +18,7 @@ public abstract sealed class Holding permits LeasedNode, Shard {
   final CompletableFuture<Void> ended = new CompletableFuture<>();
   private final Signal lost = new Signal(Callbacks.HOLDERS, this::remaining);
   /** Null until the grant. */
-  private volatile Validity validity;
+  private volatile Session holder;
 
   Holding() {}
 
@@ -28,14 +32,15 @@ public abstract sealed class Holding permits LeasedNode, Shard {
 
   /** Returns how long this is held without a further renewal, or zero if it is lost. */
   public final Duration remaining() {
-    if (lost.hasFired() || validity == null) {
+    if (holder == null) {
       return Duration.ZERO;
     }
-    Duration remaining = validity.remaining();
+    // In this order, the validity of a later session never counts.
+    Duration remaining = holder.remaining();
     if (remaining.isZero()) {
       end();
     }
-    return remaining;
+    return lost.hasFired() ? Duration.ZERO : remaining;
   }
 
   /**
@@ -48,21 +53,14 @@ public abstract sealed class Holding permits LeasedNode, Shard {
 
   abstract Guard guard();
 
-  final void begin(Validity period) {
-    validity = period;
-    period.add(this);
-    ended.thenRun(() -> period.remove(this));
+  final void begin(Session session) {
+    holder = session;
   }
 
-  /** Does the part of {@link #end} that the application sees. */
-  final CompletableFuture<Void> reportLoss() {
-    return lost.fire(null);
-  }
-
-  /** Ends the holding. The result completes when the callbacks of {@link #lost} have returned. */
-  final CompletableFuture<Void> end() {
-    var reported = reportLoss();
+  /** Ends the holding, and returns the progress of the callbacks of {@link #lost}. */
+  final Signal.Delivery end() {
+    Signal.Delivery delivery = lost.fire(null);
     ended.complete(null);
-    return reported;
+    return delivery;
   }
 }

@@ -1,10 +1,15 @@
 package quorate.client;
 
 import java.util.Optional;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.Function;
 import java.util.function.Supplier;
 import quorate.client.QuorateException.Kind;
+import quorate.client.internal.concurrent.Waits;
+import quorate.client.internal.transport.Calls;
+import quorate.client.internal.transport.Errors;
+import quorate.client.internal.transport.Task;
 
 /** Acquires a lock or an ephemeral node again whenever it has ended. */
 final class Keeper<N extends LeasedNode> {
@@ -77,9 +82,9 @@ final class Keeper<N extends LeasedNode> {
       calls.connection.backOff(0, this::acquire);
       return;
     }
-    var error = QuorateException.from(failure.getCause());
-    // An earlier node with the path can expire, and a deleted parent can return.
-    if (task.established.isDone() && (error.kind() == Kind.NODE_EXISTS || error.kind() == Kind.NO_NODE)) {
+    var error = Errors.from(failure.getCause());
+    // An earlier node with the path can expire, a deleted parent can return, and the value can be set again.
+    if (task.established.isDone() && Set.of(Kind.NODE_EXISTS, Kind.NO_NODE, Kind.TOO_LARGE).contains(error.kind())) {
       task.retryLater(error, this::acquire);
     } else {
       task.failed(error, this::acquire, task::finish);

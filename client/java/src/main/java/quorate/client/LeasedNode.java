@@ -3,41 +3,48 @@ package quorate.client;
 import io.grpc.Deadline;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
-import java.util.function.Consumer;
+import java.util.function.Supplier;
 import quorate.client.QuorateException.Kind;
-import quorate.client.v1.Created;
-import quorate.client.v1.Request;
+import quorate.client.internal.concurrent.Loop;
+import quorate.client.internal.concurrent.Signal;
+import quorate.client.internal.concurrent.Waits;
+import quorate.client.internal.session.ClaimTable;
+import quorate.client.internal.session.Session;
+import quorate.client.internal.transport.Errors;
+import quorate.client.internal.transport.Task;
+import quorate.client.v1.Claim;
+import quorate.client.v1.Notice;
 
-/** A node that exists while this client renews it: an ephemeral node, or a place in a lock's queue. */
+/** A node that lasts as long as the client's session: an ephemeral node, or a place in a lock's queue. */
 public abstract sealed class LeasedNode extends Holding implements AutoCloseable permits Ephemeral, Lock {
-  final Session session;
   final Task task;
-  /** Completes with the node that is held, and fails if the handle ends before that. */
-  final CompletableFuture<Created> granted = new CompletableFuture<>();
-  /** The node, while it is known to exist. */
-  Created node;
+  /** Completes with the notice of the grant, and fails if the handle ends before that. */
+  final CompletableFuture<Notice> granted = new CompletableFuture<>();
+  private final Session session;
   private final Loop loop;
-  /** Completes when the holder has stopped working. */
+  private final Supplier<Claim> subject;
+  /** Completes if the holder closes the handle after its end, and so has stopped working. */
   private final CompletableFuture<Void> stopped = new CompletableFuture<>();
   /** The thread of a leader's job, or null. */
   private volatile Thread worker;
   /** The release waits for this without a time limit. */
   private volatile CompletableFuture<Void> work = CompletableFuture.completedFuture(null);
-  private Operation creation;
-  private boolean isReleasing;
-  private QuorateException failure;
-  /** When a denial that continues ends the handle's claim, or null. */
-  private Deadline deniedUntil;
+  /** The current claim, or null. Only the loop uses it. */
+  private Attempt attempt;
 
-  LeasedNode(Session session, String name) {
+  LeasedNode(Session session, String name, Supplier<Claim> subject) {
+    ClaimTable.checkSize(subject.get());
     this.session = session;
+    this.subject = subject;
     loop = session.calls.loop;
     task = new Task(session.calls, this, name);
+    // The thread that ends the handle queues the release, so its next claim follows that release.
+    ended.thenRunAsync(this::releaseWhenStopped, loop);
   }
 
   @Override
   public final long token() {
-    return granted.join().getStat().getCzxid();
+    return granted.join().getToken();
   }
 
   /** Returns the error from which the renewals are trying to recover. */
@@ -62,29 +69,13 @@ public abstract sealed class LeasedNode extends Holding implements AutoCloseable
     Waits.awaitQuietly(session.calls.ttl.dividedBy(2), task.stop());
   }
 
-  /** Starts an attempt to create the node. */
-  abstract void join();
-
-  /** Continues when the node exists. */
-  abstract void onCreated();
-
-  /** Stops waiting for a grant. */
-  void onLeft() {}
-
-  /** Handles a denial that has lasted for a TTL. */
-  void onDenied() {}
-
   final void start() {
-    task.start(() -> {
-      session.nodes.add(this);
-      rejoin();
-      ended.thenRunAsync(this::releaseWhenStopped, loop);
-    }, this::stop);
+    task.start(this::claim, this::end);
   }
 
   /** Keeps the node, even after the handle has ended, until the job on {@code thread} has returned. */
   final void keepFor(Thread thread, CompletableFuture<Void> returned) {
-    work = returned.copy();
+    work = returned;
     worker = thread;
   }
 
@@ -110,173 +101,103 @@ public abstract sealed class LeasedNode extends Holding implements AutoCloseable
       return true;
     } catch (QuorateException error) {
       task.stop();
-      throw error.rethrown();
+      throw Errors.rethrown(error);
     }
   }
 
-  /** Returns whether the application may still rely on the node. */
-  final boolean isInUse() {
-    return granted.isDone() && !isReleasing;
-  }
-
-  final void rejoin() {
+  private void claim() {
     if (!ended.isDone()) {
-      join();
+      attempt = new Attempt();
+      session.claims.add(attempt);
     }
   }
 
-  /** Sends a write whose last result is the node. It has no deadline: only its reply lets the client delete it. */
-  final void create(Request.Builder request, Consumer<QuorateException> onRejected) {
-    creation = session.submit(new Operation(Operation.Origin.HOLDER, request));
-    creation.then(reply -> {
-      creation = null;
-      var results = reply.getWrite().getMulti().getResultsList();
-      node = (results.isEmpty() ? reply.getWrite() : results.get(results.size() - 1)).getCreated();
-      if (isReleasing) {
-        release();
-      } else {
-        onCreated();
-      }
-    }, error -> {
-      creation = null;
-      if (isReleasing) {
-        finish();
-      } else {
-        onRejected.accept(error);
-      }
-    });
-  }
-
-  /** Gives the node to the application, or runs {@code retry} later if the session may have expired. */
-  final void grant(Runnable retry) {
-    if (session.validity().hasEnded()) {
-      retry(new QuorateException(Kind.UNAVAILABLE, "the session's renewal is overdue"), retry);
-    } else if (!ended.isDone()) {
-      begin(session.validity());
-      granted.complete(node);
-      task.succeeded();
-    }
-  }
-
-  /** Runs {@code step} after a backoff, unless the error is final or the node has changed by then. */
-  final void retry(QuorateException error, Runnable step) {
-    Created before = node;
-    task.failed(error, () -> {
-      if (node == before && !ended.isDone()) {
-        step.run();
-      }
-    }, this::fail);
-  }
-
-  final void fail(QuorateException error) {
-    failure = error;
-    stop();
-  }
-
-  /** Reads the node, to notice its deletion or a withdrawn right. */
-  final CompletableFuture<?> check() {
-    Created checked = node;
-    if (checked == null || ended.isDone()) {
-      return CompletableFuture.completedFuture(null);
-    }
-    var request = Request.newBuilder().setConsistency(Session.LOCAL_READ);
-    request.getExistsBuilder().setPath(checked.getPath());
-    return session.submit(new Operation(Operation.Origin.HOLDER, request)).result.whenComplete((reply, error) -> {
-      if (node != checked) {
-        return;
-      }
-      if (error != null) {
-        onCheckFailed((QuorateException) error);
-      } else if (reply.getRead().getExists().getCzxid() != checked.getStat().getCzxid()) {
-        onNodeGone();
-      } else if (deniedUntil != null) {
-        deniedUntil = null;
-        task.interrupted(null);
-      }
-    });
-  }
-
-  final void onNodeGone() {
-    if (node == null) {
-      return;
-    }
-    node = null;
-    deniedUntil = null;
-    onLeft();
-    if (granted.isDone() || ended.isDone()) {
-      finish();
-    } else {
-      // A waiter that loses its place has promised nothing yet, so it joins the queue again.
-      loop.execute(this::rejoin);
-    }
-  }
-
-  private void onCheckFailed(QuorateException error) {
-    if (error.kind() == Kind.NO_NODE) {
-      onNodeGone();
-    } else if (error.kind() == Kind.NO_AUTH) {
-      task.interrupted(error);
-      session.calls.retryLog.report(error);
-      if (deniedUntil == null) {
-        deniedUntil = Waits.after(session.validity().remaining());
-      } else if (deniedUntil.isExpired()) {
-        onDenied();
-      }
-    }
-  }
-
-  private void stop() {
-    // In this order, a release without callbacks needs no timer.
-    reportLoss().thenRun(() -> stopped.complete(null));
-    end();
+  /** The release lets the next holder start, so this one first gets time to stop. */
+  private void releaseWhenStopped() {
     if (!granted.isDone()) {
       // The caller need not wait for the clean-up, which an outage can delay.
-      loop.execute(() -> {
-        var error = failure != null ? failure : QuorateException.closed();
-        granted.completeExceptionally(error);
-        task.established.completeExceptionally(error);
+      granted.completeExceptionally(Errors.closed());
+      task.established.completeExceptionally(Errors.closed());
+    }
+    Signal.Delivery loss = end();
+    var told = CompletableFuture.anyOf(stopped, loss.within(session.timeToStop(), loop));
+    loop.after(CompletableFuture.allOf(loss.started(), told, work), this::release);
+  }
+
+  private void release() {
+    if (attempt == null) {
+      task.finish(null);
+    } else {
+      session.claims.end(attempt, Claim.Intent.INTENT_RELEASE);
+    }
+  }
+
+  /** Handles the end of a claim. {@code rejection} is null if its node is merely gone. */
+  private void onClaimEnded(QuorateException rejection) {
+    attempt = null;
+    if (granted.isDone() || ended.isDone()) {
+      end();
+      task.finish(null);
+    } else if (rejection == null) {
+      // A waiter that loses its place has promised nothing yet, so it joins the queue again.
+      claim();
+    } else {
+      task.failed(rejection, this::claim, last -> {
+        granted.completeExceptionally(last);
+        task.established.completeExceptionally(last);
+        end();
       });
     }
   }
 
-  /** The release lets the next holder start. So this one first gets the time to stop that an expiry would leave it. */
-  private void releaseWhenStopped() {
-    var told = loop.atMost(session.ttl().dividedBy(10), stopped);
-    if (work.isDone()) {
-      told.thenRun(this::release);
-    } else {
-      told.runAfterBothAsync(work, this::release, loop);
-    }
-  }
+  private final class Attempt extends ClaimTable.Entry {
+    private Claim sent;
+    private boolean isRevoked;
 
-  private void release() {
-    isReleasing = true;
-    onLeft();
-    if (node != null) {
-      session.nodes.release(node).then(reply -> finish(), this::onReleaseFailed);
-    } else if (creation == null) {
-      finish();
-    } else if (!creation.mayHaveApplied) {
-      creation.giveUp(QuorateException.closed());
+    @Override
+    protected Claim.Builder subject() {
+      // The member recognises a resent claim's node by its contents.
+      if (sent == null) {
+        sent = subject.get();
+      }
+      return sent.toBuilder();
     }
-  }
 
-  private void onReleaseFailed(QuorateException error) {
-    if (node == null) {
-      return;
+    @Override
+    protected void onNotice(Notice notice) {
+      QuorateException error = notice.hasError() ? Errors.from(notice.getError(), 0) : null;
+      if (notice.getState() == Notice.State.STATE_ENDED) {
+        boolean wasDeleted = error != null && error.kind() == Kind.NO_NODE && notice.getToken() != 0;
+        onClaimEnded(wasDeleted ? null : error);
+        return;
+      }
+      if (ended.isDone() || isRevoked) {
+        return;
+      }
+      if (notice.getState() == Notice.State.STATE_HELD) {
+        begin(session);
+        granted.complete(notice);
+      }
+      task.succeeded();
+      task.warn(error);
+      isRevoked = notice.getState() == Notice.State.STATE_REVOKED;
+      if (isRevoked && granted.isDone()) {
+        end();
+      } else if (isRevoked) {
+        release();
+      }
     }
-    if (error.kind() == Kind.NO_AUTH) {
-      session.nodes.onReleaseDenied(this);
-    }
-    // The session outlives the handle, so the node would never expire. A failed guard shows that it is gone.
-    task.failed(error, this::release, gone -> finish());
-  }
 
-  private void finish() {
-    node = null;
-    end();
-    stopped.complete(null);
-    session.nodes.remove(this);
-    task.finish(task.established.isDone() ? null : failure);
+    @Override
+    protected void onLapsed() {
+      if (granted.isDone()) {
+        end();
+      }
+    }
+
+    @Override
+    protected void onExpired() {
+      onClaimEnded(null);
+    }
   }
 }

@@ -3,6 +3,7 @@ package quorate.client;
 import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
+import quorate.client.internal.routing.InFlight;
 import quorate.client.v1.Policy;
 
 /**

@@ -1,5 +1,6 @@
 package quorate.client;
 
+import com.google.protobuf.ByteString;
 import io.grpc.ChannelCredentials;
 import io.grpc.ClientInterceptor;
 import io.grpc.ManagedChannelBuilder;
@@ -16,6 +17,23 @@ import java.util.function.BiConsumer;
 import java.util.function.Consumer;
 import java.util.stream.Stream;
 import quorate.client.QuorateException.Kind;
+import quorate.client.internal.concurrent.Callbacks;
+import quorate.client.internal.concurrent.Waits;
+import quorate.client.internal.nodes.Chroot;
+import quorate.client.internal.nodes.NodeEvents;
+import quorate.client.internal.nodes.Nodes;
+import quorate.client.internal.routing.Instances;
+import quorate.client.internal.routing.Picker;
+import quorate.client.internal.routing.ResendingCall;
+import quorate.client.internal.routing.Resolver;
+import quorate.client.internal.routing.RouteFeeds;
+import quorate.client.internal.routing.ServiceName;
+import quorate.client.internal.session.Session;
+import quorate.client.internal.transport.Calls;
+import quorate.client.internal.transport.GrpcProviders;
+import quorate.client.internal.transport.StateWatch;
+import quorate.client.internal.transport.Subscription;
+import quorate.client.internal.transport.Task;
 import quorate.client.v1.Acl;
 import quorate.client.v1.Create;
 import quorate.client.v1.CreateMode;
@@ -25,7 +43,7 @@ import quorate.client.v1.Holder;
 import quorate.client.v1.Instance;
 import quorate.client.v1.LeaderRequest;
 import quorate.client.v1.LeaderResponse;
-import quorate.client.v1.Lease;
+import quorate.client.v1.LockClaim;
 import quorate.client.v1.NodeAcl;
 import quorate.client.v1.ObserveLeaderRequest;
 import quorate.client.v1.ShardPlacement;
@@ -47,7 +65,15 @@ import quorate.client.v1.WatchKind;
  * its thread, which stays interrupted, or cancel its gRPC context. A cancelled call leaves no lock behind.
  *
  * <p>An asynchronous call ignores interrupts and contexts: cancel its future instead. Unfinished calls can take effect
- * in any order, because each is retried by itself. Their callbacks run on shared threads, and may call the client.
+ * in any order, because each is retried by itself. See {@link quorate.client} for the threads of callbacks.
+ *
+ * <p>The client has one session, which holds all its locks, ephemeral nodes, registrations and shards. While the
+ * connection is lost, calls wait, and the session moves to another member. If it expires, each {@link Holding} is lost,
+ * and the client continues with a new session.
+ *
+ * <p>Any request can fail with {@code UNAVAILABLE}, {@code OVERLOADED}, {@code NO_AUTH}, {@code BAD_ARGUMENTS} or
+ * {@code CANCELLED}. A write can also fail with {@code QUOTA_EXCEEDED}, {@code TOO_LARGE} or {@code OUTCOME_UNKNOWN},
+ * after which a read of its nodes shows its final outcome. The methods list only their other kinds.
  */
 public final class Quorate implements AutoCloseable {
   /** The version that matches any version of a node. */
@@ -59,7 +85,7 @@ public final class Quorate implements AutoCloseable {
 
   final Calls calls;
   final RouteFeeds feeds;
-  private final Session session;
+  final Session session;
   private final Nodes nodes;
   private final ConfigValues configValues;
   private final AtomicBoolean isClosing = new AtomicBoolean();
@@ -77,12 +103,20 @@ public final class Quorate implements AutoCloseable {
     feeds = new RouteFeeds(calls);
   }
 
-  /** Starts to configure a client of these members. A chroot may follow the last, as in {@code a:7400,b:7400/app}. */
+  /**
+   * Starts to configure a client of these members. A chroot may follow the last, as in {@code a:7400,b:7400/app}.
+   *
+   * @throws IllegalArgumentException if an endpoint is malformed
+   */
   public static QuorateBuilder builder(String... endpoints) {
     return new QuorateBuilder(Endpoints.parse(String.join(",", endpoints)));
   }
 
-  /** Returns a node's data and metadata, and the zxid from which to watch it. */
+  /**
+   * Returns a node's data and metadata, and the zxid from which to watch it.
+   *
+   * @throws QuorateException {@code NO_NODE} if the node does not exist
+   */
   public GetResponse get(String path) {
     return nodes.get(path).await();
   }
@@ -92,7 +126,11 @@ public final class Quorate implements AutoCloseable {
     return nodes.exists(path).await();
   }
 
-  /** Returns the sorted names of a node's children. */
+  /**
+   * Returns the sorted names of a node's children.
+   *
+   * @throws QuorateException {@code NO_NODE} if the node does not exist
+   */
   public List<String> children(String path) {
     return nodes.children(path).await();
   }
@@ -102,12 +140,20 @@ public final class Quorate implements AutoCloseable {
     return nodes.sync().await();
   }
 
-  /** Creates a persistent node, whose parent must exist. */
+  /**
+   * Creates a persistent node, whose parent must exist.
+   *
+   * @throws QuorateException {@code NODE_EXISTS}, or {@code NO_NODE} without the parent
+   */
   public void create(String path, byte[] data) {
     create(path, data, CreateMode.CREATE_MODE_PERSISTENT);
   }
 
-  /** Creates a persistent, sequential or container node, and returns its path. */
+  /**
+   * Creates a persistent, sequential or container node, and returns its path.
+   *
+   * @throws QuorateException {@code NODE_EXISTS}, or {@code NO_NODE} without the parent
+   */
   public String create(String path, byte[] data, CreateMode mode) {
     return nodes.create(path, data, mode).await();
   }
@@ -117,17 +163,29 @@ public final class Quorate implements AutoCloseable {
     nodes.ensurePath(path);
   }
 
-  /** Sets a node's data if it has this version, which may be {@link #ANY_VERSION}. Returns its new metadata. */
+  /**
+   * Sets a node's data if it has this version, which may be {@link #ANY_VERSION}. Returns its new metadata.
+   *
+   * @throws QuorateException {@code NO_NODE} or {@code BAD_VERSION}
+   */
   public Stat set(String path, byte[] data, int version) {
     return nodes.set(path, data, version).await();
   }
 
-  /** Deletes a node without children if it has this version, which may be {@link #ANY_VERSION}. */
+  /**
+   * Deletes a node without children if it has this version, which may be {@link #ANY_VERSION}.
+   *
+   * @throws QuorateException {@code NO_NODE}, {@code BAD_VERSION} or {@code NOT_EMPTY}
+   */
   public void delete(String path, int version) {
     nodes.delete(path, version).await();
   }
 
-  /** Creates a persistent node, and its missing ancestors as empty nodes. */
+  /**
+   * Creates a persistent node, and its missing ancestors as empty nodes.
+   *
+   * @throws QuorateException {@code NODE_EXISTS} if the node itself exists
+   */
   public void createWithParents(String path, byte[] data) {
     nodes.createWithParents(path, data);
   }
@@ -137,22 +195,38 @@ public final class Quorate implements AutoCloseable {
     return nodes.put(path, data);
   }
 
-  /** Deletes a subtree of up to 100,000 nodes in one transaction, and returns their number. */
+  /**
+   * Deletes a subtree of up to 100,000 nodes in one transaction, and returns their number.
+   *
+   * @throws QuorateException {@code NO_NODE} if the node does not exist
+   */
   public int deleteRecursive(String path) {
     return nodes.deleteRecursive(path).await();
   }
 
-  /** Returns a node's access control list and metadata. */
+  /**
+   * Returns a node's access control list and metadata.
+   *
+   * @throws QuorateException {@code NO_NODE} if the node does not exist
+   */
   public NodeAcl acl(String path) {
     return nodes.acl(path).await();
   }
 
-  /** Sets a node's access control list if that has this version, which may be {@link #ANY_VERSION}. */
+  /**
+   * Sets a node's access control list if that has this version, which may be {@link #ANY_VERSION}.
+   *
+   * @throws QuorateException {@code NO_NODE}, {@code BAD_VERSION} or {@code INVALID_ACL}
+   */
   public Stat setAcl(String path, Acl acl, int version) {
     return nodes.setAcl(path, acl, version).await();
   }
 
-  /** Returns a subtree with its values, each node before its descendants. The read is not atomic. */
+  /**
+   * Returns a subtree with its values, each node before its descendants. The read is not atomic.
+   *
+   * @throws QuorateException {@code NO_NODE} if the node does not exist
+   */
   public List<Node> tree(String path) {
     return nodes.tree(path);
   }
@@ -199,15 +273,22 @@ public final class Quorate implements AutoCloseable {
 
   /**
    * Reports each change of a node or of its list of children after a zxid, once and in order. An event lacks a value
-   * above 1 KiB if the node has since changed or been deleted, and then has {@code getValue().getNotKept()} set.
+   * above 1 KiB if the node has since changed or been deleted, and then has {@code getValue().getNotKept()} set. A
+   * negative zxid means the present.
+   *
+   * @throws QuorateException {@code WATCH_GAP} if the zxid is too old, or {@code QUOTA_EXCEEDED} without a free watch
    */
   public Watch watch(String path, long afterZxid, Consumer<WatchEvent> listener) {
-    return NodeEvents.watch(nodes, path, WatchKind.WATCH_KIND_PERSISTENT, afterZxid, listener);
+    return new Watch(NodeEvents.watch(nodes, path, WatchKind.WATCH_KIND_PERSISTENT, afterZxid, listener));
   }
 
-  /** Reports each creation, change and deletion in a subtree, as {@link #watch} does for one node. */
+  /**
+   * Reports each creation, change and deletion in a subtree, as {@link #watch} does for one node.
+   *
+   * @throws QuorateException {@code WATCH_GAP} if the zxid is too old, or {@code QUOTA_EXCEEDED} without a free watch
+   */
   public Watch watchTree(String path, long afterZxid, Consumer<WatchEvent> listener) {
-    return NodeEvents.watch(nodes, path, WatchKind.WATCH_KIND_RECURSIVE, afterZxid, listener);
+    return new Watch(NodeEvents.watch(nodes, path, WatchKind.WATCH_KIND_RECURSIVE, afterZxid, listener));
   }
 
   /** Loads a subtree, which need not exist yet, and keeps the copy current. */
@@ -216,11 +297,11 @@ public final class Quorate implements AutoCloseable {
   }
 
   /**
-   * Does the same, and passes each loaded, changed or deleted node to the listener, one at a time. The copy waits for
-   * the listener, whose exceptions are logged.
+   * Does the same, and passes each loaded, changed or deleted node to the listener, one at a time. The loaded nodes
+   * are reported on this thread. The copy waits for the listener, and whatever that throws is logged.
    */
   public TreeCache cache(String path, BiConsumer<String, Optional<Node>> listener) {
-    return new TreeCache(nodes, path, true, listener);
+    return new TreeCache(nodes, path, listener);
   }
 
   /** Returns a configuration value, if it is set. Neither the chroot nor the namespace applies to its name. */
@@ -234,30 +315,46 @@ public final class Quorate implements AutoCloseable {
   }
 
   /**
-   * Reports a configuration value before it returns, and then its changes. It may skip a revision that has been
-   * replaced. Neither a gap nor the listener's exception ends this watch.
+   * Reports a configuration value on this thread, and then its changes on callback threads. It may skip a revision that
+   * has been replaced. Neither a gap nor the listener's exception ends this watch.
    */
   public Watch watchConfig(String name, Consumer<Optional<ConfigValue>> listener) {
     return configValues.watch(name, listener);
   }
 
-  /** Creates a node that exists until it is closed or lost. */
+  /**
+   * Creates a node that exists until it is closed or lost.
+   *
+   * @throws QuorateException {@code NODE_EXISTS}, or {@code NO_NODE} without the parent
+   */
   public Ephemeral ephemeral(String path, byte[] data) {
     return ephemeral(nodes.creation(path, data, CreateMode.CREATE_MODE_EPHEMERAL));
   }
 
-  /** Creates an ephemeral node whose path is the prefix and a sequence number. */
+  /**
+   * Creates an ephemeral node whose path is the prefix and a sequence number.
+   *
+   * @throws QuorateException {@code NO_NODE} without the parent
+   */
   public Ephemeral ephemeralSequential(String prefix, byte[] data) {
     return ephemeral(nodes.creation(prefix, data, CreateMode.CREATE_MODE_EPHEMERAL_SEQUENTIAL));
   }
 
-  /** Creates an ephemeral node that returns whenever it is lost. Fails if the path is taken at first. */
+  /**
+   * Creates an ephemeral node that returns whenever it is lost. It first waits out another session's node.
+   *
+   * @throws QuorateException {@code NODE_EXISTS} if the path is still taken after a little over one TTL, or
+   *     {@code NO_NODE} without the parent
+   */
   public KeptEphemeral keepEphemeral(String path, byte[] data) {
-    Create request = nodes.creation(path, data, CreateMode.CREATE_MODE_EPHEMERAL);
-    return new KeptEphemeral(calls, path, () -> new Ephemeral(session, chroot, request));
+    return new KeptEphemeral(nodes, path, data);
   }
 
-  /** Waits for a lock without a time limit, also through outages. */
+  /**
+   * Waits for a lock without a time limit, also through outages.
+   *
+   * @throws QuorateException {@code NO_AUTH} or {@code QUOTA_EXCEEDED} if the client may not join the queue
+   */
   public Lock lock(String path) {
     return campaign(path, new byte[0]);
   }
@@ -268,22 +365,33 @@ public final class Quorate implements AutoCloseable {
    * For a strict limit, call this in a gRPC context with a deadline.
    */
   public Optional<Lock> tryLock(String path, Duration wait) {
-    var lock = new Lock(nodes, chroot.toServer(path), new byte[0]);
+    var lock = new Lock(nodes, lockClaim(path, new byte[0]).setNoWait(wait.isZero()).build());
     Duration start = Collections.max(List.of(wait, calls.ttl.dividedBy(2)));
-    return lock.acquire(Waits.after(start), Waits.after(wait)) ? Optional.of(lock) : Optional.empty();
+    try {
+      return lock.acquire(Waits.after(start), Waits.after(wait)) ? Optional.of(lock) : Optional.empty();
+    } catch (QuorateException error) {
+      if (error.kind() == Kind.NODE_EXISTS) {
+        return Optional.empty();
+      }
+      throw error;
+    }
   }
 
-  /** Waits to become the leader. An election is a lock whose holder publishes a value, such as its address. */
+  /**
+   * Waits to become the leader. An election is a lock whose holder publishes a value, such as its address.
+   *
+   * @throws QuorateException {@code NO_AUTH} or {@code QUOTA_EXCEEDED} if the client may not join the queue
+   */
   public Lock campaign(String path, byte[] value) {
-    var lock = new Lock(nodes, chroot.toServer(path), value);
+    var lock = new Lock(nodes, lockClaim(path, value).build());
     lock.acquire(Waits.never(), Waits.never());
     return lock;
   }
 
   /** Joins an election, and runs the job in the background whenever this candidate leads. */
   public LeaderLoop lead(String path, byte[] value, LeaderLoop.Job job) {
-    byte[] published = value.clone();
-    return new LeaderLoop(calls, path, () -> new Lock(nodes, chroot.toServer(path), published), job);
+    LockClaim claim = lockClaim(path, value).build();
+    return new LeaderLoop(calls, path, () -> new Lock(nodes, claim), job);
   }
 
   /** Returns the leader of an election, or the holder of a lock. */
@@ -303,22 +411,31 @@ public final class Quorate implements AutoCloseable {
   public Watch watchLeader(String path, Consumer<Optional<Holder>> listener) {
     var request = ObserveLeaderRequest.newBuilder().setPath(chroot.toServer(path));
     var reported = new AtomicReference<Optional<Holder>>();
-    return new Watch(calls, path, ElectionsGrpc.getObserveMethod(), request::build, response -> {
+    var next = CompletableFuture.completedFuture(request.build());
+    return new Watch(Subscription.ofStream(calls, path, ElectionsGrpc.getObserveMethod(), () -> next, response -> {
       // The stream also reports changes of the queue, and a new stream repeats the current state.
       var leader = leaderOf(response);
       var state = leader.map(holder -> holder.toBuilder().clearWaiting().build());
       if (!state.equals(reported.getAndSet(state))) {
         listener.accept(leader);
       }
-    });
+    }));
   }
 
-  /** Keeps an instance registered. Its generation defaults to the current time, so a restart replaces it at once. */
+  /**
+   * Keeps an instance registered. Its generation defaults to the current time, so a restart replaces it at once.
+   *
+   * @throws QuorateException {@code NODE_EXISTS} if an instance with this id and no lower generation is registered
+   */
   public Registration register(String service, Instance instance) {
     return register(service, instance, 0, new ShardListener() {});
   }
 
-  /** Registers an instance that takes its part of the service's shards, as the ring places them. */
+  /**
+   * Registers an instance that takes its part of the service's shards, as the ring places them.
+   *
+   * @throws QuorateException {@code BAD_ARGUMENTS} if the service has another number of shards
+   */
   public Registration register(String service, Instance instance, int shards, ShardListener listener) {
     return register(service, instance, shards, ShardPlacement.SHARD_PLACEMENT_RING, listener);
   }
@@ -327,7 +444,7 @@ public final class Quorate implements AutoCloseable {
   public Registration register(
       String service, Instance instance, int shards, ShardPlacement placement, ShardListener listener) {
     ServiceName name = serviceName(service);
-    return new Registration(calls, name, instance, new HeldShards(calls.loop, name, shards, placement, listener));
+    return new Registration(session, name, instance, new HeldShards(session, name, shards, placement, listener));
   }
 
   /** Returns all instances of a service, whatever their status, sorted by id. An unknown service has none. */
@@ -337,7 +454,7 @@ public final class Quorate implements AutoCloseable {
 
   /** Reports a service's {@link #instances}, and again after each change. Changes in quick succession are combined. */
   public Watch watchInstances(String service, Consumer<List<Instance>> listener) {
-    return Instances.watch(calls, serviceName(service), listener);
+    return new Watch(Instances.watch(calls, serviceName(service), listener));
   }
 
   /** Follows a service's routing table, for protocols other than gRPC. The service need not exist yet. */
@@ -347,15 +464,17 @@ public final class Quorate implements AutoCloseable {
 
   /** Follows the routing table for a caller with these options, such as its zone. */
   public Service follow(String service, CallerOptions options) {
-    return new Service(feeds, serviceName(service), options);
+    return new Service(new Picker(feeds, serviceName(service), options.settings));
   }
 
   /**
    * Configures a channel to {@code quorate:///SERVICE}, which follows the service's policy. A call with a {@link #key}
    * goes to that key's owner. Shut the channel down before the client.
+   *
+   * @throws IllegalArgumentException if the target is malformed
    */
   public ManagedChannelBuilder<?> channelBuilder(String target, CallerOptions options) {
-    return Resolver.channelBuilder(this, target, options);
+    return Resolver.channelBuilder(feeds, namespace, target, options.settings);
   }
 
   /** Configures a channel that reaches all instances with {@code credentials}. */
@@ -376,7 +495,7 @@ public final class Quorate implements AutoCloseable {
    * or the namespace. Fails with {@link Kind#OUTCOME_UNKNOWN} if the response is lost.
    */
   public <Q, R> R call(MethodDescriptor<Q, R> method, Q request) {
-    return calls.await(() -> calls.once(method, request));
+    return calls.once(method, request);
   }
 
   /** Returns whether a member serves the client. */
@@ -386,12 +505,17 @@ public final class Quorate implements AutoCloseable {
 
   /** Returns why the client is not connected, or can get no locks and ephemeral nodes. */
   public Optional<QuorateException> fault() {
-    return session.fault();
+    // A caller that waits for its team's budget has no handle to ask yet.
+    return session.fault().or(() -> calls.tasks.list().stream()
+        .filter(task -> task.owner instanceof LeasedNode && !task.established.isDone())
+        .flatMap(task -> task.fault().stream())
+        .filter(error -> error.kind() == Kind.OVERLOADED)
+        .findAny());
   }
 
   /** Reports the state, and then its changes until the client closes. A slow listener gets only the latest. */
   public Watch watchState(Consumer<ConnectionState> listener) {
-    return StateWatch.start(calls, listener);
+    return new Watch(StateWatch.start(calls, listener));
   }
 
   /**
@@ -405,7 +529,8 @@ public final class Quorate implements AutoCloseable {
     if (isClosing.compareAndSet(false, true)) {
       var released = new ArrayList<CompletableFuture<?>>();
       var listeners = new ArrayList<CompletableFuture<?>>();
-      open.forEach(task -> (task.owner instanceof Watch ? listeners : released).add(task.stop()));
+      open.forEach(task -> (task.owner instanceof Subscription ? listeners : released).add(task.stop()));
+      calls.loop.execute(session::wake);
       // A listener may be the caller, or wait for it in System.exit.
       if (!Callbacks.LISTENERS.ownsCurrentThread()) {
         released.add(calls.loop.atMost(calls.ttl.dividedBy(10), Waits.all(listeners)));
@@ -421,14 +546,6 @@ public final class Quorate implements AutoCloseable {
     }
   }
 
-  /** Returns the session and the registrations' leases, as the loop sees them between two of its actions. */
-  List<Lease> leases() {
-    return CompletableFuture.supplyAsync(() -> {
-      var ofInstances = registrations().flatMap(registration -> registration.registrar.lease().stream());
-      return Stream.concat(session.lease().stream(), ofInstances).toList();
-    }, calls.loop).join();
-  }
-
   ServiceName serviceName(String service) {
     return ServiceName.parse(service, namespace);
   }
@@ -438,8 +555,12 @@ public final class Quorate implements AutoCloseable {
     return handles.filter(Registration.class::isInstance).map(Registration.class::cast);
   }
 
+  private LockClaim.Builder lockClaim(String path, byte[] value) {
+    return LockClaim.newBuilder().setPath(chroot.toServer(path)).setData(ByteString.copyFrom(value));
+  }
+
   private Ephemeral ephemeral(Create request) {
-    var node = new Ephemeral(session, chroot, request);
+    var node = new Ephemeral(nodes, () -> request);
     node.acquire(Waits.after(calls.timeout), Waits.never());
     return node;
   }

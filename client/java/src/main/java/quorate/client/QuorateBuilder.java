@@ -12,6 +12,16 @@ import java.time.Duration;
 import java.util.List;
 import java.util.Objects;
 import java.util.function.Consumer;
+import quorate.client.internal.concurrent.Loop;
+import quorate.client.internal.concurrent.Waits;
+import quorate.client.internal.nodes.Chroot;
+import quorate.client.internal.session.Session;
+import quorate.client.internal.transport.Calls;
+import quorate.client.internal.transport.ClientCertificate;
+import quorate.client.internal.transport.Connection;
+import quorate.client.internal.transport.Errors;
+import quorate.client.internal.transport.Login;
+import quorate.client.internal.transport.MemberDialer;
 
 /** The settings of a client. Malformed settings throw {@link IllegalArgumentException}. */
 public final class QuorateBuilder {
@@ -19,7 +29,6 @@ public final class QuorateBuilder {
   private Chroot chroot;
   private MemberDialer.Security security;
   private Consumer<ManagedChannelBuilder<?>> configure = channel -> {};
-  private boolean mayHaveCertificate;
   private Login login;
   private String namespace = "default";
   private Duration timeout = Duration.ofSeconds(15);
@@ -59,14 +68,12 @@ public final class QuorateBuilder {
         .trustManager(ca.toFile())
         .keyManager(new ClientCertificate(certificate, key))
         .build();
-    mayHaveCertificate = true;
     return this;
   }
 
   /** Uses other transport security, such as TLS with a key store. */
   public QuorateBuilder tls(ChannelCredentials credentials) {
     security = () -> credentials;
-    mayHaveCertificate = true;
     return this;
   }
 
@@ -86,19 +93,19 @@ public final class QuorateBuilder {
     return this;
   }
 
-  /** Sets how long a call is retried: 15 s by default, and at most 4 minutes, because request ids expire. */
+  /** Sets how long a call is retried: 15 s by default, and at most 4 minutes. */
   public QuorateBuilder timeout(Duration timeout) {
     this.timeout = checked("timeout", timeout, Duration.ofMinutes(4));
     return this;
   }
 
-  /** Sets how long leases last without a renewal: 10 s by default. The cluster clamps it like a session timeout. */
+  /** Sets how long the session lasts without a heartbeat: 10 s by default. The cluster clamps it to its range. */
   public QuorateBuilder ttl(Duration ttl) {
     this.ttl = checked("ttl", ttl, Duration.ofDays(1));
     return this;
   }
 
-  /** Adds interceptors to the client's gRPC calls. They must not block. All requests for nodes share one stream. */
+  /** Adds interceptors to all gRPC calls. They run on the thread that keeps the session, and must not block. */
   public QuorateBuilder intercept(ClientInterceptor... interceptors) {
     var added = List.of(interceptors);
     return configureChannel(channel -> channel.intercept(added));
@@ -110,7 +117,12 @@ public final class QuorateBuilder {
     return this;
   }
 
-  /** Waits until a member serves the client. A rejected credential or certificate fails at once. */
+  /**
+   * Waits until a member serves the client.
+   *
+   * @throws QuorateException {@code UNAVAILABLE} after the timeout. At once, {@code AUTH_FAILED} for a rejected
+   *     credential or certificate, and {@code UNIMPLEMENTED} for a member before 0.9.0 or a cluster version below 8
+   */
   public Quorate connect() {
     Deadline deadline = Waits.after(timeout);
     if (login != null) {
@@ -119,7 +131,7 @@ public final class QuorateBuilder {
     var loop = new Loop();
     var connection = new Connection(loop, new MemberDialer(loop, endpoints.addresses(), security, configure), login);
     var calls = new Calls(loop, connection, timeout, ttl);
-    var session = new Session(calls, new SessionBudget(calls, namespace, login != null || mayHaveCertificate));
+    var session = new Session(calls);
     loop.execute(session::start);
     try {
       Waits.await(deadline, connection.worked);
@@ -127,13 +139,9 @@ public final class QuorateBuilder {
       if (!connection.worked.isDone() && fault != null) {
         throw fault;
       }
-      // A member that has refused the session may also refuse calls.
-      if (session.lease().isEmpty()) {
-        calls.readClock(deadline).await(loop);
-      }
     } catch (QuorateException error) {
       loop.execute(session::close);
-      throw error.rethrown();
+      throw Errors.rethrown(error);
     }
     return new Quorate(session, chroot, namespace);
   }

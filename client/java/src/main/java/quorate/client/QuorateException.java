@@ -1,15 +1,10 @@
 package quorate.client;
 
-import com.google.protobuf.InvalidProtocolBufferException;
-import io.grpc.Status;
-import io.grpc.StatusRuntimeException;
-import io.grpc.protobuf.StatusProto;
-import java.util.Arrays;
+import java.util.Optional;
 import java.util.OptionalInt;
 import java.util.OptionalLong;
 import quorate.client.v1.ErrorCause;
 import quorate.client.v1.ErrorDetail;
-import quorate.client.v1.ErrorKind;
 
 /** A failed operation. Its {@link #kind} determines what the caller can do next. */
 public final class QuorateException extends RuntimeException {
@@ -41,7 +36,7 @@ public final class QuorateException extends RuntimeException {
     AUTH_FAILED,
     /** A quota would be exceeded. */
     QUOTA_EXCEEDED,
-    /** The lease has ended. */
+    /** The session has ended, or the instance is not registered. */
     SESSION_EXPIRED,
     /** The cluster no longer has the changes that a watch needs. Read the nodes, and watch again. */
     WATCH_GAP,
@@ -55,24 +50,29 @@ public final class QuorateException extends RuntimeException {
     OUTCOME_UNKNOWN,
     /** The thread was interrupted, its gRPC context was cancelled, or the client is closed. */
     CANCELLED,
-    /** The member is too old for this request. */
+    /** The member or the cluster version is too old. */
     UNIMPLEMENTED,
     /** Any other failure. */
     INTERNAL
   }
 
+  /** The reason. */
   private final Kind kind;
+  /** What the member has reported, or null. */
   private final ErrorDetail detail;
 
-  QuorateException(Kind kind, String message) {
+  /** Creates an exception, for example in a test double. */
+  public QuorateException(Kind kind, String message) {
     this(kind, message, null);
   }
 
-  QuorateException(Kind kind, String message, Throwable cause) {
+  /** Creates an exception with a cause, which may be null. */
+  public QuorateException(Kind kind, String message, Throwable cause) {
     this(kind, message, cause, null);
   }
 
-  private QuorateException(Kind kind, String message, Throwable cause, ErrorDetail detail) {
+  /** Creates an exception with a member's report, which may be null. */
+  public QuorateException(Kind kind, String message, Throwable cause, ErrorDetail detail) {
     super(kind + ": " + message, cause);
     this.kind = kind;
     this.detail = detail;
@@ -83,7 +83,7 @@ public final class QuorateException extends RuntimeException {
     return kind;
   }
 
-  /** Returns the cause within the kind, such as an expired credential. Members before 0.8.0 leave it unspecified. */
+  /** Returns the cause within the kind, such as an expired credential. */
   public ErrorCause errorCause() {
     if (detail != null) {
       return detail.getCause();
@@ -104,68 +104,8 @@ public final class QuorateException extends RuntimeException {
     return detail != null && detail.getZxid() != 0 ? OptionalLong.of(detail.getZxid()) : OptionalLong.empty();
   }
 
-  /** Returns a copy with the caller's stack trace. The original comes from the client's thread, and may be shared. */
-  QuorateException rethrown() {
-    return new QuorateException(kind, getMessage().substring((kind + ": ").length()), getCause(), detail);
-  }
-
-  boolean isTransportFailure() {
-    return detail == null
-        && getCause() instanceof StatusRuntimeException cause
-        && cause.getStatus().getCode() == Status.Code.UNAVAILABLE;
-  }
-
-  /** Returns whether a request was sent, and no member has responded that it had no effect. */
-  boolean isAmbiguous() {
-    return kind == Kind.OUTCOME_UNKNOWN || (detail == null && getCause() instanceof StatusRuntimeException);
-  }
-
-  static QuorateException closed() {
-    return new QuorateException(Kind.CANCELLED, "the client is closed");
-  }
-
-  static QuorateException from(ErrorDetail detail, long zxid) {
-    var withZxid = detail.toBuilder().setZxid(zxid).build();
-    return new QuorateException(kindOf(detail.getKind()), detail.getDetail(), null, withZxid);
-  }
-
-  static QuorateException from(Throwable error) {
-    return error instanceof QuorateException own ? own : new QuorateException(Kind.INTERNAL, error.toString(), error);
-  }
-
-  static QuorateException from(StatusRuntimeException error) {
-    ErrorDetail detail = detailOf(error);
-    if (detail != null) {
-      return new QuorateException(kindOf(detail.getKind()), error.getStatus().getDescription(), error, detail);
-    }
-    Kind kind = switch (error.getStatus().getCode()) {
-      case UNAUTHENTICATED -> Kind.AUTH_FAILED;
-      case PERMISSION_DENIED -> Kind.NO_AUTH;
-      case INVALID_ARGUMENT -> Kind.BAD_ARGUMENTS;
-      case UNIMPLEMENTED -> Kind.UNIMPLEMENTED;
-      case OUT_OF_RANGE -> Kind.TOO_LARGE;
-      // A broken connection can surface with almost any other code.
-      default -> Kind.UNAVAILABLE;
-    };
-    return new QuorateException(kind, error.getStatus().getDescription(), error);
-  }
-
-  private static Kind kindOf(ErrorKind wire) {
-    if (wire == ErrorKind.ERROR_KIND_MEMBER_BEHIND || wire == ErrorKind.ERROR_KIND_SESSION_MOVED) {
-      return Kind.UNAVAILABLE;
-    }
-    return Arrays.stream(Kind.values())
-        .filter(kind -> wire.name().equals("ERROR_KIND_" + kind))
-        .findAny()
-        .orElse(Kind.INTERNAL);
-  }
-
-  private static ErrorDetail detailOf(StatusRuntimeException error) {
-    try {
-      var details = StatusProto.fromStatusAndTrailers(error.getStatus(), error.getTrailers()).getDetailsList();
-      return details.isEmpty() ? null : details.get(0).unpack(ErrorDetail.class);
-    } catch (InvalidProtocolBufferException | IllegalArgumentException foreign) {
-      return null;
-    }
+  /** Returns the member's report, if a member has rejected the request. */
+  public Optional<ErrorDetail> detail() {
+    return Optional.ofNullable(detail);
   }
 }

@@ -4,7 +4,6 @@ import io.grpc.Deadline;
 import java.io.IOException;
 import java.nio.file.Path;
 import java.time.Duration;
-import java.util.Collections;
 import java.util.List;
 import java.util.concurrent.CopyOnWriteArrayList;
 import org.junit.jupiter.api.extension.AfterAllCallback;
@@ -12,7 +11,7 @@ import org.junit.jupiter.api.extension.AfterEachCallback;
 import org.junit.jupiter.api.extension.BeforeAllCallback;
 import org.junit.jupiter.api.extension.BeforeEachCallback;
 import org.junit.jupiter.api.extension.ExtensionContext;
-import quorate.client.v1.Lease;
+import quorate.client.internal.concurrent.Waits;
 import quorate.client.v1.LocksGrpc;
 import quorate.client.v1.ReleaseRequest;
 
@@ -62,14 +61,15 @@ public final class QuorateExtension
     return client;
   }
 
-  /** Expires a client's locks, ephemeral nodes and registrations, and waits until the client has noticed. */
+  /** Expires a client's session with all that it holds, and waits until the client has noticed. */
   public void expire(Quorate client) {
-    var leases = client.leases();
-    for (Lease lease : leases) {
-      client.calls.idempotent(LocksGrpc.getReleaseMethod(), ReleaseRequest.newBuilder().setLease(lease).build());
+    var expired = client.session.lease();
+    if (expired.isEmpty()) {
+      return;
     }
+    client.calls.idempotent(LocksGrpc.getReleaseMethod(), ReleaseRequest.newBuilder().setLease(expired.get()).build());
     Deadline deadline = Waits.after(Duration.ofMinutes(1));
-    while (!Collections.disjoint(leases, client.leases())) {
+    while (expired.equals(client.session.lease())) {
       if (deadline.isExpired()) {
         throw new IllegalStateException("the client has not noticed the expiry", client.fault().orElse(null));
       }

@@ -3,42 +3,54 @@ package quorate.client;
 import io.grpc.Metadata;
 import io.grpc.Status;
 import io.grpc.StatusRuntimeException;
+import java.lang.System.Logger.Level;
 import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
-import java.util.function.Function;
+import java.util.function.BiConsumer;
 import quorate.client.QuorateException.Kind;
+import quorate.client.internal.concurrent.Log;
+import quorate.client.internal.concurrent.Waits;
+import quorate.client.internal.routing.ResendingCall;
+import quorate.client.internal.routing.ServiceName;
+import quorate.client.internal.session.Session;
+import quorate.client.internal.transport.Calls;
+import quorate.client.internal.transport.Task;
 import quorate.client.v1.Health;
 import quorate.client.v1.Instance;
 import quorate.client.v1.InstanceReport;
 import quorate.client.v1.Mode;
 import quorate.client.v1.RegistryGrpc;
 import quorate.client.v1.ReportRequest;
-import quorate.client.v1.RequestId;
 import quorate.client.v1.SetModeRequest;
 
 /**
- * An instance in the registry, and its shards. If it expires during an outage, it registers again and takes shards
- * again. If an operator removes it or a higher generation replaces it, it hands its shards over and ends.
+ * An instance in the registry, and its shards. Both outlast a lost connection, as any {@link Holding} does. If the
+ * session expires, the instance registers again and takes shards again. If an operator removes it or a higher
+ * generation replaces it, it hands its shards over and ends.
  */
 public final class Registration implements AutoCloseable {
-  final Registrar registrar;
+  private static final int MISDIRECTED_REQUEST = 421;
+
   final HeldShards shards;
+  private final Registrar registrar;
+  private final Session session;
   private final Calls calls;
   private final ServiceName name;
   private final String id;
   private final Task task;
 
-  Registration(Calls calls, ServiceName name, Instance instance, HeldShards shards) {
-    this.calls = calls;
+  Registration(Session session, ServiceName name, Instance instance, HeldShards shards) {
+    this.session = session;
+    calls = session.calls;
     this.name = name;
     this.shards = shards;
     id = instance.getId();
     task = new Task(calls, this, "the instance " + id + " of " + name);
-    registrar = new Registrar(calls, task, name, instance, shards);
+    registrar = new Registrar(session, task, name, instance, shards);
     task.start(registrar::register, () -> calls.loop.execute(registrar::leave));
-    task.awaitEstablished(Waits.after(calls.timeout));
+    task.awaitEstablished(Waits.after(calls.timeout), this::fault);
   }
 
   /** Returns whether the instance is known to be registered. It turns true again after an outage. */
@@ -58,7 +70,7 @@ public final class Registration implements AutoCloseable {
 
   /** Returns the error from which the registration is trying to recover. */
   public Optional<QuorateException> fault() {
-    return task.fault();
+    return task.fault().or(() -> task.finished.isDone() ? Optional.empty() : session.fault());
   }
 
   /** Returns the shards that are loaded, valid and not revoked, in ascending order. */
@@ -66,24 +78,49 @@ public final class Registration implements AutoCloseable {
     return shards.serving();
   }
 
-  /** Returns the key's shard if it is among {@link #shards}. This makes no request. */
+  /**
+   * Returns the key's shard if it is among {@link #shards}. This makes no request.
+   *
+   * @throws IllegalStateException if the instance was registered without shards
+   */
   public Optional<Shard> shardFor(String key) {
     return shards.serving(numberOf(key));
   }
 
-  /** Returns the error for a request that had no effect because its shard is elsewhere. Callers then send it again. */
+  /**
+   * Returns the error for a request that had no effect because its shard is elsewhere. Callers then send it again.
+   *
+   * @throws IllegalStateException if the instance was registered without shards
+   */
   public StatusRuntimeException rejection(String key) {
     var trailers = new Metadata();
     trailers.put(ResendingCall.SHARD, Integer.toString(numberOf(key)));
     return Status.UNAVAILABLE.withDescription("this instance lacks the key's shard").asRuntimeException(trailers);
   }
 
-  /** Reports the health of an instance that has no health check. Callers avoid a critical instance. */
+  /**
+   * Does the same for HTTP: sets the header that names the key's shard, and returns the status. In a servlet, write
+   * {@code response.setStatus(registration.reject(key, response::setHeader))}.
+   */
+  public int reject(String key, BiConsumer<String, String> setHeader) {
+    setHeader.accept(ResendingCall.SHARD.name(), Integer.toString(numberOf(key)));
+    return MISDIRECTED_REQUEST;
+  }
+
+  /**
+   * Reports the health of an instance that has no health check. Callers avoid a critical instance.
+   *
+   * @throws QuorateException {@code SESSION_EXPIRED} while the instance is not registered
+   */
   public void reportHealth(Health health, String reason) {
     report(InstanceReport.newBuilder().setHealth(health).setReason(reason));
   }
 
-  /** Reports the load, in thousandths of the instance's capacity. The cluster stores it at most every five seconds. */
+  /**
+   * Reports the load, in thousandths of the instance's capacity. The cluster stores it at most every five seconds.
+   *
+   * @throws QuorateException {@code SESSION_EXPIRED} while the instance is not registered
+   */
   public void reportLoad(int thousandths) {
     if (thousandths < 0) {
       throw new QuorateException(Kind.BAD_ARGUMENTS, "the load must not be negative");
@@ -91,7 +128,11 @@ public final class Registration implements AutoCloseable {
     report(InstanceReport.newBuilder().setLoad(thousandths));
   }
 
-  /** Stops new traffic, and moves shards as their successors get ready. The instance is removed after the window. */
+  /**
+   * Stops new traffic, and moves shards as their successors get ready. The instance is removed after the window.
+   *
+   * @throws QuorateException {@code SESSION_EXPIRED} while the instance is not registered
+   */
   public void drain(Duration window) {
     checkRegistered();
     var drain = SetModeRequest.newBuilder()
@@ -100,8 +141,7 @@ public final class Registration implements AutoCloseable {
         .setInstanceId(id)
         .setMode(Mode.MODE_DRAINING)
         .setDrainWindowMs(Math.toIntExact(window.toMillis()));
-    Function<RequestId, SetModeRequest> withId = requestId -> drain.setRequestId(requestId).build();
-    calls.await(() -> calls.write(RegistryGrpc.getSetModeMethod(), withId, Waits.after(calls.timeout)));
+    calls.idempotentWrite(RegistryGrpc.getSetModeMethod(), drain.build());
     calls.loop.execute(registrar::onDraining);
   }
 
@@ -111,6 +151,21 @@ public final class Registration implements AutoCloseable {
    */
   public CompletableFuture<Void> drained() {
     return registrar.drained.future();
+  }
+
+  /**
+   * Drains the instance, waits at most the window for its shards to move, and closes it. If the drain fails, as in an
+   * outage, this logs the error and still closes the instance.
+   */
+  public void drainAndClose(Duration window) {
+    try {
+      drain(window);
+      Waits.await(Waits.after(window), drained());
+    } catch (QuorateException error) {
+      Log.LOGGER.log(Level.WARNING, "closing the instance " + id + " without a drain: " + error.getMessage());
+    } finally {
+      close();
+    }
   }
 
   /**

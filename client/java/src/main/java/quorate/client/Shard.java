@@ -1,6 +1,8 @@
 package quorate.client;
 
 import java.util.concurrent.CompletableFuture;
+import quorate.client.internal.routing.ServiceName;
+import quorate.client.internal.routing.Xxh64;
 import quorate.client.v1.Guard;
 import quorate.client.v1.LockHeld;
 import quorate.client.v1.ShardGrant;
@@ -11,7 +13,8 @@ public final class Shard extends Holding {
   /** Completes when the shard must move, or is lost. */
   final CompletableFuture<Void> stopping = ended.copy();
   volatile boolean isLoaded;
-  volatile boolean isReleased;
+  /** Completes when the shard may get its next holder. */
+  final CompletableFuture<Void> released = new CompletableFuture<>();
   private final String path;
 
   Shard(ServiceName service, ShardGrant grant) {
@@ -21,7 +24,7 @@ public final class Shard extends Holding {
 
   /** Returns the number of a key's shard, in a service with {@code count} shards. */
   public static int of(String key, int count) {
-    return (int) Long.remainderUnsigned(Xxh64.hash(key), count);
+    return Xxh64.shardOf(key, count);
   }
 
   /** Returns the shard's number, from 0. */

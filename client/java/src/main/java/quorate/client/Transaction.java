@@ -2,6 +2,8 @@ package quorate.client;
 
 import com.google.protobuf.ByteString;
 import java.util.concurrent.CompletableFuture;
+import quorate.client.internal.nodes.Chroot;
+import quorate.client.internal.nodes.Nodes;
 import quorate.client.v1.Acl;
 import quorate.client.v1.CreateMode;
 import quorate.client.v1.Multi;
@@ -84,7 +86,12 @@ public final class Transaction {
     return this;
   }
 
-  /** Returns one result for each operation. After a failure, {@link QuorateException#operation} names the cause. */
+  /**
+   * Returns one result for each operation.
+   *
+   * @throws QuorateException {@code GUARD_FAILED}, or the error of the
+   *     {@linkplain QuorateException#operation operation} that has failed
+   */
   public MultiResponse commit() {
     return nodes.commit(request.build()).await();
   }

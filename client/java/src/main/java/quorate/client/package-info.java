@@ -2,9 +2,24 @@
  * A client for Quorate. Start with {@link quorate.client.Quorate}. Messages, such as a node's metadata, are the
  * generated classes in {@code quorate.client.v1}.
  *
- * <p>To read the source, begin with {@code Session}, which carries the requests for nodes, watches and locks. Its rules
- * are in {@code Pipeline}, {@code WatchTable} and {@code Heartbeats}, which do no I/O. {@code Connection} keeps the
- * channel, and {@code Calls} makes unary calls, such as those for a registration's own lease. One {@code Loop} thread
- * owns all of that state, and {@code Callbacks} run the application's code.
+ * <h2>Threads</h2>
+ *
+ * <p><b>Your callbacks never run on the thread that keeps the session, and never wait for those of another handle.</b>
+ * A listener, a future's callback or a job gets a thread when it is due, and may block or call the client. Those of one
+ * watch, cache or shard run in order. What a method reports before it returns, it reports on its caller's thread.
+ * Whatever a callback throws costs only that call, but see {@link quorate.client.Watch}.
+ *
+ * <h2>The source</h2>
+ *
+ * <p>This package has the handles, and what keeps them. The packages below {@code quorate.client.internal} are not part
+ * of the API, and each uses only those before it:
+ *
+ * <ol>
+ *   <li>{@code concurrent}: the {@code Loop} that owns a client's state, and the {@code Callbacks} that run your code.
+ *   <li>{@code transport}: the {@code Connection} to one healthy member, and calls and streams with retries.
+ *   <li>{@code session}: {@code Session} keeps the session, by the rules in {@code SessionState}. Begin here.
+ *   <li>{@code nodes}: the requests, events and caches of nodes.
+ *   <li>{@code routing}: routing tables and the gRPC balancer, which need no session.
+ * </ol>
  */
 package quorate.client;

@@ -19,6 +19,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
+import quorate.client.internal.routing.ResendingCall;
 
 class BalancerTest extends RoutingFixture {
   @Test

@@ -9,6 +9,7 @@ import java.util.List;
 import java.util.stream.IntStream;
 import org.junit.jupiter.api.Test;
 import quorate.client.QuorateException.Kind;
+import quorate.client.internal.concurrent.Waits;
 import quorate.client.v1.Acl;
 import quorate.client.v1.AclEntry;
 
@@ -57,7 +58,7 @@ class BudgetTest extends ClusterFixture {
     var lock = user.lock("/lock");
     user.watch("/", user.sync(), event -> {});
     quorate(ADMIN, "team", "set", name, "--watches=1");
-    // Only a renewal that was sent after this moment can promise so much.
+    // Only a heartbeat that was sent after this moment can promise so much.
     Deadline promised = Waits.after(Duration.ofSeconds(31));
     assertFails(Kind.QUOTA_EXCEEDED, () -> user.watch("/other", user.sync(), event -> {}));
 

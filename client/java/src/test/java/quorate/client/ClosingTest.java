@@ -10,6 +10,7 @@ import java.util.concurrent.Executors;
 import java.util.concurrent.TimeUnit;
 import org.junit.jupiter.api.Test;
 import quorate.client.QuorateException.Kind;
+import quorate.client.internal.concurrent.Threads;
 
 /** Leaves the cluster, or a wait for it, while no member responds. */
 class ClosingTest extends ClusterFixture {
@@ -33,7 +34,7 @@ class ClosingTest extends ClusterFixture {
     var lock = holder.lock("/lock");
     relay.cut();
     eventually(() -> holder.state() == ConnectionState.RECONNECTING);
-    var closed = CompletableFuture.runAsync(holder::close, Task.THREADS);
+    var closed = CompletableFuture.runAsync(holder::close, Threads.BLOCKING);
     lock.lost().get();
     relay.heal();
     closed.get();

@@ -20,6 +20,8 @@ import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.function.Executable;
 import quorate.client.QuorateException.Kind;
+import quorate.client.internal.concurrent.Threads;
+import quorate.client.internal.concurrent.Waits;
 import quorate.client.v1.Instance;
 
 /** Gives each test a chroot and a namespace of its own in the cluster that test.sh has started. */
@@ -72,7 +74,7 @@ abstract class ClusterFixture {
   }
 
   static <T> CompletableFuture<T> background(Supplier<T> work) {
-    return CompletableFuture.supplyAsync(work, Task.THREADS);
+    return CompletableFuture.supplyAsync(work, Threads.BLOCKING);
   }
 
   static void eventually(BooleanSupplier condition) throws InterruptedException {

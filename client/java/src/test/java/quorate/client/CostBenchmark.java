@@ -6,16 +6,16 @@ import io.grpc.Channel;
 import io.grpc.Grpc;
 import io.grpc.InsecureChannelCredentials;
 import java.time.Duration;
-import java.util.ArrayList;
 import java.util.concurrent.Semaphore;
 import java.util.function.IntConsumer;
 import java.util.stream.IntStream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
+import quorate.client.internal.concurrent.Waits;
 
 /** Prints CPU times. It runs only on request: {@code MAVEN_OPTS=-server client/java/test.sh -Dtest=CostBenchmark}. */
 @Timeout(600)
-class CostBenchmark extends RoutingFixture {
+public class CostBenchmark extends RoutingFixture {
   /** The channels take turns, so that other load affects both alike. The CPU time includes the server's. */
   @Test
   void aCallBesideGrpcsRoundRobin() throws Exception {
@@ -34,15 +34,6 @@ class CostBenchmark extends RoutingFixture {
         theirMicros += microsEach(400, number -> assertEquals("a", call(theirs)));
       }
       System.out.printf("cost of a call: %.2f times that through round robin%n", ourMicros / theirMicros);
-    }
-  }
-
-  @Test
-  void aMaglevTableOf2000Instances() {
-    var members = new ArrayList<Placement.Member>();
-    IntStream.range(0, 2000).forEach(number -> members.add(new Placement.Member("id" + number, "host:" + number, 1)));
-    for (int round = 0; round < 3; round++) {
-      System.out.printf("cost of a table: %.0f us%n", microsEach(10, number -> Maglev.EMPTY.with(members)));
     }
   }
 
@@ -73,7 +64,7 @@ class CostBenchmark extends RoutingFixture {
     }
   }
 
-  private static double microsEach(int count, IntConsumer work) {
+  public static double microsEach(int count, IntConsumer work) {
     Duration before = processorTime();
     IntStream.range(0, count).forEach(work);
     return processorTime().minus(before).toNanos() / 1000.0 / count;

@@ -19,6 +19,7 @@ import java.util.stream.IntStream;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
+import quorate.client.internal.concurrent.Threads;
 import quorate.client.v1.EventValue;
 import quorate.client.v1.ShardPlacement;
 
@@ -173,7 +174,7 @@ class HoldingTest extends ClusterFixture {
   private static void inParallel(int count, Consumer<Integer> work) {
     var next = new AtomicInteger();
     Runnable worker = () -> Stream.generate(next::getAndIncrement).takeWhile(index -> index < count).forEach(work);
-    Stream.generate(() -> CompletableFuture.runAsync(worker, Task.THREADS)).limit(50).toList()
+    Stream.generate(() -> CompletableFuture.runAsync(worker, Threads.BLOCKING)).limit(50).toList()
         .forEach(CompletableFuture::join);
   }
 }

@@ -13,6 +13,7 @@ import java.util.concurrent.atomic.AtomicReference;
 import java.util.stream.IntStream;
 import org.junit.jupiter.api.Test;
 import quorate.client.QuorateException.Kind;
+import quorate.client.internal.concurrent.Threads;
 
 class LocksTest extends ClusterFixture {
   @Test
@@ -59,7 +60,7 @@ class LocksTest extends ClusterFixture {
   void aCancelledContextEndsTheWait() throws Exception {
     client.lock("/lock");
     var context = Context.current().withCancellation();
-    var waiter = CompletableFuture.runAsync(context.wrap((Runnable) () -> client.lock("/lock")), Task.THREADS);
+    var waiter = CompletableFuture.runAsync(context.wrap((Runnable) () -> client.lock("/lock")), Threads.BLOCKING);
     eventually(() -> client.children("/lock").size() == 2);
     context.close();
     assertFails(Kind.CANCELLED, waiter);

@@ -3,6 +3,9 @@ package quorate.client;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import io.grpc.netty.shaded.io.grpc.netty.NettyServerBuilder;
+import io.grpc.protobuf.services.HealthStatusManager;
+import java.net.InetSocketAddress;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
@@ -51,5 +54,14 @@ class LoginTest extends ClusterFixture {
     assertEquals(write.get().getZxid(), change.get().getPosition().getZxid());
     eventually(() -> faults.stream().allMatch(fault -> fault.get().isEmpty()));
     assertTrue(lock.isValid() && node.isValid() && registration.isValid());
+  }
+
+  @Test
+  void aMemberWithoutTheHealthOfSessionsIsTooOld() throws Exception {
+    var old = NettyServerBuilder.forAddress(new InetSocketAddress("127.0.0.1", 0))
+        .addService(new HealthStatusManager().getHealthService()).build().start();
+    resources.add(old::shutdownNow);
+    var settings = settings("127.0.0.1:" + old.getPort()).timeout(Duration.ofMinutes(4));
+    assertTrue(assertFails(Kind.UNIMPLEMENTED, settings::connect).getMessage().contains("quorate cluster upgrade"));
   }
 }

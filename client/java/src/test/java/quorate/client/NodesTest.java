@@ -6,12 +6,15 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import java.time.Duration;
 import java.util.List;
 import java.util.OptionalInt;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.TimeUnit;
 import java.util.stream.IntStream;
 import org.junit.jupiter.api.Test;
 import quorate.client.QuorateException.Kind;
 import quorate.client.v1.CreateMode;
 import quorate.client.v1.Stat;
+import quorate.client.v1.WatchEvent;
 
 class NodesTest extends ClusterFixture {
   @Test
@@ -108,5 +111,14 @@ class NodesTest extends ClusterFixture {
     });
     client.set("/", EMPTY, 0);
     assertFails(Kind.UNAVAILABLE, watch.ended());
+  }
+
+  @Test
+  void aWatchFromANegativeZxidStartsNow() throws Exception {
+    client.set("/", EMPTY, 0);
+    var event = new CompletableFuture<WatchEvent>();
+    client.watch("/", -1, event::complete);
+    client.set("/", EMPTY, 1);
+    assertEquals(2, event.get(30, TimeUnit.SECONDS).getStat().getVersion());
   }
 }

@@ -4,21 +4,15 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 
 import com.google.protobuf.StringValue;
 import io.grpc.CallOptions;
-import io.grpc.Channel;
-import io.grpc.ClientCall;
-import io.grpc.ClientInterceptor;
 import io.grpc.InsecureChannelCredentials;
-import io.grpc.MethodDescriptor;
 import io.grpc.stub.ClientCalls;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.TimeUnit;
-import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
-import quorate.client.v1.RoutingGrpc;
 
-/** A policy's effect on a channel. compat-tests/routing compares the shares of each setting between the libraries. */
+/** A policy's effect on a channel. tests/e2e/routing compares the shares of each setting between the libraries. */
 class PolicyTest extends RoutingFixture {
   @Test
   void aStandbyGetsCallsOnlyWhileThePrimaryIsUnreachable() throws Exception {
@@ -53,28 +47,6 @@ class PolicyTest extends RoutingFixture {
     assertEquals(Map.of("new", 20), tally(channel, header("x-tester", "yes")));
     servers.get("new").shutdown().awaitTermination();
     assertEquals(Map.of("old", 20), tally(channel, header("x-tester", "yes")));
-  }
-
-  @Test
-  void thePolicyAppliesWheneverTheMemberServesIt() throws Exception {
-    register("old", instance -> instance.setVersion("v1"));
-    register("new", instance -> instance.setVersion("v2"));
-    policy("--split v1=100,v2=0");
-    var lacksRouting = new AtomicBoolean(true);
-    var channel = channel(connect(relayed().intercept(new ClientInterceptor() {
-      @Override
-      public <Q, R> ClientCall<Q, R> interceptCall(MethodDescriptor<Q, R> method, CallOptions options, Channel next) {
-        boolean isUnknown = lacksRouting.get() && RoutingGrpc.SERVICE_NAME.equals(method.getServiceName());
-        return next.newCall(isUnknown ? method.toBuilder().setFullMethodName("Unknown/Call").build() : method, options);
-      }
-    })));
-    for (int connection = 0; connection < 3; connection++) {
-      var expected = lacksRouting.get() ? Map.of("old", 10, "new", 10) : Map.of("old", 20);
-      eventually(() -> tally(channel).equals(expected));
-      relay.cut();
-      lacksRouting.set(!lacksRouting.get());
-      relay.heal();
-    }
   }
 
   @Test

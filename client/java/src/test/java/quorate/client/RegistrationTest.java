@@ -6,11 +6,14 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.io.IOException;
 import java.time.Duration;
+import java.util.HashMap;
 import java.util.List;
+import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicBoolean;
 import org.junit.jupiter.api.Test;
 import quorate.client.QuorateException.Kind;
+import quorate.client.internal.concurrent.Threads;
 import quorate.client.v1.ShardPlacement;
 
 class RegistrationTest extends ClusterFixture {
@@ -43,7 +46,7 @@ class RegistrationTest extends ClusterFixture {
     var old = connect(relayed()).register("web", instance("a", 1), 1, STATELESS);
     relay.holdResponses();
     var successor = client.register("web", instance("a", 2), 1, STATELESS);
-    Task.THREADS.execute(old::close);
+    Threads.BLOCKING.execute(old::close);
     relay.cut();
     relay.heal();
     old.ended().get();
@@ -64,7 +67,7 @@ class RegistrationTest extends ClusterFixture {
       }
     });
     eventually(() -> first.shards().size() == 1);
-    Task.THREADS.execute(first::close);
+    Threads.BLOCKING.execute(first::close);
     Shard shard = unloading.get();
     var second = client.register("web", instance("b", 2), 1, STATELESS);
     client.transaction().guard(shard).set("/", EMPTY).commit();
@@ -105,5 +108,22 @@ class RegistrationTest extends ClusterFixture {
     client.register("web", instance("a", 1), 8, STATELESS);
     assertFails(Kind.BAD_ARGUMENTS, () -> client.register("web", instance("b", 2), 9, STATELESS));
     assertEquals(1, client.follow("web").instances().size());
+  }
+
+  @Test
+  void aFailedDrainStillCloses() throws Exception {
+    var registration = connect(relayed().timeout(Duration.ofSeconds(2))).register("web", instance("a", 1));
+    relay.cut();
+    registration.drainAndClose(Duration.ofMinutes(5));
+    relay.heal();
+    registration.ended().get();
+    assertEquals(List.of(), client.instances("web"));
+  }
+
+  @Test
+  void anHttpRejectionNamesTheShard() {
+    var headers = new HashMap<String, String>();
+    assertEquals(421, client.register("web", instance("a", 1), 8, STATELESS).reject("key", headers::put));
+    assertEquals(Map.of("quorate-shard", Integer.toString(Shard.of("key", 8))), headers);
   }
 }

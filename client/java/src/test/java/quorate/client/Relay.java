@@ -9,6 +9,8 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import quorate.client.internal.concurrent.Threads;
+import quorate.client.internal.concurrent.Waits;
 
 /** A TCP proxy in front of a member, which can hold back responses and cut connections. */
 final class Relay implements AutoCloseable {
@@ -27,7 +29,7 @@ final class Relay implements AutoCloseable {
   Relay(String member, Duration startDelay) throws IOException {
     this.member = member;
     this.startDelay = startDelay;
-    Task.THREADS.execute(() -> {
+    Threads.BLOCKING.execute(() -> {
       try {
         while (true) {
           connect(listener.accept(), URI.create("//" + this.member));
@@ -77,8 +79,8 @@ final class Relay implements AutoCloseable {
     }
     var member = new Socket(address.getHost(), address.getPort());
     sockets.addAll(List.of(client, member));
-    Task.THREADS.execute(() -> copy(client, member, () -> {}));
-    Waits.schedule(startDelay, () -> Task.THREADS.execute(() -> copy(member, client, () -> responses.join())));
+    Threads.BLOCKING.execute(() -> copy(client, member, () -> {}));
+    Waits.schedule(startDelay, () -> Threads.BLOCKING.execute(() -> copy(member, client, () -> responses.join())));
   }
 
   private static void copy(Socket from, Socket to, Runnable gate) {

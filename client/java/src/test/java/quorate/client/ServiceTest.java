@@ -11,6 +11,7 @@ import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
 import org.junit.jupiter.api.Test;
 import quorate.client.QuorateException.Kind;
+import quorate.client.internal.routing.RouteFeed;
 import quorate.client.v1.Instance;
 import quorate.client.v1.Locality;
 

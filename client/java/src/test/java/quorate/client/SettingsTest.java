@@ -7,6 +7,7 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import java.time.Duration;
 import java.util.List;
 import org.junit.jupiter.api.Test;
+import quorate.client.internal.nodes.Chroot;
 
 class SettingsTest {
   @Test

@@ -1,79 +1,95 @@
-package quorate.client;
+package quorate.client.internal.concurrent;
 
-import io.grpc.Deadline;
+import java.lang.System.Logger.Level;
 import java.time.Duration;
-import java.util.Map;
-import java.util.concurrent.ConcurrentHashMap;
+import java.util.Queue;
+import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.concurrent.Executor;
-import java.util.concurrent.LinkedBlockingQueue;
-import java.util.concurrent.ThreadPoolExecutor;
-import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.concurrent.locks.LockSupport;
 
 /**
- * Runs the application's code on a few threads. A callback that blocks gets its thread replaced, so that it delays
- * others only briefly. The queue has at most one entry for each handle, future and asynchronous call.
+ * Runs the application's code. Before a worker starts a callback, it recruits another worker for the rest of the queue.
+ * So no callback waits for another to return, while short callbacks still share a few threads.
+ *
+ * <p>The queue has at most one entry for each handle, future and asynchronous call.
  */
-final class Callbacks implements Executor {
-  /** Runs the listeners of watches, and completes asynchronous calls. */
-  static final Callbacks LISTENERS = new Callbacks("quorate-listener", 12, Duration.ofMillis(300));
-  /** Reports grants and losses, which must not wait behind a flood of events. */
-  static final Callbacks HOLDERS = new Callbacks("quorate-holder", 16, Duration.ofMillis(100));
-  /** Beyond this many blocked callbacks, the others wait. */
-  private static final int BLOCKED_MAX = 4096;
+public final class Callbacks implements Executor {
+  /** Beyond this many running callbacks of one kind, the others wait. */
+  private static final int WORKERS_MAX = 4096;
+  /** A flood of events would start many workers that only compete for the processors, so their growth is paced. */
+  private static final int UNPACED_WORKERS = 4;
+  private static final Duration PACE = Duration.ofMillis(1);
+  private static final ThreadLocal<Callbacks> CURRENT = new ThreadLocal<>();
 
-  private final int threads;
-  private final Duration blockedAfter;
-  private final ThreadPoolExecutor pool;
-  /** When each busy thread counts as blocked. */
-  private final Map<Thread, Deadline> running = new ConcurrentHashMap<>();
-  private final AtomicBoolean isMonitored = new AtomicBoolean();
+  /** Reports grants and losses, which are urgent. */
+  public static final Callbacks HOLDERS = new Callbacks("quorate-holder", WORKERS_MAX);
+  public static final Callbacks LISTENERS = new Callbacks("quorate-listener", UNPACED_WORKERS);
+  private static final Callbacks RESULTS = new Callbacks("quorate-result", UNPACED_WORKERS);
 
-  private Callbacks(String name, int threads, Duration blockedAfter) {
-    this.threads = threads;
-    this.blockedAfter = blockedAfter;
-    var queue = new LinkedBlockingQueue<Runnable>();
-    pool = new ThreadPoolExecutor(threads, threads, 10, TimeUnit.SECONDS, queue, Task.daemons(name));
-    pool.allowCoreThreadTimeOut(true);
+  private final Executor threads;
+  private final int unpacedWorkers;
+  private final Queue<Runnable> queue = new ConcurrentLinkedQueue<>();
+  private final AtomicInteger workers = new AtomicInteger();
+  private final AtomicBoolean isRecruiting = new AtomicBoolean();
+
+  private Callbacks(String name, int unpacedWorkers) {
+    threads = Threads.onDemand(name);
+    this.unpacedWorkers = unpacedWorkers;
+  }
+
+  /** Returns where to complete this thread's asynchronous call: never in the queue that the caller may be blocking. */
+  public static Executor forResult() {
+    return RESULTS.ownsCurrentThread() ? LISTENERS : RESULTS;
+  }
+
+  /** Calls the application on this thread, and logs whatever it throws. */
+  public static void runGuarded(Runnable callback) {
+    try {
+      callback.run();
+    } catch (Throwable error) {
+      Log.LOGGER.log(Level.ERROR, "a callback has failed", error);
+    }
   }
 
   @Override
   public void execute(Runnable callback) {
-    pool.execute(() -> {
-      running.put(Thread.currentThread(), Waits.after(blockedAfter));
+    queue.add(callback);
+    recruit();
+  }
+
+  public boolean ownsCurrentThread() {
+    return CURRENT.get() == this;
+  }
+
+  private void recruit() {
+    if (!queue.isEmpty() && workers.get() < WORKERS_MAX && isRecruiting.compareAndSet(false, true)) {
       try {
-        callback.run();
-      } finally {
-        running.remove(Thread.currentThread());
+        threads.execute(this::work);
+      } catch (OutOfMemoryError noThread) {
+        // The session must go on. A running worker takes the queue, or the next callback tries again.
+        isRecruiting.set(false);
       }
-    });
-    monitor();
-  }
-
-  boolean ownsCurrentThread() {
-    return running.containsKey(Thread.currentThread());
-  }
-
-  private void monitor() {
-    if (isMonitored.compareAndSet(false, true)) {
-      Waits.schedule(blockedAfter.dividedBy(2), this::resize);
     }
   }
 
-  private void resize() {
-    int blocked = (int) running.values().stream().filter(Deadline::isExpired).count();
-    int size = threads + Math.min(blocked, BLOCKED_MAX);
-    // The core size may never exceed the maximum.
-    if (size > pool.getCorePoolSize()) {
-      pool.setMaximumPoolSize(size);
-      pool.setCorePoolSize(size);
-    } else if (size < pool.getCorePoolSize()) {
-      pool.setCorePoolSize(size);
-      pool.setMaximumPoolSize(size);
+  private void work() {
+    CURRENT.set(this);
+    if (workers.incrementAndGet() > unpacedWorkers) {
+      LockSupport.parkNanos(PACE.toNanos());
     }
-    isMonitored.set(false);
-    if (blocked > 0 || !pool.getQueue().isEmpty()) {
-      monitor();
+    isRecruiting.set(false);
+    try {
+      for (Runnable callback = queue.poll(); callback != null; callback = queue.poll()) {
+        recruit();
+        runGuarded(callback);
+        // An interrupt that a callback has left behind would cancel the calls of the next one.
+        Thread.interrupted();
+      }
+    } finally {
+      workers.decrementAndGet();
+      recruit();
     }
   }
 }

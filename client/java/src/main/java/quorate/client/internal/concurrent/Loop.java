@@ -1,4 +1,4 @@
-package quorate.client;
+package quorate.client.internal.concurrent;
 
 import java.lang.System.Logger.Level;
 import java.time.Duration;
@@ -16,17 +16,18 @@ import java.util.concurrent.atomic.AtomicBoolean;
  * Runs the actions on a client's state one at a time, so that the state needs no locks. It never blocks, and runs no
  * listener. Its own thread starts and ends on demand, so a handle can still be closed after its client.
  */
-final class Loop implements Executor {
+public final class Loop implements Executor {
   /** Timers and I/O get a turn after this many actions. */
   private static final int BATCH_MAX = 1024;
 
-  private final ScheduledThreadPoolExecutor thread = new ScheduledThreadPoolExecutor(1, Task.daemons("quorate-loop"));
+  private final ScheduledThreadPoolExecutor thread =
+      new ScheduledThreadPoolExecutor(1, Threads.daemons("quorate-loop"));
   /** Many callers would contend for the lock of the executor's own queue. */
   private final Queue<Runnable> actions = new ConcurrentLinkedQueue<>();
   private final AtomicBoolean isAwake = new AtomicBoolean();
   private volatile Executor runner = thread;
 
-  Loop() {
+  public Loop() {
     thread.setKeepAliveTime(1, TimeUnit.SECONDS);
     thread.allowCoreThreadTimeOut(true);
     thread.setRemoveOnCancelPolicy(true);
@@ -39,20 +40,20 @@ final class Loop implements Executor {
   }
 
   /** Runs later actions on another thread. The loop's own thread keeps the timers. */
-  void moveTo(Executor other) {
+  public void moveTo(Executor other) {
     runner = other;
   }
 
-  void moveToOwnThread() {
+  public void moveToOwnThread() {
     runner = thread;
   }
 
-  Future<?> schedule(Duration delay, Runnable action) {
+  public Future<?> schedule(Duration delay, Runnable action) {
     return thread.schedule(() -> execute(action), delay.toNanos(), TimeUnit.NANOSECONDS);
   }
 
   /** Returns a future that completes after {@code delay}. Completing it earlier cancels the timer. */
-  CompletableFuture<Void> delay(Duration delay) {
+  public CompletableFuture<Void> delay(Duration delay) {
     var due = new CompletableFuture<Void>();
     var timer = schedule(delay, () -> due.complete(null));
     due.whenComplete((result, error) -> timer.cancel(false));
@@ -60,13 +61,22 @@ final class Loop implements Executor {
   }
 
   /** Returns a future that succeeds when {@code future} has completed in any way, or after {@code limit}. */
-  CompletableFuture<Void> atMost(Duration limit, CompletableFuture<?> future) {
+  public CompletableFuture<Void> atMost(Duration limit, CompletableFuture<?> future) {
     if (future.isDone()) {
       return CompletableFuture.completedFuture(null);
     }
     var due = delay(limit);
     future.whenCompleteAsync((result, error) -> due.complete(null), this);
     return due;
+  }
+
+  /** Continues an action of the loop once {@code future} has succeeded: before any other action if it already has. */
+  public void after(CompletableFuture<?> future, Runnable rest) {
+    if (future.isDone()) {
+      rest.run();
+    } else {
+      future.thenRunAsync(rest, this);
+    }
   }
 
   private void wake() {
@@ -86,7 +96,7 @@ final class Loop implements Executor {
       try {
         actions.remove().run();
       } catch (RuntimeException | Error error) {
-        Task.LOG.log(Level.ERROR, "unexpected failure on the client's thread", error);
+        Log.later(Level.ERROR, "unexpected failure on the client's thread", error);
       }
     }
     isAwake.set(false);

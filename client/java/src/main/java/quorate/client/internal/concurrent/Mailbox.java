@@ -1,106 +1,98 @@
-package quorate.client;
+package quorate.client.internal.concurrent;
 
-import io.grpc.Deadline;
-import java.time.Duration;
 import java.util.ArrayDeque;
 import java.util.Queue;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.atomic.AtomicInteger;
-import java.util.function.Consumer;
-import java.util.function.Supplier;
+import java.util.concurrent.atomic.AtomicLong;
 
-/** Runs the steps of one listener in order, on shared threads. Those who post steps limit its {@link #size}. */
-final class Mailbox {
-  private static final CompletableFuture<Void> DONE = CompletableFuture.completedFuture(null);
-  /** Other listeners get the thread after this long. */
-  private static final Duration TURN = Duration.ofMillis(2);
-  private static final AtomicInteger TOTAL_SIZE = new AtomicInteger();
+/** Runs the steps of one listener in order, as {@link Callbacks}. Its producer pauses while it {@link #isFull}. */
+public final class Mailbox {
+  private static final int STEP_OVERHEAD_BYTES = 1 << 10;
+  private static final int BYTES_MAX = 16 << 20;
+  /** While all mailboxes together hold this much, each is full early. */
+  private static final int TOTAL_BYTES_MAX = 128 << 20;
+  private static final int REDUCED_BYTES_MAX = 16 << 10;
+  private static final AtomicLong TOTAL_BYTES = new AtomicLong();
+
+  private record Step(Runnable action, long bytes) {}
 
   /** Completes once the mailbox is closed and no step is running. */
-  final CompletableFuture<Void> quiet = new CompletableFuture<>();
-  private final Consumer<Throwable> onFailure;
-  private final Queue<Supplier<CompletableFuture<?>>> steps = new ArrayDeque<>(0);
+  public final CompletableFuture<Void> quiet = new CompletableFuture<>();
+  private final Queue<Step> steps = new ArrayDeque<>(0);
+  private long bytes;
   private boolean isScheduled;
-  private boolean isRunning;
   private boolean isClosed;
 
-  Mailbox(Consumer<Throwable> onFailure) {
-    this.onFailure = onFailure;
+  public void post(Runnable action) {
+    post(0, action);
   }
 
-  /** Returns the number of steps in all mailboxes. */
-  static int totalSize() {
-    return TOTAL_SIZE.get();
-  }
-
-  void post(Runnable step) {
-    postWait(() -> {
-      step.run();
-      return DONE;
-    });
-  }
-
-  /** Adds a step whose successors wait for the future that it returns, without taking a thread. */
-  synchronized void postWait(Supplier<CompletableFuture<?>> step) {
+  /** Adds a step that keeps {@code dataBytes} in memory until it has run. */
+  public synchronized void post(long dataBytes, Runnable action) {
     if (isClosed) {
       return;
     }
+    var step = new Step(action, dataBytes + STEP_OVERHEAD_BYTES);
     steps.add(step);
-    TOTAL_SIZE.incrementAndGet();
+    count(step.bytes());
     if (!isScheduled) {
       isScheduled = true;
       Callbacks.LISTENERS.execute(this::drain);
     }
   }
 
-  synchronized int size() {
-    return steps.size();
+  /** Runs a new mailbox's first step on this thread, and passes on its exception. Later steps wait for it. */
+  public void runFirst(Runnable action) {
+    synchronized (this) {
+      isScheduled = true;
+    }
+    try {
+      action.run();
+    } finally {
+      Callbacks.LISTENERS.execute(this::drain);
+    }
   }
 
-  synchronized boolean isClosed() {
+  public synchronized boolean isFull() {
+    return bytes >= (TOTAL_BYTES.get() < TOTAL_BYTES_MAX ? BYTES_MAX : REDUCED_BYTES_MAX);
+  }
+
+  public synchronized boolean isClosed() {
     return isClosed;
   }
 
-  /** Discards the steps that have not started. */
-  synchronized void close() {
+  /** Discards the steps that have not started. Returns false if the mailbox was closed before. */
+  public synchronized boolean close() {
+    boolean wasOpen = !isClosed;
     isClosed = true;
-    TOTAL_SIZE.addAndGet(-steps.size());
+    count(-bytes);
     steps.clear();
-    if (!isRunning) {
+    if (!isScheduled) {
       quiet.complete(null);
     }
+    return wasOpen;
   }
 
   private void drain() {
-    Deadline end = Waits.after(TURN);
-    for (var step = begin(); step != null; step = begin()) {
-      CompletableFuture<?> done = DONE;
-      try {
-        done = step.get();
-      } catch (Exception | Error error) {
-        onFailure.accept(error);
-      }
-      finish();
-      if (!done.isDone() || end.isExpired()) {
-        done.whenCompleteAsync((result, error) -> drain(), Callbacks.LISTENERS);
-        return;
-      }
+    for (Step step = next(); step != null; step = next()) {
+      Callbacks.runGuarded(step.action());
+      Thread.interrupted();
     }
   }
 
-  private synchronized Supplier<CompletableFuture<?>> begin() {
-    isScheduled = !steps.isEmpty();
-    isRunning = isScheduled;
-    if (isRunning) {
-      TOTAL_SIZE.decrementAndGet();
-    }
-    return steps.poll();
-  }
-
-  private synchronized void finish() {
-    isRunning = false;
-    if (isClosed) {
+  private synchronized Step next() {
+    Step step = steps.poll();
+    isScheduled = step != null;
+    if (step != null) {
+      count(-step.bytes());
+    } else if (isClosed) {
       quiet.complete(null);
     }
+    return step;
+  }
+
+  private void count(long change) {
+    bytes += change;
+    TOTAL_BYTES.addAndGet(change);
   }
 }

@@ -1,5 +1,6 @@
-package quorate.client;
+package quorate.client.internal.concurrent;
 
+import java.time.Duration;
 import java.util.ArrayDeque;
 import java.util.Deque;
 import java.util.concurrent.CompletableFuture;
@@ -14,50 +15,62 @@ import java.util.concurrent.TimeoutException;
  * no other. Once many are pending, a future without callbacks is handed out again, so that polling takes bounded
  * memory.
  */
-final class Signal {
+public final class Signal {
   /** How many futures one call inspects for reuse. */
   private static final int SEARCH_MAX = 64;
 
   /** Up to this many pending futures, each caller gets its own, because a shared one cannot be cancelled. */
   private static final int PRIVATE_MAX = 64;
 
+  /** The progress of callbacks: when all of them have got a thread, and when all have returned. */
+  public record Delivery(CompletableFuture<Void> started, CompletableFuture<Void> returned) {
+    /** Returns a future that completes once the callbacks have returned, or have all run for {@code limit}. */
+    public CompletableFuture<Void> within(Duration limit, Loop loop) {
+      return started.thenCompose(running -> loop.atMost(limit, returned));
+    }
+  }
+
   private final Executor executor;
   private final Runnable refresh;
   private final Deque<View> views = new ArrayDeque<>(0);
-  private volatile CompletableFuture<Void> delivered;
+  private volatile Delivery delivered;
   private Throwable failure;
 
   /** {@code refresh} runs before each query, and fires the signal if it is overdue. */
-  Signal(Executor executor, Runnable refresh) {
+  public Signal(Executor executor, Runnable refresh) {
     this.executor = executor;
     this.refresh = refresh;
   }
 
-  Signal() {
+  public Signal() {
     this(Callbacks.LISTENERS, () -> {});
   }
 
-  CompletableFuture<Void> future() {
+  public CompletableFuture<Void> future() {
     refresh.run();
     return view(true);
   }
 
-  boolean hasFired() {
+  public boolean hasFired() {
     return delivered != null;
   }
 
-  /** Completes the futures, with {@code error} unless it is null. The result completes after their callbacks. */
-  synchronized CompletableFuture<Void> fire(Throwable error) {
-    if (delivered == null && views.isEmpty()) {
-      failure = error;
-      delivered = CompletableFuture.completedFuture(null);
-    } else if (delivered == null) {
-      failure = error;
-      var all = new CompletableFuture<Void>();
-      delivered = all;
-      var callbacks = views.stream().map(view -> CompletableFuture.runAsync(view::settle, executor));
-      CompletableFuture.allOf(callbacks.toArray(CompletableFuture<?>[]::new)).thenRun(() -> all.complete(null));
-      views.clear();
+  /** Completes the futures, with {@code error} unless it is null. */
+  public synchronized Delivery fire(Throwable error) {
+    if (delivered != null) {
+      return delivered;
+    }
+    failure = error;
+    var each = views.stream().map(view -> new Delivery(new CompletableFuture<>(), new CompletableFuture<>())).toList();
+    var started = Waits.all(each.stream().map(Delivery::started).toList());
+    delivered = new Delivery(started, Waits.all(each.stream().map(Delivery::returned).toList()));
+    for (Delivery delivery : each) {
+      View view = views.remove();
+      executor.execute(() -> {
+        delivery.started().complete(null);
+        view.settle();
+        delivery.returned().complete(null);
+      });
     }
     return delivered;
   }

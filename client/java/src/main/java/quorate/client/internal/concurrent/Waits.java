@@ -1,4 +1,4 @@
-package quorate.client;
+package quorate.client.internal.concurrent;
 
 import io.grpc.Context;
 import io.grpc.Deadline;
@@ -9,32 +9,29 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
+import quorate.client.QuorateException;
 import quorate.client.QuorateException.Kind;
 
 /** Waits that end as gRPC's blocking calls do: when the thread is interrupted, or its context is cancelled. */
-final class Waits {
+public final class Waits {
   private Waits() {}
 
-  static Deadline after(Duration duration) {
+  public static Deadline after(Duration duration) {
     return Deadline.after(TimeUnit.NANOSECONDS.convert(duration), TimeUnit.NANOSECONDS);
   }
 
-  static Deadline never() {
+  public static Deadline never() {
     return Deadline.after(Long.MAX_VALUE, TimeUnit.NANOSECONDS);
   }
 
-  static boolean isCancelled() {
-    return Thread.currentThread().isInterrupted() || Context.current().isCancelled();
-  }
-
-  static void checkCancelled() {
-    if (isCancelled()) {
+  public static void checkCancelled() {
+    if (Thread.currentThread().isInterrupted() || Context.current().isCancelled()) {
       throw new QuorateException(Kind.CANCELLED, "the wait was cancelled");
     }
   }
 
   /** Waits until a short-lived future has completed in any way. This is the cheapest wait, because it has no timer. */
-  static void await(CompletableFuture<?> future) {
+  public static void await(CompletableFuture<?> future) {
     CompletableFuture<Void> done = future.handle((result, error) -> null);
     Context.CancellationListener listener = context -> done.complete(null);
     Context.current().addListener(listener, Runnable::run);
@@ -51,7 +48,7 @@ final class Waits {
   }
 
   /** Returns whether any of the futures completes by the deadline, or throws the exception with which it fails. */
-  static boolean await(Deadline deadline, CompletableFuture<?>... futures) {
+  public static boolean await(Deadline deadline, CompletableFuture<?>... futures) {
     if (futures.length == 1 && futures[0].isDone() && !futures[0].isCompletedExceptionally()) {
       checkCancelled();
       return true;
@@ -79,7 +76,7 @@ final class Waits {
   }
 
   /** Waits for a clean-up, which neither a cancellation nor its own failure may turn into an exception. */
-  static void awaitQuietly(Duration limit, CompletableFuture<?> future) {
+  public static void awaitQuietly(Duration limit, CompletableFuture<?> future) {
     Deadline deadline = after(limit);
     boolean wasInterrupted = false;
     while (!future.isDone()) {
@@ -96,17 +93,12 @@ final class Waits {
     }
   }
 
-  /** Sleeps for up to a second. */
-  static void backOff(int failures) {
-    await(after(Retries.backOff(failures)));
-  }
-
-  static CompletableFuture<Void> all(List<? extends CompletableFuture<?>> futures) {
+  public static CompletableFuture<Void> all(List<? extends CompletableFuture<?>> futures) {
     return CompletableFuture.allOf(futures.toArray(CompletableFuture<?>[]::new));
   }
 
   /** Runs a short action on the JDK's timer thread. */
-  static void schedule(Duration delay, Runnable action) {
+  public static void schedule(Duration delay, Runnable action) {
     CompletableFuture.delayedExecutor(delay.toNanos(), TimeUnit.NANOSECONDS, Runnable::run).execute(action);
   }
 }

@@ -1,4 +1,4 @@
-package quorate.client;
+package quorate.client.internal.nodes;
 
 import com.google.protobuf.ByteString;
 import io.grpc.Deadline;
@@ -8,7 +8,14 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Semaphore;
 import java.util.function.Function;
 import java.util.function.Supplier;
+import quorate.client.Node;
+import quorate.client.QuorateException;
 import quorate.client.QuorateException.Kind;
+import quorate.client.internal.concurrent.Callbacks;
+import quorate.client.internal.concurrent.Waits;
+import quorate.client.internal.session.Operation;
+import quorate.client.internal.session.Session;
+import quorate.client.internal.transport.Retries;
 import quorate.client.v1.Acl;
 import quorate.client.v1.Child;
 import quorate.client.v1.Create;
@@ -31,27 +38,28 @@ import quorate.client.v1.Stat;
 import quorate.client.v1.Sync;
 
 /** Builds the requests for nodes below a chroot, and converts their replies. */
-final class Nodes {
+public final class Nodes {
   /** The memory for asynchronous calls without a result. Further ones fail, because they cannot wait. */
   private static final int ASYNC_BYTES_MAX = 128 << 20;
   private static final int CALL_OVERHEAD_BYTES = 512;
   /** The cluster's limit for one recursive delete. */
   private static final int DELETED_MAX = 100_000;
+  private static final int ANY_VERSION = -1;
 
-  final Session session;
-  final Chroot chroot;
+  public final Session session;
+  public final Chroot chroot;
   private final Semaphore asyncBytes = new Semaphore(ASYNC_BYTES_MAX);
 
-  Nodes(Session session, Chroot chroot) {
+  public Nodes(Session session, Chroot chroot) {
     this.session = session;
     this.chroot = chroot;
   }
 
-  Nodes withoutChroot() {
+  public Nodes withoutChroot() {
     return new Nodes(session, new Chroot("/"));
   }
 
-  Call<GetResponse> get(String path) {
+  public Call<GetResponse> get(String path) {
     return new Call<>(Request.newBuilder().setGet(Get.newBuilder().setPath(chroot.toServer(path))), reply -> {
       NodeData node = reply.getRead().getData();
       var response = GetResponse.newBuilder().setStat(node.getStat()).setZxid(reply.getZxid());
@@ -59,37 +67,37 @@ final class Nodes {
     });
   }
 
-  Call<Optional<Node>> find(String path) {
+  public Call<Optional<Node>> find(String path) {
     return new Call<>(Request.newBuilder().setGet(Get.newBuilder().setPath(chroot.toServer(path))), reply -> {
       NodeData node = reply.getRead().getData();
       return Optional.of(new Node(path, node.getData(), node.getStat()));
     }).ifMissing(Optional.empty());
   }
 
-  Call<Optional<Stat>> exists(String path) {
+  public Call<Optional<Stat>> exists(String path) {
     var request = Request.newBuilder().setExists(Exists.newBuilder().setPath(chroot.toServer(path)));
     Function<Reply, Optional<Stat>> stat =
         reply -> reply.getRead().hasExists() ? Optional.of(reply.getRead().getExists()) : Optional.empty();
     return new Call<>(request, stat).ifMissing(Optional.empty());
   }
 
-  Call<List<String>> children(String path) {
+  public Call<List<String>> children(String path) {
     var request = Request.newBuilder();
     request.getListBuilder().setPath(chroot.toServer(path));
     return new Call<>(
         request, reply -> reply.getRead().getChildren().getChildrenList().stream().map(Child::getName).toList());
   }
 
-  Call<NodeAcl> acl(String path) {
+  public Call<NodeAcl> acl(String path) {
     var request = Request.newBuilder().setGetAcl(GetAcl.newBuilder().setPath(chroot.toServer(path)));
     return new Call<>(request, reply -> reply.getRead().getAcl());
   }
 
-  Call<Long> sync() {
+  public Call<Long> sync() {
     return new Call<>(Request.newBuilder().setSync(Sync.newBuilder().setPath(chroot.root())), Reply::getZxid);
   }
 
-  List<Node> tree(String path) {
+  public List<Node> tree(String path) {
     var scan = new Scan(this, path, true);
     var found = scan.await(session.calls.loop);
     if (found.isEmpty()) {
@@ -98,41 +106,41 @@ final class Nodes {
     if (scan.denied != null) {
       throw new QuorateException(Kind.NO_AUTH, "cannot read " + scan.denied);
     }
-    return found.values().stream().map(Scan.Found::node).toList();
+    return List.copyOf(found.values());
   }
 
-  Create creation(String path, byte[] data, CreateMode mode) {
+  public Create creation(String path, byte[] data, CreateMode mode) {
     var create = Create.newBuilder().setPath(chroot.toServer(path, mode));
     return create.setData(ByteString.copyFrom(data)).setMode(mode).build();
   }
 
-  Call<String> create(String path, byte[] data, CreateMode mode) {
+  public Call<String> create(String path, byte[] data, CreateMode mode) {
     checkNotEphemeral(mode);
     var request = Request.newBuilder().setCreate(creation(path, data, mode));
     return new Call<>(request, reply -> chroot.toClient(reply.getWrite().getCreated().getPath()));
   }
 
-  Call<Stat> set(String path, byte[] data, int version) {
+  public Call<Stat> set(String path, byte[] data, int version) {
     var set = SetData.newBuilder().setPath(chroot.toServer(path)).setData(ByteString.copyFrom(data));
     return new Call<>(Request.newBuilder().setSetData(set.setVersion(version)), reply -> reply.getWrite().getDataSet());
   }
 
-  Call<Stat> setAcl(String path, Acl acl, int version) {
+  public Call<Stat> setAcl(String path, Acl acl, int version) {
     var set = SetAcl.newBuilder().setPath(chroot.toServer(path)).setAcl(acl).setVersion(version);
     return new Call<>(Request.newBuilder().setSetAcl(set), reply -> reply.getWrite().getAclSet());
   }
 
-  Call<Void> delete(String path, int version) {
+  public Call<Void> delete(String path, int version) {
     var delete = Delete.newBuilder().setPath(chroot.toServer(path)).setVersion(version);
     return new Call<>(Request.newBuilder().setDelete(delete), reply -> null);
   }
 
-  Call<Integer> deleteRecursive(String path) {
+  public Call<Integer> deleteRecursive(String path) {
     var delete = DeleteRecursive.newBuilder().setPath(chroot.toServer(path)).setLimit(DELETED_MAX);
     return new Call<>(Request.newBuilder().setDeleteRecursive(delete), reply -> reply.getWrite().getDeletedRecursive());
   }
 
-  Call<MultiResponse> commit(Multi multi) {
+  public Call<MultiResponse> commit(Multi multi) {
     multi.getOperationsList().forEach(operation -> checkNotEphemeral(operation.getCreate().getMode()));
     return new Call<>(Request.newBuilder().setMulti(multi), reply -> {
       var response = MultiResponse.newBuilder().setZxid(reply.getZxid());
@@ -145,7 +153,7 @@ final class Nodes {
     });
   }
 
-  void ensurePath(String path) {
+  public void ensurePath(String path) {
     try {
       if (exists(path).await().isEmpty()) {
         createWithParents(path, new byte[0]);
@@ -157,7 +165,7 @@ final class Nodes {
     }
   }
 
-  Stat createWithParents(String path, byte[] data) {
+  public Stat createWithParents(String path, byte[] data) {
     var request = Request.newBuilder().setCreate(creation(path, data, CreateMode.CREATE_MODE_PERSISTENT));
     var create = new Call<>(request, reply -> reply.getWrite().getCreated().getStat());
     int slash = path.lastIndexOf('/');
@@ -172,10 +180,10 @@ final class Nodes {
     return new Call<>(request, create.convert).await();
   }
 
-  Stat put(String path, byte[] data) {
+  public Stat put(String path, byte[] data) {
     return untilNoConflict(() -> {
       try {
-        return set(path, data, Quorate.ANY_VERSION).await();
+        return set(path, data, ANY_VERSION).await();
       } catch (QuorateException error) {
         if (error.kind() != Kind.NO_NODE) {
           throw error;
@@ -186,7 +194,7 @@ final class Nodes {
   }
 
   /** Plans a change again while other clients' writes come in between, until the client's timeout. */
-  <T> T untilNoConflict(Supplier<T> change, Kind... conflicts) {
+  public <T> T untilNoConflict(Supplier<T> change, Kind... conflicts) {
     Deadline deadline = Waits.after(session.calls.timeout);
     for (int failures = 0; ; failures++) {
       try {
@@ -195,7 +203,7 @@ final class Nodes {
         if (!List.of(conflicts).contains(error.kind()) || deadline.isExpired()) {
           throw error;
         }
-        Waits.backOff(failures);
+        Retries.pause(failures);
       }
     }
   }
@@ -208,13 +216,13 @@ final class Nodes {
   }
 
   /** A request that can be sent once, with or without blocking. */
-  final class Call<T> {
+  public final class Call<T> {
     private final Operation operation;
     private final Function<Reply, T> convert;
     private T ifMissing;
 
     private Call(Request.Builder request, Function<Reply, T> convert) {
-      operation = new Operation(Operation.Origin.CALLER, request);
+      operation = new Operation(request);
       this.convert = convert;
     }
 
@@ -222,7 +230,7 @@ final class Nodes {
       return session.call(operation);
     }
 
-    T await() {
+    public T await() {
       try {
         return convert.apply(session.calls.await(this::start));
       } catch (QuorateException error) {
@@ -233,13 +241,12 @@ final class Nodes {
       }
     }
 
-    CompletableFuture<T> async() {
+    public CompletableFuture<T> async() {
       int bytes = Math.min(operation.request.getSerializedSize(), Operation.BYTES_MAX) + CALL_OVERHEAD_BYTES;
       if (!asyncBytes.tryAcquire(bytes)) {
         String message = "the unfinished asynchronous calls exceed " + (ASYNC_BYTES_MAX >> 20) + " MiB; wait for some";
         return CompletableFuture.failedFuture(new QuorateException(Kind.OVERLOADED, message));
       }
-      operation.keepsOrder = true;
       var future = new CompletableFuture<T>();
       start().result.whenCompleteAsync((reply, error) -> {
         asyncBytes.release(bytes);
@@ -250,7 +257,7 @@ final class Nodes {
         } else {
           future.completeExceptionally(error);
         }
-      }, Callbacks.LISTENERS);
+      }, Callbacks.forResult());
       future.whenComplete((value, error) -> {
         if (!operation.result.isDone()) {
           var cancelled = new QuorateException(Kind.CANCELLED, "the call was cancelled");

@@ -1,8 +1,11 @@
-package quorate.client;
+package quorate.client.internal.nodes;
 
 import java.util.LinkedHashMap;
 import java.util.Map;
+import quorate.client.Node;
+import quorate.client.QuorateException;
 import quorate.client.QuorateException.Kind;
+import quorate.client.internal.transport.Pending;
 import quorate.client.v1.NodeData;
 import quorate.client.v1.Reply;
 import quorate.client.v1.ScanRequest;
@@ -10,17 +13,16 @@ import quorate.client.v1.ScannedNode;
 import quorate.client.v1.ZnodesGrpc;
 
 /** Reads a subtree page by page, each node before its descendants. The result is empty if the root is missing. */
-final class Scan extends Pending<Map<String, Scan.Found>> {
-  /** A node, which reflects at least the changes up to {@code zxid}. */
-  record Found(Node node, long zxid) {}
-
+final class Scan extends Pending<Map<String, Node>> {
   /** The zxid from which a watch reports every change that the result may lack. */
   long zxid;
+  /** The zxid of the last read. With all changes up to it, the result is a state that the cluster has had. */
+  long lastZxid;
   /** A descendant that the client may not read, or null. */
   String denied;
   private final Nodes nodes;
   private final String root;
-  private final Map<String, Found> found = new LinkedHashMap<>();
+  private final Map<String, Node> found = new LinkedHashMap<>();
 
   Scan(Nodes nodes, String root, boolean withDescendants) {
     this.nodes = nodes;
@@ -34,7 +36,8 @@ final class Scan extends Pending<Map<String, Scan.Found>> {
 
   private void onRoot(Reply reply, boolean withDescendants) {
     NodeData node = reply.getRead().getData();
-    found.put(root, new Found(new Node(root, node.getData(), node.getStat()), reply.getZxid()));
+    found.put(root, new Node(root, node.getData(), node.getStat()));
+    lastZxid = reply.getZxid();
     if (withDescendants) {
       readPage(ScanRequest.newBuilder().setPath(nodes.chroot.toServer(root)).setWithData(true));
     } else {
@@ -43,14 +46,14 @@ final class Scan extends Pending<Map<String, Scan.Found>> {
   }
 
   private void readPage(ScanRequest.Builder request) {
-    Calls calls = nodes.session.calls;
-    calls.repeatable(ZnodesGrpc.getScanMethod(), request.build(), Waits.after(calls.timeout)).then(page -> {
+    nodes.session.calls.idempotentAsync(ZnodesGrpc.getScanMethod(), request.build()).then(page -> {
+      lastZxid = page.getZxid();
       for (ScannedNode node : page.getNodesList()) {
         String path = nodes.chroot.toClient(node.getPath());
         if (node.getIsDenied()) {
           denied = path;
         } else {
-          found.put(path, new Found(new Node(path, node.getData(), node.getStat()), page.getZxid()));
+          found.put(path, new Node(path, node.getData(), node.getStat()));
         }
         request.setAfter(node.getPath());
       }
@@ -64,6 +67,7 @@ final class Scan extends Pending<Map<String, Scan.Found>> {
 
   private void onFailure(QuorateException error) {
     if (error.kind() == Kind.NO_NODE) {
+      lastZxid = error.zxid().orElse(lastZxid);
       result.complete(Map.of());
     } else {
       giveUp(error);

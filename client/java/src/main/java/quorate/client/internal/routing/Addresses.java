@@ -1,4 +1,4 @@
-package quorate.client;
+package quorate.client.internal.routing;
 
 import io.grpc.Attributes;
 import io.grpc.Deadline;
@@ -18,6 +18,8 @@ import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
 import java.util.regex.Pattern;
+import quorate.client.internal.concurrent.Threads;
+import quorate.client.internal.concurrent.Waits;
 
 /**
  * The addresses of a channel's instances. Host names are resolved in the background, so that a slow one delays only its
@@ -77,7 +79,7 @@ final class Addresses {
       String endpoint = queued.iterator().next();
       queued.remove(endpoint);
       running.add(endpoint);
-      Task.THREADS.execute(() -> {
+      Threads.BLOCKING.execute(() -> {
         var found = resolve(endpoint);
         context.execute(() -> finish(endpoint, found));
       });

@@ -1,4 +1,4 @@
-package quorate.client;
+package quorate.client.internal.routing;
 
 import io.grpc.ConnectivityState;
 import io.grpc.LoadBalancer;
@@ -54,12 +54,12 @@ final class Balancer extends LoadBalancer {
   }
 
   private void connect(Target target, Resolver.Update update) {
-    String obstacle = target.security.obstacle(update.options());
-    if (obstacle == null) {
+    String refusal = target.security.refusal(update.options());
+    if (refusal == null) {
       dialers.computeIfAbsent(target, added -> new Dialer(helper, router, added, update.addresses(), unconnected))
           .update(update.groups().get(target.id));
     } else if (target.state != Target.State.FAILED) {
-      target.failure = Status.UNAUTHENTICATED.withDescription(obstacle);
+      target.failure = Status.UNAUTHENTICATED.withDescription(refusal);
       router.setState(target, Target.State.FAILED);
     }
   }

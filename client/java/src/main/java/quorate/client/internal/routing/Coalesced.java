@@ -1,4 +1,4 @@
-package quorate.client;
+package quorate.client.internal.routing;
 
 import java.util.concurrent.Executor;
 import java.util.concurrent.atomic.AtomicBoolean;

@@ -1,4 +1,4 @@
-package quorate.client;
+package quorate.client.internal.routing;
 
 import io.grpc.ConnectivityStateInfo;
 import io.grpc.EquivalentAddressGroup;

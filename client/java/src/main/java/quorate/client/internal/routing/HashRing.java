@@ -1,4 +1,4 @@
-package quorate.client;
+package quorate.client.internal.routing;
 
 import java.util.ArrayList;
 import java.util.Collections;
@@ -6,6 +6,7 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.function.Predicate;
+import quorate.client.v1.Member;
 
 /**
  * A consistent hash ring: a hash belongs to the first point at or after it. The ring is divided into arcs of equal

@@ -1,4 +1,4 @@
-package quorate.client;
+package quorate.client.internal.routing;
 
 import java.net.Socket;
 import java.security.cert.CertificateException;

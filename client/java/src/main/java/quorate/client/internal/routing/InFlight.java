@@ -1,18 +1,18 @@
-package quorate.client;
+package quorate.client.internal.routing;
 
 import java.util.concurrent.atomic.AtomicBoolean;
 import quorate.client.v1.Balancing;
 
 /** A request that an instance has been picked for. Only its first outcome counts. */
-final class InFlight {
-  enum Outcome {
+public final class InFlight {
+  public enum Outcome {
     SUCCEEDED,
     FAILED,
     /** The request says nothing about the instance's health, for example because the caller cancelled it. */
     NONE
   }
 
-  final Target target;
+  public final Target target;
   private final Router router;
   private final long startedAt = System.nanoTime();
   private final AtomicBoolean isFinished = new AtomicBoolean();
@@ -27,7 +27,7 @@ final class InFlight {
     return System.nanoTime() - startedAt;
   }
 
-  void finish(Outcome outcome) {
+  public void finish(Outcome outcome) {
     if (isFinished.getAndSet(true)) {
       return;
     }

@@ -1,4 +1,4 @@
-package quorate.client;
+package quorate.client.internal.routing;
 
 import io.grpc.ChannelCredentials;
 import io.grpc.InsecureChannelCredentials;
@@ -10,7 +10,7 @@ import io.grpc.netty.shaded.io.netty.util.AsciiString;
 
 /**
  * Chooses TLS or plaintext for each connection of a channel. gRPC has no public API for that, so this class uses the
- * hook behind its xDS credentials. Only {@link CallerOptions#withTls} depends on it.
+ * hook behind its xDS credentials. Only {@code CallerOptions.withTls} depends on it.
  */
 final class InstanceNegotiator implements InternalProtocolNegotiator.ProtocolNegotiator {
   private final InstanceTls tls;

@@ -1,4 +1,4 @@
-package quorate.client;
+package quorate.client.internal.routing;
 
 import io.grpc.Attributes;
 import java.security.cert.CertificateException;
@@ -15,7 +15,7 @@ import quorate.client.v1.RoutingTarget;
  * @param names the names of which its certificate must have one
  * @param serverName the name to send with SNI
  */
-record InstanceSecurity(boolean usesTls, List<String> names, String serverName) {
+public record InstanceSecurity(boolean usesTls, List<String> names, String serverName) {
   static final Attributes.Key<InstanceSecurity> KEY = Attributes.Key.create("quorate-security");
   static final InstanceSecurity PLAINTEXT = new InstanceSecurity(false, List.of(), "");
   static final String DAMAGED = "the service's identity is damaged; set it again with `quorate service policy`";
@@ -24,17 +24,13 @@ record InstanceSecurity(boolean usesTls, List<String> names, String serverName) 
   private static final Integer URI_NAME = 6;
 
   /** Returns the security of each of a table's targets. */
-  static Function<RoutingTarget, InstanceSecurity> of(Routes routes, ServiceName service, CallerOptions options) {
+  static Function<RoutingTarget, InstanceSecurity> of(Routes routes, ServiceName service, CallerSettings options) {
     String host = routes.plan.getServerName().isEmpty() ? service.host() : routes.plan.getServerName();
     if (routes.plan.hasIdentity()) {
       var identified = new InstanceSecurity(true, List.copyOf(routes.plan.getIdentity().getNamesList()), host);
       return target -> identified;
     }
-    // A ring has no protocols, so the caller's options decide, unless a newer member has asked for TLS.
-    if (routes.isRingOnly && !routes.hadTls && options.tls == null) {
-      return target -> PLAINTEXT;
-    }
-    String name = Objects.requireNonNullElse(options.serverName, host);
+    String name = Objects.requireNonNullElse(options.serverName(), host);
     var named = new InstanceSecurity(true, List.of(name), isSpiffeId(name) ? host : name);
     return target -> target.getTls() ? named : PLAINTEXT;
   }
@@ -45,11 +41,11 @@ record InstanceSecurity(boolean usesTls, List<String> names, String serverName) 
   }
 
   /** Returns why a channel with these options must not connect, or null. */
-  String obstacle(CallerOptions options) {
+  String refusal(CallerSettings options) {
     if (isDamaged()) {
       return DAMAGED;
     }
-    boolean lacksTls = usesTls && options.tls == null && options.credentials == null;
+    boolean lacksTls = usesTls && options.tls() == null && options.credentials() == null;
     return lacksTls ? "the instance requires TLS; pass its CA to CallerOptions.withTls" : null;
   }
 

@@ -1,4 +1,4 @@
-package quorate.client;
+package quorate.client.internal.routing;
 
 import com.google.protobuf.ByteString;
 import io.grpc.ChannelCredentials;
@@ -16,9 +16,12 @@ import java.util.List;
 import java.util.function.Consumer;
 import javax.net.ssl.TrustManagerFactory;
 import javax.net.ssl.X509TrustManager;
+import quorate.client.internal.concurrent.Log;
+import quorate.client.internal.transport.ClientCertificate;
+import quorate.client.internal.transport.Pem;
 
 /** A caller's TLS files. It keeps their last usable contents, because files do not match halfway through a renewal. */
-final class InstanceTls {
+public final class InstanceTls {
   /** The CAs, and the caller's certificate or null. */
   record Material(X509TrustManager authorities, ClientCertificate own) {
     ChannelCredentials credentials(List<String> names) {
@@ -32,7 +35,7 @@ final class InstanceTls {
   private List<ByteString> contents;
   private Material material = new Material(null, null);
 
-  InstanceTls(List<Path> files) {
+  public InstanceTls(List<Path> files) {
     this.files = files;
     load(error -> {
       throw new IllegalArgumentException("cannot use the TLS files for instances: " + error, error);
@@ -41,7 +44,7 @@ final class InstanceTls {
 
   /** Returns the same object until a file changes. */
   synchronized Material reload() {
-    load(error -> Task.LOG.log(Level.WARNING, "keeping the previous contents of a TLS file: " + error));
+    load(error -> Log.LOGGER.log(Level.WARNING, "keeping the previous contents of a TLS file: " + error));
     return material;
   }
 

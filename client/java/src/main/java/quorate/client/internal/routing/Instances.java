@@ -1,4 +1,4 @@
-package quorate.client;
+package quorate.client.internal.routing;
 
 import java.util.List;
 import java.util.TreeMap;
@@ -7,6 +7,8 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Consumer;
 import java.util.function.Supplier;
+import quorate.client.internal.transport.Calls;
+import quorate.client.internal.transport.Subscription;
 import quorate.client.v1.DiscoverRequest;
 import quorate.client.v1.GetFeaturesRequest;
 import quorate.client.v1.Instance;
@@ -14,15 +16,15 @@ import quorate.client.v1.RegistryGrpc;
 import quorate.client.v1.WatchServiceRequest;
 
 /** Lists and follows the registered instances of a service. */
-final class Instances {
+public final class Instances {
   private Instances() {}
 
-  static List<Instance> list(Calls calls, ServiceName name) {
+  public static List<Instance> list(Calls calls, ServiceName name) {
     var request = DiscoverRequest.newBuilder().setNamespace(name.namespace()).setService(name.service());
     return calls.idempotent(RegistryGrpc.getDiscoverMethod(), request.build()).getInstancesList();
   }
 
-  static Watch watch(Calls calls, ServiceName name, Consumer<List<Instance>> listener) {
+  public static Subscription watch(Calls calls, ServiceName name, Consumer<List<Instance>> listener) {
     var request = WatchServiceRequest.newBuilder().setNamespace(name.namespace()).setService(name.service());
     var byId = new TreeMap<String, Instance>();
     var reported = new AtomicReference<List<Instance>>();
@@ -30,7 +32,7 @@ final class Instances {
     // Each stream starts with a snapshot, because a rebuilt cluster reuses versions.
     Supplier<CompletableFuture<WatchServiceRequest>> requests =
         () -> afterRestore(calls, reported.get() != null, request.build());
-    return Watch.stream(calls, "the instances of " + name, method, requests, response -> {
+    return Subscription.ofStream(calls, "the instances of " + name, method, requests, response -> {
       if (response.getSnapshot()) {
         byId.clear();
       }
@@ -41,7 +43,7 @@ final class Instances {
       if (!instances.equals(reported.getAndSet(instances))) {
         listener.accept(instances);
       }
-    }).awaitStarted();
+    });
   }
 
   /** Delays a request while a restored cluster may lack instances, because an old copy is then the better one. */
@@ -49,7 +51,7 @@ final class Instances {
     if (!hasCopy) {
       return CompletableFuture.completedFuture(request);
     }
-    return calls.idempotentAsync(RegistryGrpc.getGetFeaturesMethod(), GetFeaturesRequest.getDefaultInstance())
+    return calls.idempotentAsync(RegistryGrpc.getGetFeaturesMethod(), GetFeaturesRequest.getDefaultInstance()).result
         .thenCompose(features -> new CompletableFuture<Q>()
             .completeOnTimeout(request, features.getRestoreGraceMs(), TimeUnit.MILLISECONDS));
   }

@@ -1,9 +1,10 @@
-package quorate.client;
+package quorate.client.internal.routing;
 
 import java.math.BigInteger;
 import java.util.List;
 import java.util.function.Predicate;
 import java.util.stream.IntStream;
+import quorate.client.v1.Member;
 
 /** A Maglev table, whose slots the members claim in turns, each in its own order and as often as its weight allows. */
 final class Maglev implements Placement {

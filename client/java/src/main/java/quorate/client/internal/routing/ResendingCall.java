@@ -1,4 +1,4 @@
-package quorate.client;
+package quorate.client.internal.routing;
 
 import io.grpc.CallOptions;
 import io.grpc.Channel;
@@ -19,14 +19,16 @@ import java.util.Objects;
 import java.util.function.Consumer;
 import java.util.function.Predicate;
 import java.util.stream.StreamSupport;
+import quorate.client.internal.concurrent.Threads;
+import quorate.client.internal.concurrent.Waits;
 
 /**
  * A call that is sent again while instances reject it for lack of its shard or, if it is idempotent, after a failure.
  * gRPC itself repeats calls that never reached a handler. Its other retries go by the status code alone, and so cannot
  * tell a rejection from a call that may have had an effect.
  */
-final class ResendingCall<Q, R> extends ForwardingClientCall<Q, R> {
-  static final Metadata.Key<String> SHARD = Metadata.Key.of("quorate-shard", Metadata.ASCII_STRING_MARSHALLER);
+public final class ResendingCall<Q, R> extends ForwardingClientCall<Q, R> {
+  public static final Metadata.Key<String> SHARD = Metadata.Key.of("quorate-shard", Metadata.ASCII_STRING_MARSHALLER);
   private static final Metadata.Key<String> HEADER = Metadata.Key.of("quorate-key", Metadata.ASCII_STRING_MARSHALLER);
   private static final Metadata.Key<String> TOKEN =
       Metadata.Key.of("quorate-rejection", Metadata.ASCII_STRING_MARSHALLER);
@@ -68,7 +70,7 @@ final class ResendingCall<Q, R> extends ForwardingClientCall<Q, R> {
     };
   }
 
-  static ClientInterceptor withKey(String key) {
+  public static ClientInterceptor withKey(String key) {
     return new ClientInterceptor() {
       @Override
       public <Q, R> ClientCall<Q, R> interceptCall(MethodDescriptor<Q, R> method, CallOptions options, Channel next) {
@@ -219,7 +221,7 @@ final class ResendingCall<Q, R> extends ForwardingClientCall<Q, R> {
         disown(trailers);
         super.onClose(routed.close(status), trailers);
       } else {
-        Waits.schedule(delay, () -> Task.THREADS.execute(context.wrap(ResendingCall.this::resend)));
+        Waits.schedule(delay, () -> Threads.BLOCKING.execute(context.wrap(ResendingCall.this::resend)));
       }
     }
   }

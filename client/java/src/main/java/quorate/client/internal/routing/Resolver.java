@@ -1,4 +1,4 @@
-package quorate.client;
+package quorate.client.internal.routing;
 
 import io.grpc.Attributes;
 import io.grpc.ChannelCredentials;
@@ -22,11 +22,14 @@ import java.util.Set;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Function;
+import quorate.client.QuorateException;
 import quorate.client.QuorateException.Kind;
+import quorate.client.internal.concurrent.Threads;
+import quorate.client.internal.concurrent.Waits;
 import quorate.client.v1.RoutingTarget;
 
 /** Resolves {@code quorate:///SERVICE}, and passes the service's {@link Routes} to the {@link Balancer}. */
-final class Resolver extends NameResolver {
+public final class Resolver extends NameResolver {
   static final Attributes.Key<Update> UPDATE = Attributes.Key.create("quorate-routes");
   private static final String PREFIX = "quorate:///";
 
@@ -35,12 +38,12 @@ final class Resolver extends NameResolver {
   }
 
   /** What the balancer needs. {@code groups} has the addresses that are known, by instance id. */
-  record Update(Routes routes, CallerOptions options, Function<RoutingTarget, InstanceSecurity> securities,
+  record Update(Routes routes, CallerSettings options, Function<RoutingTarget, InstanceSecurity> securities,
       Map<String, EquivalentAddressGroup> groups, Addresses addresses) {}
 
   private final RouteFeeds feeds;
   private final ServiceName name;
-  private final CallerOptions options;
+  private final CallerSettings options;
   private final IdentityFilter filter;
   /** The channel's last table, or null. gRPC replaces the resolver of a channel that goes idle. */
   private final AtomicReference<Routes> lastRoutes;
@@ -53,7 +56,7 @@ final class Resolver extends NameResolver {
   private boolean hasPublished;
   private boolean isRefreshOverdue;
 
-  private Resolver(RouteFeeds feeds, ServiceName name, CallerOptions options, IdentityFilter filter,
+  private Resolver(RouteFeeds feeds, ServiceName name, CallerSettings options, IdentityFilter filter,
       AtomicReference<Routes> lastRoutes, Args args) {
     this.feeds = feeds;
     this.name = name;
@@ -67,17 +70,18 @@ final class Resolver extends NameResolver {
 
   // The replacement for nameResolverFactory, setNameResolverArg, is missing from gRPC 1.68.
   @SuppressWarnings("deprecation")
-  static ManagedChannelBuilder<?> channelBuilder(Quorate client, String target, CallerOptions options) {
+  public static ManagedChannelBuilder<?> channelBuilder(
+      RouteFeeds feeds, String namespace, String target, CallerSettings options) {
     if (!target.matches(PREFIX + "([a-z0-9-]+/)?[a-z0-9-]+")) {
       throw new IllegalArgumentException("the target \"" + target + "\" is not quorate:///[NAMESPACE/]SERVICE");
     }
-    ServiceName name = client.serviceName(target.substring(PREFIX.length()));
-    var filter = new IdentityFilter(client.feeds, name);
+    ServiceName name = ServiceName.parse(target.substring(PREFIX.length()), namespace);
+    var filter = new IdentityFilter(feeds, name);
     var lastRoutes = new AtomicReference<Routes>();
     var factory = new Factory() {
       @Override
       public NameResolver newNameResolver(URI uri, Args args) {
-        return new Resolver(client.feeds, name, options, filter, lastRoutes, args);
+        return new Resolver(feeds, name, options, filter, lastRoutes, args);
       }
 
       @Override
@@ -85,16 +89,16 @@ final class Resolver extends NameResolver {
         return "quorate";
       }
     };
-    ChannelCredentials credentials = options.tls != null
-        ? InstanceNegotiator.credentials(options.tls)
-        : Objects.requireNonNullElseGet(options.credentials, InsecureChannelCredentials::create);
+    ChannelCredentials credentials = options.tls() != null
+        ? InstanceNegotiator.credentials(options.tls())
+        : Objects.requireNonNullElseGet(options.credentials(), InsecureChannelCredentials::create);
     ManagedChannelBuilder<?> builder = Grpc.newChannelBuilder(target, credentials)
         .nameResolverFactory(factory)
         .defaultLoadBalancingPolicy(Balancer.NAME)
-        .intercept(ResendingCall.interceptor(options.isIdempotent))
+        .intercept(ResendingCall.interceptor(options.isIdempotent()))
         // An idle channel stops following the service, and so meets an outage with an old table. 30 days mean never.
         .idleTimeout(30, TimeUnit.DAYS);
-    return options.credentials == null ? builder : builder.addTransportFilter(filter);
+    return options.credentials() == null ? builder : builder.addTransportFilter(filter);
   }
 
   @Override
@@ -105,10 +109,11 @@ final class Resolver extends NameResolver {
   @Override
   public void start(Listener2 listener) {
     this.listener = listener;
-    feed = feeds.subscribe(name, options.zone, onChange);
+    feed = feeds.subscribe(name, options.zone(), onChange);
     onChange.run();
     if (lastRoutes.get() != null) {
-      Waits.schedule(feeds.refreshTimeout(), () -> Task.THREADS.execute(() -> context.execute(this::onRefreshOverdue)));
+      Runnable overdue = () -> context.execute(this::onRefreshOverdue);
+      Waits.schedule(feeds.refreshTimeout(), () -> Threads.BLOCKING.execute(overdue));
     }
   }
 
@@ -160,7 +165,7 @@ final class Resolver extends NameResolver {
       InstanceSecurity security = securities.apply(instance);
       var group = addresses.of(instance.getEndpoint(), attributes.computeIfAbsent(security, this::attributes));
       groups.put(instance.getId(), group);
-      if (group != null && Routes.isOnOwnRing(instance) && security.obstacle(options) == null) {
+      if (group != null && Routes.isOnOwnRing(instance) && security.refusal(options) == null) {
         members.add(group);
       }
     }
@@ -187,7 +192,7 @@ final class Resolver extends NameResolver {
 
   private Attributes attributes(InstanceSecurity security) {
     var attributes = Attributes.newBuilder().set(InstanceSecurity.KEY, security);
-    if (options.tls != null && security.usesTls()) {
+    if (options.tls() != null && security.usesTls()) {
       attributes.set(EquivalentAddressGroup.ATTR_AUTHORITY_OVERRIDE, security.serverName());
     }
     return attributes.build();

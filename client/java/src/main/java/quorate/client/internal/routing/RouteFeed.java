@@ -1,4 +1,4 @@
-package quorate.client;
+package quorate.client.internal.routing;
 
 import com.google.protobuf.Descriptors.EnumValueDescriptor;
 import com.google.protobuf.Message;
@@ -9,19 +9,22 @@ import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CopyOnWriteArrayList;
-import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Consumer;
 import java.util.function.Supplier;
+import quorate.client.QuorateException;
 import quorate.client.QuorateException.Kind;
-import quorate.client.v1.RingGrpc;
+import quorate.client.internal.concurrent.Threads;
+import quorate.client.internal.concurrent.Waits;
+import quorate.client.internal.transport.Calls;
+import quorate.client.internal.transport.Retries;
+import quorate.client.internal.transport.Subscription;
 import quorate.client.v1.RoutingGrpc;
 import quorate.client.v1.ShardsGrpc;
-import quorate.client.v1.WatchRingRequest;
 import quorate.client.v1.WatchRoutingRequest;
 import quorate.client.v1.WatchShardsRequest;
 
 /** Keeps the {@link Routes} of one service current, and keeps the last ones during an outage. */
-final class RouteFeed {
+public final class RouteFeed {
   record Key(ServiceName name, String zone) {}
 
   final Key key;
@@ -29,7 +32,7 @@ final class RouteFeed {
   private final Calls calls;
   private final Consumer<String> warnOnce;
   private final Context.CancellableContext context = Context.ROOT.withCancellation();
-  private final List<Watch> watches = new CopyOnWriteArrayList<>();
+  private final List<Subscription> watches = new CopyOnWriteArrayList<>();
   /** The outcome of the current attempt to get the first copy. */
   private volatile CompletableFuture<Void> loading = new CompletableFuture<>();
   private volatile boolean isLoaded;
@@ -41,7 +44,7 @@ final class RouteFeed {
     this.calls = calls;
     this.key = key;
     this.warnOnce = warnOnce;
-    Task.THREADS.execute(context.wrap(this::run));
+    Threads.BLOCKING.execute(context.wrap(this::run));
   }
 
   /** Returns the copy, once both the table and the shard holders have arrived. */
@@ -59,8 +62,8 @@ final class RouteFeed {
   }
 
   /** Returns why the copy is not current. */
-  Optional<QuorateException> fault() {
-    return failure().or(() -> watches.stream().flatMap(watch -> watch.fault().stream()).findFirst());
+  public Optional<QuorateException> fault() {
+    return failure().or(() -> watches.stream().flatMap(watch -> watch.task.fault().stream()).findFirst());
   }
 
   void close() {
@@ -72,7 +75,7 @@ final class RouteFeed {
     while (fault == null || fault.kind() != Kind.CANCELLED) {
       try {
         if (fault != null) {
-          Waits.backOff(failures);
+          Retries.pause(failures);
         }
         follow();
         failures = 0;
@@ -84,7 +87,7 @@ final class RouteFeed {
     }
   }
 
-  /** Follows the service until the streams must be opened again, because the member's release may have changed. */
+  /** Follows the service until one of its streams ends for good. */
   private void follow() {
     var ended = new CompletableFuture<Void>();
     try {
@@ -101,7 +104,7 @@ final class RouteFeed {
       Waits.await(Waits.never(), ended);
     } finally {
       ended.complete(null);
-      watches.forEach(Watch::close);
+      watches.forEach(Subscription::close);
       watches.clear();
     }
   }
@@ -111,37 +114,12 @@ final class RouteFeed {
     request.setNamespace(key.name().namespace()).setService(key.name().service());
     Supplier<CompletableFuture<WatchRoutingRequest>> requests =
         () -> CompletableFuture.completedFuture((isLoaded ? request.setKnownVersion(version) : request).build());
-    try {
-      watch(RoutingGrpc.getWatchMethod(), requests, ended, response -> {
-        routes = routes.withRouting(response);
-        version = response.getVersion();
-        if (hasUnknownSettings(response.getPlan())) {
-          warnOnce.accept("the policy of " + key.name() + " has settings that this library ignores; upgrade it");
-        }
-      });
-    } catch (QuorateException error) {
-      if (error.kind() != Kind.UNIMPLEMENTED) {
-        throw error;
-      }
-      warnOnce.accept("the member is older than 0.8.0, so calls follow only a service's ring, and not its policy");
-      watchRing(ended);
-    }
-  }
-
-  private void watchRing(CompletableFuture<Void> ended) {
-    var request = WatchRingRequest.newBuilder().setNamespace(key.name().namespace()).setService(key.name().service());
-    var hasResponded = new AtomicBoolean();
-    Supplier<CompletableFuture<WatchRingRequest>> requests = () -> {
-      // The stream was interrupted, and the next member may serve the whole table.
-      if (hasResponded.get()) {
-        ended.complete(null);
-      }
-      return afterRestore(request.build());
-    };
-    watch(RingGrpc.getWatchRingMethod(), requests, ended, response -> {
-      hasResponded.set(true);
-      routes = routes.withRing(response);
+    watch(RoutingGrpc.getWatchMethod(), requests, ended, response -> {
+      routes = routes.withRouting(response);
       version = response.getVersion();
+      if (hasUnknownSettings(response.getPlan())) {
+        warnOnce.accept("the policy of " + key.name() + " has settings that this library ignores; upgrade it");
+      }
     });
   }
 
@@ -149,7 +127,7 @@ final class RouteFeed {
   private <Q, R> void watch(MethodDescriptor<Q, R> method, Supplier<CompletableFuture<Q>> requests,
       CompletableFuture<Void> ended, Consumer<R> apply) {
     var applied = new CompletableFuture<Void>();
-    var watch = Watch.stream(calls, "the service " + key.name(), method, requests, response -> {
+    var watch = Subscription.ofStream(calls, "the service " + key.name(), method, requests, response -> {
       synchronized (this) {
         // A late response must not change the table to which the next stream's changes apply.
         if (ended.isDone()) {
@@ -160,9 +138,9 @@ final class RouteFeed {
       }
       applied.complete(null);
       listeners.forEach(Runnable::run);
-    }).awaitStarted();
+    });
     watches.add(watch);
-    watch.ended().whenComplete((result, error) -> {
+    watch.task.ended.future().whenComplete((result, error) -> {
       applied.completeExceptionally(new QuorateException(Kind.UNAVAILABLE, "the stream has ended", error));
       ended.complete(null);
     });

@@ -1,4 +1,4 @@
-package quorate.client;
+package quorate.client.internal.routing;
 
 import io.grpc.CallOptions;
 import io.grpc.ClientStreamTracer;
@@ -13,7 +13,8 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 import java.util.function.Consumer;
 import java.util.function.Predicate;
-import quorate.client.InFlight.Outcome;
+import quorate.client.internal.concurrent.Threads;
+import quorate.client.internal.routing.InFlight.Outcome;
 import quorate.client.v1.Policy;
 
 /**
@@ -123,7 +124,7 @@ final class RoutedCall implements Selection.Request {
   /** Returns whether a rejection can be for this call's key. A handler may have passed on that of another call. */
   synchronized boolean isOwnShard(String shard) {
     int count = router == null ? 0 : router.selection().routes.shardCount();
-    return count == 0 || shard.equals(Integer.toString(Shard.of(key, count)));
+    return count == 0 || shard.equals(Integer.toString(Xxh64.shardOf(key, count)));
   }
 
   /** Takes a retry from the budget, if an instance has failed the call since the last one. */
@@ -192,7 +193,7 @@ final class RoutedCall implements Selection.Request {
       if (hasExpired) {
         String reason = "no response within the service policy's timeout of " + millis + " ms";
         timeout = Status.DEADLINE_EXCEEDED.withDescription(reason);
-        Task.THREADS.execute(() -> cancel.accept(reason));
+        Threads.BLOCKING.execute(() -> cancel.accept(reason));
       }
     });
   }

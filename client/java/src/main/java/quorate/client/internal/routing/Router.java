@@ -1,4 +1,4 @@
-package quorate.client;
+package quorate.client.internal.routing;
 
 import java.time.Duration;
 import java.util.HashMap;
@@ -9,6 +9,8 @@ import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.function.Function;
+import quorate.client.internal.concurrent.Threads;
+import quorate.client.internal.concurrent.Waits;
 import quorate.client.v1.OutlierEjection;
 import quorate.client.v1.Policy;
 import quorate.client.v1.RoutingTarget;
@@ -125,7 +127,7 @@ final class Router {
   private void scheduleTick() {
     if (!isTicking && !recovering.isEmpty()) {
       isTicking = true;
-      Waits.schedule(TICK, () -> Task.THREADS.execute(this::tick));
+      Waits.schedule(TICK, () -> Threads.BLOCKING.execute(this::tick));
     }
   }
 

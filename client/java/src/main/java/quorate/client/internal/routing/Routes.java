@@ -1,4 +1,4 @@
-package quorate.client;
+package quorate.client.internal.routing;
 
 import java.util.ArrayList;
 import java.util.Arrays;
@@ -12,40 +12,26 @@ import java.util.Set;
 import java.util.SortedMap;
 import java.util.TreeMap;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.stream.Collectors;
+import quorate.client.Owner;
 import quorate.client.v1.Balancing;
-import quorate.client.v1.GetRingResponse;
-import quorate.client.v1.OutlierEjection;
 import quorate.client.v1.Policy;
 import quorate.client.v1.RingPoints;
 import quorate.client.v1.RoutingPlan;
 import quorate.client.v1.RoutingPool;
-import quorate.client.v1.RoutingRule;
 import quorate.client.v1.RoutingTarget;
-import quorate.client.v1.RoutingTier;
 import quorate.client.v1.WatchRoutingResponse;
 import quorate.client.v1.WatchShardsResponse;
 
 /** An immutable copy of a service's routing table and shard holders, as a member has decided them. */
-final class Routes {
-  static final Routes EMPTY =
-      new Routes(new TreeMap<>(), RoutingPlan.getDefaultInstance(), new Owner[0], false, false, Map.of());
+public final class Routes {
+  static final Routes EMPTY = new Routes(new TreeMap<>(), RoutingPlan.getDefaultInstance(), new Owner[0], Map.of());
 
-  /** The one group and the plan that stand for a bare ring: round robin, without ejection. */
-  private static final long RING_GROUP = 1;
-  private static final RoutingPlan RING_PLAN = RoutingPlan.newBuilder()
-      .addRules(RoutingRule.newBuilder()
-          .addTiers(RoutingTier.newBuilder().addGroups(RING_GROUP).addPools(RoutingPool.newBuilder().setWeight(1))))
-      .setPolicy(Policy.newBuilder().setOutlier(OutlierEjection.getDefaultInstance()))
-      .build();
   private static final Ring OWN_RING = new Ring(0, false);
 
   private record Ring(long number, boolean isMaglev) {}
 
   final RoutingPlan plan;
-  /** Whether the table was made from the ring alone, because the member is older than 0.8.0. */
-  final boolean isRingOnly;
-  /** Whether the last full table had an instance with TLS. */
-  final boolean hadTls;
   private final SortedMap<String, RoutingTarget> targets;
   /** Each shard's holder, or null. Empty unless the service is sharded. */
   private final Owner[] holders;
@@ -54,13 +40,11 @@ final class Routes {
   private final Map<Ring, Placement> earlier;
   private List<RoutingTarget> callable;
 
-  private Routes(SortedMap<String, RoutingTarget> targets, RoutingPlan plan, Owner[] holders, boolean isRingOnly,
-      boolean hadTls, Map<Ring, Placement> earlier) {
+  private Routes(
+      SortedMap<String, RoutingTarget> targets, RoutingPlan plan, Owner[] holders, Map<Ring, Placement> earlier) {
     this.targets = targets;
     this.plan = plan;
     this.holders = holders;
-    this.isRingOnly = isRingOnly;
-    this.hadTls = hadTls;
     this.earlier = earlier;
   }
 
@@ -68,22 +52,7 @@ final class Routes {
     SortedMap<String, RoutingTarget> updated = response.getSnapshot() ? new TreeMap<>() : new TreeMap<>(targets);
     response.getRemovedList().forEach(updated::remove);
     response.getPutList().forEach(target -> updated.put(target.getId(), target));
-    boolean hasTls = updated.values().stream().anyMatch(RoutingTarget::getTls);
-    return new Routes(updated, response.hasPlan() ? response.getPlan() : plan, holders, false, hasTls, reusable());
-  }
-
-  Routes withRing(GetRingResponse response) {
-    var updated = new TreeMap<String, RoutingTarget>();
-    for (var member : response.getMembersList()) {
-      var target = guess(member.getInstanceId(), member.getEndpoint())
-          .setGroup(RING_GROUP)
-          .setHashKey(member.getHashKey())
-          .addRings(RingPoints.newBuilder().setPoints(member.getPoints()));
-      updated.put(target.getId(), target.build());
-    }
-    // Failing over to an older member must not switch off the verification of instances.
-    var kept = plan.toBuilder().clearRules().clearPolicy().clearEnforcesOwnership();
-    return new Routes(updated, kept.mergeFrom(RING_PLAN).build(), holders, true, hadTls, reusable());
+    return new Routes(updated, response.hasPlan() ? response.getPlan() : plan, holders, reusable());
   }
 
   Routes withShards(WatchShardsResponse response) {
@@ -92,7 +61,7 @@ final class Routes {
       Owner holder = route.getInstanceId().isEmpty() ? null : new Owner(route.getInstanceId(), route.getEndpoint());
       route.getShardsList().forEach(shard -> updated[shard] = holder);
     }
-    return new Routes(targets, plan, updated, isRingOnly, hadTls, reusable());
+    return new Routes(targets, plan, updated, reusable());
   }
 
   Policy policy() {
@@ -110,16 +79,16 @@ final class Routes {
   }
 
   /** Returns the holder of the key's shard or, without shards, its owner on the service's own ring. */
-  Optional<Owner> owner(String key) {
+  public Optional<Owner> owner(String key) {
     if (holders.length > 0) {
-      return Optional.ofNullable(holders[Shard.of(key, holders.length)]);
+      return Optional.ofNullable(holders[Xxh64.shardOf(key, holders.length)]);
     }
     String owner = placement(OWN_RING).find(Xxh64.hash(key), id -> true);
     return Optional.ofNullable(owner).map(id -> new Owner(id, targets.get(id).getEndpoint()));
   }
 
   /** Returns the members of the service's own ring. */
-  List<Owner> members() {
+  public List<Owner> members() {
     var members = targets.values().stream().filter(Routes::isOnOwnRing);
     return members.map(target -> new Owner(target.getId(), target.getEndpoint())).toList();
   }
@@ -127,18 +96,10 @@ final class Routes {
   /** Returns the targets that can get a request. A draining instance is in no tier, but may hold shards. */
   synchronized List<RoutingTarget> callable() {
     if (callable == null) {
-      var holding = new HashMap<String, String>();
-      Arrays.stream(holders).filter(Objects::nonNull).forEach(holder -> holding.put(holder.id(), holder.endpoint()));
-      callable = new ArrayList<>();
-      for (var target : targets.values()) {
-        if (holding.remove(target.getId()) != null || target.getGroup() != 0 || target.getRingsCount() > 0) {
-          callable.add(target);
-        }
-      }
-      // A full table lacks a holder only until its next update.
-      if (isRingOnly) {
-        holding.forEach((id, endpoint) -> callable.add(guess(id, endpoint).build()));
-      }
+      var holding = Arrays.stream(holders).filter(Objects::nonNull).map(Owner::id).collect(Collectors.toSet());
+      callable = targets.values().stream()
+          .filter(target -> holding.contains(target.getId()) || target.getGroup() != 0 || target.getRingsCount() > 0)
+          .toList();
     }
     return callable;
   }
@@ -183,15 +144,6 @@ final class Routes {
 
   private Ring ringOf(RoutingPool pool) {
     return new Ring(pool.getRing(), policy().getBalancing() == Balancing.BALANCING_MAGLEV);
-  }
-
-  /** Describes an instance without knowing its protocol. It uses TLS unless a newer member has indicated otherwise. */
-  private RoutingTarget.Builder guess(String id, String endpoint) {
-    RoutingTarget known = targets.get(id);
-    boolean usesTls = known != null
-        ? known.getTls()
-        : targets.isEmpty() || targets.values().stream().anyMatch(RoutingTarget::getTls);
-    return RoutingTarget.newBuilder().setId(id).setEndpoint(endpoint).setWeight(1).setTls(usesTls);
   }
 
   private static RingPoints pointsOn(Ring ring, RoutingTarget target) {

@@ -1,13 +1,13 @@
-package quorate.client;
+package quorate.client.internal.routing;
 
 /** A service's namespace and its name in it. */
-record ServiceName(String namespace, String service) {
-  ServiceName {
+public record ServiceName(String namespace, String service) {
+  public ServiceName {
     namespace = namespace.isEmpty() ? "default" : namespace;
   }
 
   /** Parses {@code NAMESPACE/SERVICE} or {@code SERVICE}. The cluster validates both parts. */
-  static ServiceName parse(String name, String defaultNamespace) {
+  public static ServiceName parse(String name, String defaultNamespace) {
     int slash = name.indexOf('/');
     return new ServiceName(slash < 0 ? defaultNamespace : name.substring(0, slash), name.substring(slash + 1));
   }
@@ -17,7 +17,7 @@ record ServiceName(String namespace, String service) {
     return service + "." + namespace;
   }
 
-  String shardPath(int shard) {
+  public String shardPath(int shard) {
     return "/quorate/registry/" + this + "/shards/" + shard;
   }
 

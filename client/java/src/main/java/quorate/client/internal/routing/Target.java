@@ -1,11 +1,11 @@
-package quorate.client;
+package quorate.client.internal.routing;
 
 import io.grpc.Status;
 import java.util.concurrent.atomic.AtomicInteger;
 import quorate.client.v1.RoutingTarget;
 
 /** What one caller knows about an instance that a member cannot: its connection, its requests and their outcomes. */
-final class Target {
+public final class Target {
   /** The time constant of the average latency. */
   private static final double DECAY_NANOS = 10e9;
 
@@ -18,9 +18,9 @@ final class Target {
     FAILED
   }
 
-  final String id;
-  final String endpoint;
-  final InstanceSecurity security;
+  public final String id;
+  public final String endpoint;
+  public final InstanceSecurity security;
   final AtomicInteger inFlight = new AtomicInteger();
   /** The numbers of consecutive failures, and of consecutive timeouts. */
   final AtomicInteger failures = new AtomicInteger();

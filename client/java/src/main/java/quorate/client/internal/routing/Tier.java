@@ -1,4 +1,4 @@
-package quorate.client;
+package quorate.client.internal.routing;
 
 import java.util.List;
 import java.util.concurrent.atomic.AtomicLong;

@@ -1,11 +1,11 @@
-package quorate.client;
+package quorate.client.internal.routing;
 
 import java.nio.ByteBuffer;
 import java.nio.ByteOrder;
 import java.nio.charset.StandardCharsets;
 
 /** The XXH64 hash, which places keys in all of Quorate's clients. */
-final class Xxh64 {
+public final class Xxh64 {
   private static final long PRIME_1 = 0x9E3779B185EBCA87L;
   private static final long PRIME_2 = 0xC2B2AE3D27D4EB4FL;
   private static final long PRIME_3 = 0x165667B19E3779F9L;
@@ -13,6 +13,10 @@ final class Xxh64 {
   private static final long PRIME_5 = 0x27D4EB2F165667C5L;
 
   private Xxh64() {}
+
+  public static int shardOf(String key, int count) {
+    return (int) Long.remainderUnsigned(hash(key), count);
+  }
 
   static long hash(String text) {
     return hash(text, 0);

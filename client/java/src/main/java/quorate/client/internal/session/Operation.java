@@ -1,39 +1,26 @@
-package quorate.client;
+package quorate.client.internal.session;
 
+import quorate.client.QuorateException;
+import quorate.client.QuorateException.Kind;
+import quorate.client.internal.transport.Pending;
 import quorate.client.v1.Reply;
 import quorate.client.v1.Request;
 
-/** A request for the session. */
-final class Operation extends Pending<Reply> {
-  /** Who has made a request, which decides how long it lives. */
-  enum Origin {
-    /** The application. The request is retried until its deadline, and does not need a session. */
-    CALLER,
-    /** A lock or an ephemeral node. The request waits for a session, and any rejection is its result. */
-    HOLDER,
-    /** The same, for the deletion of the node, which overtakes all queued requests. */
-    RELEASE,
-    /** The {@link WatchTable}, which gives the request up when its stream ends. */
-    WATCH
-  }
-
+/** A read or a write for the session. Times are those of {@link SessionState}. */
+public final class Operation extends Pending<Reply> {
   /** No member accepts more. A much larger request would end the stream, and so disturb all others. */
-  static final int BYTES_MAX = 64 << 20;
+  public static final int BYTES_MAX = 64 << 20;
 
-  final Origin origin;
-  final Request request;
+  public final Request request;
   final boolean isWrite;
-  /** Whether the caller can send a write before this read has returned, which should then not overtake it. */
-  boolean keepsOrder;
-  /** The write number or the xid while the request is in flight, and otherwise 0. */
+  /** The write number or the xid, while the request is in flight. */
   long number;
-  long deadlineNanos;
-  long retryNanos;
-  /** The call that has taken the request over, if the client has no session. */
-  Pending<?> substitute;
+  /** A request is retried until its deadline. Without one, any rejection is its result. */
+  long deadline = SessionState.NEVER;
+  long sentAt;
+  long retryAt;
 
-  Operation(Origin origin, Request.Builder request) {
-    this.origin = origin;
+  public Operation(Request.Builder request) {
     this.request = request.build();
     isWrite = switch (request.getOperationCase()) {
       case CREATE, DELETE, DELETE_RECURSIVE, SET_DATA, SET_ACL, MULTI -> true;
@@ -41,12 +28,7 @@ final class Operation extends Pending<Reply> {
     };
   }
 
-  @Override
-  void giveUp(QuorateException reason) {
-    if (substitute != null) {
-      substitute.giveUp(reason);
-    } else {
-      super.giveUp(reason);
-    }
+  static QuorateException tooLarge() {
+    return new QuorateException(Kind.TOO_LARGE, "the request exceeds " + BYTES_MAX + " bytes");
   }
 }

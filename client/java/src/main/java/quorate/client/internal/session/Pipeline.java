@@ -1,24 +1,25 @@
-package quorate.client;
+package quorate.client.internal.session;
 
-import java.util.ArrayDeque;
-import java.util.ArrayList;
-import java.util.Collections;
-import java.util.Deque;
+import java.util.Comparator;
 import java.util.LinkedHashMap;
+import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.PriorityQueue;
 import java.util.Queue;
 import java.util.Random;
+import java.util.Set;
 import java.util.function.Consumer;
 import java.util.function.Predicate;
-import java.util.stream.Stream;
-import quorate.client.Operation.Origin;
+import quorate.client.QuorateException;
+import quorate.client.internal.transport.Errors;
+import quorate.client.internal.transport.Retries;
 import quorate.client.v1.ClientFrame;
 import quorate.client.v1.Reply;
+import quorate.client.v1.Request;
 
 /**
- * Numbers a session's requests, matches their replies, and decides what to send again. It has no I/O and no clock.
+ * Numbers a session's reads and writes, matches their replies, and decides what to send again.
  *
  * <ul>
  *   <li>A write that was sent keeps its number until its outcome is known, even if its caller gives up.
@@ -27,14 +28,15 @@ import quorate.client.v1.Reply;
  * </ul>
  */
 final class Pipeline {
-  private static final int WINDOW_REQUESTS = 1024;
-  private static final int WINDOW_BYTES = 2 << 20;
+  static final int WINDOW_REQUESTS = 1024;
+  static final int WINDOW_BYTES = 4 << 20;
 
   private final Random random;
   private final Consumer<QuorateException> onRetry;
-  private final Deque<Operation> queued = new ArrayDeque<>();
-  private final Deque<Operation> releases = new ArrayDeque<>();
-  private final Queue<Operation> delayed = new PriorityQueue<>((a, b) -> Long.signum(a.retryNanos - b.retryNanos));
+  private final Set<Operation> queued = new LinkedHashSet<>();
+  private final Queue<Operation> delayed = new PriorityQueue<>(Comparator.comparingLong(each -> each.retryAt));
+  /** The unfinished requests that have deadlines. All have the same timeout, so the first is due first. */
+  private final Set<Operation> timed = new LinkedHashSet<>();
   /** The requests in the order in which they were sent: writes by their number, and reads by their negated xid. */
   private final Map<Long, Operation> inFlight = new LinkedHashMap<>();
   private long bytesInFlight;
@@ -48,7 +50,18 @@ final class Pipeline {
   }
 
   void add(Operation operation) {
-    queueOf(operation).add(operation);
+    queued.add(operation);
+    if (operation.deadline != SessionState.NEVER) {
+      timed.add(operation);
+    }
+    operation.result.whenComplete((reply, error) -> {
+      queued.remove(operation);
+      timed.remove(operation);
+    });
+  }
+
+  long nextXid() {
+    return ++lastXid;
   }
 
   /** Returns the number up to which all writes have their replies. */
@@ -56,39 +69,30 @@ final class Pipeline {
     return acknowledged;
   }
 
-  boolean hasWritesInFlight() {
-    return lastWrite > acknowledged;
+  /** Returns when the oldest request in flight was sent. */
+  long waitingSince() {
+    return inFlight.isEmpty() ? SessionState.NEVER : inFlight.values().iterator().next().sentAt;
+  }
+
+  /** Returns when {@link #advance} has work. */
+  long nextDeadline() {
+    return Math.min(firstTimeout(), delayed.isEmpty() ? SessionState.NEVER : delayed.peek().retryAt);
   }
 
   /** Moves as many requests into {@code frame} as the window allows. */
-  void fill(ClientFrame.Builder frame, boolean onlyReleases) {
-    frame.setAcknowledged(acknowledged);
-    while (!releases.isEmpty() && inFlight.size() < 2 * WINDOW_REQUESTS) {
-      send(releases.remove(), frame);
+  void fill(ClientFrame.Builder frame, boolean isReadOnly, long now) {
+    // A read-only stream has not fenced its predecessor, whose writes could take effect after the read.
+    if (isReadOnly && lastWrite > acknowledged) {
+      return;
     }
-    // A listing waits for the writes before it, and holds up those after it. With reads last, writes share one commit.
-    var reads = new ArrayList<Operation>();
-    while (!onlyReleases && !queued.isEmpty() && hasRoomBeside(reads.size())) {
-      Operation operation = queued.remove();
-      if (operation.isWrite || operation.keepsOrder) {
-        send(operation, frame);
-      } else {
-        reads.add(operation);
-      }
-    }
-    reads.forEach(read -> send(read, frame));
-  }
-
-  /** Removes and returns the next request that needs no session, or null. */
-  Operation takeSessionless() {
-    for (var operations = queued.iterator(); operations.hasNext(); ) {
+    var operations = queued.iterator();
+    while (operations.hasNext() && inFlight.size() < WINDOW_REQUESTS && bytesInFlight < WINDOW_BYTES) {
       Operation operation = operations.next();
-      if (operation.origin != Origin.HOLDER && !operation.result.isDone()) {
+      if (!isReadOnly || !operation.isWrite) {
         operations.remove();
-        return operation;
+        frame.addRequests(send(operation, now));
       }
     }
-    return null;
   }
 
   void onReply(Reply reply, long now) {
@@ -102,16 +106,21 @@ final class Pipeline {
       operation.result.complete(reply);
       return;
     }
-    var error = QuorateException.from(reply.getError(), reply.getZxid());
-    boolean mayRepeat = operation.origin == Origin.CALLER && !(operation.isWrite && error.isAmbiguous());
+    var error = Errors.from(reply.getError(), reply.getZxid());
+    boolean mayRepeat = operation.deadline != SessionState.NEVER && !(operation.isWrite && Errors.isAmbiguous(error));
     if (!mayRepeat || Retries.isFinal(error, Retries.Phase.CALLING)) {
       operation.result.completeExceptionally(error);
       return;
     }
     onRetry.accept(error);
     operation.hinder(error);
-    operation.retryNanos = now + Retries.backOff(operation.failures++, random).toNanos();
+    operation.retryAt = now + Retries.backOff(operation.failures++, random).toNanos();
     delayed.add(operation);
+  }
+
+  /** Takes back the reads of a stream that has ended. The next stream decides about its writes. */
+  void onDetached() {
+    requeue(operation -> !operation.isWrite);
   }
 
   /**
@@ -119,18 +128,12 @@ final class Pipeline {
    * effect, because resuming fences the old stream, so they count as unsent.
    */
   void onResumed(long lastApplied) {
-    requeue(operation -> !operation.isWrite || operation.number > lastApplied);
+    requeue(operation -> operation.number > lastApplied);
     lastWrite = lastApplied;
-  }
-
-  /** Takes back the reads of a stream that has ended, for a client that cannot resume its session. */
-  void recallReads() {
-    requeue(operation -> !operation.isWrite);
   }
 
   /** Fails the writes in flight, whose replies have ended with the session. All else waits for the next session. */
   void onExpired(QuorateException reason) {
-    recallReads();
     var unknown = List.copyOf(inFlight.values());
     inFlight.clear();
     bytesInFlight = 0;
@@ -139,70 +142,58 @@ final class Pipeline {
     unknown.forEach(operation -> operation.giveUp(reason));
   }
 
-  /** Queues the retries that are due, and fails overdue requests. {@code outage} is null while a member responds. */
-  void onTick(long now, QuorateException outage) {
-    while (!delayed.isEmpty() && now - delayed.peek().retryNanos >= 0) {
-      add(delayed.remove());
+  /** Queues the retries that are due, and fails overdue requests. {@code fault} explains an outage, or is null. */
+  void advance(long now, QuorateException fault) {
+    while (!delayed.isEmpty() && now >= delayed.peek().retryAt) {
+      enqueue(delayed.remove());
     }
-    for (Operation overdue : all(each -> each.origin == Origin.CALLER && now - each.deadlineNanos >= 0)) {
-      if (outage != null) {
-        overdue.hinder(outage);
+    while (now >= firstTimeout()) {
+      Operation overdue = timed.iterator().next();
+      timed.remove(overdue);
+      if (fault != null) {
+        overdue.hinder(fault);
       }
       overdue.timeOut();
     }
-    releases.removeIf(operation -> operation.result.isDone());
-    queued.removeIf(operation -> operation.result.isDone());
   }
 
   void failAll(QuorateException reason) {
-    all(operation -> true).forEach(operation -> operation.giveUp(reason));
+    List.copyOf(timed).forEach(operation -> operation.giveUp(reason));
   }
 
-  private boolean hasRoomBeside(int requests) {
-    return inFlight.size() + requests < WINDOW_REQUESTS && bytesInFlight < WINDOW_BYTES;
+  private long firstTimeout() {
+    return timed.isEmpty() ? SessionState.NEVER : timed.iterator().next().deadline;
   }
 
-  private List<Operation> all(Predicate<Operation> filter) {
-    var operations = Stream.of(inFlight.values(), releases, queued, delayed).flatMap(each -> each.stream());
-    return operations.filter(filter).filter(operation -> !operation.result.isDone()).toList();
-  }
-
-  private void send(Operation operation, ClientFrame.Builder frame) {
-    if (operation.result.isDone()) {
-      return;
-    }
-    var request = operation.request.toBuilder();
-    if (operation.isWrite) {
-      operation.number = ++lastWrite;
-      operation.mayHaveApplied = true;
-      inFlight.put(lastWrite, operation);
-      request.setWriteNumber(lastWrite);
-    } else {
-      operation.number = ++lastXid;
-      inFlight.put(-lastXid, operation);
-      request.setXid(lastXid);
-    }
+  private Request.Builder send(Operation operation, long now) {
+    operation.number = operation.isWrite ? ++lastWrite : nextXid();
+    operation.mayHaveApplied = operation.isWrite;
+    operation.sentAt = now;
+    inFlight.put(operation.isWrite ? operation.number : -operation.number, operation);
     bytesInFlight += operation.request.getSerializedSize();
-    frame.addRequests(request);
+    var request = operation.request.toBuilder();
+    return operation.isWrite ? request.setWriteNumber(operation.number) : request.setXid(operation.number);
   }
 
+  /** Moves requests in flight to the front of the queue. */
   private void requeue(Predicate<Operation> filter) {
-    var unsent = new ArrayList<>(inFlight.values().stream().filter(filter).toList());
+    var recalled = inFlight.values().stream().filter(filter).toList();
     inFlight.values().removeIf(filter);
-    Collections.reverse(unsent);
-    for (Operation operation : unsent) {
-      land(operation);
-      queueOf(operation).addFirst(operation);
+    recalled.forEach(this::land);
+    var later = List.copyOf(queued);
+    queued.clear();
+    recalled.forEach(this::enqueue);
+    queued.addAll(later);
+  }
+
+  private void enqueue(Operation operation) {
+    if (!operation.result.isDone()) {
+      queued.add(operation);
     }
   }
 
   private void land(Operation operation) {
     bytesInFlight -= operation.request.getSerializedSize();
-    operation.number = 0;
     operation.mayHaveApplied = false;
-  }
-
-  private Deque<Operation> queueOf(Operation operation) {
-    return operation.origin == Origin.RELEASE ? releases : queued;
   }
 }

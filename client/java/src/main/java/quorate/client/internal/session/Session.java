@@ -1,421 +1,288 @@
-package quorate.client;
+package quorate.client.internal.session;
 
-import io.grpc.Deadline;
 import java.time.Duration;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.Random;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Future;
+import quorate.client.QuorateException;
 import quorate.client.QuorateException.Kind;
+import quorate.client.internal.concurrent.Loop;
+import quorate.client.internal.concurrent.Waits;
+import quorate.client.internal.transport.Calls;
+import quorate.client.internal.transport.Connection;
+import quorate.client.internal.transport.Errors;
+import quorate.client.internal.transport.Retries;
+import quorate.client.internal.transport.Rpc;
 import quorate.client.v1.ClientFrame;
-import quorate.client.v1.Connect;
 import quorate.client.v1.Connected;
-import quorate.client.v1.Consistency;
 import quorate.client.v1.ExtendRequest;
 import quorate.client.v1.Lease;
 import quorate.client.v1.LocksGrpc;
 import quorate.client.v1.ReleaseRequest;
 import quorate.client.v1.ServerFrame;
-import quorate.client.v1.ServerMessage;
 import quorate.client.v1.SessionGrpc;
 
 /**
- * Keeps a session attached to the client's connection, and replaces it when it expires. This class does the I/O for the
- * {@link Pipeline}, the {@link WatchTable} and the {@link Heartbeats}. It runs on the {@link Loop}.
+ * Keeps the client's one session, from its first connection until it closes, and replaces the session when it expires.
+ * This class has the stream, the clock and the one timer, and {@link SessionState} has the rules. It runs on the
+ * {@link Loop}, but any thread may use {@link #call} and the methods that only read.
  */
-final class Session {
-  /** A read that sees the session's own writes, and asks no quorum. */
-  static final Consistency LOCAL_READ = Consistency.newBuilder().setLevel(Consistency.Level.LEVEL_SESSION).build();
-  /** After a restore, clients wait at most this long for earlier holders. So no renewal may promise more. */
-  static final Duration RESTORE_GRACE = Duration.ofSeconds(30);
-  private static final Duration TICK = Duration.ofMillis(100);
-  /** How long a client that can do without a session waits after a refusal. */
-  private static final Duration REFUSAL_PAUSE = Duration.ofSeconds(30);
+public final class Session {
+  private static final long EPOCH_OFFSET = System.currentTimeMillis() * 1_000_000 - System.nanoTime();
   /** gRPC's flow control is replenished after this many frames. */
   private static final int FRAME_CREDIT = 16;
+  /** A connection that delivers this much between two frames is carrying a large one. */
+  private static final int BUSY_BYTES = 16 << 10;
+  /** An overloaded member is asked this often before the next one, which most limits affect too. */
+  private static final int REFUSALS_PER_MEMBER = 8;
 
-  final Calls calls;
-  final WatchTable watches = new WatchTable(this::submit);
-  final OwnedNodes nodes;
+  public final Calls calls;
+  public final ClaimTable claims;
+  public final WatchTable watches;
   private final Connection connection;
-  private final Pipeline pipeline;
-  private final Heartbeats heartbeats;
-  private final SessionBudget budget;
-  private final Sessionless sessionless;
-  /** The session's id, password and timeout, or null. */
-  private volatile Lease lease;
-  private volatile QuorateException refusal;
-  private long refusedNanos;
-  private Validity validity;
+  private final SessionState state;
+  /** Why the stream is read-only, or null. */
+  private volatile QuorateException readOnly;
   private Rpc<ClientFrame, ServerFrame> stream;
   private String streamCredential;
-  private boolean isAttached;
-  private boolean isDiscarding;
-  private boolean isFlushDue;
-  private Pending<?> probe;
-  private Deadline nextExtension = Waits.after(Duration.ZERO);
-  private Deadline nextWriteCheck = Waits.after(Duration.ZERO);
-  private long checkedWrite;
-  private long lastTickNanos = System.nanoTime();
+  /** Changes whenever a stream or a connection ends, which cancels the steps that were planned for it. */
+  private long generation;
   private long frames;
-  private long lastHeartbeat;
-  private long lastZxid;
+  private long bytesAtProgress;
+  private int refusals;
+  private CompletableFuture<?> extension = CompletableFuture.completedFuture(null);
+  private Future<?> timer = extension;
+  private long timerAt = SessionState.NEVER;
+  private boolean isStepQueued;
+  private boolean isClosed;
 
-  Session(Calls calls, SessionBudget budget) {
+  public Session(Calls calls) {
     this.calls = calls;
-    this.budget = budget;
     connection = calls.connection;
-    pipeline = new Pipeline(new Random(), calls.retryLog::report);
-    heartbeats = new Heartbeats(calls.ttl);
-    sessionless = new Sessionless(calls, watches, this::flushSoon);
-    validity = new Validity(calls.loop);
-    nodes = new OwnedNodes(this);
+    state = new SessionState(calls.ttl, new Random(), this::wake, calls.retryLog::report);
+    claims = state.claims;
+    watches = state.watches;
   }
 
-  void start() {
+  public void start() {
     connection.start(this::open, this::detach);
-    tick();
   }
 
-  /** Sends a request that is retried until the client's timeout. Any thread may call this. */
-  Operation call(Operation operation) {
-    operation.deadlineNanos = System.nanoTime() + calls.timeout.toNanos();
-    calls.loop.execute(() -> submit(operation));
+  /** Sends a request that is retried until the client's timeout. */
+  public Operation call(Operation operation) {
+    calls.loop.execute(() -> {
+      if (isClosed) {
+        operation.giveUp(Errors.closed());
+      } else if (operation.request.getSerializedSize() > Operation.BYTES_MAX) {
+        operation.giveUp(Operation.tooLarge());
+      } else {
+        operation.deadline = now() + calls.timeout.toNanos();
+        state.pipeline.add(operation);
+        wake();
+      }
+    });
     return operation;
   }
 
-  Operation submit(Operation operation) {
-    if (connection.isClosed()) {
-      operation.giveUp(connection.fault());
-    } else if (operation.request.getSerializedSize() > Operation.BYTES_MAX) {
-      operation.giveUp(new QuorateException(Kind.TOO_LARGE, "the request exceeds " + Operation.BYTES_MAX + " bytes"));
-    } else {
-      pipeline.add(operation);
-      flushSoon();
-    }
-    return operation;
+  public Optional<Lease> lease() {
+    return state.lease();
   }
 
-  Optional<Lease> lease() {
-    return Optional.ofNullable(lease);
+  public Duration ttl() {
+    return state.ttl();
   }
 
-  /** Returns the timeout that the cluster has granted. */
-  Duration ttl() {
-    return lease().map(known -> Duration.ofMillis(known.getTtlMs())).orElse(calls.ttl);
+  /** Returns how long the application may take to stop, before the client releases what it has lost. */
+  public Duration timeToStop() {
+    return ttl().dividedBy(10);
   }
 
-  Validity validity() {
-    return validity;
+  /** Returns how long the session is certain to last. All holders are told of a lapse before it is renewed again. */
+  public Duration remaining() {
+    return Duration.ofNanos(state.remaining(now()));
   }
 
   /** Returns why the client has no working session. */
-  Optional<QuorateException> fault() {
-    return Optional.ofNullable(connection.fault()).or(() -> Optional.ofNullable(refusal));
-  }
-
-  /** Has the session replaced once no write is in flight. That deletes all its nodes, and needs no permission. */
-  void discardSoon() {
-    isDiscarding = true;
-    validity.end();
-  }
-
-  private void discard() {
-    release(new QuorateException(Kind.UNAVAILABLE, "the client has ended its session"));
-    open();
+  public Optional<QuorateException> fault() {
+    return Optional.ofNullable(connection.fault()).or(() -> Optional.ofNullable(readOnly));
   }
 
   /** Ends the session and the connection. During an outage, the session is left to expire. */
-  CompletableFuture<Void> close() {
-    var reason = QuorateException.closed();
-    pipeline.failAll(reason);
-    var limit = connection.isOpen() ? Heartbeats.timeoutFor(calls.ttl) : Duration.ZERO;
-    return calls.loop.atMost(limit, release(reason)).thenRun(this::disconnect);
+  public CompletableFuture<Void> close() {
+    var release = lease().filter(open -> connection.isOpen()).map(ReleaseRequest.newBuilder()::setLease);
+    isClosed = true;
+    timer.cancel(false);
+    detach(Errors.closed());
+    state.expire(Errors.closed());
+    state.pipeline.failAll(Errors.closed());
+    var released = release.map(request -> calls.idempotentAsync(LocksGrpc.getReleaseMethod(), request.build()).result);
+    var limit = Connection.timeoutFor(calls.ttl);
+    return calls.loop.atMost(limit, Waits.all(released.stream().toList())).thenRun(connection::close);
   }
 
-  private void disconnect() {
-    connection.close();
-    pipeline.failAll(QuorateException.closed());
-  }
-
-  private CompletableFuture<?> release(QuorateException reason) {
-    Lease ended = lease;
-    expire(reason);
-    if (ended == null) {
-      return CompletableFuture.completedFuture(null);
+  /** Queues a step, which sends one frame for all requests that the loop has received by then. */
+  public void wake() {
+    if (!isStepQueued) {
+      isStepQueued = true;
+      calls.loop.execute(this::step);
     }
-    return calls.idempotentAsync(LocksGrpc.getReleaseMethod(), ReleaseRequest.newBuilder().setLease(ended).build());
   }
 
-  private void tick() {
-    if (connection.isClosed()) {
+  private void step() {
+    isStepQueued = false;
+    if (isClosed) {
       return;
     }
-    // What the client held has expired by now, so closing need not wait for the releases.
-    if (connection.isCutOffFor(ttl()) && calls.tasks.isClosing()) {
-      disconnect();
-      return;
-    }
-    calls.loop.schedule(TICK, this::tick);
-    long now = System.nanoTime();
-    heartbeats.onPaused(now, Math.max(0, now - lastTickNanos - 2 * TICK.toNanos()));
-    lastTickNanos = now;
-    String credential = connection.credential();
-    pipeline.onTick(now, connection.fault());
-    if (connection.fault() != null && validity.hasEnded() && connection.worked.isDone()) {
+    long now = now();
+    state.advance(now, fault().orElse(null));
+    if (connection.fault() != null && state.remaining(now) == 0 && connection.worked.isDone()) {
+      // What the client held is expiring by now, so closing need not wait for the releases.
+      if (calls.tasks.isClosing()) {
+        close();
+        return;
+      }
       calls.retryLog.report("the client is disconnected, and keeps trying", connection.fault());
     }
-    // Without either, the client is dialling or closing.
-    if (stream == null && !sessionless.isActive()) {
-      return;
+    for (ClientFrame frame = state.nextFrame(now); frame != null; frame = state.nextFrame(now)) {
+      stream.send(frame);
     }
-    if (heartbeats.checkTimeout(now, connection.receivedBytes())) {
-      connection.replace(new QuorateException(Kind.UNAVAILABLE, "the member did not answer a heartbeat in time"));
-      return;
-    }
-    checkWrites();
-    budget.onTick();
-    nodes.repeatLateReleases();
-    // A member without a quorum still serves these reads, and would look busy.
-    if (!heartbeats.isLate(now)) {
-      nodes.check();
-    }
-    if (lease != null && !nodes.isEmpty() && (!isAttached || heartbeats.isLate(now))) {
+    if (connection.isOpen() && now >= state.extensionAt()) {
       extend(now);
     }
-    if (isAttached && !Objects.equals(credential, streamCredential)) {
-      // A stream keeps the identity with which it was opened.
-      detach(new QuorateException(Kind.UNAVAILABLE, "the client is logging in with its new credential"));
-      open();
-    } else if (isAttached && (isDiscarding || isSurplus()) && !pipeline.hasWritesInFlight()) {
-      discard();
-    } else if (stream == null && heartbeats.isDue(now) && !wantsSession(now)) {
-      probe(now);
-    }
-    flush();
+    checkMember(now);
+    connection.refreshCredential(this::applyCredential);
+    wakeAt(state.nextDeadline(connection.isOpen()), now);
   }
 
-  /** Returns whether the team needs the session's place in its budget more than this client does. */
-  private boolean isSurplus() {
-    return budget.isShort() && nodes.isIdle() && watches.size() <= Sessionless.WATCHES_MAX;
-  }
-
-  private boolean wantsSession(long now) {
-    Duration pause = lease == null && nodes.isEmpty() ? REFUSAL_PAUSE : Duration.ofMillis(500);
-    return (lease != null || !isSurplus()) && (refusal == null || now - refusedNanos >= pause.toNanos());
-  }
-
-  private void open() {
-    if (!connection.isOpen()) {
-      return;
-    }
-    long now = System.nanoTime();
-    if (lease == null && isSurplus()) {
-      continueWithoutSession();
-      probe(now);
-      return;
-    }
-    // An emptied cluster would never reach a last zxid. None is needed, because attaching is a write.
-    var connect = Connect.newBuilder().setTimeoutMs((int) calls.ttl.toMillis());
-    if (lease != null) {
-      connect.getResumeBuilder().setSessionId(lease.getSessionId()).setPassword(lease.getPassword());
-    }
-    var first = ClientFrame.newBuilder().setConnect(connect).setAcknowledged(pipeline.acknowledged()).build();
-    streamCredential = connection.credential();
-    heartbeats.onSent(now, connection.receivedBytes());
-    frames = 0;
-    var opened = connection.call(SessionGrpc.getOpenMethod(), first, null, this::onFrame);
-    stream = opened;
-    opened.then(none -> {}, error -> {
-      if (stream == opened) {
-        onEnded(error);
-      }
-    });
-  }
-
-  private void onFrame(ServerFrame frame) {
-    long now = System.nanoTime();
-    if (frames++ % FRAME_CREDIT == 0) {
-      stream.request(FRAME_CREDIT);
-    }
-    if (frame.hasRefused()) {
-      onEnded(QuorateException.from(frame.getRefused(), 0));
-    } else if (frame.hasConnected()) {
-      onConnected(frame.getConnected());
-    }
-    for (ServerMessage message : frame.getMessagesList()) {
-      if (message.hasReply()) {
-        lastZxid = Math.max(lastZxid, message.getReply().getZxid());
-        if (message.getReply().getWriteNumber() > 0) {
-          heartbeats.onProgress(now);
-        }
-        pipeline.onReply(message.getReply(), now);
-      } else if (message.hasEvent()) {
-        lastZxid = Math.max(lastZxid, message.getEvent().getPosition().getZxid());
-        watches.onEvent(message.getEvent());
-      } else if (message.hasHeartbeat() && message.getHeartbeat().getSequence() == lastHeartbeat) {
-        lastZxid = Math.max(lastZxid, message.getHeartbeat().getZxid());
-        watches.onHeartbeat(message.getHeartbeat().getDeliveredThrough());
-        renew(heartbeats.onAnswered());
-        heartbeats.onRoundTrip(now);
-        connection.onStable();
-      }
-    }
-    flushSoon();
-  }
-
-  private void onConnected(Connected connected) {
-    sessionless.stop(new QuorateException(Kind.UNAVAILABLE, "the watch is moving to the client's session"));
-    lease = Lease.newBuilder()
-        .setSessionId(connected.getSessionId())
-        .setPassword(connected.getPassword())
-        .setTtlMs(connected.getTimeoutMs())
-        .build();
-    isAttached = true;
-    refusal = null;
-    heartbeats.setTtl(ttl());
-    renew(heartbeats.onAnswered());
-    pipeline.onResumed(connected.getLastAppliedWrite());
-    if (connected.getZxid() < lastZxid) {
-      watches.onHistoryLost();
-    }
-    lastZxid = connected.getZxid();
-    watches.onAttached();
-    connection.onServing();
-  }
-
-  private void onEnded(QuorateException error) {
-    if (error.kind() == Kind.SESSION_EXPIRED && lease != null) {
-      expire(new QuorateException(Kind.UNAVAILABLE, "the client's session has ended", error));
-      open();
-    } else if (error.kind() == Kind.OVERLOADED && !isAttached) {
-      closeStream();
-      heartbeats.onAnswered();
-      refusal = error;
-      refusedNanos = System.nanoTime();
-      calls.retryLog.report("working without a session, which locks and ephemeral nodes need", error);
-      continueWithoutSession();
-    } else {
-      connection.replace(error);
-    }
-  }
-
-  private void continueWithoutSession() {
-    pipeline.recallReads();
-    sessionless.start();
-    connection.onServing();
-  }
-
-  private void expire(QuorateException reason) {
-    detach(reason);
-    lease = null;
-    isDiscarding = false;
-    validity.end();
-    nodes.onExpired();
-    pipeline.onExpired(reason);
-  }
-
-  private void detach(QuorateException reason) {
-    closeStream();
-    probe = null;
-    sessionless.stop(reason);
-    watches.onDetached(reason);
-  }
-
-  private void closeStream() {
-    var closing = stream;
-    stream = null;
-    isAttached = false;
-    if (closing != null) {
-      closing.cancel();
-    }
-  }
-
-  /** The last tenth of the timeout is the holders' time to stop. */
-  private void renew(long sentNanos) {
-    if (!isDiscarding) {
-      validity = validity.renewedUntil(sentNanos + Math.min(ttl().toNanos() / 10 * 9, RESTORE_GRACE.toNanos()));
-    }
-  }
-
-  /** Renews the session beside its stream, on which a heartbeat can wait behind megabytes of data. */
-  private void extend(long now) {
-    if (!nextExtension.isExpired()) {
-      return;
-    }
-    nextExtension = Waits.after(ttl().dividedBy(10));
-    var request = ExtendRequest.newBuilder().setLease(lease).build();
-    connection.call(LocksGrpc.getExtendMethod(), request, Waits.after(ttl()), null).result.thenRun(() -> {
-      if (request.getLease().equals(lease)) {
-        renew(now);
-      }
-    });
-  }
-
-  /** A member whose writes stall still answers heartbeats, but knows that it is unhealthy. */
-  private void checkWrites() {
-    boolean isWaiting = isAttached && pipeline.hasWritesInFlight() && pipeline.acknowledged() == checkedWrite;
-    checkedWrite = pipeline.acknowledged();
-    if (isWaiting && !nextWriteCheck.isExpired()) {
-      return;
-    }
-    nextWriteCheck = Waits.after(Duration.ofSeconds(1));
-    if (isWaiting) {
-      var checked = stream;
-      connection.probe().then(serving -> {}, error -> {
-        if (stream == checked) {
-          connection.replace(error);
-        }
+  /** Only moves the timer forward. A needless step is cheaper than a new timer for each request. */
+  private void wakeAt(long time, long now) {
+    if (time < timerAt) {
+      timer.cancel(false);
+      timerAt = time;
+      timer = calls.loop.schedule(Duration.ofNanos(time - now), () -> {
+        timerAt = SessionState.NEVER;
+        wake();
       });
     }
   }
 
-  /** Checks the member in place of a heartbeat. */
-  private void probe(long now) {
-    heartbeats.onSent(now, connection.receivedBytes());
-    var sent = connection.probe();
-    probe = sent;
-    sent.then(serving -> {
-      if (probe == sent) {
-        probe = null;
-        heartbeats.onAnswered();
-        heartbeats.onRoundTrip(System.nanoTime());
-        connection.onStable();
+  private void open() {
+    if (isClosed) {
+      return;
+    }
+    long opened = generation;
+    streamCredential = connection.credential();
+    frames = 0;
+    stream = connection.call(SessionGrpc.getOpenMethod(), state.connect(now()), null, this::onFrame);
+    stream.then(none -> {}, error -> {
+      if (generation == opened) {
+        onEnded(error);
       }
-    }, error -> {
-      if (probe == sent) {
-        connection.replace(error);
+    });
+    wake();
+  }
+
+  private void onFrame(ServerFrame frame) {
+    Connected connected = frame.getConnected();
+    if (frame.hasRefused()) {
+      onEnded(Errors.from(frame.getRefused(), 0));
+      return;
+    }
+    if (frame.hasConnected() && !connected.getWithClaims()) {
+      onEnded(new QuorateException(Kind.UNIMPLEMENTED, "the member does not support claims"));
+      return;
+    }
+    if (frames++ % FRAME_CREDIT == 0) {
+      stream.request(FRAME_CREDIT);
+    }
+    bytesAtProgress = connection.receivedBytes();
+    state.onFrame(frame, now());
+    if (frame.hasConnected()) {
+      refusals = 0;
+      readOnly = connected.hasReadOnly() ? Errors.from(connected.getReadOnly(), 0) : null;
+      connection.onServing();
+    } else if (state.isStable()) {
+      connection.onStable();
+    }
+    wake();
+  }
+
+  private void onEnded(QuorateException error) {
+    detach(error);
+    if (error.kind() == Kind.SESSION_EXPIRED && lease().isPresent()) {
+      state.expire(new QuorateException(Kind.UNAVAILABLE, "the client's session has ended", error));
+      open();
+    } else if (error.kind() == Kind.UNIMPLEMENTED) {
+      connection.replace(Errors.tooOld("this library needs cluster version 8"));
+    } else if (error.kind() == Kind.OVERLOADED && ++refusals % REFUSALS_PER_MEMBER != 0) {
+      calls.retryLog.report(error);
+      connection.onRefused(error);
+      calls.loop.schedule(Retries.backOff(refusals), unlessDetached(this::open));
+    } else {
+      // A member that cannot attach the session may still be renewing it.
+      calls.loop.atMost(timeToStop(), extension).thenRun(unlessDetached(() -> connection.replace(error)));
+    }
+  }
+
+  private void detach(QuorateException reason) {
+    generation++;
+    if (stream != null) {
+      stream.cancel();
+      stream = null;
+    }
+    state.detach(reason);
+    wake();
+  }
+
+  /** Renews the session beside its stream, on which a heartbeat can wait behind megabytes of data. */
+  private void extend(long now) {
+    state.onExtending(now);
+    Optional<Lease> extended = lease();
+    var request = ExtendRequest.newBuilder().setLease(extended.orElseThrow()).build();
+    extension = connection.call(LocksGrpc.getExtendMethod(), request, Waits.after(ttl()), null).result.thenRun(() -> {
+      if (extended.equals(lease())) {
+        state.onRenewed(now, now());
+        wake();
       }
     });
   }
 
-  /** Sends one frame for all requests that the loop has received by then. */
-  private void flushSoon() {
-    if (!isFlushDue) {
-      isFlushDue = true;
-      calls.loop.execute(this::flush);
+  private void checkMember(long now) {
+    if (connection.receivedBytes() - bytesAtProgress >= BUSY_BYTES) {
+      bytesAtProgress = connection.receivedBytes();
+      state.onProgress(now);
+    }
+    if (now >= state.stalledAt()) {
+      connection.replace(new QuorateException(Kind.UNAVAILABLE, "the member did not answer a heartbeat in time"));
+    } else if (now >= state.checkAt()) {
+      state.onChecking();
+      connection.check(ttl(), unlessDetached(() -> {
+        state.onHealthy(now());
+        wake();
+      }));
     }
   }
 
-  private void flush() {
-    isFlushDue = false;
-    long now = System.nanoTime();
-    if (!isAttached) {
-      if (sessionless.isActive() && stream == null && probe == null && wantsSession(now)) {
-        open();
+  /** Replaces a stream whose credential is outdated, because it keeps the rights with which it was opened. */
+  private void applyCredential() {
+    if (state.isServing() && !Objects.equals(connection.credential(), streamCredential)) {
+      detach(new QuorateException(Kind.UNAVAILABLE, "the client is logging in with its new credential"));
+      open();
+    }
+  }
+
+  private Runnable unlessDetached(Runnable action) {
+    long planned = generation;
+    return () -> {
+      if (generation == planned) {
+        action.run();
       }
-      sessionless.serve(pipeline);
-      return;
-    }
-    var frame = ClientFrame.newBuilder();
-    if (heartbeats.isDue(now)) {
-      heartbeats.onSent(now, connection.receivedBytes());
-      frame.getHeartbeatBuilder().setSequence(++lastHeartbeat);
-    }
-    // A write would have an unknown outcome in a session that is about to end, or may have ended during a pause.
-    pipeline.fill(frame, validity.hasEnded() || isSurplus());
-    if (frame.hasHeartbeat() || frame.getRequestsCount() > 0) {
-      stream.send(frame.build());
-    }
+    };
+  }
+
+  private static long now() {
+    return System.nanoTime() + EPOCH_OFFSET;
   }
 }

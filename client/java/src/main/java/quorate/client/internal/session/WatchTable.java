@@ -1,5 +1,7 @@
-package quorate.client;
+package quorate.client.internal.session;
 
+import java.util.ArrayList;
+import java.util.Comparator;
 import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.LinkedHashSet;
@@ -7,54 +9,66 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.function.Consumer;
+import quorate.client.QuorateException;
 import quorate.client.QuorateException.Kind;
 import quorate.client.v1.AddWatch;
+import quorate.client.v1.CheckWatch;
+import quorate.client.v1.Consistency;
 import quorate.client.v1.Position;
 import quorate.client.v1.RemoveWatch;
 import quorate.client.v1.Request;
 import quorate.client.v1.WatchEvent;
 
 /**
- * Tracks the positions of a client's watches, and registers them on each new stream, whichever session it carries. It
- * has no I/O and no clock.
+ * Tracks the positions of a client's watches, and registers them on each new stream, whichever session it carries.
  */
-final class WatchTable {
+public final class WatchTable {
   /** How many watches are restored at a time, so that other requests need not wait for all of them. */
   private static final int RESTORING_MAX = 256;
   /** The largest unsigned ordinal, which is after all events of a transaction. */
   private static final int END_OF_TRANSACTION = -1;
+  private static final Comparator<Position> ORDER =
+      Comparator.comparingLong(Position::getZxid).thenComparingLong(each -> Integer.toUnsignedLong(each.getOrdinal()));
+  private static final Consistency LOCAL = Consistency.newBuilder().setLevel(Consistency.Level.LEVEL_SESSION).build();
 
   /** One watch. It keeps its position when it is removed, and so can be added again. */
-  abstract static class Entry {
+  public abstract static class Entry {
     private final AddWatch template;
+    /** Null if the watch starts with its first reply. */
     private Position position;
     /** Each registration has a new id, so that late events of an earlier one are ignored. */
     private long id;
     /** The number of heartbeats before the member's confirmation, or -1 without a confirmation. */
     private long confirmedAt = -1;
+    private boolean isChecking;
 
-    Entry(AddWatch.Builder template, long afterZxid) {
+    /** A negative zxid means the present. */
+    protected Entry(AddWatch.Builder template, long afterZxid) {
       this.template = template.build();
-      position = Position.newBuilder().setZxid(afterZxid).setOrdinal(END_OF_TRANSACTION).build();
+      position = afterZxid < 0 ? null : endOf(afterZxid);
     }
 
-    abstract void onEvent(WatchEvent event);
+    protected abstract void onEvent(WatchEvent event);
 
     /** Reports that the member has rejected the watch, which is then no longer in the table. */
-    abstract void onRejected(QuorateException error);
+    protected abstract void onRejected(QuorateException error);
 
-    /** Reports that all missed events were delivered. */
-    void onCurrent() {}
+    /** Reports that all events up to {@code zxid} were delivered, including those that the watch had missed. */
+    protected void onCurrent(long zxid) {}
 
-    void onInterrupted(QuorateException error) {}
+    /** Returns whether {@link #onCurrent} should follow the events so far, which costs a round trip. */
+    protected boolean awaitsProgress() {
+      return false;
+    }
+
+    protected void onInterrupted(QuorateException error) {}
 
     private boolean advance(Position next) {
-      int byZxid = Long.compareUnsigned(next.getZxid(), position.getZxid());
-      int order = byZxid != 0 ? byZxid : Integer.compareUnsigned(next.getOrdinal(), position.getOrdinal());
-      if (order > 0) {
+      boolean isLater = position == null || ORDER.compare(next, position) > 0;
+      if (isLater) {
         position = next;
       }
-      return order > 0;
+      return isLater;
     }
   }
 
@@ -62,6 +76,8 @@ final class WatchTable {
   private final Map<Long, Entry> registered = new LinkedHashMap<>();
   private final Set<Entry> unregistered = new LinkedHashSet<>();
   private final Set<Operation> unanswered = new HashSet<>();
+  /** The watches that the current frame has changed. */
+  private final List<Entry> touched = new ArrayList<>();
   private boolean isAttached;
   private long lastId;
   private long heartbeats;
@@ -71,11 +87,7 @@ final class WatchTable {
     this.requests = requests;
   }
 
-  int size() {
-    return registered.size() + unregistered.size();
-  }
-
-  void add(Entry entry) {
+  public void add(Entry entry) {
     if (isAttached) {
       register(entry);
     } else {
@@ -83,11 +95,11 @@ final class WatchTable {
     }
   }
 
-  void remove(Entry entry) {
+  public void remove(Entry entry) {
     unregistered.remove(entry);
     if (forget(entry)) {
       var removal = RemoveWatch.newBuilder().setId(entry.id).setPath(entry.template.getPath());
-      send(Request.newBuilder().setRemoveWatch(removal));
+      send(Request.newBuilder().setRemoveWatch(removal).setConsistency(LOCAL));
     }
   }
 
@@ -119,29 +131,27 @@ final class WatchTable {
       Entry entry = registered.get(id);
       if (entry != null && entry.advance(event.getPosition())) {
         entry.onEvent(event);
+        touched.add(entry);
       }
     }
+  }
+
+  /** Asks for the positions of the watches that the frame may have left within a transaction. */
+  void onFrameEnd() {
+    for (Entry entry : touched) {
+      if (entry.confirmedAt >= 0 && !entry.isChecking && entry.awaitsProgress()) {
+        entry.isChecking = true;
+        var check = CheckWatch.newBuilder().setPath(entry.template.getPath());
+        confirm(entry, Request.newBuilder().setCheckWatch(check).setConsistency(LOCAL));
+      }
+    }
+    touched.clear();
   }
 
   /** Advances all confirmed watches. Otherwise the position of a quiet node would fall out of the change log. */
   void onHeartbeat(Position position) {
     heartbeats++;
     deliveredThrough = position;
-  }
-
-  void onProgress(long id, Position position) {
-    Entry entry = registered.get(id);
-    if (entry != null) {
-      entry.advance(position);
-    }
-  }
-
-  void onRejected(long id, QuorateException error) {
-    Entry entry = registered.get(id);
-    if (entry != null) {
-      forget(entry);
-      entry.onRejected(error);
-    }
   }
 
   private void restore() {
@@ -153,21 +163,45 @@ final class WatchTable {
   }
 
   private void register(Entry entry) {
-    long id = ++lastId;
-    entry.id = id;
-    registered.put(id, entry);
-    var watch = entry.template.toBuilder().setId(id).setSince(entry.position);
-    send(Request.newBuilder().setAddWatch(watch)).then(reply -> {
-      if (registered.containsKey(id)) {
-        entry.confirmedAt = heartbeats;
-        entry.onCurrent();
+    entry.id = ++lastId;
+    registered.put(entry.id, entry);
+    var request = Request.newBuilder().setAddWatch(entry.template.toBuilder().setId(entry.id));
+    // A watch that has a position misses nothing, so the member need not ask a quorum first.
+    if (entry.position != null) {
+      request.setConsistency(LOCAL).getAddWatchBuilder().setSince(entry.position);
+    }
+    confirm(entry, request);
+  }
+
+  /** Sends a request whose reply follows all of the watch's events up to the reply's zxid. */
+  private void confirm(Entry entry, Request.Builder request) {
+    long id = entry.id;
+    send(request).then(reply -> {
+      if (!registered.containsKey(id)) {
+        return;
       }
-    }, error -> onRejected(id, error));
+      if (entry.position == null || entry.isChecking) {
+        entry.advance(endOf(reply.getZxid()));
+      }
+      entry.confirmedAt = heartbeats;
+      entry.isChecking = false;
+      entry.onCurrent(reply.getZxid());
+      touched.add(entry);
+    }, error -> {
+      if (!registered.containsKey(id)) {
+        return;
+      }
+      // After a failed check, the member may still have the watch.
+      if (entry.isChecking) {
+        remove(entry);
+      }
+      forget(entry);
+      entry.onRejected(error);
+    });
   }
 
   private Operation send(Request.Builder request) {
-    // A watch starts at its position, so the member need not ask a quorum first.
-    var operation = new Operation(Operation.Origin.WATCH, request.setConsistency(Session.LOCAL_READ));
+    var operation = new Operation(request);
     unanswered.add(operation);
     operation.result.whenComplete((reply, error) -> {
       unanswered.remove(operation);
@@ -183,6 +217,11 @@ final class WatchTable {
       entry.advance(deliveredThrough);
     }
     entry.confirmedAt = -1;
+    entry.isChecking = false;
     return registered.remove(entry.id) != null;
+  }
+
+  private static Position endOf(long zxid) {
+    return Position.newBuilder().setZxid(zxid).setOrdinal(END_OF_TRANSACTION).build();
   }
 }

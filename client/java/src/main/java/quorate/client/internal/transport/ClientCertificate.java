@@ -1,4 +1,4 @@
-package quorate.client;
+package quorate.client.internal.transport;
 
 import java.io.IOException;
 import java.net.Socket;
@@ -10,13 +10,13 @@ import javax.net.ssl.SSLEngine;
 import javax.net.ssl.X509ExtendedKeyManager;
 
 /** Presents one certificate. The JDK's key managers withhold an Ed25519 key, whose type Netty never asks for. */
-final class ClientCertificate extends X509ExtendedKeyManager {
+public final class ClientCertificate extends X509ExtendedKeyManager {
   private static final String ALIAS = "client";
 
   private final X509Certificate[] chain;
   private final PrivateKey key;
 
-  ClientCertificate(Path certificate, Path key) throws IOException {
+  public ClientCertificate(Path certificate, Path key) throws IOException {
     chain = Pem.certificates(certificate);
     this.key = Pem.privateKey(key);
   }

@@ -1,4 +1,4 @@
-package quorate.client;
+package quorate.client.internal.transport;
 
 import io.grpc.CallOptions;
 import io.grpc.Deadline;
@@ -11,95 +11,102 @@ import java.util.List;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.Consumer;
+import quorate.client.ConnectionState;
+import quorate.client.QuorateException;
 import quorate.client.QuorateException.Kind;
+import quorate.client.internal.concurrent.Loop;
 import quorate.client.v1.LocksGrpc;
-import quorate.client.v1.RegistryGrpc;
 import quorate.client.v1.SessionGrpc;
-import quorate.client.v1.ShardsGrpc;
 
 /**
  * Keeps one channel to a healthy member, and starts calls on it.
  *
- * <p>gRPC keeps using a connection whose peer is frozen or gone. So the {@link Session} checks the member, and after
+ * <p>gRPC keeps using a connection whose peer is frozen or gone. So the session checks the member, and after
  * any failure has the channel replaced, which makes all its calls fail over.
  */
-final class Connection {
+public final class Connection {
   /** A member serves 4,096 calls on a connection. Streams leave some to unary calls, and both leave some to upkeep. */
   private static final int STREAMS_MAX = 3584;
   private static final int CALLS_MAX = 3968;
-  private static final Set<MethodDescriptor<?, ?>> UPKEEP = Set.of(
-      SessionGrpc.getOpenMethod(),
-      ShardsGrpc.getRenewMethod(),
-      LocksGrpc.getExtendMethod(),
-      LocksGrpc.getReleaseMethod(),
-      RegistryGrpc.getDeregisterMethod());
+  private static final Set<MethodDescriptor<?, ?>> UPKEEP =
+      Set.of(SessionGrpc.getOpenMethod(), LocksGrpc.getExtendMethod(), LocksGrpc.getReleaseMethod());
 
   /** Completes when a member first serves the client, and fails if its settings are wrong. */
-  final CompletableFuture<Void> worked = new CompletableFuture<>();
+  public final CompletableFuture<Void> worked = new CompletableFuture<>();
   final Set<Consumer<ConnectionState>> observers = new HashSet<>();
   private final Loop loop;
   private final MemberDialer dialer;
   private final Login login;
+  private final HealthCheck health;
   private final Set<CompletableFuture<Void>> pauses = new LinkedHashSet<>();
   private Runnable onOpened;
   private Consumer<QuorateException> onLost;
   private ManagedChannel channel;
   private int openCalls;
   private int failures;
-  private long lastServedNanos = System.nanoTime();
   private volatile ConnectionState state = ConnectionState.RECONNECTING;
   private volatile QuorateException fault = new QuorateException(Kind.UNAVAILABLE, "no member has responded yet");
 
   /** {@code login} may be null. */
-  Connection(Loop loop, MemberDialer dialer, Login login) {
+  public Connection(Loop loop, MemberDialer dialer, Login login) {
     this.loop = loop;
     this.dialer = dialer;
     this.login = login;
+    health = new HealthCheck(loop, dialer);
   }
 
-  void start(Runnable onOpened, Consumer<QuorateException> onLost) {
+  /** Returns how long a member may be silent. A session must outlast that, an election and a new connection. */
+  public static Duration timeoutFor(Duration ttl) {
+    return Duration.ofMillis(Math.max(1000, Math.min(ttl.toMillis() / 5, 8000)));
+  }
+
+  public void start(Runnable onOpened, Consumer<QuorateException> onLost) {
     this.onOpened = onOpened;
     this.onLost = onLost;
     dial(Duration.ZERO);
   }
 
-  ConnectionState state() {
+  public ConnectionState state() {
     return state;
   }
 
   /** Returns why no member serves the client, or null. */
-  QuorateException fault() {
+  public QuorateException fault() {
     return fault;
   }
 
-  boolean isOpen() {
+  public boolean isOpen() {
     return channel != null;
   }
 
-  boolean isClosed() {
-    return state == ConnectionState.CLOSED;
-  }
-
-  /** Returns whether the client is disconnected, and no member has answered a heartbeat for this long. */
-  boolean isCutOffFor(Duration duration) {
-    return fault != null && System.nanoTime() - lastServedNanos >= duration.toNanos();
-  }
-
-  long receivedBytes() {
+  public long receivedBytes() {
     return dialer.received.bytes();
   }
 
   /** Returns the header that new calls carry, or null. */
-  String credential() {
+  public String credential() {
     return login == null ? null : login.header();
   }
 
-  Pending<Void> probe() {
-    return dialer.probe(channel, Duration.ofMinutes(5));
+  /** Reads the credential's file in the background, if there is one, and then runs {@code onRead} on the loop. */
+  public void refreshCredential(Runnable onRead) {
+    if (login != null) {
+      login.refresh(() -> loop.execute(onRead));
+    }
+  }
+
+  /** Checks the member's health, and replaces the channel unless it is good. */
+  public void check(Duration ttl, Runnable onHealthy) {
+    ManagedChannel checked = channel;
+    health.run(checked, timeoutFor(ttl)).then(serving -> onHealthy.run(), error -> {
+      if (channel == checked) {
+        replace(error);
+      }
+    });
   }
 
   /** Starts a call, which fails at once and without effect if there is no channel. The deadline may be null. */
-  <Q, R> Rpc<Q, R> call(MethodDescriptor<Q, R> method, Q request, Deadline deadline, Consumer<R> onMessage) {
+  public <Q, R> Rpc<Q, R> call(MethodDescriptor<Q, R> method, Q request, Deadline deadline, Consumer<R> onMessage) {
     var rpc = new Rpc<Q, R>(loop);
     int limit = onMessage == null ? CALLS_MAX : STREAMS_MAX;
     if (channel == null) {
@@ -114,7 +121,7 @@ final class Connection {
       rpc.then(response -> openCalls--, error -> {
         openCalls--;
         // Another member may accept the credential, for example if this one lacks the issuer's new key.
-        if (channel == used && (error.isTransportFailure() || error.kind() == Kind.AUTH_FAILED)) {
+        if (channel == used && (Errors.isTransportFailure(error) || error.kind() == Kind.AUTH_FAILED)) {
           replace(error);
         }
       });
@@ -123,7 +130,7 @@ final class Connection {
   }
 
   /** Runs {@code retry} after a backoff, or as soon as there is a new channel. */
-  void backOff(int failuresOfWork, Runnable retry) {
+  public void backOff(int failuresOfWork, Runnable retry) {
     var pause = loop.delay(Retries.backOff(failuresOfWork));
     pauses.add(pause);
     pause.thenRun(() -> {
@@ -132,20 +139,25 @@ final class Connection {
     });
   }
 
-  void onServing() {
+  public void onServing() {
     fault = null;
-    lastServedNanos = System.nanoTime();
     enter(ConnectionState.CONNECTED);
     worked.complete(null);
   }
 
-  /** Records that the channel has lasted for a heartbeat, so that its successor is dialled promptly. */
-  void onStable() {
-    failures = 0;
-    lastServedNanos = System.nanoTime();
+  /** Records that the member does not attach the session for now. Other calls can still use the channel. */
+  public void onRefused(QuorateException reason) {
+    record(reason);
+    enter(ConnectionState.RECONNECTING);
   }
 
-  void replace(QuorateException reason) {
+  /** Records a prompt acknowledgement of a heartbeat, after which the next failover starts without a backoff. */
+  public void onStable() {
+    failures = 0;
+    health.resetTimeout();
+  }
+
+  public void replace(QuorateException reason) {
     if (channel != null) {
       record(reason);
       drop(ConnectionState.RECONNECTING);
@@ -153,8 +165,8 @@ final class Connection {
     }
   }
 
-  void close() {
-    fault = QuorateException.closed();
+  public void close() {
+    fault = Errors.closed();
     drop(ConnectionState.CLOSED);
     dialer.close();
     endPauses();
@@ -173,7 +185,8 @@ final class Connection {
     if (Retries.isFinal(error, Retries.Phase.CONNECTING)) {
       worked.completeExceptionally(error);
     }
-    Kind kind = Retries.isFinal(error, Retries.Phase.CALLING) || error.isAmbiguous() ? Kind.UNAVAILABLE : error.kind();
+    boolean isSpecific = !Retries.isFinal(error, Retries.Phase.CALLING) && !Errors.isAmbiguous(error);
+    Kind kind = isSpecific ? error.kind() : Kind.UNAVAILABLE;
     fault = new QuorateException(kind, "no member serves the client; last failure: " + error.getMessage(), error);
   }
 

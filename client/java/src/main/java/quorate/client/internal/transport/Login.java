@@ -1,4 +1,4 @@
-package quorate.client;
+package quorate.client.internal.transport;
 
 import io.grpc.CallCredentials;
 import io.grpc.Deadline;
@@ -11,9 +11,12 @@ import java.nio.file.Path;
 import java.time.Duration;
 import java.util.Base64;
 import java.util.concurrent.Executor;
+import quorate.client.internal.concurrent.Callbacks;
+import quorate.client.internal.concurrent.Log;
+import quorate.client.internal.concurrent.Waits;
 
 /** Sends a token or a password with each call. A file is read again regularly, so that a renewal applies. */
-final class Login extends CallCredentials {
+public final class Login extends CallCredentials {
   private static final Metadata.Key<String> HEADER = Metadata.Key.of("authorization", Metadata.ASCII_STRING_MARSHALLER);
   private static final Duration READ_INTERVAL = Duration.ofMillis(200);
 
@@ -21,12 +24,12 @@ final class Login extends CallCredentials {
   private volatile Deadline nextRead = Waits.after(Duration.ZERO);
   private volatile String header;
 
-  Login(String credential) {
+  public Login(String credential) {
     file = null;
     header = headerFor(credential);
   }
 
-  Login(Path file) throws IOException {
+  public Login(Path file) throws IOException {
     // A pipe can be read only once.
     this.file = Files.isRegularFile(file) ? file : null;
     header = headerFor(Files.readString(file));
@@ -39,23 +42,29 @@ final class Login extends CallCredentials {
     applier.apply(headers);
   }
 
-  /** Returns the last header that was read. The next read runs in the background, because a disk can stall. */
   String header() {
-    if (file != null && nextRead.isExpired()) {
-      nextRead = Waits.never();
-      Task.THREADS.execute(this::read);
-    }
     return header;
   }
 
-  void read() {
+  /** Reads the file unless it was just read, and then runs {@code onRead}. A disk can stall, so this does not wait. */
+  void refresh(Runnable onRead) {
+    if (file != null && nextRead.isExpired()) {
+      nextRead = Waits.never();
+      Callbacks.LISTENERS.execute(() -> {
+        read();
+        onRead.run();
+      });
+    }
+  }
+
+  public void read() {
     try {
       if (file != null) {
         header = headerFor(Files.readString(file));
       }
     } catch (IOException | IllegalArgumentException error) {
       // The file may be missing or empty while it is rewritten.
-      Task.LOG.log(Level.DEBUG, "keeping the previous credential", error);
+      Log.LOGGER.log(Level.DEBUG, "keeping the previous credential", error);
     }
     nextRead = Waits.after(READ_INTERVAL);
   }

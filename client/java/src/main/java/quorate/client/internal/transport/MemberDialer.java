@@ -1,4 +1,4 @@
-package quorate.client;
+package quorate.client.internal.transport;
 
 import io.grpc.CallOptions;
 import io.grpc.Channel;
@@ -6,6 +6,7 @@ import io.grpc.ChannelCredentials;
 import io.grpc.Grpc;
 import io.grpc.ManagedChannel;
 import io.grpc.ManagedChannelBuilder;
+import io.grpc.Status;
 import io.grpc.health.v1.HealthCheckRequest;
 import io.grpc.health.v1.HealthCheckResponse;
 import io.grpc.health.v1.HealthCheckResponse.ServingStatus;
@@ -21,13 +22,17 @@ import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.Consumer;
 import javax.net.ssl.SSLException;
+import quorate.client.QuorateException;
 import quorate.client.QuorateException.Kind;
+import quorate.client.internal.concurrent.Loop;
+import quorate.client.internal.concurrent.Threads;
+import quorate.client.internal.concurrent.Waits;
 
 /**
  * Finds a member that serves requests. A slow attempt looks like one to a dead host, so it keeps running while the next
  * one starts, and the first to succeed wins. A single address is dialled repeatedly, because it may lead to any member.
  */
-final class MemberDialer {
+public final class MemberDialer {
   private static final int RESPONSE_BYTES_MAX = 64 << 20;
   private static final Duration STAGGER = Duration.ofMillis(500);
   /** The time for one attempt to each address. Further attempts get less, which limits their number. */
@@ -35,7 +40,7 @@ final class MemberDialer {
   private static final Duration SHORT_ATTEMPT = Duration.ofSeconds(4);
 
   /** Loads the TLS settings. It runs for each connection, so that renewed certificates apply. */
-  interface Security {
+  public interface Security {
     ChannelCredentials load() throws IOException;
   }
 
@@ -50,7 +55,8 @@ final class MemberDialer {
   private volatile NettyThread netty;
   private boolean isClosed;
 
-  MemberDialer(Loop loop, List<String> addresses, Security security, Consumer<ManagedChannelBuilder<?>> configure) {
+  public MemberDialer(
+      Loop loop, List<String> addresses, Security security, Consumer<ManagedChannelBuilder<?>> configure) {
     this.loop = loop;
     this.addresses = new ArrayList<>(addresses.stream().map(MemberHost::new).toList());
     this.security = security;
@@ -75,12 +81,13 @@ final class MemberDialer {
     }
   }
 
-  /** Asks whether a member is current. The result fails if it is not. */
+  /** Asks whether a member can serve sessions. The result fails if it cannot. */
   Pending<Void> probe(Channel channel, Duration timeout) {
     var serving = new Pending<Void>();
     var check = new Rpc<HealthCheckRequest, HealthCheckResponse>(loop);
     var options = CallOptions.DEFAULT.withDeadline(Waits.after(timeout));
-    check.start(channel, HealthGrpc.getCheckMethod(), options, HealthCheckRequest.getDefaultInstance(), null);
+    var request = HealthCheckRequest.newBuilder().setService("sessions").build();
+    check.start(channel, HealthGrpc.getCheckMethod(), options, request, null);
     check.then(response -> {
       if (response.getStatus() == ServingStatus.SERVING) {
         serving.result.complete(null);
@@ -99,6 +106,9 @@ final class MemberDialer {
   }
 
   private static QuorateException explain(String address, QuorateException error) {
+    if (Status.fromThrowable(error).getCode() == Status.Code.NOT_FOUND) {
+      return Errors.tooOld("the member at " + address + " is older than 0.9.0");
+    }
     Throwable root = error;
     for (Throwable cause = error; cause != null; cause = cause.getCause()) {
       if (cause instanceof SSLException) {
@@ -135,7 +145,7 @@ final class MemberDialer {
   private synchronized void configureNetty(ManagedChannelBuilder<?> builder) {
     // Nothing would end a thread that started now.
     if (isClosed) {
-      throw QuorateException.closed();
+      throw Errors.closed();
     }
     if (netty == null) {
       netty = new NettyThread();
@@ -169,9 +179,9 @@ final class MemberDialer {
       }
       int attempt = ++attempts;
       MemberHost address = addresses.get(attempt % addresses.size());
-      CompletableFuture.supplyAsync(() -> build(address), Task.THREADS).whenCompleteAsync((channel, error) -> {
+      CompletableFuture.supplyAsync(() -> build(address), Threads.BLOCKING).whenCompleteAsync((channel, error) -> {
         if (error != null) {
-          fail(attempt, QuorateException.from(error.getCause()));
+          fail(attempt, Errors.from(error.getCause()));
         } else if (search != this) {
           channel.shutdownNow();
         } else {

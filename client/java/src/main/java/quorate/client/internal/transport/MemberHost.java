@@ -1,4 +1,4 @@
-package quorate.client;
+package quorate.client.internal.transport;
 
 import java.net.Inet6Address;
 import java.net.InetAddress;
@@ -7,6 +7,8 @@ import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ThreadLocalRandom;
+import quorate.client.internal.concurrent.Threads;
+import quorate.client.internal.concurrent.Waits;
 
 /** A member's {@code HOST:PORT}. It remembers what the name resolved to, so that a failover works without DNS. */
 final class MemberHost {
@@ -44,7 +46,7 @@ final class MemberHost {
         } catch (UnknownHostException error) {
           return false;
         }
-      }, Task.THREADS);
+      }, Threads.BLOCKING);
     }
     return lookup;
   }

@@ -1,4 +1,4 @@
-package quorate.client;
+package quorate.client.internal.transport;
 
 import java.io.ByteArrayInputStream;
 import java.io.ByteArrayOutputStream;
@@ -24,7 +24,7 @@ import java.util.Objects;
 import java.util.regex.Pattern;
 
 /** Reads certificates and private keys from PEM files. The JDK and gRPC themselves read only PKCS #8 keys. */
-final class Pem {
+public final class Pem {
   private static final Pattern SECTION = Pattern.compile("-----BEGIN ([A-Z0-9 ]+)-----([^-]*)-----END \\1-----");
   private static final int OCTET_STRING = 0x04;
   private static final int SEQUENCE = 0x30;
@@ -57,7 +57,7 @@ final class Pem {
   }
 
   /** Returns the file's certificates, of which there is at least one. */
-  static X509Certificate[] certificates(Path file) throws IOException {
+  public static X509Certificate[] certificates(Path file) throws IOException {
     var certificates = new ArrayList<X509Certificate>();
     var section = SECTION.matcher(text(file));
     try {

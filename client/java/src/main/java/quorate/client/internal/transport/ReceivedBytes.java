@@ -1,4 +1,4 @@
-package quorate.client;
+package quorate.client.internal.transport;
 
 import io.grpc.CallOptions;
 import io.grpc.Channel;

@@ -1,15 +1,15 @@
-package quorate.client;
+package quorate.client.internal.transport;
 
 import java.time.Duration;
 import java.util.Random;
-import java.util.Set;
 import java.util.concurrent.ThreadLocalRandom;
-import quorate.client.QuorateException.Kind;
+import quorate.client.QuorateException;
+import quorate.client.internal.concurrent.Waits;
 
 /** Decides which failures are tried again, and when. */
-final class Retries {
+public final class Retries {
   /** How far the work that has failed had come. */
-  enum Phase {
+  public enum Phase {
     /** No member has served the client yet. */
     CONNECTING,
     /** A caller waits for the result. */
@@ -18,12 +18,10 @@ final class Retries {
     ESTABLISHED
   }
 
-  private static final Set<Kind> LIMITS = Set.of(Kind.QUOTA_EXCEEDED, Kind.TOO_LARGE, Kind.OVERLOADED);
-
   private Retries() {}
 
   /** Returns whether an error ends the work. Nothing else decides that, and the error's text plays no part. */
-  static boolean isFinal(QuorateException error, Phase phase) {
+  public static boolean isFinal(QuorateException error, Phase phase) {
     return switch (error.kind()) {
       case UNAVAILABLE, OUTCOME_UNKNOWN, OVERLOADED, THROTTLED -> false;
       // A token may be renewed late, but one that never worked is a mistake.
@@ -34,23 +32,18 @@ final class Retries {
     };
   }
 
-  /** Returns whether a request may have failed only because it needs a watch. */
-  static boolean mayLackWatch(QuorateException error) {
-    return switch (error.errorCause()) {
-      case ERROR_CAUSE_WATCH_LIMIT -> true;
-      // A member of release 0.7.0 does not say which limit was reached.
-      case ERROR_CAUSE_UNSPECIFIED -> LIMITS.contains(error.kind());
-      default -> false;
-    };
-  }
-
   /** Returns a delay of up to a second. The jitter keeps clients from returning together after an outage. */
-  static Duration backOff(int failures, Random random) {
+  public static Duration backOff(int failures, Random random) {
     long millis = 16L << Math.min(failures, 6);
     return Duration.ofMillis(random.nextLong(millis / 2, millis));
   }
 
-  static Duration backOff(int failures) {
+  public static Duration backOff(int failures) {
     return backOff(failures, ThreadLocalRandom.current());
+  }
+
+  /** Sleeps for a backoff, unless the caller is cancelled. */
+  public static void pause(int failures) {
+    Waits.await(Waits.after(backOff(failures)));
   }
 }

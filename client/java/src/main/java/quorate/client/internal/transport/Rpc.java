@@ -1,4 +1,4 @@
-package quorate.client;
+package quorate.client.internal.transport;
 
 import com.google.protobuf.Message;
 import io.grpc.CallOptions;
@@ -8,10 +8,12 @@ import io.grpc.Metadata;
 import io.grpc.MethodDescriptor;
 import io.grpc.Status;
 import java.util.function.Consumer;
+import quorate.client.QuorateException;
 import quorate.client.QuorateException.Kind;
+import quorate.client.internal.concurrent.Loop;
 
 /** One gRPC call, whose responses arrive on the {@link Loop}. Giving it up cancels it. */
-final class Rpc<Q, R> extends Pending<R> {
+public final class Rpc<Q, R> extends Pending<R> {
   private final Loop loop;
   private ClientCall<Q, R> call;
 
@@ -37,7 +39,7 @@ final class Rpc<Q, R> extends Pending<R> {
     }
   }
 
-  void send(Q request) {
+  public void send(Q request) {
     try {
       call.sendMessage(request);
     } catch (RuntimeException error) {
@@ -46,18 +48,18 @@ final class Rpc<Q, R> extends Pending<R> {
   }
 
   /** Lets a stream deliver further responses. */
-  void request(int count) {
+  public void request(int count) {
     call.request(count);
   }
 
-  void cancel() {
+  public void cancel() {
     if (!result.isDone()) {
       giveUp(new QuorateException(Kind.CANCELLED, "the call was cancelled"));
     }
   }
 
   @Override
-  void giveUp(QuorateException reason) {
+  public void giveUp(QuorateException reason) {
     if (call != null && !result.isDone()) {
       call.cancel(reason.getMessage(), null);
     }
@@ -98,7 +100,7 @@ final class Rpc<Q, R> extends Pending<R> {
           return;
         }
         Status failure = status.isOk() ? Status.ABORTED.withDescription("the member ended the stream") : status;
-        result.completeExceptionally(QuorateException.from(failure.asRuntimeException(trailers)));
+        result.completeExceptionally(Errors.from(failure.asRuntimeException(trailers)));
       });
     }
 

@@ -1,24 +1,25 @@
-package quorate.client;
+package quorate.client.internal.transport;
 
 import java.util.function.Consumer;
+import quorate.client.ConnectionState;
 
-/** Feeds a {@link Watch} with the connection's state. */
-final class StateWatch implements Consumer<ConnectionState> {
+/** Feeds a {@link Subscription} with the connection's state. */
+public final class StateWatch implements Consumer<ConnectionState> {
   private final Connection connection;
-  private final Watch watch;
+  private final Subscription watch;
   private final Consumer<ConnectionState> listener;
   private ConnectionState reported;
   private boolean isReporting;
 
   private StateWatch(Calls calls, Consumer<ConnectionState> listener) {
     connection = calls.connection;
-    watch = new Watch(calls, "the connection");
+    watch = new Subscription(calls, "the connection");
     this.listener = listener;
   }
 
-  static Watch start(Calls calls, Consumer<ConnectionState> listener) {
+  public static Subscription start(Calls calls, Consumer<ConnectionState> listener) {
     var states = new StateWatch(calls, listener);
-    return states.watch.start(states::subscribe).awaitStarted();
+    return states.watch.start(states::subscribe);
   }
 
   @Override
@@ -28,7 +29,7 @@ final class StateWatch implements Consumer<ConnectionState> {
     }
     isReporting = true;
     reported = state;
-    watch.mailbox.post(() -> listener.accept(state));
+    watch.deliver(0, () -> listener.accept(state));
     watch.afterListener(() -> {
       isReporting = false;
       accept(connection.state());

@@ -1,17 +1,17 @@
-package quorate.client;
+package quorate.client.internal.transport;
 
 import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Set;
 
 /** A client's open handles, so that closing the client can release what they hold. */
-final class Tasks {
+public final class Tasks {
   private final Set<Task> open = new LinkedHashSet<>();
   private boolean isClosing;
 
   synchronized void add(Task task) {
     if (isClosing) {
-      throw QuorateException.closed();
+      throw Errors.closed();
     }
     open.add(task);
   }
@@ -20,16 +20,16 @@ final class Tasks {
     open.remove(task);
   }
 
-  synchronized List<Task> list() {
+  public synchronized List<Task> list() {
     return List.copyOf(open);
   }
 
-  synchronized boolean isClosing() {
+  public synchronized boolean isClosing() {
     return isClosing;
   }
 
   /** Rejects further tasks, and returns the open ones. */
-  synchronized List<Task> close() {
+  public synchronized List<Task> close() {
     isClosing = true;
     return list();
   }

@@ -1,4 +1,4 @@
-package quorate.client;
+package quorate.client.internal.routing;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
@@ -12,15 +12,9 @@ import java.util.TreeMap;
 import java.util.concurrent.TimeUnit;
 import org.junit.jupiter.api.Test;
 import quorate.client.v1.Balancing;
-import quorate.client.v1.GetRingResponse;
 import quorate.client.v1.OutlierEjection;
 import quorate.client.v1.Policy;
-import quorate.client.v1.RingMember;
-import quorate.client.v1.RoutingPlan;
-import quorate.client.v1.RoutingTarget;
-import quorate.client.v1.ServiceIdentity;
 import quorate.client.v1.TrafficSplit;
-import quorate.client.v1.WatchRoutingResponse;
 
 class RoutesTest {
   @Test
@@ -48,16 +42,6 @@ class RoutesTest {
   }
 
   @Test
-  void anOlderMemberDoesNotSwitchOffTheIdentity() {
-    var plan = RoutingPlan.newBuilder().setIdentity(ServiceIdentity.newBuilder().addNames("web.example"));
-    var ring = GetRingResponse.newBuilder().addMembers(RingMember.newBuilder().setInstanceId("a").setEndpoint("a:1"));
-    var routes = Routes.EMPTY.withRouting(WatchRoutingResponse.newBuilder().setPlan(plan).build());
-    routes = routes.withRing(ring.build());
-    var securities = InstanceSecurity.of(routes, new ServiceName("", "web"), CallerOptions.DEFAULT);
-    assertEquals(List.of("web.example"), securities.apply(routes.callable().get(0)).names());
-  }
-
-  @Test
   void settingsOfALaterReleaseAreNoticed() {
     var unknown = UnknownFieldSet.newBuilder().mergeVarintField(99, 1).build();
     var policy = Policy.newBuilder().setBalancing(Balancing.BALANCING_MAGLEV);
@@ -65,15 +49,6 @@ class RoutesTest {
     assertTrue(RouteFeed.hasUnknownSettings(policy.clone().setBalancingValue(99).build()));
     policy.addSplit(TrafficSplit.newBuilder().setUnknownFields(unknown));
     assertTrue(RouteFeed.hasUnknownSettings(policy.build()));
-  }
-
-  @Test
-  void anOlderMemberDoesNotSwitchOffTls() {
-    var table = WatchRoutingResponse.newBuilder().addPut(RoutingTarget.newBuilder().setId("a").setTls(true));
-    var ring = GetRingResponse.newBuilder().addMembers(RingMember.newBuilder().setInstanceId("a").setEndpoint("a:1"));
-    var routes = Routes.EMPTY.withRouting(table.build()).withRing(ring.build());
-    var securities = InstanceSecurity.of(routes, new ServiceName("", "web"), CallerOptions.DEFAULT);
-    assertTrue(securities.apply(routes.callable().get(0)).usesTls());
   }
 
   @Test

@@ -1,4 +1,4 @@
-package quorate.client;
+package quorate.client.internal.routing;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
@@ -12,7 +12,9 @@ import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
 import org.junit.jupiter.api.Test;
+import quorate.client.Owner;
 import quorate.client.v1.GetRingResponse;
+import quorate.client.v1.WatchRoutingResponse;
 import quorate.client.v1.WatchShardsResponse;
 
 class VectorsTest {
@@ -31,7 +33,12 @@ class VectorsTest {
       var service = entry.getAsJsonObject();
       var ring = GetRingResponse.newBuilder();
       parser.merge("{\"members\": " + service.get("members") + "}", ring);
-      Routes routes = Routes.EMPTY.withRing(ring.build());
+      var table = WatchRoutingResponse.newBuilder();
+      for (var member : ring.getMembersList()) {
+        var target = table.addPutBuilder().setId(member.getInstanceId()).setEndpoint(member.getEndpoint());
+        target.setHashKey(member.getHashKey()).addRingsBuilder().setPoints(member.getPoints());
+      }
+      Routes routes = Routes.EMPTY.withRouting(table.build());
       assertOwners(service, "owners", routes, keys);
       if (service.has("holders")) {
         var shards = WatchShardsResponse.newBuilder();

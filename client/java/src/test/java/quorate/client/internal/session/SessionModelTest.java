@@ -1,10 +1,8 @@
-package quorate.client;
+package quorate.client.internal.session;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
-import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
-import com.google.protobuf.ByteString;
 import java.time.Duration;
 import java.util.ArrayDeque;
 import java.util.ArrayList;
@@ -19,6 +17,7 @@ import java.util.concurrent.CompletionException;
 import java.util.stream.IntStream;
 import java.util.stream.LongStream;
 import org.junit.jupiter.api.Test;
+import quorate.client.QuorateException;
 import quorate.client.QuorateException.Kind;
 import quorate.client.v1.AddWatch;
 import quorate.client.v1.ClientFrame;
@@ -43,52 +42,8 @@ class SessionModelTest {
     assertEquals(Set.of("applied", "OUTCOME_UNKNOWN", "OVERLOADED", "UNAVAILABLE"), outcomes);
   }
 
-  @Test
-  void aReleasePassesAFullWindow() {
-    var pipeline = new Pipeline(new Random(0), error -> {});
-    IntStream.range(0, 5000).forEach(index -> pipeline.add(write(Operation.Origin.CALLER, "/bulk")));
-    pipeline.fill(ClientFrame.newBuilder(), false);
-    pipeline.add(write(Operation.Origin.RELEASE, "/lock"));
-    var frame = ClientFrame.newBuilder();
-    pipeline.fill(frame, false);
-    assertEquals(List.of("/lock"), frame.getRequestsList().stream().map(each -> each.getDelete().getPath()).toList());
-  }
-
-  @Test
-  void concurrentLocksShareACommit() {
-    var pipeline = new Pipeline(new Random(0), error -> {});
-    for (String lock : List.of("/a", "/b")) {
-      var list = Request.newBuilder();
-      list.getListBuilder().setPath(lock);
-      pipeline.add(new Operation(Operation.Origin.HOLDER, Contenders.join(lock, ByteString.EMPTY, 0)));
-      pipeline.add(new Operation(Operation.Origin.HOLDER, list));
-    }
-    var frame = ClientFrame.newBuilder();
-    pipeline.fill(frame, false);
-    assertEquals(List.of(1L, 2L, 0L, 0L), frame.getRequestsList().stream().map(Request::getWriteNumber).toList());
-  }
-
-  @Test
-  void aSlowOrBusyMemberIsWaitedFor() {
-    var heartbeats = new Heartbeats(Duration.ofSeconds(10));
-    heartbeats.onSent(0, 0);
-    assertFalse(heartbeats.checkTimeout(30 * TICK, 1 << 20));
-    assertTrue(heartbeats.checkTimeout(60 * TICK, 1 << 20));
-    heartbeats.onSent(60 * TICK, 0);
-    assertFalse(heartbeats.checkTimeout(90 * TICK, 0));
-    assertEquals(60 * TICK, heartbeats.onAnswered());
-  }
-
-  @Test
-  void allRecipesShareOneQueue() {
-    var names = List.of("note", "_c_9f-lock-0000000003", "ab__lock__0000000001", "lock--2147483648", "lock-0000000002");
-    assertEquals(Optional.empty(), Contenders.predecessor(names, names.get(2)));
-    assertEquals(Optional.of(names.get(2)), Contenders.predecessor(names, names.get(4)));
-    assertEquals(Optional.of(names.get(1)), Contenders.predecessor(names, names.get(3)));
-  }
-
-  private static Operation write(Operation.Origin origin, String path) {
-    return new Operation(origin, Request.newBuilder().setDelete(Delete.newBuilder().setPath(path)));
+  private static Operation write(String path) {
+    return new Operation(Request.newBuilder().setDelete(Delete.newBuilder().setPath(path)));
   }
 
   private static final class Recorder extends WatchTable.Entry {
@@ -99,12 +54,12 @@ class SessionModelTest {
     }
 
     @Override
-    void onEvent(WatchEvent event) {
+    protected void onEvent(WatchEvent event) {
       paths.add(event.getPath());
     }
 
     @Override
-    void onRejected(QuorateException error) {
+    protected void onRejected(QuorateException error) {
       throw error;
     }
   }
@@ -182,8 +137,8 @@ class SessionModelTest {
     }
 
     private Operation submit() {
-      var write = write(Operation.Origin.CALLER, "/" + writes.size());
-      write.deadlineNanos = now + 10 * TICK;
+      var write = write("/" + writes.size());
+      write.deadline = now + 10 * TICK;
       writes.add(write);
       pipeline.add(write);
       return write;
@@ -191,17 +146,18 @@ class SessionModelTest {
 
     private void tick() {
       now += TICK;
-      pipeline.onTick(now, null);
+      pipeline.advance(now, null);
     }
 
     private void send() {
       var frame = ClientFrame.newBuilder();
-      pipeline.fill(frame, false);
+      pipeline.fill(frame, false, now);
       toMember.addAll(frame.getRequestsList());
     }
 
     private void reconnect() {
       watches.onDetached(OUTAGE);
+      pipeline.onDetached();
       // The member can still apply what the client has sent on the old stream.
       serve();
       toMember.clear();

@@ -1,0 +1,188 @@
+package quorate.client.internal.session;
+
+import com.google.protobuf.Message;
+import java.util.LinkedHashMap;
+import java.util.LinkedHashSet;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.function.LongSupplier;
+import quorate.client.v1.Claim;
+import quorate.client.v1.ClientFrame;
+import quorate.client.v1.Notice;
+import quorate.client.v1.Reply;
+import quorate.client.v1.Request;
+
+/**
+ * Tracks the claims of a session: its locks, ephemeral nodes and registrations. It sends each change, repeats them all
+ * on a new stream, and passes each notice to the claim's owner.
+ */
+public final class ClaimTable {
+  private static final Notice RELEASED = Notice.newBuilder().setState(Notice.State.STATE_ENDED).build();
+
+  /** One claim. It ends with a notice or with its session, and cannot be added again. */
+  public abstract static class Entry {
+    private Claim.Intent intent = Claim.Intent.INTENT_HOLD;
+    /** 0 until the claim is sent. */
+    private long xid;
+    private boolean isResent;
+    private Notice latest;
+
+    /** Returns what to claim. It is called for each message, so that several changes share one. */
+    protected abstract Claim.Builder subject();
+
+    /** Reports the claim's state, possibly again. Only an end is reported while the session is not valid. */
+    protected abstract void onNotice(Notice notice);
+
+    /** Reports that the session may have expired. If it has not, the claim lasts until it is released. */
+    protected abstract void onLapsed();
+
+    protected abstract void onExpired();
+  }
+
+  private record Sent(long at, int bytes) {}
+
+  private final LongSupplier xids;
+  private final Runnable onQueued;
+  private final Set<Entry> unsent = new LinkedHashSet<>();
+  /** The claims that were sent, oldest first. */
+  private final Map<Long, Entry> byXid = new LinkedHashMap<>();
+  private final Set<Entry> changed = new LinkedHashSet<>();
+  /** The claims that wait for their first notice, which a member limits. */
+  private final Map<Entry, Sent> inFlight = new LinkedHashMap<>();
+  private long bytesInFlight;
+
+  ClaimTable(LongSupplier xids, Runnable onQueued) {
+    this.xids = xids;
+    this.onQueued = onQueued;
+  }
+
+  /** Rejects a claim that would end each stream that carries it. */
+  public static void checkSize(Message subject) {
+    if (subject.getSerializedSize() > Operation.BYTES_MAX) {
+      throw Operation.tooLarge();
+    }
+  }
+
+  public void add(Entry entry) {
+    unsent.add(entry);
+    onQueued.run();
+  }
+
+  /** Sends a claim's subject again, unless the claim has ended. */
+  public void update(Entry entry) {
+    if (byXid.containsKey(entry.xid)) {
+      changed.add(entry);
+      onQueued.run();
+    }
+  }
+
+  /** Asks the member to end a claim. One that was never sent ends at once. */
+  public void end(Entry entry, Claim.Intent intent) {
+    if (unsent.remove(entry)) {
+      entry.onNotice(RELEASED);
+    } else if (intent.getNumber() > entry.intent.getNumber()) {
+      entry.intent = intent;
+      update(entry);
+    }
+  }
+
+  /** Returns whether the session may hold anything. */
+  boolean hasSent() {
+    return !byXid.isEmpty();
+  }
+
+  long waitingSince() {
+    return inFlight.isEmpty() ? SessionState.NEVER : inFlight.values().iterator().next().at();
+  }
+
+  /** Adds changes before new claims, so that a claim follows the release of its predecessor. */
+  void fill(ClientFrame.Builder frame, long now) {
+    for (int bytes = 0; !changed.isEmpty() && bytes < Pipeline.WINDOW_BYTES; ) {
+      bytes += send(removeFirst(changed), frame);
+    }
+    while (changed.isEmpty() && !unsent.isEmpty() && hasRoom()) {
+      Entry entry = removeFirst(unsent);
+      entry.xid = xids.getAsLong();
+      byXid.put(entry.xid, entry);
+      int bytes = send(entry, frame);
+      inFlight.put(entry, new Sent(now, bytes));
+      bytesInFlight += bytes;
+    }
+  }
+
+  void onNotice(Notice notice, boolean isValid) {
+    Entry entry = byXid.get(notice.getXid());
+    if (entry == null) {
+      return;
+    }
+    entry.latest = notice;
+    Sent sent = inFlight.remove(entry);
+    bytesInFlight -= sent == null ? 0 : sent.bytes();
+    if (notice.getState() == Notice.State.STATE_ENDED) {
+      byXid.remove(entry.xid);
+      changed.remove(entry);
+      entry.onNotice(notice);
+    } else if (isValid) {
+      entry.onNotice(notice);
+    }
+  }
+
+  /** Ends the claim that an error names, if any. */
+  void onRejected(Reply reply) {
+    onNotice(RELEASED.toBuilder().setXid(reply.getXid()).setError(reply.getError()).build(), false);
+  }
+
+  /** The claims that know their nodes go first, so that no other claim adopts one of those nodes. */
+  void onResumed() {
+    changed.clear();
+    changed.addAll(withNotices());
+    changed.addAll(byXid.values());
+    changed.forEach(entry -> entry.isResent = true);
+  }
+
+  void onLapsed() {
+    List.copyOf(byXid.values()).forEach(Entry::onLapsed);
+  }
+
+  /** Delivers the notices that may have arrived while the session was not valid. */
+  void onValidAgain() {
+    withNotices().forEach(entry -> entry.onNotice(entry.latest));
+  }
+
+  /** Ends the claims that were sent. The others wait for the next session. */
+  void onExpired() {
+    var ended = List.copyOf(byXid.values());
+    byXid.clear();
+    changed.clear();
+    inFlight.clear();
+    bytesInFlight = 0;
+    ended.forEach(Entry::onExpired);
+  }
+
+  private boolean hasRoom() {
+    return inFlight.size() < Pipeline.WINDOW_REQUESTS && bytesInFlight < Pipeline.WINDOW_BYTES;
+  }
+
+  private List<Entry> withNotices() {
+    return byXid.values().stream().filter(entry -> entry.latest != null).toList();
+  }
+
+  /** Returns the size of the message. */
+  private static int send(Entry entry, ClientFrame.Builder frame) {
+    Claim.Builder claim = entry.subject().setIntent(entry.intent).setResent(entry.isResent);
+    entry.isResent = false;
+    if (entry.latest != null) {
+      claim.setPath(entry.latest.getPath()).setToken(entry.latest.getToken());
+    }
+    Request request = Request.newBuilder().setXid(entry.xid).setClaim(claim).build();
+    frame.addRequests(request);
+    return request.getSerializedSize();
+  }
+
+  private static Entry removeFirst(Set<Entry> entries) {
+    Entry first = entries.iterator().next();
+    entries.remove(first);
+    return first;
+  }
+}

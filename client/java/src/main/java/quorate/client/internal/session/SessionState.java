@@ -1,0 +1,289 @@
+package quorate.client.internal.session;
+
+import java.time.Duration;
+import java.util.Optional;
+import java.util.Random;
+import java.util.function.Consumer;
+import quorate.client.QuorateException;
+import quorate.client.QuorateException.Kind;
+import quorate.client.v1.ClientFrame;
+import quorate.client.v1.Connect;
+import quorate.client.v1.Connected;
+import quorate.client.v1.Lease;
+import quorate.client.v1.Reply;
+import quorate.client.v1.ServerFrame;
+import quorate.client.v1.ServerMessage;
+
+/**
+ * The state machine of docs/reference/session-protocol.md. It takes frames and the time, and says what to send and when
+ * its timers are due. Neither it nor its three tables has I/O or a clock: {@link Session} supplies both.
+ *
+ * <p>Times are nanoseconds of a monotonic clock that counts from the Unix epoch. One heartbeat is in flight at a time,
+ * and a handshake counts as one.
+ */
+final class SessionState {
+  /** Later than any time, and small enough to add a duration to. */
+  static final long NEVER = Long.MAX_VALUE / 2;
+  private static final long HEARTBEAT_INTERVAL_MAX = Duration.ofSeconds(10).toNanos();
+  /** A restored cluster waits this long for earlier holders, so no renewal may promise more. */
+  private static final long VALIDITY_MAX = Duration.ofSeconds(30).toNanos();
+  private static final long LATE = Duration.ofMillis(400).toNanos();
+  private static final long STALLED = Duration.ofSeconds(10).toNanos();
+
+  enum Phase { DETACHED, CONNECTING, ATTACHED, READ_ONLY }
+
+  final Pipeline pipeline;
+  final ClaimTable claims;
+  final WatchTable watches;
+  private final Duration requestedTtl;
+  private Phase phase = Phase.DETACHED;
+  /** The session's id, password and TTL, or null. Other threads read it, and {@link #validUntil}. */
+  private volatile Lease lease;
+  /** 0 once the validity has lapsed. */
+  private volatile long validUntil;
+  private boolean isCredentialRefused;
+  private long lastZxid;
+
+  private long heartbeatSequence;
+  /** When the unacknowledged heartbeat was sent. */
+  private long heartbeatSentAt = NEVER;
+  /** When the successor of the last acknowledged heartbeat is, or was, due. */
+  private long heartbeatDueAt;
+  private boolean wasPrompt;
+  private long receivedAt;
+  private long extendedAt;
+  /** When the member was last known to be healthy, or {@link #NEVER} during a check. */
+  private long checkedAt;
+
+  /** {@code onQueued} reports that a table has something to send, and {@code onRetry} why a request is repeated. */
+  SessionState(Duration ttl, Random random, Runnable onQueued, Consumer<QuorateException> onRetry) {
+    requestedTtl = ttl;
+    pipeline = new Pipeline(random, onRetry);
+    claims = new ClaimTable(pipeline::nextXid, onQueued);
+    watches = new WatchTable(operation -> {
+      pipeline.add(operation);
+      onQueued.run();
+    });
+  }
+
+  Optional<Lease> lease() {
+    return Optional.ofNullable(lease);
+  }
+
+  /** Returns the TTL that the cluster has granted, or else the requested one. */
+  Duration ttl() {
+    Lease current = lease;
+    return current == null ? requestedTtl : Duration.ofMillis(current.getTtlMs());
+  }
+
+  long remaining(long now) {
+    return Math.max(0, validUntil - now);
+  }
+
+  boolean isServing() {
+    return phase == Phase.ATTACHED || phase == Phase.READ_ONLY;
+  }
+
+  /** Returns whether this stream's latest acknowledgement of a heartbeat came in time. */
+  boolean isStable() {
+    return wasPrompt;
+  }
+
+  /** Returns the first frame of a new stream. */
+  ClientFrame connect(long now) {
+    phase = Phase.CONNECTING;
+    heartbeatSentAt = now;
+    receivedAt = now;
+    checkedAt = now;
+    // An emptied cluster would never reach a last zxid. None is needed, because all reads are linearizable.
+    var connect = Connect.newBuilder().setTimeoutMs((int) requestedTtl.toMillis());
+    connect.setWithClaims(true).setWholeValues(true);
+    if (lease != null) {
+      connect.getResumeBuilder().setSessionId(lease.getSessionId()).setPassword(lease.getPassword());
+    }
+    return ClientFrame.newBuilder().setConnect(connect).setAcknowledged(pipeline.acknowledged()).build();
+  }
+
+  /** Returns the next frame, or null if there is nothing to send. */
+  ClientFrame nextFrame(long now) {
+    if (!isServing()) {
+      return null;
+    }
+    var frame = ClientFrame.newBuilder().setAcknowledged(pipeline.acknowledged());
+    if (now >= heartbeatAt()) {
+      heartbeatSentAt = now;
+      frame.getHeartbeatBuilder().setSequence(++heartbeatSequence);
+    }
+    if (phase == Phase.READ_ONLY) {
+      pipeline.fill(frame, true, now);
+    } else if (now < validUntil) {
+      // In a session that may have expired, a write would have an unknown outcome.
+      claims.fill(frame, now);
+      pipeline.fill(frame, false, now);
+    }
+    return frame.hasHeartbeat() || frame.getRequestsCount() > 0 ? frame.build() : null;
+  }
+
+  void onFrame(ServerFrame frame, long now) {
+    onProgress(now);
+    if (frame.hasConnected()) {
+      onConnected(frame.getConnected(), now);
+    }
+    frame.getNoticesList().forEach(notice -> claims.onNotice(notice, now < validUntil));
+    for (ServerMessage message : frame.getMessagesList()) {
+      if (message.hasReply()) {
+        onReply(message.getReply(), now);
+      } else if (message.hasEvent()) {
+        lastZxid = Math.max(lastZxid, message.getEvent().getPosition().getZxid());
+        watches.onEvent(message.getEvent());
+      } else if (message.hasHeartbeat() && message.getHeartbeat().getSequence() == heartbeatSequence) {
+        lastZxid = Math.max(lastZxid, message.getHeartbeat().getZxid());
+        watches.onHeartbeat(message.getHeartbeat().getDeliveredThrough());
+        wasPrompt = now - heartbeatSentAt < LATE;
+        onAcknowledged(now);
+      }
+    }
+    watches.onFrameEnd();
+  }
+
+  /** Records that the stream has delivered something, if only part of a frame. */
+  void onProgress(long now) {
+    receivedAt = now;
+  }
+
+  void detach(QuorateException reason) {
+    phase = Phase.DETACHED;
+    heartbeatSentAt = NEVER;
+    wasPrompt = false;
+    isCredentialRefused |= reason.kind() == Kind.AUTH_FAILED;
+    watches.onDetached(reason);
+    pipeline.onDetached();
+  }
+
+  /** Forgets the session, so that the next stream opens a new one. */
+  void expire(QuorateException reason) {
+    detach(reason);
+    validUntil = 0;
+    claims.onExpired();
+    pipeline.onExpired(reason);
+    lease = null;
+  }
+
+  /** Ends the validity and the requests whose time is over. {@code fault} explains an outage, or is null. */
+  void advance(long now, QuorateException fault) {
+    checkValidity(now);
+    pipeline.advance(now, fault);
+  }
+
+  /** Returns when the next timer is due. A renewal beside the stream needs a connection. */
+  long nextDeadline(boolean isConnected) {
+    long ofStream = Math.min(heartbeatAt(), Math.min(checkAt(), stalledAt()));
+    long ofSession = Math.min(validUntil == 0 ? NEVER : validUntil, isConnected ? extensionAt() : NEVER);
+    return Math.min(Math.min(ofStream, ofSession), pipeline.nextDeadline());
+  }
+
+  /** Returns when a response is so late that the member's health needs a check. */
+  long checkAt() {
+    long oldest = heartbeatSentAt;
+    // On a read-only stream, the writes and claims of earlier streams wait for the disks, and not for this member.
+    if (phase == Phase.ATTACHED) {
+      oldest = Math.min(oldest, Math.min(pipeline.waitingSince(), claims.waitingSince()));
+    }
+    return Math.max(oldest, checkedAt) + LATE;
+  }
+
+  void onChecking() {
+    checkedAt = NEVER;
+  }
+
+  void onHealthy(long now) {
+    checkedAt = now;
+  }
+
+  /** Returns when to give the stream up, even if its member is healthy. */
+  long stalledAt() {
+    return Math.max(heartbeatSentAt, receivedAt) + STALLED;
+  }
+
+  /** Returns when to renew the session beside its stream. A client whose credential is refused must lose its locks. */
+  long extensionAt() {
+    return claims.hasSent() && !isCredentialRefused ? Math.max(heartbeatDueAt, extendedAt) + ttlNanos() / 10 : NEVER;
+  }
+
+  void onExtending(long now) {
+    extendedAt = now;
+  }
+
+  /** Counts the validity from when a renewal was sent, because the cluster's timer cannot have started earlier. */
+  void onRenewed(long sentAt, long now) {
+    checkValidity(now);
+    long until = sentAt + Math.min(ttlNanos() / 40 * 39, VALIDITY_MAX);
+    if (lease != null && until > Math.max(now, validUntil)) {
+      boolean hadLapsed = validUntil == 0;
+      validUntil = until;
+      if (hadLapsed) {
+        claims.onValidAgain();
+      }
+    }
+  }
+
+  private void onConnected(Connected connected, long now) {
+    isCredentialRefused = false;
+    checkedAt = Math.max(checkedAt, now);
+    if (connected.hasReadOnly()) {
+      phase = Phase.READ_ONLY;
+    } else {
+      attach(connected);
+    }
+    onAcknowledged(now);
+    watches.onAttached();
+  }
+
+  private void attach(Connected connected) {
+    phase = Phase.ATTACHED;
+    var session = Lease.newBuilder().setSessionId(connected.getSessionId()).setPassword(connected.getPassword());
+    lease = session.setTtlMs(connected.getTimeoutMs()).build();
+    pipeline.onResumed(connected.getLastAppliedWrite());
+    claims.onResumed();
+    // Attaching is a write, so this member is not merely behind.
+    if (connected.getZxid() < lastZxid) {
+      watches.onHistoryLost();
+    }
+    lastZxid = connected.getZxid();
+  }
+
+  private void onReply(Reply reply, long now) {
+    lastZxid = Math.max(lastZxid, reply.getZxid());
+    pipeline.onReply(reply, now);
+    if (reply.hasError()) {
+      claims.onRejected(reply);
+    }
+  }
+
+  private void onAcknowledged(long now) {
+    long sentAt = heartbeatSentAt;
+    if (sentAt == NEVER) {
+      return;
+    }
+    heartbeatSentAt = NEVER;
+    long interval = Math.min(ttlNanos() / 4, HEARTBEAT_INTERVAL_MAX);
+    // All clients round alike, so that their heartbeats share quorum rounds.
+    heartbeatDueAt = sentAt + interval - (sentAt + interval) % (interval / 5);
+    onRenewed(sentAt, now);
+  }
+
+  private long heartbeatAt() {
+    return isServing() && heartbeatSentAt == NEVER ? heartbeatDueAt : NEVER;
+  }
+
+  private void checkValidity(long now) {
+    if (validUntil != 0 && now >= validUntil) {
+      validUntil = 0;
+      claims.onLapsed();
+    }
+  }
+
+  private long ttlNanos() {
+    return ttl().toNanos();
+  }
+}
