@@ -21,18 +21,6 @@ EXPECTED_FAILURES: list[Rule] = [
     ("throttled", "go", "log_entries", "each caller repeats its write, and each rejection is a transaction"),
     ("crowd", "go", "waiters", "each waiter lists the queue"),
     ("distant_link", "go", "large_cache", "the cache publishes nothing while any value is newer than its event"),
-    # Java
-    ("*", "java", "transactions", "the cache applies a transaction one event at a time"),
-    ("at_rest", "java", "requests", "it polls its nodes, and renews each registration"),
-    ("full_disks", "java", "lock leader ephemeral shards", "it drops its connection, and cannot attach another stream"),
-    ("throttled", "java", "log_entries", "each caller repeats its write, and each rejection is a transaction"),
-    ("crowd", "java", "waiters", "each waiter lists the queue"),
-    ("distant_link", "java", "large_cache", "the cache reads large values more slowly than they change"),
-    ("blocked_callbacks", "java", "configuration", "watchConfig waits for its listener on another thread"),
-    ("throwing_callbacks", "java", "watch small_cache large_cache configuration", "a listener's Error ends its watch"),
-    ("stuck_job", "java", "waiters lock ephemeral registration shards", "the I/O thread interrupts the job"),
-    ("stuck_job", "java", "watch small_cache large_cache writes", "the I/O thread interrupts the job"),
-    ("closed", "java", "lock", "locks are released while their callbacks wait for a thread"),
     # Rust and Python
     ("at_rest", "python rust", "requests", "it sends PINGs and requests, and Python six heartbeats in a TTL"),
     ("silence", "rust", "waiters lock leader ephemeral registration shards writes", "its heartbeats are 3.3 s apart"),
