@@ -307,7 +307,7 @@ impl Inner {
 impl Connection {
     fn send(&self, message: v1::ServerMessage) {
         // Ignore send errors: the client may have disconnected.
-        let _ = self.frames.send(Ok(v1::ServerFrame { greeting: None, messages: vec![message] }));
+        let _ = self.frames.send(Ok(v1::ServerFrame { messages: vec![message], ..Default::default() }));
     }
 }
 
@@ -345,7 +345,7 @@ impl v1::session_server::Session for SessionService {
             }
             Err(error) => {
                 let greeting = Some(v1::server_frame::Greeting::Refused(error.into()));
-                let _ = sender.send(Ok(v1::ServerFrame { greeting, messages: Vec::new() }));
+                let _ = sender.send(Ok(v1::ServerFrame { greeting, ..Default::default() }));
             }
         }
         Ok(Response::new(Box::pin(UnboundedReceiverStream::new(frames))))
@@ -395,7 +395,7 @@ impl Member {
         let id = inner.connection_last;
         let greeting = connected(attachment, MEMBER, inner.state.zxid());
         let greeting = Some(v1::server_frame::Greeting::Connected(greeting));
-        let _ = frames.send(Ok(v1::ServerFrame { greeting, messages: Vec::new() }));
+        let _ = frames.send(Ok(v1::ServerFrame { greeting, ..Default::default() }));
         let identities = hello.credentials.iter().map(identity).collect();
         let acknowledged = WriteNumber(first.acknowledged);
         let (session, epoch) = (attachment.session, attachment.epoch);

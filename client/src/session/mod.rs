@@ -127,6 +127,8 @@ pub(crate) enum Control {
     Resume(u64),
     /// Requests [`watches::Watches::is_current`] for the watch with this key.
     IsCurrent(u64, Zxid, oneshot::Sender<bool>),
+    /// Requests [`watches::Watches::since`] for the watch with this key.
+    Position(u64, oneshot::Sender<Option<quorate_core::id::Position>>),
 }
 
 /// Session properties that the task publishes to the handles.

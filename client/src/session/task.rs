@@ -215,7 +215,7 @@ impl Task {
     async fn serve(&mut self, connection: &mut Connection) -> ConnectionEnd {
         let Connection { outbound, inbound, .. } = connection;
         let mut jobs = Vec::with_capacity(JOB_BATCH_MAX);
-        let mut heartbeat = tokio::time::interval(self.options.heartbeat_interval.min(self.timeout / 3));
+        let mut heartbeat = tokio::time::interval(self.options.heartbeat_interval.min(self.timeout / 4));
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let deadline = tokio::time::sleep_until(self.deadline);
         let heartbeat_timeout = tokio::time::sleep_until(Instant::now() + self.timeout / 3);
@@ -372,6 +372,8 @@ impl Task {
         let timeout = self.options.session_timeout.as_millis();
         v1::ClientFrame {
             connect: Some(v1::Connect {
+                with_claims: false,
+                whole_values: false,
                 resume,
                 timeout_ms: u32::try_from(timeout).unwrap_or(u32::MAX),
                 last_zxid_seen: self.last_zxid.0,
@@ -525,6 +527,7 @@ impl Task {
         match control {
             Control::Remove(key) => self.watches.remove(key),
             Control::Resume(key) => self.watches.resume(key),
+            Control::Position(key, respond) => _ = respond.send(self.watches.since(key)),
             Control::IsCurrent(key, through, respond) => {
                 _ = respond.send(self.watches.is_current(key, through))
             }

@@ -13,11 +13,11 @@
 use std::fmt;
 
 /// The newest cluster version that this build supports. All older versions are supported too.
-pub const NEWEST_VERSION: ClusterVersion = ClusterVersion(7);
+pub const NEWEST_VERSION: ClusterVersion = ClusterVersion(8);
 
 /// The release that introduced each cluster version, starting with version 1.
 const RELEASES: [&str; NEWEST_VERSION.0 as usize] =
-    ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"];
+    ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.9.0"];
 
 /// A cluster version, which determines exactly how the state machine applies commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -269,6 +269,18 @@ impl ClusterVersion {
     /// Returns whether a client that has used up its request ids can still open a lease. Since version 7.
     pub(crate) fn reserves_ids_for_leases(self) -> bool {
         self.0 >= 7
+    }
+
+    /// Returns whether a member may write for a session's [claims](crate::operations::command::Origin::Claim). Since
+    /// version 8.
+    pub fn supports_claims(self) -> bool {
+        self.0 >= 8
+    }
+
+    /// Returns whether a member may [reject a session's writes](crate::operations::command::Operation::SkipWrites)
+    /// outside the log. Since version 8.
+    pub fn skips_rejected_writes(self) -> bool {
+        self.0 >= 8
     }
 
     /// Returns the release that introduced this version, if this build knows it.

@@ -74,6 +74,29 @@ pub enum Origin {
     /// A command that the cluster issues itself, such as a session expiry. These operations are idempotent,
     /// so applying a duplicate has no effect.
     Internal,
+    /// A write that a member makes in a session, for a lock, node or registration that the client has claimed. It takes
+    /// none of the client's write numbers. Since cluster version 8.
+    Claim {
+        /// The session id.
+        session: SessionId,
+        /// The connection that has the claim. The write is rejected once the session has another.
+        epoch: AttachEpoch,
+        /// The member that waits for the result.
+        member: MemberId,
+        /// The id that the member assigned to the write. A write takes effect only if its ticket is the highest of its
+        /// epoch so far, so the member can propose it again.
+        ticket: u64,
+    },
+}
+
+impl Origin {
+    /// Returns the session in which the command runs.
+    pub fn session(&self) -> Option<SessionId> {
+        match self {
+            Origin::Session { session, .. } | Origin::Claim { session, .. } => Some(*session),
+            Origin::Call { .. } | Origin::Internal => None,
+        }
+    }
 }
 
 /// An idempotency key that lets a write without a session be retried safely.
@@ -221,6 +244,22 @@ pub enum Operation {
         /// The write's operations, without their values.
         operations: Vec<MultiOperation>,
         /// The denial. It names an operation if the write was a transaction.
+        error: Error,
+    },
+    /// Like [`Operation::OpenSession`], for a session with [claims](Origin::Claim). It counts against its team's budget
+    /// only while it has an ephemeral node. Since cluster version 8.
+    OpenSessionWithClaims {
+        /// The negotiated session timeout in milliseconds.
+        timeout_ms: u32,
+        /// The member that the session is attached to.
+        member: MemberId,
+    },
+    /// Use up the numbers of consecutive writes that a member has rejected outside the log, starting with the origin's
+    /// number. Takes no zxid. Since cluster version 8.
+    SkipWrites {
+        /// The number of the last rejected write.
+        through: WriteNumber,
+        /// The reply for a client that reconnects without having received it.
         error: Error,
     },
 }

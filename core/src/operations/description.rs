@@ -74,7 +74,9 @@ impl Operation {
                 (parts, _) => (Feature::Base, true, (Some("transaction"), Steps::Multi(parts))),
             },
             Operation::Rejected(_) => (Feature::Base, true, pathless("refused")),
-            Operation::OpenSession { .. } => (Feature::Base, false, pathless("open_session")),
+            Operation::OpenSession { .. } | Operation::OpenSessionWithClaims { .. } => {
+                (Feature::Base, false, pathless("open_session"))
+            }
             Operation::Attach { .. } => (Feature::Base, false, pathless("resume_session")),
             Operation::CloseSession { reason: CloseReason::Expired { .. }, .. } => {
                 (Feature::Base, true, pathless("expire_session"))
@@ -91,6 +93,7 @@ impl Operation {
             | Operation::DigestMark
             | Operation::Started { .. }
             | Operation::ChargeSession { .. }
+            | Operation::SkipWrites { .. }
             | Operation::RecordSilence(_) => (Feature::Base, false, (None, Steps::Single(None))),
             Operation::Bulk(write) => {
                 (Feature::Bulk, false, (Some("bulk_write"), Steps::Bulk(&write.operations)))
@@ -123,6 +126,16 @@ impl Operation {
     /// Returns those of the [`paths`](Self::paths) that get data, with that data.
     pub fn written_data(&self) -> impl Iterator<Item = (&str, &[u8])> {
         self.steps().filter(Step::is_client_write).filter_map(|step| Some((step.path, step.data?)))
+    }
+
+    /// Returns whether the operation attaches a new or an existing session to a connection.
+    pub fn attaches_session(&self) -> bool {
+        matches!(
+            self,
+            Operation::OpenSession { .. }
+                | Operation::OpenSessionWithClaims { .. }
+                | Operation::Attach { .. }
+        )
     }
 
     /// Returns whether the operation can make the tree larger.

@@ -42,6 +42,8 @@ pub(crate) struct Session {
     /// The team whose budget the session is charged to.
     pub team: Option<Arc<str>>,
     pub last_applied: WriteNumber,
+    /// In a session with [claims](crate::operations::command::Origin::Claim), the highest ticket of this epoch.
+    pub last_claim_ticket: Option<u64>,
     /// Encoded replies of the writes up to `last_applied` that the client has not acknowledged.
     replies: VecDeque<CachedReply>,
     reply_bytes: usize,
@@ -87,6 +89,7 @@ impl Session {
             silent_ms: 0,
             team: None,
             last_applied: WriteNumber(0),
+            last_claim_ticket: None,
             replies: VecDeque::new(),
             reply_bytes: 0,
             reply_weight: 0,
@@ -96,6 +99,17 @@ impl Session {
             kv: None,
             mark: Mark::Clean,
         }
+    }
+
+    /// Returns the team in whose budget the session takes a place at the moment.
+    pub fn counted_team(&self) -> Option<&Arc<str>> {
+        self.team.as_ref().filter(|_| self.takes_place())
+    }
+
+    /// Returns whether the session counts against a budget. One with claims does so only while it holds something, so
+    /// that clients that merely read and write cannot keep their team from getting a lock.
+    pub fn takes_place(&self) -> bool {
+        self.last_claim_ticket.is_none() || !self.ephemerals.is_empty()
     }
 
     /// Returns the hash of the session and its cached replies. The hash is added to the state digest, the

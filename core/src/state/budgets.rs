@@ -2,7 +2,7 @@
 //!
 //! The counts are not stored. They must always equal a recount, or a restarted member would decide differently.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::State;
@@ -48,11 +48,38 @@ impl State {
         self.check_growth(team, Resource::Sessions, self.team_usage(team).sessions, 1)
     }
 
+    /// Checks that a session that takes no place in its team's budget yet may create an ephemeral node.
+    ///
+    /// # Errors
+    /// `Overloaded`, naming the team and its limit.
+    pub fn check_first_ephemeral(&self, id: SessionId) -> Result<(), Error> {
+        let uncounted = self.sessions.get(&id).filter(|session| !session.takes_place());
+        let Some(team) = uncounted.and_then(|session| session.team.as_ref()) else { return Ok(()) };
+        self.check_growth(team, Resource::Sessions, self.team_usage(team).sessions, 1)
+    }
+
+    /// Changes the set of a session's ephemeral nodes, on which its place in the budget may depend.
+    pub(super) fn edit_ephemerals<T>(
+        &mut self,
+        id: SessionId,
+        edit: impl FnOnce(&mut BTreeSet<Slot>) -> T,
+    ) -> Option<T> {
+        let session = self.sessions.get_mut(&id)?;
+        let took_place = session.takes_place();
+        let result = edit(&mut session.ephemerals);
+        if let Some(team) = &session.team
+            && session.takes_place() != took_place
+        {
+            self.ledger.entry(team.clone()).or_default().sessions += if took_place { -1 } else { 1 };
+        }
+        Some(result)
+    }
+
     /// Charges a session that has no team yet to the caller's, whatever the limit.
     pub(super) fn charge_session(&mut self, id: SessionId, identities: &[Identity]) {
         let Some(team) = self.access.team_of(identities).cloned() else { return };
-        if self.sessions.get(&id).is_some_and(|session| session.team.is_none()) {
-            self.ledger.entry(team.clone()).or_default().sessions += 1;
+        if let Some(session) = self.sessions.get(&id).filter(|session| session.team.is_none()) {
+            self.ledger.entry(team.clone()).or_default().sessions += i64::from(session.takes_place());
             self.edit_session(id, |session, _| session.team = Some(team));
         }
     }
@@ -118,7 +145,7 @@ impl State {
     /// Counts everything again, after a change that has bypassed transactions.
     pub(super) fn recount_budgets(&mut self) {
         self.ledger.clear();
-        for team in self.sessions.values().filter_map(|session| session.team.clone()) {
+        for team in self.sessions.values().filter_map(|session| session.counted_team().cloned()) {
             self.ledger.entry(team).or_default().sessions += 1;
         }
         self.recount_places(&Teams::default());

@@ -53,9 +53,7 @@ impl State {
         if self.cluster.imports.is_empty() {
             return Ok(());
         }
-        if matches!(operation, Operation::OpenSession { .. } | Operation::Attach { .. })
-            && self.is_importing_all()
-        {
+        if operation.attaches_session() && self.is_importing_all() {
             // Not `Unavailable`, which makes a frontend wait for a leader and try again.
             return Err(self.closed(ErrorKind::Overloaded, "/"));
         }

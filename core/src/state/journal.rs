@@ -265,7 +265,7 @@ impl State {
         self.touch_session(id);
         if let Some(session) = self.sessions.remove(&id) {
             debug_assert!(session.ephemerals.is_empty());
-            if let Some(usage) = session.team.as_ref().and_then(|team| self.ledger.get_mut(team)) {
+            if let Some(usage) = session.counted_team().and_then(|team| self.ledger.get_mut(team)) {
                 usage.sessions -= 1;
             }
             self.journal.reply_bytes -= session.cached_bytes();

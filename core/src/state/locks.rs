@@ -73,6 +73,12 @@ impl State {
         Some(LockQueue { kind, holders, contenders: queued, changed })
     }
 
+    /// Returns the metadata and the data of the node at `path`, without copying them. Ignores ACLs and roles.
+    pub fn peek(&self, path: &str) -> Option<(Stat, Option<&[u8]>)> {
+        let slot = self.tree.lookup(path)?;
+        Some((self.tree.stat(slot), self.tree.data_ref(slot)))
+    }
+
     /// Returns the number of children of the node at `path`, or 0 if it does not exist.
     pub fn child_count(&self, path: &str) -> usize {
         self.tree.lookup(path).map_or(0, |slot| self.tree.children_count(slot) as usize)

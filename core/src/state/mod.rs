@@ -79,6 +79,7 @@ pub use kv::KvListing;
 pub use loader::{LoadError, StateLoader};
 pub use locks::{LockQueue, QueuedNode};
 pub use node_ops::EPHEMERALS_MAX;
+pub use session_ops::SKIPPED_REPLIES_MAX;
 pub use tenant_quota::QuotaUse;
 use transaction::Transaction;
 pub use views::{Applied, Caller, CommandOutcome, Counts, Digest, Expirable, ExpirableNode, SessionView};
@@ -211,6 +212,9 @@ impl State {
         let outcome = match &command.origin {
             Origin::Session { session, epoch, number, acknowledged } => {
                 self.apply_numbered(header, command, *session, *epoch, *number, *acknowledged)
+            }
+            Origin::Claim { session, epoch, ticket, .. } => {
+                self.apply_claimed(header, command, *session, *epoch, *ticket)
             }
             Origin::Call { request: Some(request), .. } => self.apply_request(header, command, request),
             Origin::Call { request: None, .. } | Origin::Internal => Ok(self.execute(header, command)),
@@ -356,10 +360,7 @@ impl State {
     }
 
     fn execute_operation(&mut self, header: &EntryHeader, command: &Command) -> Executed {
-        let session = match command.origin {
-            Origin::Session { session, .. } => Some(session),
-            Origin::Call { .. } | Origin::Internal => None,
-        };
+        let session = command.origin.session();
         let operation = &command.operation;
         if session.is_none() {
             if self.is_paused(operation) {
@@ -448,6 +449,12 @@ impl State {
             Operation::OpenSession { timeout_ms, member } => self
                 .open_session(&header.entropy, *timeout_ms, *member, &command.identities)
                 .map(WriteResult::SessionOpened),
+            Operation::OpenSessionWithClaims { timeout_ms, member } => {
+                let attachment = self.create_session(&header.entropy, *timeout_ms, *member);
+                self.edit_session(attachment.session, |session, _| session.last_claim_ticket = Some(0));
+                self.charge_session(attachment.session, &command.identities);
+                Ok(WriteResult::SessionOpened(attachment))
+            }
             Operation::CloseSession { session, reason } => {
                 self.close_session(transaction, &command.origin, *session, *reason)
             }
@@ -458,6 +465,7 @@ impl State {
             | Operation::DigestMark
             | Operation::RecordSilence(_)
             | Operation::ChargeSession { .. }
+            | Operation::SkipWrites { .. }
             | Operation::Upgrade { .. }
             | Operation::Started { .. } => Err(Error::new(
                 ErrorKind::Internal,

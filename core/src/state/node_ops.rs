@@ -94,6 +94,9 @@ impl State {
                 format!("the session has {EPHEMERALS_MAX} ephemeral nodes, which is the limit per session");
             return Err(Error::new(ErrorKind::TooLarge, detail));
         }
+        if let Some(session) = transaction.session.filter(|_| create.mode.is_ephemeral()) {
+            self.check_first_ephemeral(session)?;
+        }
         let growth = create.data.as_ref().map_or(0, Bytes::len) as i64 + self.acl_quota_bytes(&acl);
         self.check_role(path, create.data.as_ref())?;
         self.check_limits(path, create.data.as_ref())?;

@@ -14,6 +14,11 @@ impl State {
         request.issued < self.requests.floor
     }
 
+    /// Returns whether a write with this id has been applied, so that a retry gets its response.
+    pub fn has_request(&self, request: &RequestId) -> bool {
+        self.requests.get(request).is_some()
+    }
+
     /// Applies a write with a request id at most once within the deduplication window. Returns `Err` with the
     /// outcome to report if the write was not executed, for example because it is a retry.
     pub(super) fn apply_request(

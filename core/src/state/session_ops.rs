@@ -14,6 +14,9 @@ use crate::operations::reply::{Attachment, WriteReply, WriteResult};
 use crate::sessions::Session;
 use crate::tree::PREFETCH_PATHS;
 
+/// The maximum number of unacknowledged writes in one [`Operation::SkipWrites`].
+pub const SKIPPED_REPLIES_MAX: u64 = 4096;
+
 impl State {
     /// Returns the session with this id, if it exists.
     pub fn session(&self, id: SessionId) -> Option<SessionView> {
@@ -66,13 +69,7 @@ impl State {
         number: WriteNumber,
         acknowledged: WriteNumber,
     ) -> Result<Executed, CommandOutcome> {
-        let Some(session) = self.sessions.get(&id) else {
-            return Err(CommandOutcome::Stale(expired()));
-        };
-        if session.epoch != epoch && !is_injected(InjectedBug::OldEpochWrites) {
-            let detail = "the session was attached to another connection";
-            return Err(CommandOutcome::Stale(Error::new(ErrorKind::SessionMoved, detail)));
-        }
+        let session = self.attached_session(id, epoch).map_err(CommandOutcome::Stale)?;
         let expected = session.last_applied.next();
         if number < expected && is_injected(InjectedBug::DropReplyTable) {
             return Ok(self.execute(header, command));
@@ -86,6 +83,11 @@ impl State {
         if number > expected && !is_injected(InjectedBug::WriteGapsAccepted) {
             return Err(CommandOutcome::Gap { expected });
         }
+        if let Operation::SkipWrites { through, error } = &command.operation {
+            self.skip_writes(id, acknowledged, *through, error);
+            // The member has already sent the replies.
+            return Err(CommandOutcome::Forgotten);
+        }
         let executed = self.execute(header, command);
         let reply = &executed.reply;
         self.edit_session(id, |session, scratch| {
@@ -93,6 +95,58 @@ impl State {
             session.applied(id, reply.results(), |out| codec::reply::encode(reply, out), scratch);
         });
         Ok(executed)
+    }
+
+    /// Applies a member's write for a claim at most once, and only if it comes from the session's latest connection.
+    pub(super) fn apply_claimed(
+        &mut self,
+        header: &EntryHeader,
+        command: &Command,
+        id: SessionId,
+        epoch: AttachEpoch,
+        ticket: u64,
+    ) -> Result<Executed, CommandOutcome> {
+        let session = self.attached_session(id, epoch).map_err(CommandOutcome::Stale)?;
+        let Some(last_ticket) = session.last_claim_ticket else {
+            return Err(CommandOutcome::Stale(Error::bad_arguments(
+                "the session was opened without with_claims",
+            )));
+        };
+        // The member has applied every earlier copy. If it still waits for this write, no copy has taken effect.
+        if ticket <= last_ticket {
+            let error = Error::new(ErrorKind::RuntimeInconsistency, "a later write has overtaken this one");
+            return Err(CommandOutcome::Repeat(WriteReply { zxid: self.zxid, result: Err(error) }));
+        }
+        self.edit_session(id, |session, _| session.last_claim_ticket = Some(ticket));
+        Ok(self.execute(header, command))
+    }
+
+    fn attached_session(&self, id: SessionId, epoch: AttachEpoch) -> Result<&Session, Error> {
+        let session = self.sessions.get(&id).ok_or_else(expired)?;
+        if session.epoch != epoch && !is_injected(InjectedBug::OldEpochWrites) {
+            return Err(Error::new(
+                ErrorKind::SessionMoved,
+                "the session was attached to another connection",
+            ));
+        }
+        Ok(session)
+    }
+
+    /// Advances a session's write number to `through`, and caches the replies that the client may have missed.
+    fn skip_writes(&mut self, id: SessionId, acknowledged: WriteNumber, through: WriteNumber, error: &Error) {
+        let reply = WriteReply { zxid: self.zxid, result: Err(error.clone()) };
+        self.edit_session(id, |session, scratch| {
+            // The second bound limits the work for a command that no member would propose.
+            let uncached =
+                acknowledged.clamp(WriteNumber(through.0.saturating_sub(SKIPPED_REPLIES_MAX)), through);
+            if uncached > session.last_applied {
+                session.acknowledge(uncached);
+                session.last_applied = uncached;
+            }
+            while session.last_applied < through {
+                session.applied(id, reply.results(), |out| codec::reply::encode(&reply, out), scratch);
+            }
+        });
     }
 
     pub(super) fn open_session(
@@ -103,6 +157,17 @@ impl State {
         identities: &[Identity],
     ) -> Result<Attachment, Error> {
         self.check_session_budget(identities)?;
+        let attachment = self.create_session(entropy, timeout_ms, member);
+        self.charge_session(attachment.session, identities);
+        Ok(attachment)
+    }
+
+    pub(super) fn create_session(
+        &mut self,
+        entropy: &[u8; 16],
+        timeout_ms: u32,
+        member: MemberId,
+    ) -> Attachment {
         self.session_last += 1;
         // Skip the ids of imported sessions.
         while self.sessions.contains_key(&SessionId(self.session_last))
@@ -117,8 +182,7 @@ impl State {
         let session = Session::new(password(entropy, id), member, timeout_ms);
         let attachment = attachment(id, &session);
         self.add_session(id, session);
-        self.charge_session(id, identities);
-        Ok(attachment)
+        attachment
     }
 
     pub(super) fn attach(
@@ -138,6 +202,8 @@ impl State {
             session.member = member;
             session.timeout_ms = timeout_ms;
             session.silent_ms = 0;
+            // Each member counts its own tickets.
+            session.last_claim_ticket = session.last_claim_ticket.map(|_| 0);
         });
         let session = self.sessions.get(&id).ok_or_else(expired)?;
         Ok(WriteResult::Attached(attachment(id, session)))
@@ -176,12 +242,12 @@ impl State {
         if !is_allowed {
             return Err(Error::bad_arguments("the caller may not close this session"));
         }
-        let Some(session) = self.sessions.get_mut(&id) else {
+        let Some(session) = self.sessions.get(&id) else {
             return Err(expired());
         };
         let kv = session.kv.clone();
         // Delete the ephemeral nodes in path order, so that watchers receive the events sorted by path.
-        let slots = std::mem::take(&mut session.ephemerals).into_iter();
+        let slots = self.edit_ephemerals(id, std::mem::take).into_iter().flatten();
         let mut to_delete: Vec<_> = slots.map(|slot| (self.tree.path(slot), slot)).collect();
         to_delete.sort_unstable();
         if is_injected(InjectedBug::EphemeralsNotDeleted) {
@@ -228,6 +294,7 @@ fn view(id: SessionId, session: &Session) -> SessionView {
         silent_ms: session.silent_ms,
         last_applied: session.last_applied,
         ephemerals: session.ephemerals.len() as u32,
+        has_claims: session.last_claim_ticket.is_some(),
     }
 }
 

@@ -194,7 +194,9 @@ impl State {
                     self.tree.node_mut(parent).pzxid = parent_pzxid;
                 }
                 Undo::Usage { team, usage } => {
-                    self.ledger.insert(team, usage);
+                    // Undoing a node corrects the count of sessions by itself.
+                    let sessions = self.team_usage(&team).sessions;
+                    self.ledger.insert(team, super::TeamUsage { sessions, ..usage });
                 }
                 Undo::Data { slot, data, mzxid, mtime, version } => {
                     self.tree.set_data(slot, data.as_deref());
@@ -281,18 +283,14 @@ impl State {
     pub(super) fn own(&mut self, kind: Kind, slot: Slot) {
         if let Kind::Ephemeral(owner) = kind {
             self.ephemerals += 1;
-            if let Some(session) = self.sessions.get_mut(&owner) {
-                session.ephemerals.insert(slot);
-            }
+            self.edit_ephemerals(owner, |slots| slots.insert(slot));
         }
     }
 
     pub(super) fn disown(&mut self, kind: Kind, slot: Slot) {
         if let Kind::Ephemeral(owner) = kind {
             self.ephemerals -= 1;
-            if let Some(session) = self.sessions.get_mut(&owner) {
-                session.ephemerals.remove(&slot);
-            }
+            self.edit_ephemerals(owner, |slots| slots.remove(&slot));
         }
     }
 }

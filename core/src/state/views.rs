@@ -33,10 +33,10 @@ pub struct Applied {
 pub enum CommandOutcome {
     /// The command was executed. The reply holds its result or error.
     Reply(WriteReply),
-    /// The write number or request id was seen before. Holds the cached reply.
+    /// The write number or request id was seen before. Holds the cached reply, or an error for a claim's write.
     Repeat(WriteReply),
     /// The write is a retry of one that was already executed. The client has acknowledged the original reply,
-    /// so that reply is no longer cached.
+    /// so that reply is no longer cached. Skipped writes, whose replies the member has sent, have this outcome too.
     Forgotten,
     /// The write arrived before an earlier write of the same session, so it had no effect. The session's
     /// writes must be resent, starting at sequence number `expected`.
@@ -67,6 +67,8 @@ pub struct SessionView {
     pub last_applied: WriteNumber,
     /// The number of ephemeral nodes that the session owns.
     pub ephemerals: u32,
+    /// Whether the session was opened with [claims](crate::operations::command::Origin::Claim).
+    pub has_claims: bool,
 }
 
 /// A TTL or container node, which the leader deletes when it expires.

@@ -45,6 +45,7 @@ impl Model {
                     (CommandOutcome::Reply(executed.reply.clone()), Some(executed))
                 }
             }
+            Origin::Claim { .. } => unreachable!("the generated steps contain no claims"),
             Origin::Call { request: None, .. } | Origin::Internal => {
                 let executed = self.execute(command);
                 (CommandOutcome::Reply(executed.reply.clone()), Some(executed))
@@ -167,9 +168,10 @@ impl Model {
                 self.put_data(transaction, "/zookeeper/config", Some(text.clone()));
                 Ok(WriteResult::DataSet(self.stat("/zookeeper/config")))
             }
-            Operation::ChargeSession { .. } | Operation::Denied { .. } => {
+            Operation::ChargeSession { .. } | Operation::Denied { .. } | Operation::SkipWrites { .. } => {
                 unreachable!("only a member issues these")
             }
+            Operation::OpenSessionWithClaims { .. } => unreachable!("the generated steps contain no claims"),
             Operation::RecordSilence(_) => unreachable!("the generated steps record no silence"),
             Operation::Bulk(_) => unreachable!("the generated steps contain no bulk writes"),
             Operation::Kv(_) | Operation::OpenKvSession { .. } => {

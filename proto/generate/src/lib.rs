@@ -80,6 +80,9 @@ pub fn generate(target: &Path) -> Result<(), Box<dyn Error>> {
                     // A resource's version is the hash of its bytes, so the entries need a fixed order.
                     .btree_map([".envoy.service.discovery.v3.Metadata"])
                     .out_dir(&out)
+                    // A claim is much larger than any other request.
+                    .boxed(".quorate.v1.Request.operation.claim")
+                    .boxed(".quorate.v1.Claim.subject.instance")
                     .service_generator(Box::new(service::Generator))
                     .compile_fds(compiler.file_descriptor_set())?;
             }

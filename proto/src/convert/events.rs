@@ -37,8 +37,8 @@ impl From<&WatchEvent> for v1::WatchEvent {
     fn from(event: &WatchEvent) -> v1::WatchEvent {
         let body = &event.body;
         let value = event.with_value.then(|| match &body.value {
-            Value::Kept(data) => v1::EventValue { data: data.clone(), not_kept: false },
-            Value::NotKept => v1::EventValue { data: None, not_kept: true },
+            Value::Kept(data) => v1::EventValue { data: data.clone(), ..Default::default() },
+            Value::NotKept => v1::EventValue { not_kept: true, ..Default::default() },
         });
         v1::WatchEvent {
             position: Some(body.position.into()),
@@ -58,7 +58,7 @@ impl TryFrom<v1::WatchEvent> for WatchEvent {
     fn try_from(event: v1::WatchEvent) -> Result<WatchEvent, WireError> {
         let with_value = event.value.is_some();
         let value = match event.value {
-            Some(v1::EventValue { data, not_kept: false }) => Value::Kept(data),
+            Some(v1::EventValue { data, not_kept: false, .. }) => Value::Kept(data),
             Some(v1::EventValue { not_kept: true, .. }) | None => Value::NotKept,
         };
         let body = EventBody {

@@ -81,6 +81,11 @@ impl SessionRequest {
             Wire::Auth(v1::Credential { scheme, credential }) => {
                 return Ok(SessionRequest::Auth { xid, scheme, credential });
             }
+            // The frontend takes the claims of a stream that may make them.
+            Wire::Claim(_) => {
+                let problem = "needs connect.with_claims, and a stream that is not read-only";
+                return Err(WireError::Malformed { field: "requests.claim", problem });
+            }
             Wire::Get(get) => get.into(),
             Wire::Exists(exists) => exists.into(),
             Wire::GetAcl(v1::GetAcl { path }) => ReadRequest::GetAcl { path },
@@ -141,6 +146,8 @@ pub fn write_request(number: WriteNumber, operation: Operation) -> Result<v1::Re
         | Operation::DigestMark
         | Operation::RecordSilence(_)
         | Operation::ChargeSession { .. }
+        | Operation::OpenSessionWithClaims { .. }
+        | Operation::SkipWrites { .. }
         | Operation::Denied { .. }
         | Operation::Upgrade { .. }
         | Operation::Started { .. }

@@ -183,6 +183,8 @@ impl From<v1::SessionInfo> for SessionInfo {
 /// Builds the handshake response for a session that was opened or resumed on `member`.
 pub fn connected(attachment: Attachment, member: MemberId, zxid: quorate_core::id::Zxid) -> v1::Connected {
     v1::Connected {
+        with_claims: false,
+        read_only: None,
         session_id: attachment.session.0,
         password: bytes::Bytes::copy_from_slice(&attachment.password),
         timeout_ms: attachment.timeout_ms,

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_consensus::Replica;
+use quorate_consensus::proposals::throttle::Throttle;
 use quorate_core::id::MemberId;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::opaque::Opaque;
@@ -20,6 +21,7 @@ use crate::deadlines::Deadlines;
 use crate::heartbeat::Heartbeats;
 use crate::limits::Limits;
 use crate::slow_requests::SlowRequests;
+use crate::write::Claimant;
 
 /// Inspects this member's state. The caller checks freshness and rights.
 #[derive(Debug)]
@@ -33,6 +35,8 @@ pub struct View {
 pub struct Availability {
     /// Whether this member is ready for clients.
     pub(crate) is_ready: watch::Sender<bool>,
+    /// Whether this member is ready, or would be if the disks were not full.
+    pub(crate) serves_sessions: watch::Sender<bool>,
     /// How long writes have been pending, while none was applied.
     pub(crate) write_stall: Mutex<Duration>,
     pub(crate) view: Opaque<View>,
@@ -76,6 +80,10 @@ pub struct Writes {
     /// If set, writes are appended to the log only while this member is the leader of this Raft term. See the
     /// `leader` module.
     pub(crate) fence: Option<u64>,
+    /// If set, writes are made for the claims of this connection.
+    pub(crate) claimant: Option<Arc<Claimant>>,
+    /// Applies the rate quotas to this member's own clients.
+    pub(crate) throttle: Opaque<Mutex<Throttle>>,
     pub(crate) view: Opaque<View>,
     pub(crate) availability: Opaque<Availability>,
     pub(crate) authorizer: Opaque<Authorizer>,

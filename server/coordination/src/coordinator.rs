@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use parking_lot::Mutex;
 use quorate_consensus::Replica;
+use quorate_consensus::proposals::throttle::Throttle;
 use quorate_core::id::MemberId;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::opaque::Opaque;
@@ -11,10 +13,12 @@ use quorate_state::local_state::LocalState;
 use tokio::sync::{Semaphore, watch};
 
 use crate::access::AccessControl;
+use crate::connection::Connection;
 use crate::deadlines::Deadlines;
 use crate::heartbeat::Heartbeats;
 use crate::limits::Limits;
 use crate::slow_requests::SlowRequests;
+use crate::write::Claimant;
 use crate::{Authorizer, Availability, Reads, Sessions, System, View, Writes, client_memory};
 
 /// The entry point through which frontends use sessions, reads, writes and watches. Cheap to clone.
@@ -49,6 +53,7 @@ impl Coordinator {
         let view = Opaque::new(View { local: local.clone(), replica: replica.clone() });
         let availability = Opaque::new(Availability {
             is_ready: watch::Sender::new(false),
+            serves_sessions: watch::Sender::new(false),
             write_stall: Default::default(),
             view: view.clone(),
             local: local.clone(),
@@ -77,6 +82,8 @@ impl Coordinator {
         let writes = Opaque::new(Writes {
             ticket: Arc::new(AtomicU64::new(first_ticket)),
             fence: None,
+            claimant: None,
+            throttle: Opaque::new(Mutex::new(Throttle::new(Arc::clone(&local)))),
             view: view.clone(),
             availability: availability.clone(),
             authorizer: authorizer.clone(),
@@ -107,6 +114,14 @@ impl Coordinator {
         let writes = Opaque::new(Writes { fence: Some(term), ..self.writes().clone() });
         let sessions = Arc::new(Sessions { writes: writes.clone(), ..Sessions::clone(self.sessions()) });
         Coordinator { parts: Opaque::new(Parts { writes, sessions, ..Parts::clone(&self.parts) }) }
+    }
+
+    /// Returns a handle whose writes run in the session of `connection`, and only while that connection has it. Such a
+    /// write never reports an unknown outcome: it ends the connection instead, and does not return.
+    pub fn for_claims_of(&self, connection: &Connection) -> Coordinator {
+        let claimant = Some(Arc::new(Claimant::of(connection)));
+        let writes = Opaque::new(Writes { claimant, ..self.writes().clone() });
+        Coordinator { parts: Opaque::new(Parts { writes, ..Parts::clone(&self.parts) }) }
     }
 
     /// Inspects this member's state. The caller checks freshness and rights.

@@ -198,6 +198,8 @@ impl Timers {
 
 fn timeout_of(session: &SessionView) -> Duration {
     let timeout = Duration::from_millis(session.timeout_ms.into());
+    // A client with claims gives them up at 39/40 of the timeout, and is promised a tenth of it to stop.
+    let timeout = if session.has_claims { timeout * 43 / 40 } else { timeout };
     if is_injected(InjectedBug::HalfTheTimeout) { timeout / 2 } else { timeout }
 }
 
@@ -218,6 +220,7 @@ mod tests {
             silent_ms: 0,
             last_applied: WriteNumber(0),
             ephemerals: 0,
+            has_claims: false,
         })
     }
 
@@ -227,6 +230,19 @@ mod tests {
 
     fn outage(seconds: u64) -> Outage {
         Outage { end: Instant::now(), length: Duration::from_secs(seconds) }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_session_with_claims_gets_time_to_stop_after_its_timeout() {
+        let deadlines = Deadlines::default();
+        let all = || {
+            sessions(&[(1, 1), (2, 1)]).map(|view| SessionView { has_claims: view.session.0 == 2, ..view })
+        };
+        assert!(!deadlines.any_timed_out(1, all()));
+        sleep(Duration::from_millis(10_700)).await;
+        assert_eq!(ids(&deadlines.mark_timed_out(1, all())), [1]);
+        sleep(Duration::from_millis(100)).await;
+        assert_eq!(ids(&deadlines.mark_timed_out(1, all())), [2]);
     }
 
     #[tokio::test(start_paused = true)]

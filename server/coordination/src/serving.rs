@@ -101,6 +101,12 @@ impl Availability {
         self.is_ready.subscribe()
     }
 
+    /// Like [`Availability::readiness`], but full disks do not count. Sessions still read and renew then, and no other
+    /// member would serve them better.
+    pub fn session_readiness(&self) -> watch::Receiver<bool> {
+        self.serves_sessions.subscribe()
+    }
+
     /// Runs the background task that publishes and logs whether this member is ready for clients. While the
     /// member is stale (possibly out of date), the task also fails pending writes, and disconnects the
     /// sessions that have a watch or a write in flight.
@@ -121,6 +127,8 @@ impl Availability {
             let ready = self.check_ready();
             self.metrics.gauges.has_leader.set(ready.is_ok().into());
             self.is_ready.send_if_modified(|was| std::mem::replace(was, ready.is_ok()) != ready.is_ok());
+            let serves = ready.as_ref().err().is_none_or(|error| error.kind == ErrorKind::Overloaded);
+            self.serves_sessions.send_if_modified(|was| std::mem::replace(was, serves) != serves);
             if let Serving::Stale(reason) = state {
                 self.local.end_waiting_clients(&reason.into());
             }

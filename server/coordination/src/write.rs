@@ -10,6 +10,7 @@
 //!
 //! The proposer in [`quorate_consensus`] sends the commands to the leader.
 
+mod claimant;
 mod resends;
 
 use std::sync::Arc;
@@ -25,6 +26,7 @@ use quorate_core::id::{AttachEpoch, SessionId, WriteNumber};
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_core::operations::command::{Command, Operation, Origin, RequestId};
 use quorate_core::operations::description::Feature;
+use quorate_core::operations::reply::WriteReply;
 use quorate_core::operations::request::Consistency;
 use quorate_core::operations::step::{Rights, Step};
 use quorate_core::registry::{identity, shards, written_key_options};
@@ -36,6 +38,7 @@ use quorate_state::proposal::Proposal;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{Instrument, trace_span};
 
+pub(crate) use self::claimant::Claimant;
 use self::resends::{Event, Observed, Resends};
 use crate::Writes;
 
@@ -62,7 +65,8 @@ impl Writes {
         operation: Operation,
         request: Option<RequestId>,
     ) -> CallResult {
-        let admitted = self.admit(&operation, &identities, None).await;
+        let session = self.claimant.as_ref().map(|claimant| claimant.session);
+        let admitted = self.admit(&operation, &identities, session).await;
         admitted.inspect_err(|rejection| {
             self.authorizer.audit_rejected_write(&operation, &identities, rejection)
         })?;
@@ -70,7 +74,32 @@ impl Writes {
             true => Box::pin(self.confirm_denial(operation, &identities)).await?,
             false => operation,
         };
-        self.call(self.next_ticket(), identities, operation, request, None).await
+        match &self.claimant {
+            None => self.call(self.next_ticket(), identities, operation, request, None).await,
+            Some(claimant) => Box::pin(claimant.write(self, identities, operation)).await,
+        }
+    }
+
+    /// Returns the error for a command with which this member's clients alone exceed a rate quota.
+    pub(super) fn throttled(&self, command: &Command) -> Option<Error> {
+        let error = {
+            let mut throttle = self.throttle.lock();
+            let quotas = throttle.reload()?;
+            throttle.check(&quotas, command).err()?
+        };
+        // A denial is left to the leader, because this member may not have applied a new right yet.
+        if error.kind != ErrorKind::Overloaded {
+            return None;
+        }
+        self.authorizer.audit_rejected_write(&command.operation, &command.identities, &error);
+        Some(error)
+    }
+
+    /// Returns whether an earlier attempt of a call has taken effect. Its retry must get that response.
+    async fn is_repeated(&self, origin: &Origin) -> Result<bool, Error> {
+        let Origin::Call { request: Some(request), .. } = origin else { return Ok(false) };
+        self.reads.wait_fresh(Consistency::Linearizable).await?;
+        Ok(self.local.with_state(|state| state.has_request(request) || state.is_request_expired(request)))
     }
 
     /// Returns whether this member's state denies a write that has a value.
@@ -168,14 +197,25 @@ impl Writes {
         request: Option<RequestId>,
         attaching: Option<AttachParams>,
     ) -> CallResult {
-        if matches!(operation, Operation::OpenSession { .. } | Operation::Attach { .. }) {
+        if operation.attaches_session() {
             // Apply makes the same check. This one keeps reconnecting clients from filling the log.
             self.local.with_state(|state| state.check_imports(&operation, &identities))?;
         }
         let fence = self.fence.filter(|_| !is_injected(InjectedBug::UnfencedLeaderWrites));
-        let is_resent = request.is_some() && fence.is_none();
-        let origin = Origin::Call { member: self.member, ticket, request };
-        let command = Command { origin, identities: identities.into(), operation }.encoded();
+        let is_resent = (request.is_some() || self.claimant.is_some()) && fence.is_none();
+        let origin = match &self.claimant {
+            None => Origin::Call { member: self.member, ticket, request },
+            Some(claimant) => claimant.origin(self.member, ticket),
+        };
+        let command = {
+            let command = Command { origin, identities: identities.into(), operation };
+            if let Some(error) = self.throttled(&command)
+                && !Box::pin(self.is_repeated(&command.origin)).await?
+            {
+                return Ok(WriteReply { zxid: self.view.last_zxid(), result: Err(error) });
+            }
+            command.encoded()
+        };
         self.limits.check_encoded(command.len())?;
         self.availability.ensure_serving().await?;
         if let Some(why) = self.replica.write_rejection() {
@@ -248,13 +288,12 @@ impl Writes {
         self.replica.try_propose(Command { origin, identities: [].into(), operation }.encoded())
     }
 
-    /// Proposes a session's next write. If this member rejects the write, it proposes a command that carries
-    /// the error instead, so that the sequence numbers of the session's writes have no gap. Returns `false`
-    /// if nothing was proposed, for example because the session has moved to another connection.
+    /// Builds the command for a session's next write. If this member rejects the write, the command carries the error
+    /// instead, so that the sequence numbers of the session's writes have no gap.
     ///
     /// # Errors
     /// Fails if there is no quorum to confirm a foreseen denial. The client must then reconnect.
-    pub(super) async fn write_for_session(
+    pub(super) async fn command_for_session(
         &self,
         (session, epoch): (SessionId, AttachEpoch),
         identities: &Arc<[Identity]>,
@@ -262,7 +301,7 @@ impl Writes {
         acknowledged: WriteNumber,
         operation: Operation,
         is_denial_foreseen: bool,
-    ) -> Result<bool, Error> {
+    ) -> Result<Command, Error> {
         let operation = match self.admit(&operation, identities, Some(session)).await {
             Ok(()) if is_denial_foreseen => Box::pin(self.confirm_denial(operation, identities)).await?,
             Ok(()) => operation,
@@ -272,7 +311,12 @@ impl Writes {
             }
         };
         let origin = Origin::Session { session, epoch, number, acknowledged };
-        let mut command = Command { origin, identities: identities.clone(), operation };
+        Ok(Command { origin, identities: identities.clone(), operation })
+    }
+
+    /// Proposes a session's command. Returns `false` if nothing was proposed, for example because the session has moved
+    /// to another connection.
+    pub(super) async fn propose_for_session(&self, mut command: Command) -> bool {
         let mut encoded = command.encoded();
         if let Err(rejection) = self.limits.check_encoded(encoded.len()) {
             // Drop the identities too, because they may be what exceeds the limit.
@@ -280,8 +324,8 @@ impl Writes {
             command.operation = Operation::Rejected(rejection);
             encoded = command.encoded();
         }
-        Ok(self.local.expect_write(&command, encoded.clone())
-            && self.replica.propose(vec![encoded.into()]).await.is_ok())
+        self.local.expect_write(&command, encoded.clone())
+            && self.replica.propose(vec![encoded.into()]).await.is_ok()
     }
 
     /// Runs the background task that resends pending writes when they may have been lost, for example after a

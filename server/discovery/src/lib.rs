@@ -6,7 +6,7 @@
 //!   from [`restore_grace`] when instances may be missing after a restore.
 //! - `writer` commits the changes that [core plans](quorate_core::registry::plan), and retries them on conflicts.
 //! - [`registrar`] registers instances, and [`instances`] changes and removes them. `admission` validates for both.
-//! - [`leases`] holds locks and shards for the callers that the registrar has given a lease.
+//! - [`leases`] holds locks, ephemeral nodes and shards, for unary calls and for the claims of sessions.
 //! - [`policies`] writes traffic policies.
 //! - [`reports`] stores the load and health that instances report, and [`checks`] runs health checks.
 //! - [`demand`] counts the requests that are waiting for a service, for scaling it up from zero.
@@ -39,7 +39,7 @@ pub use self::links::Links;
 use self::checks::{Checks, Prober};
 use self::demand::Demand;
 use self::instances::Instances;
-use self::leases::ShardMaps;
+use self::leases::{LockQueues, ShardMaps};
 use self::policies::Policies;
 use self::registrar::Registrar;
 use self::reports::Reports;
@@ -61,6 +61,7 @@ struct Parts {
     checks: Checks,
     demand: Demand,
     shard_maps: ShardMaps,
+    lock_queues: LockQueues,
     writer: Writer,
 }
 
@@ -77,6 +78,7 @@ impl Discovery {
             reports: Reports::new(writer.clone()),
             checks: Checks::new(writer.clone()),
             shard_maps: ShardMaps::default(),
+            lock_queues: LockQueues::default(),
             writer,
             demand: Demand::new(coordinator, directory.clone()),
             directory,
@@ -126,6 +128,10 @@ impl Discovery {
 
     fn shard_maps(&self) -> &ShardMaps {
         &self.parts.shard_maps
+    }
+
+    fn lock_queues(&self) -> &LockQueues {
+        &self.parts.lock_queues
     }
 
     fn writer(&self) -> &Writer {

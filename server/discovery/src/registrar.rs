@@ -1,8 +1,9 @@
-//! Registers instances for callers without a session of their own.
+//! Registers instances, for unary calls and for the claims of sessions.
 //!
 //! An instance with a lease is an ephemeral node, owned either by a dedicated session or by one that the
 //! caller supplies. Renewing the lease sends a heartbeat for that session, which writes nothing to the log.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -49,6 +50,14 @@ pub enum Lifetime {
         /// The session's password.
         password: [u8; 16],
     },
+    /// The instance is tied to the session that has [claimed](crate::leases::claims) it. It continues an earlier
+    /// registration of the same generation, if there was one.
+    Claimed {
+        /// The session's id.
+        session: SessionId,
+        /// What the process has last seen of the earlier registration.
+        adjustments: Option<Adjustments>,
+    },
 }
 
 /// The result of a registration.
@@ -64,18 +73,23 @@ pub struct Registered {
 /// Registers instances, and opens the sessions of their leases.
 #[derive(Debug)]
 pub struct Registrar {
-    limiter: Mutex<RateLimiter<(ServiceName, String)>>,
-    pub(crate) sessions: LeaseSessions,
+    limiter: Arc<Mutex<RateLimiter<(ServiceName, String)>>>,
+    pub(crate) sessions: Arc<LeaseSessions>,
     writer: Writer,
 }
 
 impl Registrar {
     pub(crate) fn new(writer: Writer) -> Registrar {
         Registrar {
-            limiter: Mutex::default(),
-            sessions: LeaseSessions::new(writer.coordinator.clone()),
+            limiter: Arc::default(),
+            sessions: Arc::new(LeaseSessions::new(writer.coordinator.clone())),
             writer,
         }
+    }
+
+    /// Returns a registrar that commits through `writer`, as [`Lifetime::Claimed`] requires.
+    pub(crate) fn through(&self, writer: Writer) -> Registrar {
+        Registrar { limiter: self.limiter.clone(), sessions: self.sessions.clone(), writer }
     }
 
     /// Rate-limits registrations per instance, to slow down an instance that is flapping.
@@ -115,7 +129,7 @@ impl Registrar {
         instance.normalize_address()?;
         registration::validate(&instance)?;
         let last_seen = match lifetime {
-            Lifetime::Leased { adjustments, .. } => adjustments,
+            Lifetime::Leased { adjustments, .. } | Lifetime::Claimed { adjustments, .. } => adjustments,
             Lifetime::Persistent | Lifetime::Shared { .. } => None,
         };
         if let Some(adjustments) = last_seen {
@@ -139,7 +153,7 @@ impl Registrar {
             wait_first_upgrade(&self.writer.coordinator).await;
         }
         check_supported(self.writer.cluster_version(), &instance)?;
-        let resumes = matches!(lifetime, Lifetime::Leased { resumes: true, .. });
+        let resumes = matches!(lifetime, Lifetime::Leased { resumes: true, .. } | Lifetime::Claimed { .. });
         let carries_over = resumes && authorized.is_ok();
         // Check for a removal or a conflict first, to avoid opening a session for a registration that would fail.
         if carries_over {
@@ -153,7 +167,7 @@ impl Registrar {
         let mut guard = None;
         let _permit;
         let mut lease = match lifetime {
-            Lifetime::Persistent => None,
+            Lifetime::Persistent | Lifetime::Claimed { .. } => None,
             Lifetime::Shared { session, password } => {
                 let connection;
                 (_permit, connection) = self.sessions.attach((session, password), &identities).await?;
@@ -175,18 +189,24 @@ impl Registrar {
         if carries_over {
             resumption::carry_over(&self.writer, service, &mut instance, last_seen)?;
         }
+        let (session, marker) = match (lifetime, &lease) {
+            (Lifetime::Claimed { session, .. }, _) => {
+                (Some(session), Some(resumption::claimed_marker_path(service, session, &instance)))
+            }
+            (_, Some(lease)) => {
+                let session = lease.attachment.session;
+                (Some(session), resumes.then(|| resumption::marker_path(service, session, &instance)))
+            }
+            (_, None) => (None, None),
+        };
         let register = Register {
             service,
             instance: &instance,
-            session: lease.as_ref().map(|lease| lease.attachment.session),
+            session,
             inheritance,
             may_withhold: self.writer.cluster_version().withholds_starting_instances(),
             recreates_own: false,
         };
-        let marker = register
-            .session
-            .filter(|_| resumes)
-            .map(|session| resumption::marker_path(service, session, &instance));
         let zxid =
             self.register_with(register, marker, lease.as_mut(), request.as_ref(), &identities).await?;
         if let Some(guard) = guard {
@@ -221,7 +241,7 @@ impl Registrar {
                     || check_supported(version, instance).is_err()
                     || resumption::has_history(&self.writer, service, &instance.id)
             }
-            Lifetime::Shared { .. } => true,
+            Lifetime::Shared { .. } | Lifetime::Claimed { .. } => true,
         }
     }
 
@@ -263,6 +283,7 @@ impl Registrar {
         let is_own = |entry: &Entry| {
             Some(entry.owner) == request.session && entry.instance.generation == instance.generation
         };
+        let is_claimed = request.session.is_some() && lease.is_none();
         // An update creates no node, and so needs no session. Only a write outside of it has a request id.
         let is_deduplicated = request_id.is_some()
             && directory.service(service).entry(&instance.id).is_some_and(|entry| is_own(entry));
@@ -271,6 +292,10 @@ impl Registrar {
             let existing = directory.service(service).entry(&instance.id).cloned();
             // An instance that updates itself through its lease does not end a drain. Only `SetMode` does.
             let is_update = existing.as_deref().is_some_and(is_own);
+            // Another claim of the same session has this instance, and two claims must not share a node.
+            if is_claimed && is_update {
+                registration::register(service, instance, None, existing.as_deref())?;
+            }
             if is_deduplicated && !is_update {
                 return Err(removed(service, &instance.id));
             }

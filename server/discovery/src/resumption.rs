@@ -53,6 +53,11 @@ pub(crate) fn marker_path(service: &ServiceName, session: SessionId, instance: &
     format!("{}/owner-{:x}-g{:x}", service.path(), session.0, instance.generation)
 }
 
+/// Like [`marker_path`], for a claim. Its session may have other instances of the same service and generation.
+pub(crate) fn claimed_marker_path(service: &ServiceName, session: SessionId, instance: &Instance) -> String {
+    format!("{}-{}", marker_path(service, session, instance), instance.id)
+}
+
 /// Returns whether `path` is that of a registration's second node.
 pub(crate) fn is_marker(path: &str) -> bool {
     matches!(classify(parent(path)), RegistryPath::Service(_))
@@ -98,12 +103,16 @@ pub(crate) fn previous_record(
     // The node's last record is in its last change, or in the one before its deletion.
     let history = view.with_state(|state| Vec::from_iter(state.registry_history(&path).take(2)));
     if let Some(deletion) = history.first().filter(|change| change.kind == ChangeKind::Deleted) {
-        let marker = marker_path(service, deletion.stat.ephemeral_owner, instance);
-        let has_outlasted = writer.directory.stat(&marker).is_some()
-            || view
-                .with_state(|state| state.registry_history(&marker).next())
-                .is_some_and(|expiry| expiry.position.zxid > deletion.position.zxid);
-        if has_outlasted {
+        let has_outlasted = |marker: String| {
+            writer.directory.stat(&marker).is_some()
+                || view
+                    .with_state(|state| state.registry_history(&marker).next())
+                    .is_some_and(|expiry| expiry.position.zxid > deletion.position.zxid)
+        };
+        let owner = deletion.stat.ephemeral_owner;
+        if has_outlasted(marker_path(service, owner, instance))
+            || has_outlasted(claimed_marker_path(service, owner, instance))
+        {
             return Err(removed(service, &instance.id));
         }
     }

@@ -10,7 +10,7 @@ use quorate_core::cluster::version::ClusterVersion;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::operations::command::{Operation, RequestId};
-use quorate_core::operations::reply::WriteReply;
+use quorate_core::operations::reply::{WriteReply, WriteResult};
 use quorate_core::operations::request::Consistency;
 use quorate_core::registry::plan::{self, ATTEMPTS_MAX, Plan};
 use quorate_core::registry::{ParsedEntry, ServiceName};
@@ -21,6 +21,29 @@ use crate::Directory;
 
 /// A plan, or `None` if there is nothing to change.
 type Planned = Result<Option<Plan>, Error>;
+
+/// A successful write.
+#[derive(Debug)]
+pub(crate) struct Written {
+    pub zxid: Zxid,
+    result: WriteResult,
+}
+
+impl Written {
+    /// Returns the path of the node that the write's last operation has created.
+    pub fn created_path(self) -> Result<String, Error> {
+        let last = match self.result {
+            WriteResult::Multi(mut results) => results.pop(),
+            result => Some(result),
+        };
+        match last {
+            Some(WriteResult::Created { path, .. }) => Ok(path),
+            other => {
+                Err(Error::new(ErrorKind::Internal, format!("unexpected result of a create: {other:?}")))
+            }
+        }
+    }
+}
 
 /// Writes to the registry through `coordinator`, given what `directory` shows. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -34,9 +57,9 @@ impl Writer {
         Writer { coordinator, directory }
     }
 
-    /// Returns a writer whose writes go through `leader`, and therefore take effect only in that leader's term.
-    pub(crate) fn fenced(&self, leader: Coordinator) -> Writer {
-        Writer::new(leader, self.directory.clone())
+    /// Returns a writer whose writes go through `coordinator`, which ties them to a leader's term or to a connection.
+    pub(crate) fn fenced(&self, coordinator: Coordinator) -> Writer {
+        Writer::new(coordinator, self.directory.clone())
     }
 
     pub(crate) fn cluster_version(&self) -> ClusterVersion {
@@ -58,10 +81,21 @@ impl Writer {
     pub(crate) async fn commit_once(
         &self,
         identities: &[Identity],
+        lease: Option<&mut Connection>,
+        request: Option<&RequestId>,
+        plan: impl FnMut() -> Planned,
+    ) -> Result<Zxid, Error> {
+        Ok(self.commit_with_result(identities, lease, request, plan).await?.zxid)
+    }
+
+    /// Like [`Writer::commit_once`], for a caller that needs the write's result.
+    pub(crate) async fn commit_with_result(
+        &self,
+        identities: &[Identity],
         mut lease: Option<&mut Connection>,
         request: Option<&RequestId>,
         mut plan: impl FnMut() -> Planned,
-    ) -> Result<Zxid, Error> {
+    ) -> Result<Written, Error> {
         let mut last = Error::from(ErrorKind::Overloaded);
         for attempt in 0..ATTEMPTS_MAX {
             // A conflict is remembered too, so each attempt needs its own id. A retry replays them in order.
@@ -69,7 +103,9 @@ impl Writer {
                 request.nonce.iter_mut().for_each(|byte| *byte ^= attempt as u8);
                 request
             });
-            let Some(current) = plan()? else { return Ok(Zxid(0)) };
+            let Some(current) = plan()? else {
+                return Ok(Written { zxid: Zxid(0), result: WriteResult::Done });
+            };
             let mut outcome =
                 self.write(identities, lease.as_deref_mut(), current.operation(), request).await;
             if let Some(fallback) =
@@ -139,13 +175,16 @@ impl Writer {
         lease: Option<&mut Connection>,
         operation: &Operation,
         request: Option<RequestId>,
-    ) -> Result<Zxid, Error> {
+    ) -> Result<Written, Error> {
         let reply = match lease {
             Some(lease) => self.write_in_lease(lease, operation.clone()).await?,
             None => self.coordinator.writes().write(identities.to_vec(), operation.clone(), request).await?,
         };
         // The caller did not send a multi, so the index of the failed operation would mean nothing to it.
-        reply.result.map(|_| reply.zxid).map_err(|error| Error { operation: None, ..error })
+        reply
+            .result
+            .map(|result| Written { zxid: reply.zxid, result })
+            .map_err(|error| Error { operation: None, ..error })
     }
 
     /// Executes one write in a lease's session and waits for its reply.

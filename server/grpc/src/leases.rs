@@ -9,6 +9,7 @@ use quorate_core::operations::command::queue_number;
 use quorate_core::operations::reply::{ReadResult, children_or_empty};
 use quorate_core::operations::request::{ChildFields, Consistency, ReadRequest};
 use quorate_discovery::leases::{Granted, Lease, LeaseKey, NewLease};
+use quorate_discovery::registrar::Adjustments;
 use quorate_proto::convert::bytes16;
 use quorate_proto::v1;
 use tonic::Status;
@@ -36,6 +37,14 @@ pub(super) fn to_wire(Granted { key: (session, password), path, token, ttl_ms }:
     }
 }
 
+pub(super) fn adjustments_to_wire(Adjustments { weight, drain_window_ms }: Adjustments) -> v1::Adjustments {
+    v1::Adjustments { weight, drain_window_ms }
+}
+
+pub(super) fn adjustments_from_wire(wire: v1::Adjustments) -> Adjustments {
+    Adjustments { weight: wire.weight, drain_window_ms: wire.drain_window_ms }
+}
+
 /// Renews a lease, and returns its TTL in milliseconds.
 pub(super) async fn extend(context: &ServiceContext, wire: Option<&v1::Lease>) -> Result<u32, Status> {
     lease(context, wire, &[])?.extend(wire.map_or("", |lease| &lease.path)).await.map_err(to_status)
@@ -52,8 +61,7 @@ pub(super) fn lease<'a>(
     wire: Option<&v1::Lease>,
     identities: &'a [Identity],
 ) -> Result<Lease<'a>, Status> {
-    let (session, password) = key(wire).map_err(to_status)?;
-    Ok(Lease { discovery: &context.discovery, session, password, identities })
+    Ok(Lease::new(&context.discovery, key(wire).map_err(to_status)?, identities))
 }
 
 /// Extracts the session id and password from a lease.

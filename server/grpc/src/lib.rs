@@ -125,6 +125,9 @@ const HEALTH_SERVICES: [&str; 11] = [
     v1::cluster_server::SERVICE_NAME,
 ];
 
+/// The name under which a member reports whether it serves sessions, which it also does while the disks are full.
+const SESSION_HEALTH: [&str; 1] = ["sessions"];
+
 /// Serves clients until the future is dropped. `hosted` returns the services of other frontends that share
 /// the port.
 pub async fn serve(
@@ -137,9 +140,19 @@ pub async fn serve(
     let coordinator = backend.coordinator.clone();
     let (health, health_service) = tonic_health::server::health_reporter();
     // Report NOT_SERVING before accepting connections, until the member is known to be ready.
-    report_health(&health, ServingStatus::NotServing).await;
-    let _reporting =
-        TaskGuard::spawn("grpc health", run_health(health, coordinator.availability().readiness()));
+    report_health(&health, &HEALTH_SERVICES, false).await;
+    report_health(&health, &SESSION_HEALTH, false).await;
+    let availability = coordinator.availability();
+    let _reporting = [
+        TaskGuard::spawn(
+            "grpc health",
+            run_health(health.clone(), &HEALTH_SERVICES, availability.readiness()),
+        ),
+        TaskGuard::spawn(
+            "session health",
+            run_health(health, &SESSION_HEALTH, availability.session_readiness()),
+        ),
+    ];
     let counting = RequestMetricsLayer::new(coordinator.metrics());
     let authorize = authorization::Authorize::new(coordinator.clone(), authenticator.clone());
     let context = ServiceContext::new(backend.discovery.clone(), administration, authenticator);
@@ -221,18 +234,18 @@ async fn until_clients_should_move(coordinator: &Coordinator) {
     }
 }
 
-/// Updates the gRPC health status whenever the member's readiness changes, so that it matches `/readyz`.
-async fn run_health(health: HealthReporter, mut readiness: watch::Receiver<bool>) {
+/// Updates the gRPC health status of `services` whenever `readiness` changes.
+async fn run_health(health: HealthReporter, services: &[&str], mut readiness: watch::Receiver<bool>) {
     readiness.mark_changed();
     while readiness.changed().await.is_ok() {
         let is_ready = *readiness.borrow_and_update();
-        report_health(&health, if is_ready { ServingStatus::Serving } else { ServingStatus::NotServing })
-            .await;
+        report_health(&health, services, is_ready).await;
     }
 }
 
-async fn report_health(health: &HealthReporter, status: ServingStatus) {
-    for service in HEALTH_SERVICES {
+async fn report_health(health: &HealthReporter, services: &[&str], is_ready: bool) {
+    let status = if is_ready { ServingStatus::Serving } else { ServingStatus::NotServing };
+    for service in services {
         health.set_service_status(service, status).await;
     }
 }

@@ -13,7 +13,7 @@ use quorate_core::registry::{Filter, Instance, KeyOptions, Service, ServiceIdent
 use quorate_discovery::checks::CheckResult;
 use quorate_discovery::leases::{Granted, Lease};
 use quorate_discovery::policies::{Expected, PolicyParts};
-use quorate_discovery::registrar::{Adjustments, Inheritance, Lifetime, Registered, removed};
+use quorate_discovery::registrar::{Inheritance, Lifetime, Registered, removed};
 use quorate_discovery::reports::Report;
 use quorate_discovery::{Directory, Discovery};
 use quorate_proto::convert::consistency_or_default;
@@ -53,13 +53,8 @@ impl RegistryService {
         let (message, identities) = self.context.open(request, |message| &message.credentials)?;
         let service = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
         let instance = message.instance.ok_or_else(|| missing("instance"))?;
-        if let Some(key) = instance.metadata.keys().find(|key| is_reserved_key(key)) {
-            return Err(to_status(reserved_key_error(key)));
-        }
-        let instance = Instance::try_from(instance).map_err(to_status)?;
-        let adjustments = message
-            .adjustments
-            .map(|wire| Adjustments { weight: wire.weight, drain_window_ms: wire.drain_window_ms });
+        let instance = new_instance(instance).map_err(to_status)?;
+        let adjustments = message.adjustments.map(leases::adjustments_from_wire);
         let lifetime = match (&message.lease, message.ttl_ms) {
             (Some(lease), _) => {
                 let (session, password) = leases::key(Some(lease)).map_err(to_status)?;
@@ -103,6 +98,14 @@ impl RegistryService {
             .register(&service, instance, Inheritance::default(), lifetime, request, identities)
             .await;
         Ok(register_response(registered.map_err(to_status)?, path, warnings))
+    }
+}
+
+/// Converts an instance that a client registers.
+pub(super) fn new_instance(wire: v1::Instance) -> Result<Instance, Error> {
+    match wire.metadata.keys().find(|key| is_reserved_key(key)) {
+        Some(key) => Err(reserved_key_error(key)),
+        None => Ok(Instance::try_from(wire)?),
     }
 }
 
@@ -490,8 +493,7 @@ impl LeaseRenewer {
         let task = TaskGuard::spawn("lease renewal", async move {
             let end = loop {
                 sleep_until(discovery.renewal_time(pause)).await;
-                match renew(Lease { discovery: &discovery, session, password, identities: &[] }, &path).await
-                {
+                match renew(Lease::new(&discovery, (session, password), &[]), &path).await {
                     Ok(()) => drop(sender.send_replace(Ok(discovery.coordinator().view().last_zxid()))),
                     Err(error) => break error,
                 }

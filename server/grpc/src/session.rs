@@ -2,43 +2,41 @@
 //!
 //! A `Reader` decodes the client's frames and puts their requests, in order, into the session's request queue
 //! (the inbox). When the inbox is full, reading pauses, and HTTP/2 flow control slows the client down. A
-//! `Writer` drains the session's queue of outgoing messages (the outbox), and batches them into frames.
+//! `Writer` drains the session's queue of outgoing messages (the outbox), and batches them into frames. Claims and
+//! their notices bypass both queues.
 
-use bytes::Bytes;
-use prometheus::Histogram;
-use prost::Message;
-use prost::encoding::{WireType, encode_key, encode_varint};
+mod claims;
+mod whole_values;
+mod writer;
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 use quorate_coordination::auth::merge_identities;
-use quorate_coordination::client_memory::Backlog;
-use quorate_coordination::connection::{Connect, Connection, ConnectionGuard};
+use quorate_coordination::connection::{Connect, Connection};
 use quorate_coordination::inbox::{InboxSender, Incoming};
-use quorate_coordination::outbox::{Encoding, Outbox, OutboxReader, Outgoing, SharedRead};
+use quorate_coordination::outbox::{Outbox, Outgoing};
 use quorate_core::access::acl::Identity;
 use quorate_core::access::roles::Role;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, SessionId, WriteNumber, Zxid};
 use quorate_core::operations::command::Operation;
 use quorate_core::operations::request::ReadRequest;
+use quorate_discovery::leases::claims::Claims;
 use quorate_frontends::requests::ResponseCounters;
 use quorate_proto::convert::results::connected;
-use quorate_proto::convert::{SessionRequest, bytes16, reply_to_read, reply_to_write};
+use quorate_proto::convert::{SessionRequest, bytes16};
 use quorate_proto::v1;
 use quorate_runtime::tasks::TaskGuard;
 use tonic::{Request, Response, Status, Streaming};
 
+use self::claims::claim_from_wire;
+use self::whole_values::WholeValues;
+use self::writer::Writer;
 use super::authorization::CallIdentities;
 use super::caller::{ServiceContext, caller_of, to_status};
 use super::decoding::{SessionFrame, SessionFrames, Undecoded};
-use super::large_responses::{Reply, Streamed, streaming_replies};
-
-/// Maximum number of messages in one frame.
-const FRAME_MESSAGES: usize = 256;
-/// The field number of `ServerFrame.messages`.
-const MESSAGES_FIELD: u32 = 3;
-/// The field number of `ServerMessage.reply`.
-const REPLY_FIELD: u32 = 1;
-/// The field number of `Reply.read`.
-const READ_FIELD: u32 = 5;
+use super::large_responses::{Streamed, streaming_replies};
 
 /// The `Session` service.
 #[derive(Debug)]
@@ -93,18 +91,18 @@ impl v1::session_server::Session for SessionService {
                 acknowledged: WriteNumber(first.head.acknowledged),
                 identities: identities.clone(),
             };
-            self.context
-                .coordinator
-                .sessions()
-                .connect(connect)
-                .await
-                .map(|connection| (connection, identities))
+            let sessions = self.context.coordinator.sessions();
+            let connected = match connect_request.with_claims {
+                true => sessions.connect_with_claims(connect).await,
+                false => sessions.connect(connect).await,
+            };
+            connected.map(|connection| (connection, identities))
         };
         let (connection, identities): (Connection, _) = match attached.await {
             Ok(attached) => attached,
             Err(error) => {
                 let greeting = Some(v1::server_frame::Greeting::Refused(error.into()));
-                let frame = v1::ServerFrame { greeting, messages: Vec::new() };
+                let frame = v1::ServerFrame { greeting, ..Default::default() };
                 return Ok(Response::new(Box::pin(futures_util::stream::once(async move { Ok(frame) }))));
             }
         };
@@ -115,7 +113,20 @@ impl v1::session_server::Session for SessionService {
                 .sessions()
                 .set_client_port(connection.attachment.session, address.port());
         }
-        let accepted = connected(connection.attachment, self.context.coordinator.member(), connection.zxid);
+        let accepted = v1::Connected {
+            with_claims: connect_request.with_claims,
+            read_only: connection.read_only.clone().map(Into::into),
+            ..connected(connection.attachment, self.context.coordinator.member(), connection.zxid)
+        };
+        let is_read_only = connection.read_only.is_some();
+        let takes_claims = connect_request.with_claims && !is_read_only;
+        let (claims, notices) =
+            takes_claims.then(|| Claims::new(&self.context.discovery, &connection)).unzip();
+        let identities = Arc::new(Mutex::new(identities));
+        let whole_values = connect_request.whole_values.then(|| WholeValues {
+            coordinator: self.context.coordinator.clone(),
+            identities: identities.clone(),
+        });
         let reader = Reader {
             context: self.context.clone(),
             identities,
@@ -124,12 +135,17 @@ impl v1::session_server::Session for SessionService {
             acknowledged: first.head.acknowledged,
             inbox: connection.inbox,
             closer: connection.closer,
+            claims,
+            is_read_only,
         };
         connection.outbox.accept_shared_reads();
         let backlog = connection.outbox.backlog().clone();
         let writer = Writer {
             greeting: Some(v1::server_frame::Greeting::Connected(accepted)),
             outbox: connection.outbox,
+            unsent: Vec::new(),
+            notices,
+            whole_values,
             delivery: self.context.coordinator.metrics().delivery.clone(),
             responses: self.responses.clone(),
             _reader: TaskGuard::spawn("session reader", reader.run(first, incoming)),
@@ -151,12 +167,14 @@ impl v1::session_server::Session for SessionService {
 struct Reader {
     context: ServiceContext,
     /// The identities that the client has authenticated as so far.
-    identities: Vec<Identity>,
+    identities: Arc<Mutex<Vec<Identity>>>,
     session: SessionId,
     epoch: AttachEpoch,
     acknowledged: u64,
     inbox: InboxSender,
     closer: Outbox,
+    claims: Option<Claims>,
+    is_read_only: bool,
 }
 
 /// Signals that the connection has closed.
@@ -185,9 +203,16 @@ impl Reader {
             if self.closer.is_closed() {
                 return Err(Ended);
             }
-            // Heartbeats bypass the request queue. They only keep the session alive at the leader, so their
-            // order relative to requests does not matter.
-            self.context.coordinator.sessions().heartbeat(self.session, self.epoch, heartbeat.sequence);
+            if self.is_read_only {
+                self.inbox
+                    .send(Incoming::Heartbeat { sequence: heartbeat.sequence })
+                    .await
+                    .map_err(|_| Ended)?;
+            } else {
+                // Heartbeats bypass the request queue. They only keep the session alive at the leader, so their
+                // order relative to requests does not matter.
+                self.context.coordinator.sessions().heartbeat(self.session, self.epoch, heartbeat.sequence);
+            }
         }
         loop {
             let request = match frame.next_request() {
@@ -198,6 +223,18 @@ impl Reader {
                     return Err(Ended);
                 }
             };
+            if let Some(claims) = &mut self.claims
+                && let Ok(v1::Request { xid, operation: Some(v1::request::Operation::Claim(claim)), .. }) =
+                    request
+            {
+                match claim_from_wire(xid, *claim) {
+                    Ok(claim) => claims.submit(xid, claim, &self.identities.lock()),
+                    Err(error) => claims.reject(xid, error),
+                }
+                // Nothing else makes a frame with many claims yield to other connections.
+                tokio::task::consume_budget().await;
+                continue;
+            }
             let Some(mut incoming) = self.decode(request).await else { continue };
             if let Incoming::Read { xid, request: ReadRequest::Sessions, .. } = incoming
                 && let Err(error) = Box::pin(self.authorise_operator()).await
@@ -211,7 +248,8 @@ impl Reader {
     /// Checks that the client has the operator role. Listing sessions requires that role on a session stream,
     /// as it does in `Cluster.ListSessions`.
     async fn authorise_operator(&self) -> Result<(), Error> {
-        self.context.administration.authorise("list_sessions", &self.identities, Role::Operator).await
+        let identities = self.identities.lock().clone();
+        self.context.administration.authorise("list_sessions", &identities, Role::Operator).await
     }
 
     async fn decode(&mut self, request: Result<v1::Request, Undecoded>) -> Option<Incoming> {
@@ -232,11 +270,14 @@ impl Reader {
                 Some(Incoming::Read { xid, request, consistency })
             }
             Ok(SessionRequest::Auth { xid, scheme, credential }) => {
-                match self.context.authenticate(&self.identities, &scheme, &credential).await {
-                    Ok(identities) => Some(match merge_identities(&mut self.identities, &identities) {
-                        Ok(()) => Incoming::Identified { xid, identities },
-                        Err(error) => Incoming::Rejected { xid, error },
-                    }),
+                let known = self.identities.lock().clone();
+                match self.context.authenticate(&known, &scheme, &credential).await {
+                    Ok(identities) => {
+                        Some(match merge_identities(&mut self.identities.lock(), &identities) {
+                            Ok(()) => Incoming::Identified { xid, identities },
+                            Err(error) => Incoming::Rejected { xid, error },
+                        })
+                    }
                     Err(error) => {
                         self.closer.push(Outgoing::Read {
                             xid,
@@ -260,85 +301,4 @@ impl Reader {
             Err(error) => Some(Incoming::Rejected { xid, error }),
         }
     }
-}
-
-/// Turns the session's outbox into frames. Dropping it detaches the session.
-struct Writer {
-    greeting: Option<v1::server_frame::Greeting>,
-    outbox: OutboxReader,
-    delivery: Histogram,
-    responses: ResponseCounters,
-    _reader: TaskGuard,
-    _connection: ConnectionGuard,
-}
-
-impl Writer {
-    /// Returns the next frame, or `None` when the connection has closed normally.
-    async fn next_frame(&mut self) -> Result<Option<Reply<v1::ServerFrame>>, Error> {
-        if let Some(greeting) = self.greeting.take() {
-            return Ok(Some(Reply::Message(v1::ServerFrame {
-                greeting: Some(greeting),
-                messages: Vec::new(),
-            })));
-        }
-        let taken = self.outbox.take(FRAME_MESSAGES).await?;
-        if taken.is_empty() {
-            return Ok(None);
-        }
-        let _timer = self.delivery.start_timer();
-        taken.iter().for_each(|outgoing| self.responses.record(outgoing));
-        Ok(Some(frame_of(taken, self.outbox.backlog())))
-    }
-}
-
-/// Builds one frame from the outgoing messages in `taken`.
-///
-/// If several sessions share a large read result, its bytes are not copied into the frame. Instead, the frame
-/// is returned as a list of encoded buffers, one of which is the shared result. The client decodes their
-/// concatenation as a single frame.
-fn frame_of(taken: Vec<Outgoing>, backlog: &Backlog) -> Reply<v1::ServerFrame> {
-    let mut frame = v1::ServerFrame { greeting: None, messages: Vec::with_capacity(taken.len()) };
-    let mut parts: Vec<Bytes> = Vec::new();
-    for outgoing in taken {
-        frame.messages.push(match outgoing {
-            Outgoing::Write { number, reply } => reply_to_write(number, reply).into(),
-            Outgoing::Read { xid, reply } => reply_to_read(xid, reply).into(),
-            Outgoing::Event(event) => (&event).into(),
-            Outgoing::Heartbeat { sequence, zxid, delivered_through } => {
-                let delivered_through = Some(delivered_through.into());
-                let response = v1::HeartbeatAnswer { sequence, zxid: zxid.0, delivered_through };
-                v1::ServerMessage { message: Some(v1::server_message::Message::Heartbeat(response)) }
-            }
-            Outgoing::SharedRead { xid, zxid, shared } => {
-                let (mut own, result) = (std::mem::take(&mut frame).encode_to_vec(), encoded_result(&shared));
-                let mut head = v1::Reply { xid, zxid: zxid.0, ..Default::default() }.encode_to_vec();
-                put_field_header(&mut head, READ_FIELD, result.len());
-                let mut reply = Vec::new();
-                put_field_header(&mut reply, REPLY_FIELD, head.len() + result.len());
-                put_field_header(&mut own, MESSAGES_FIELD, reply.len() + head.len() + result.len());
-                parts.extend([backlog.hold([own, reply, head].concat().into()), result]);
-                continue;
-            }
-        });
-    }
-    if parts.is_empty() {
-        return Reply::Message(frame);
-    }
-    if !frame.messages.is_empty() {
-        parts.push(backlog.hold(frame.encode_to_vec().into()));
-    }
-    Reply::Parts(parts)
-}
-
-/// Encodes a read result that several sessions share as a `ReadResult` message. The encoding is cached.
-fn encoded_result(shared: &SharedRead) -> Bytes {
-    shared.encoded(Encoding::Protobuf, |reply| {
-        reply.result.clone().map(v1::ReadResult::from).unwrap_or_default().encode_to_vec().into()
-    })
-}
-
-/// Appends the key and the length of a field that contains a message.
-fn put_field_header(out: &mut Vec<u8>, field: u32, length: usize) {
-    encode_key(field, WireType::LengthDelimited, out);
-    encode_varint(length as u64, out);
 }

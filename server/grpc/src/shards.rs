@@ -8,13 +8,13 @@ use quorate_core::id::Zxid;
 use quorate_core::registry::ServiceName;
 use quorate_core::registry::shards::planner::REVOCATION_TIMEOUT;
 use quorate_core::registry::shards::{SHARDS_MAX, ShardPlacement, check_count};
-use quorate_discovery::leases::{Renewal, RouteWatch, ShardReport};
+use quorate_discovery::leases::{Renewal, RouteWatch, ShardGrant, ShardReport};
 use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 
 use super::caller::{ServiceContext, to_status};
 use super::large_responses::{Streamed, streaming};
-use super::leases::lease;
+use super::leases::{adjustments_to_wire, lease};
 
 /// The `Shards` service.
 #[derive(Debug)]
@@ -34,21 +34,14 @@ impl v1::shards_server::Shards for ShardsService {
             wait: Duration::from_millis(message.wait_ms.into()),
         };
         let holdings = lease.renew(&renewal).await.map_err(to_status)?;
-        let grants = holdings.shards.iter().map(|grant| v1::ShardGrant {
-            shard: grant.shard,
-            token: grant.token.0,
-            revoked: grant.is_revoked,
-        });
         Ok(Response::new(v1::RenewResponse {
             valid_ms: holdings.validity.as_millis() as u32,
             registered: holdings.is_registered,
             digest: holdings.digest(),
-            shards: grants.collect(),
+            shards: holdings.shards.iter().map(grant_to_wire).collect(),
             locks: holdings.locks.into_iter().map(|(path, token)| (path, token.0)).collect(),
             warning: holdings.warning.unwrap_or_default(),
-            adjustments: holdings
-                .adjustments
-                .map(|own| v1::Adjustments { weight: own.weight, drain_window_ms: own.drain_window_ms }),
+            adjustments: holdings.adjustments.map(adjustments_to_wire),
         }))
     }
 
@@ -75,7 +68,11 @@ impl v1::shards_server::Shards for ShardsService {
     }
 }
 
-fn report(message: &v1::RenewRequest) -> Result<Option<ShardReport>, Error> {
+pub(super) fn grant_to_wire(grant: &ShardGrant) -> v1::ShardGrant {
+    v1::ShardGrant { shard: grant.shard, token: grant.token.0, revoked: grant.is_revoked }
+}
+
+pub(super) fn report(message: &v1::RenewRequest) -> Result<Option<ShardReport>, Error> {
     let count = message.shard_count;
     if count > SHARDS_MAX {
         return Err(Error::bad_arguments(format!("shard_count: {count} exceeds the limit of {SHARDS_MAX}")));

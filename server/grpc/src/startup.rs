@@ -19,6 +19,7 @@ use super::reject::{reject_plaintext, reject_unrouted};
 pub async fn serve(incoming: BoxStream<'static, Socket>, switch: PeerSwitch, joined: oneshot::Receiver<()>) {
     let (mut health, health_service) = tonic_health::server::health_reporter();
     health.set_service_status("", ServingStatus::NotServing).await;
+    crate::report_health(&health, &crate::SESSION_HEALTH, false).await;
     let health_alone = Routes::new(health_service).into_axum_router();
     let why = move || Error::new(ErrorKind::Unavailable, switch.waits_for());
     let routes = reject_unrouted(health_alone, why);
@@ -29,6 +30,7 @@ pub async fn serve(incoming: BoxStream<'static, Socket>, switch: PeerSwitch, joi
         // Graceful shutdown waits for open calls, so end the health watch streams, which would otherwise
         // never finish.
         health.clear_service_status("").await;
+        health.clear_service_status(crate::SESSION_HEALTH[0]).await;
     };
     let server = super::server().add_routes(Routes::from(routes));
     if let Err(error) = server.serve_with_incoming_shutdown(clients, ended).await {

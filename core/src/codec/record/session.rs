@@ -59,7 +59,11 @@ impl Session {
                 session.silent_ms = reader.u32()?;
             }
             if !reader.is_empty() {
-                session.team = Some(str::from_utf8(reader.bytes()?).map_err(|_| reader.error())?.into());
+                let team = str::from_utf8(reader.bytes()?).map_err(|_| reader.error())?;
+                session.team = (!team.is_empty()).then(|| team.into());
+            }
+            if !reader.is_empty() {
+                session.last_claim_ticket = Some(reader.u64()?);
             }
         }
         session.rehash(id, &mut scratch);
@@ -88,7 +92,7 @@ impl Session {
 
     /// Appends the fields that later cluster versions added, up to the last one that is set.
     fn encode_optional(&self, out: &mut Vec<u8>) {
-        let has_later_fields = self.silent_ms > 0 || self.team.is_some();
+        let has_later_fields = self.silent_ms > 0 || self.team.is_some() || self.last_claim_ticket.is_some();
         if let Some(kv) = &self.kv {
             put_bytes(out, &postcard::to_stdvec(kv).expect("a session is always serializable"));
         } else if has_later_fields {
@@ -97,8 +101,11 @@ impl Session {
         if has_later_fields {
             put_u64(out, self.silent_ms.into());
         }
-        if let Some(team) = &self.team {
-            put_bytes(out, team.as_bytes());
+        if self.team.is_some() || self.last_claim_ticket.is_some() {
+            put_bytes(out, self.team.as_deref().unwrap_or_default().as_bytes());
+        }
+        if let Some(ticket) = self.last_claim_ticket {
+            put_u64(out, ticket);
         }
     }
 }

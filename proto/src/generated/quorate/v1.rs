@@ -171,9 +171,12 @@ pub struct EventValue {
     /// The data. Absent means null, unless `not_kept` is set.
     #[prost(bytes = "bytes", optional, tag = "1")]
     pub data: ::core::option::Option<::prost::bytes::Bytes>,
-    /// The data was too large to retain with the event. Read the node to get it.
+    /// The data was too large to retain with the event. Read the node to get it, unless `whole_values` has added it.
     #[prost(bool, tag = "2")]
     pub not_kept: bool,
+    /// Set if `whole_values` could not add the data: by this zxid, the node had changed again or become unreadable.
+    #[prost(uint64, tag = "3")]
+    pub superseded_at: u64,
 }
 /// A watch event. A caller gets one event for each change, however many of its watches match.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7663,6 +7666,14 @@ pub struct Connect {
     /// Credentials, checked in this order. An invalid one fails with ERROR_KIND_AUTH_FAILED.
     #[prost(message, repeated, tag = "4")]
     pub credentials: ::prost::alloc::vec::Vec<Credential>,
+    /// The session may make claims, and counts against its team's budget only while it has an ephemeral node. While the
+    /// disks are full, its writes are rejected, and a new stream is read-only. Set it on all streams of the session or on
+    /// none. Before cluster version 8, it is refused with ERROR_KIND_UNIMPLEMENTED.
+    #[prost(bool, tag = "5")]
+    pub with_claims: bool,
+    /// The events of watches that set `with_value` carry values of any size.
+    #[prost(bool, tag = "6")]
+    pub whole_values: bool,
 }
 /// Names the session to resume.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7690,7 +7701,7 @@ pub struct Request {
     /// Exactly one of these fields is set.
     #[prost(
         oneof = "request::Operation",
-        tags = "10, 11, 12, 13, 14, 15, 16, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 50, 51, 52, 60"
+        tags = "10, 11, 12, 13, 14, 15, 16, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 50, 51, 52, 60, 70"
     )]
     pub operation: ::core::option::Option<request::Operation>,
 }
@@ -7764,6 +7775,9 @@ pub mod request {
         /// credential fails with ERROR_KIND_AUTH_FAILED and terminates the stream.
         #[prost(message, tag = "60")]
         Auth(super::Credential),
+        /// Makes or changes the claim that `xid` names. The member responds with notices.
+        #[prost(message, tag = "70")]
+        Claim(::prost::alloc::boxed::Box<super::Claim>),
     }
 }
 /// Ends the session.
@@ -7782,6 +7796,9 @@ pub struct ServerFrame {
     /// The messages, in the order in which they happened.
     #[prost(message, repeated, tag = "3")]
     pub messages: ::prost::alloc::vec::Vec<ServerMessage>,
+    /// The claims whose state has changed.
+    #[prost(message, repeated, tag = "4")]
+    pub notices: ::prost::alloc::vec::Vec<Notice>,
     /// The handshake result. Set in the first frame of a stream, and in no other.
     #[prost(oneof = "server_frame::Greeting", tags = "1, 2")]
     pub greeting: ::core::option::Option<server_frame::Greeting>,
@@ -7827,6 +7844,12 @@ pub struct Connected {
     /// The last zxid that the member had applied.
     #[prost(uint64, tag = "7")]
     pub zxid: u64,
+    /// The member has understood `connect.with_claims`.
+    #[prost(bool, tag = "8")]
+    pub with_claims: bool,
+    /// If present, no session was attached, for this reason. The stream serves only reads, watches and heartbeats.
+    #[prost(message, optional, tag = "9")]
+    pub read_only: ::core::option::Option<ErrorDetail>,
 }
 /// One message from the member to the client.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7901,6 +7924,206 @@ pub struct HeartbeatAnswer {
     /// without waiting for pending requests.
     #[prost(message, optional, tag = "3")]
     pub delivered_through: ::core::option::Option<Position>,
+}
+/// Asks the member to keep a lock, an ephemeral node or a registration for the session.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Claim {
+    /// The intent, which can only move towards INTENT_RELEASE.
+    #[prost(enumeration = "claim::Intent", tag = "4")]
+    pub intent: i32,
+    /// The claim was sent on an earlier stream of this session.
+    #[prost(bool, tag = "5")]
+    pub resent: bool,
+    /// The `path` of the claim's latest notice, if it has had one.
+    #[prost(string, tag = "6")]
+    pub path: ::prost::alloc::string::String,
+    /// The `token` of the claim's latest notice, if it has had one.
+    #[prost(uint64, tag = "7")]
+    pub token: u64,
+    /// Exactly one of these fields is set.
+    #[prost(oneof = "claim::Subject", tags = "1, 2, 3")]
+    pub subject: ::core::option::Option<claim::Subject>,
+}
+/// Nested message and enum types in `Claim`.
+pub mod claim {
+    /// What the client wants the member to do.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Intent {
+        /// Acquire it, and report its changes.
+        Hold = 0,
+        /// Remove the instance, and end the claim once its shards are released. For other claims, like INTENT_RELEASE.
+        Leave = 1,
+        /// Delete the claim's nodes at once. The client has stopped relying on them.
+        Release = 2,
+    }
+    impl Intent {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Hold => "INTENT_HOLD",
+                Self::Leave => "INTENT_LEAVE",
+                Self::Release => "INTENT_RELEASE",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "INTENT_HOLD" => Some(Self::Hold),
+                "INTENT_LEAVE" => Some(Self::Leave),
+                "INTENT_RELEASE" => Some(Self::Release),
+                _ => None,
+            }
+        }
+    }
+    /// Exactly one of these fields is set.
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Subject {
+        /// A lock or a leadership.
+        #[prost(message, tag = "1")]
+        Lock(super::LockClaim),
+        /// A node, whose mode must be ephemeral.
+        #[prost(message, tag = "2")]
+        Node(super::Create),
+        /// An instance of a service, with its shards.
+        #[prost(message, tag = "3")]
+        Instance(::prost::alloc::boxed::Box<super::InstanceClaim>),
+    }
+}
+/// A place in the queue of a lock. One session can have several in the same queue.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LockClaim {
+    /// The lock's node. If it does not exist, it is created with its parents.
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    /// The data of the contender's node, which other clients can see; absent means null.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub data: ::core::option::Option<::prost::bytes::Bytes>,
+    /// End the claim with ERROR_KIND_NODE_EXISTS instead of waiting for another holder.
+    #[prost(bool, tag = "3")]
+    pub no_wait: bool,
+}
+/// A registration, as by Registry.Register with `resume`. The fields about shards are those of Shards.Renew.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct InstanceClaim {
+    /// The namespace. Empty means `default`.
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    /// The service name.
+    #[prost(string, tag = "2")]
+    pub service: ::prost::alloc::string::String,
+    /// The instance, with a generation that identifies its process.
+    #[prost(message, optional, tag = "3")]
+    pub instance: ::core::option::Option<Instance>,
+    /// The `adjustments` of the latest notice in an earlier session.
+    #[prost(message, optional, tag = "4")]
+    pub adjustments: ::core::option::Option<Adjustments>,
+    /// The number of the service's shards, or 0 if the instance takes none.
+    #[prost(uint32, tag = "5")]
+    pub shard_count: u32,
+    /// The placement that the instance asks for.
+    #[prost(enumeration = "ShardPlacement", tag = "6")]
+    pub placement: i32,
+    /// All grants that the client can serve.
+    #[prost(message, repeated, tag = "7")]
+    pub confirmed: ::prost::alloc::vec::Vec<ShardGrant>,
+    /// The grants that the client has stopped serving for good. Repeat each until a notice no longer lists it.
+    #[prost(message, repeated, tag = "8")]
+    pub released: ::prost::alloc::vec::Vec<ShardGrant>,
+    /// How long the client may take to release a revoked shard; 0 means 10 s.
+    #[prost(uint32, tag = "9")]
+    pub revocation_timeout_ms: u32,
+}
+/// The whole state of a claim. The member may skip states that have already passed.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Notice {
+    /// The `xid` of the claim.
+    #[prost(uint64, tag = "1")]
+    pub xid: u64,
+    /// The state.
+    #[prost(enumeration = "notice::State", tag = "2")]
+    pub state: i32,
+    /// The claim's node: the contender, the ephemeral node or the instance. Empty if none was created.
+    #[prost(string, tag = "3")]
+    pub path: ::prost::alloc::string::String,
+    /// The zxid that created this node, which is a lock's fencing token.
+    #[prost(uint64, tag = "4")]
+    pub token: u64,
+    /// With STATE_ENDED, the reason, unless the client has released the claim. Otherwise a warning, for logs.
+    #[prost(message, optional, tag = "5")]
+    pub error: ::core::option::Option<ErrorDetail>,
+    /// The shards that the instance holds, in ascending order.
+    #[prost(message, repeated, tag = "6")]
+    pub shards: ::prost::alloc::vec::Vec<ShardGrant>,
+    /// The instance's drain and weight.
+    #[prost(message, optional, tag = "7")]
+    pub adjustments: ::core::option::Option<Adjustments>,
+    /// The instance was removed. The claim ends once its shards are released.
+    #[prost(bool, tag = "8")]
+    pub deregistered: bool,
+}
+/// Nested message and enum types in `Notice`.
+pub mod notice {
+    /// How far a claim has come.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum State {
+        /// The contender is in the lock's queue.
+        Waiting = 0,
+        /// The session holds the lock, the node or the registration.
+        Held = 1,
+        /// The client has lacked a right for a session timeout. It must stop, and then release the claim.
+        Revoked = 2,
+        /// The claim has no node any more, and gets no further notice.
+        Ended = 3,
+    }
+    impl State {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Waiting => "STATE_WAITING",
+                Self::Held => "STATE_HELD",
+                Self::Revoked => "STATE_REVOKED",
+                Self::Ended => "STATE_ENDED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "STATE_WAITING" => Some(Self::Waiting),
+                "STATE_HELD" => Some(Self::Held),
+                "STATE_REVOKED" => Some(Self::Revoked),
+                "STATE_ENDED" => Some(Self::Ended),
+                _ => None,
+            }
+        }
+    }
 }
 /// The client of Session.
 pub mod session_client {

@@ -386,7 +386,7 @@ fn entry<'a>(
     let (what, path) = describe_write(&command.operation)?;
     let session = match (&command.operation, &command.origin) {
         (Operation::CloseSession { session, .. } | Operation::Attach { session, .. }, _) => Some(session),
-        (_, Origin::Session { session, .. }) => Some(session),
+        (_, Origin::Session { session, .. } | Origin::Claim { session, .. }) => Some(session),
         _ => None,
     };
     let who = match command.origin {

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use quorate_core::access::tenants::{Tenants, deepest};
 use quorate_core::id::SessionId;
-use quorate_core::operations::command::{Command, Origin};
+use quorate_core::operations::command::Command;
 use quorate_state::proposal::Proposal;
 
 /// The number of bytes that one queue may send per round. The queue's last command in a round may exceed the
@@ -59,10 +59,7 @@ impl FairQueue {
 
     /// Appends a command to its queue.
     pub fn push(&mut self, tenants: &Tenants, proposal: Proposal) {
-        let session = match Command::decode_origin(&proposal.command) {
-            Ok(Origin::Session { session, .. }) => Some(session),
-            Ok(Origin::Call { .. } | Origin::Internal) | Err(_) => None,
-        };
+        let session = Command::decode_origin(&proposal.command).ok().and_then(|origin| origin.session());
         let session_queue = session
             .and_then(|session| self.session_queues.get(&session))
             .map(|(session_queue, _)| session_queue.clone());
@@ -130,7 +127,7 @@ fn leave(session_queues: &mut HashMap<SessionId, (QueueKey, usize)>, session: Op
 #[cfg(test)]
 mod tests {
     use quorate_core::id::{AttachEpoch, WriteNumber};
-    use quorate_core::operations::command::Operation;
+    use quorate_core::operations::command::{Operation, Origin};
 
     use super::*;
 

@@ -11,7 +11,7 @@ pub(crate) mod forwarding;
 mod in_flight;
 pub(crate) mod proposer;
 pub(crate) mod queue;
-pub(crate) mod throttle;
+pub mod throttle;
 mod window;
 
 use std::sync::atomic::AtomicBool;

@@ -1,5 +1,6 @@
 //! Enforces write rate quotas with token buckets. The leader applies them, so each limit holds for the whole
-//! cluster.
+//! cluster. The leader's rejections go through the log, so each member first applies the same limits to its own clients.
+//! It then proposes no more than the quota, however often they retry.
 //!
 //! A write that appears unauthorized must not use up a path's quota. But the leader cannot simply reject it,
 //! because an earlier write that is still in flight may grant the missing permission. Each quota therefore
@@ -33,7 +34,7 @@ const STATUS_CHANGES_PER_SECOND: u64 = 2;
 
 /// Token buckets for the paths with a write quota. The burst size is one second's worth of writes.
 #[derive(Debug)]
-pub(crate) struct Throttle {
+pub struct Throttle {
     local: Arc<LocalState>,
     tenants: watch::Receiver<Arc<Tenants>>,
     /// The buckets, by path or team and by whether the writes are authorized.
@@ -41,11 +42,12 @@ pub(crate) struct Throttle {
 }
 
 impl Throttle {
+    /// Creates full buckets for the quotas in `local`.
     pub fn new(local: Arc<LocalState>) -> Throttle {
         Throttle { tenants: local.tenants(), local, buckets: RateLimiter::default() }
     }
 
-    pub fn local(&self) -> &Arc<LocalState> {
+    pub(super) fn local(&self) -> &Arc<LocalState> {
         &self.local
     }
 

@@ -13,6 +13,7 @@ use quorate_core::access::{Access, accounts};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::operations::reply::Attachment;
 use quorate_transport::security::socket::Caller;
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::Authorizer;
@@ -71,6 +72,11 @@ impl Authorizer {
     /// Makes a session's connection report watches that lack access, which ZooKeeper's protocol cannot.
     pub fn report_denied_watches(&self, attachment: &Attachment) {
         self.local.report_session_denials(attachment.session, attachment.epoch);
+    }
+
+    /// Subscribes to changes of the roles and the access policy.
+    pub fn access_changes(&self) -> watch::Receiver<()> {
+        self.access.changed.subscribe()
     }
 
     /// Waits until the stream that `grant` describes must end, and returns the error to send to its client.

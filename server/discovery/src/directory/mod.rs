@@ -319,7 +319,7 @@ impl Directory {
 
     /// Returns the stat of a node of the registry, whatever its ACL.
     pub(crate) fn stat(&self, path: &str) -> Option<Stat> {
-        self.coordinator.view().with_state(|state| read_node(state, path)).map(|(_, stat)| stat)
+        self.coordinator.view().with_state(|state| state.peek(path).map(|(stat, _)| stat))
     }
 
     /// Returns the data of an instance's [maintenance node](ServiceName::maintenance_path), if it has one.

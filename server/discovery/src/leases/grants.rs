@@ -150,8 +150,7 @@ impl NewLease<'_> {
     }
 
     fn lease(&self, Connection { attachment, .. }: &Connection) -> Lease<'_> {
-        let NewLease { discovery, identities, .. } = *self;
-        Lease { discovery, session: attachment.session, password: attachment.password, identities }
+        Lease::new(self.discovery, (attachment.session, attachment.password), self.identities)
     }
 }
 

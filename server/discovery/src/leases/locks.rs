@@ -20,16 +20,21 @@ use quorate_core::tree::path::{join, last_name, parent};
 use quorate_core::tree::znode::CreateMode;
 
 use super::{Changes, Lease};
-
-/// How many places before its own a waiter searches before it reads the whole queue.
-const NEIGHBOURS: u32 = 16;
+use crate::writer::Written;
 
 /// A lease's node in the queue of a lock.
 pub(super) struct Contender {
-    lock: String,
+    pub lock: String,
     pub path: String,
-    number: u32,
+    pub number: u32,
     pub token: Zxid,
+}
+
+impl Contender {
+    /// Returns `None` if the node at `path` is no contender.
+    pub fn new(path: String, token: Zxid) -> Option<Contender> {
+        Some(Contender { lock: parent(&path).into(), number: queue_number(last_name(&path))?, token, path })
+    }
 }
 
 impl Lease<'_> {
@@ -49,6 +54,17 @@ impl Lease<'_> {
         if let Some(contender) = self.contender(path) {
             return Ok(contender);
         }
+        self.create_contender(Some(connection), path, data).await?;
+        self.contender(path).ok_or_else(lost)
+    }
+
+    /// Adds a contender to the lock at `path`, and creates that node and its parents if they are missing.
+    pub(super) async fn create_contender(
+        &self,
+        connection: Option<&mut Connection>,
+        path: &str,
+        data: Option<Bytes>,
+    ) -> Result<Written, Error> {
         let mode = CreateMode::EphemeralSequential;
         let own = Create { path: join(path, CONTENDER), data, acl: AclEntry::open(), mode };
         let missing = || {
@@ -59,7 +75,7 @@ impl Lease<'_> {
             Vec::from_iter(missing.map(|(node, mode)| MultiOperation::create(node.into(), None, mode)))
         };
         let plan = |operation| Plan::new(operation, &[ErrorKind::NoNode, ErrorKind::NodeExists]);
-        let writer = self.discovery.writer();
+        let writer = self.writer();
         // A retry at a member of release 0.6.0 expects the lease's last write to be a single create.
         if !writer.cluster_version().queues_with_parents() {
             let parents = || Some(missing()).filter(|nodes| !nodes.is_empty()).map(Operation::Multi);
@@ -69,8 +85,7 @@ impl Lease<'_> {
             parents if parents.is_empty() => Operation::Create(own.clone()),
             parents => Operation::Multi([parents, vec![MultiOperation::Create(own.clone())]].concat()),
         };
-        writer.commit(self.identities, Some(connection), || Ok(Some(plan(operation())))).await?;
-        self.contender(path).ok_or_else(lost)
+        writer.commit_with_result(self.identities, connection, None, || Ok(Some(plan(operation())))).await
     }
 
     /// Releases the lock at `path`, or leaves its queue, if the lease's place has `token`. Returns the zxid, or 0 if
@@ -116,7 +131,7 @@ impl Lease<'_> {
         Ok(self.discovery.directory().stat(&contender.path).is_some_and(|stat| stat.czxid == contender.token))
     }
 
-    fn check_lock_path(&self, path: &str) -> Result<(), Error> {
+    pub(super) fn check_lock_path(&self, path: &str) -> Result<(), Error> {
         self.coordinator().limits().validate_path(path)?;
         if path == "/" || path.starts_with(ROOT) {
             return Err(Error::bad_arguments(format!("path: a lock cannot be the root, or lie in {ROOT}")));
@@ -129,33 +144,22 @@ impl Lease<'_> {
     }
 
     fn contenders(&self) -> impl Iterator<Item = Contender> {
-        self.nodes().into_iter().filter_map(|(path, stat)| {
-            let number = queue_number(last_name(&path))?;
-            Some(Contender { lock: parent(&path).into(), number, token: stat.czxid, path })
-        })
+        self.nodes().into_iter().filter_map(|(path, stat)| Contender::new(path, stat.czxid))
     }
 
     /// Returns a contender shortly before this one, or `None` if this one is first.
     fn predecessor(&self, contender: &Contender) -> Result<Option<String>, Error> {
-        let near = format!("{CONTENDER}{:010}", contender.number.saturating_sub(NEIGHBOURS + 1));
-        let neighbours =
-            ReadRequest::list_page(contender.lock.clone(), ChildFields::NAME, Some(near), NEIGHBOURS);
-        match self.last_before(contender, &neighbours)? {
-            // Other recipes name their contenders differently, so only the whole queue shows who is first.
-            None => self.last_before(contender, &ReadRequest::list(&contender.lock, ChildFields::NAME)),
-            found => Ok(found),
-        }
+        self.check_readable(&contender.lock)?;
+        let queue = self.discovery.lock_queues().of(&contender.lock);
+        self.coordinator().view().with_state(|state| queue.predecessor(state, contender))
     }
 
-    fn last_before(&self, contender: &Contender, list: &ReadRequest) -> Result<Option<String>, Error> {
+    /// Fails with `NoAuth` if the node at `path` exists, and the caller may not read it.
+    pub(super) fn check_readable(&self, path: &str) -> Result<(), Error> {
         let caller = Caller { identities: self.identities, session: Some(self.session) };
-        let children =
-            children_or_empty(self.coordinator().view().with_state(|state| state.read(list, &caller)))?;
-        let queued = children.iter().filter_map(|child| Some((queue_number(&child.name)?, &child.name)));
-        Ok(queued
-            .filter(|(number, _)| *number < contender.number)
-            .max()
-            .map(|(_, name)| join(&contender.lock, name)))
+        let first_child = ReadRequest::list_page(path, ChildFields::NAME, None, 1);
+        children_or_empty(self.coordinator().view().with_state(|state| state.read(&first_child, &caller)))
+            .map(drop)
     }
 }
 

@@ -1,5 +1,6 @@
 //! Grants, renews and ends leases, for callers that have no session stream. A lease is a session that holds ephemeral
 //! nodes: registrations, places in the queues of locks, and claims on shards.
+//! [`claims`] takes the same steps for a session that has a stream.
 //!
 //! A member keeps nothing between two calls, so a caller can send each to another member. A call can also run late,
 //! beside a newer one. Invariants:
@@ -9,9 +10,11 @@
 //! - a node is created only from a state that was read after attaching to the session. Attaching fences the writes
 //!   of earlier calls, so no queue is joined twice.
 
+pub mod claims;
 mod grants;
 mod locks;
 mod maps;
+mod queues;
 mod routes;
 mod sessions;
 mod shards;
@@ -37,6 +40,7 @@ use tokio::time::{Instant, sleep_until};
 pub use self::grants::{Granted, IfDeleted, NewLease, Wait};
 pub(crate) use self::maps::ShardMaps;
 pub use self::maps::crash_loops;
+pub(crate) use self::queues::LockQueues;
 pub use self::routes::{Route, RouteWatch};
 pub use self::sessions::LeaseKey;
 pub(crate) use self::sessions::LeaseSessions;
@@ -45,26 +49,27 @@ pub use self::shards::{ShardGrant, ShardReport};
 use self::shards::ShardTaker;
 use crate::restore_grace::GRACE;
 use crate::resumption::Adjustments;
+use crate::writer::Writer;
 use crate::{Discovery, resumption};
 
 /// The steps that a call takes even without time to wait: enough to declare the shards, join and claim.
 const STEPS_MIN: usize = 3;
 /// The maximum number of watch events that one wake-up consumes.
 const EVENTS_MAX: usize = 4096;
+/// The warning during a [`Lease::restore_delay`].
+const RESTORED: &str = "the cluster was restored; waiting until earlier leases have ended";
 /// Idle leases are renewed at multiples of this interval.
 const RENEWAL_TICK: Duration = Duration::from_millis(100);
 
 /// A caller's lease, for the duration of one call.
 #[derive(Clone, Copy)]
 pub struct Lease<'a> {
-    /// The member's registry.
-    pub discovery: &'a Discovery,
-    /// The lease's session.
-    pub session: SessionId,
-    /// The session's password.
-    pub password: [u8; 16],
-    /// The caller's identities.
-    pub identities: &'a [Identity],
+    discovery: &'a Discovery,
+    session: SessionId,
+    password: [u8; 16],
+    identities: &'a [Identity],
+    /// Writes in the session, if that has a stream. A unary call must attach to the session instead.
+    stream: Option<&'a Writer>,
 }
 
 /// A request to renew a lease.
@@ -124,7 +129,16 @@ impl Discovery {
     }
 }
 
-impl Lease<'_> {
+impl<'a> Lease<'a> {
+    /// Returns the lease that a unary call with these `identities` names.
+    pub fn new(
+        discovery: &'a Discovery,
+        (session, password): LeaseKey,
+        identities: &'a [Identity],
+    ) -> Lease<'a> {
+        Lease { discovery, session, password, identities, stream: None }
+    }
+
     /// Renews the lease, takes the next steps for its shards, and returns what it holds.
     ///
     /// # Errors
@@ -150,8 +164,7 @@ impl Lease<'_> {
         let own_changes = self.coordinator().local().own_changes(self.session);
         let mut changes = Changes::new(self.coordinator(), self.identities);
         if grace.is_some() {
-            holdings.warning =
-                Some("the cluster was restored; waiting until earlier leases have ended".into());
+            holdings.warning = Some(RESTORED.into());
         } else if let Some(taker) = &taker {
             changes.watch(&taker.service.path())?;
         }
@@ -160,7 +173,15 @@ impl Lease<'_> {
             let mut is_busy = false;
             if grace.is_none() {
                 if let Some(taker) = &mut taker {
-                    is_busy = taker.advance(&mut holdings).await?;
+                    match taker.advance(!holdings.validity.is_zero()).await {
+                        Ok(has_written) => is_busy = has_written,
+                        // The caller must not lose what it holds because it cannot get more.
+                        Err(error) if is_limit(&error) => {
+                            holdings.warning = Some(format!("cannot move shards: {error}"))
+                        }
+                        Err(error) => return Err(error),
+                    }
+                    holdings.shards = taker.grants().await?;
                 }
                 holdings.locks = self.held_locks(&mut changes)?;
             }
@@ -258,6 +279,10 @@ impl Lease<'_> {
         self.sessions().attach(self.key(), self.identities).await
     }
 
+    fn writer(&self) -> &Writer {
+        self.stream.unwrap_or(self.discovery.writer())
+    }
+
     fn key(&self) -> LeaseKey {
         (self.session, self.password)
     }
@@ -269,6 +294,13 @@ impl Lease<'_> {
     fn coordinator(&self) -> &Coordinator {
         self.discovery.coordinator()
     }
+}
+
+fn is_limit(error: &Error) -> bool {
+    matches!(
+        error.kind,
+        ErrorKind::QuotaExceeded | ErrorKind::Throttled | ErrorKind::Overloaded | ErrorKind::TooLarge
+    )
 }
 
 /// Wakes a call when one of some subtrees changes.
@@ -295,7 +327,7 @@ impl Changes {
         }
         let id = WatchId(self.paths.len() as u64);
         let Err(error) = self.watcher.add_subtree(id, path) else { return Ok(()) };
-        if !matches!(error.kind, ErrorKind::QuotaExceeded | ErrorKind::TooLarge | ErrorKind::Overloaded) {
+        if !is_limit(&error) {
             return Err(error);
         }
         self.shortage = Some(error);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_coordination::connection::Connection;
+use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::operations::command::{MultiOperation, Operation};
@@ -18,8 +19,8 @@ use quorate_core::registry::{Service, ServiceName};
 use quorate_core::tree::znode::CreateMode;
 use quorate_state::sessions::outbox::Outgoing;
 
+use super::Lease;
 use super::locks::{deletion, exists};
-use super::{Holdings, Lease};
 
 /// What a caller says about its shards.
 #[derive(Debug)]
@@ -37,7 +38,7 @@ pub struct ShardReport {
 }
 
 /// One grant of one shard.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShardGrant {
     /// The shard's number.
     pub shard: u32,
@@ -52,6 +53,8 @@ pub(super) struct ShardTaker<'a> {
     pub(super) service: ServiceName,
     id: &'a str,
     report: &'a ShardReport,
+    /// The zxid of the registration, if the session may register the same id again.
+    pub(super) registration: Option<Zxid>,
     /// The map of the last step, unless that step has failed.
     planned: Option<Arc<ShardMap>>,
 }
@@ -67,40 +70,38 @@ impl<'a> ShardTaker<'a> {
                 "lease.path: names no instance; pass the lease that Register returned",
             ));
         };
-        Ok(ShardTaker { lease, service, id, report, planned: None })
+        Ok(ShardTaker { lease, service, id, report, registration: None, planned: None })
     }
 
-    /// Takes one step, and updates `holdings`. Returns whether another step may follow at once.
-    pub(super) async fn advance(&mut self, holdings: &mut Holdings) -> Result<bool, Error> {
+    /// Takes one step, and returns whether another may follow at once. Unless the lease `is_renewed`, the step only
+    /// gives shards up.
+    pub(super) async fn advance(&mut self, is_renewed: bool) -> Result<bool, Error> {
         self.planned = None;
-        let is_busy = match self.step(holdings).await {
-            Ok(has_written) => has_written,
-            Err(error) => match error.kind {
-                // The change that caused the conflict also wakes this call.
-                ErrorKind::NoNode | ErrorKind::NodeExists | ErrorKind::GuardFailed => false,
-                // The caller must not lose what it holds because it cannot get more.
-                ErrorKind::QuotaExceeded
-                | ErrorKind::Throttled
-                | ErrorKind::Overloaded
-                | ErrorKind::TooLarge => {
-                    holdings.warning = Some(format!("cannot move shards: {error}"));
-                    false
-                }
-                _ => return Err(error),
-            },
-        };
-        let map = self.map().await?;
-        holdings.shards.clear();
+        self.step(is_renewed).await.or_else(|error| match error.kind {
+            // The change that caused the conflict also wakes the caller.
+            ErrorKind::NoNode | ErrorKind::NodeExists | ErrorKind::GuardFailed => Ok(false),
+            _ => Err(error),
+        })
+    }
+
+    /// Returns the instance's shards in ascending order. A holder needs no right to learn what it holds.
+    pub(super) async fn grants(&self) -> Result<Vec<ShardGrant>, Error> {
+        let discovery = self.lease.discovery;
+        let map = discovery
+            .shard_maps()
+            .current(discovery.directory(), &self.service, &[Identity::superuser()])
+            .await?;
+        let mut grants = Vec::new();
         for (queue, (claim, stage)) in map.iter().flat_map(|map| self.claims(map)) {
             if let Queue::Shard(shard) = queue
                 && stage != Stage::Queued
             {
                 // A release that is not committed yet stays listed, so that the caller repeats it.
                 let is_revoked = matches!(stage, Stage::Revoked | Stage::Ended);
-                holdings.shards.push(ShardGrant { shard, token: claim.token, is_revoked });
+                grants.push(ShardGrant { shard, token: claim.token, is_revoked });
             }
         }
-        Ok(is_busy)
+        Ok(grants)
     }
 
     /// Returns whether `events` may call for another step. Most moves are between other instances.
@@ -119,7 +120,7 @@ impl<'a> ShardTaker<'a> {
     }
 
     /// Commits the next plan, and returns whether it has written anything.
-    async fn step(&mut self, holdings: &Holdings) -> Result<bool, Error> {
+    async fn step(&mut self, is_renewed: bool) -> Result<bool, Error> {
         let Some(map) = self.map().await? else {
             let service = self.lease.discovery.directory().service(&self.service);
             if self.registered(&service).is_none() {
@@ -136,7 +137,7 @@ impl<'a> ShardTaker<'a> {
         // This is a transaction of its own, so that a quota that blocks claims does not block releases.
         let has_given_up = self.write(None, self.give_up(&map, &plan)).await?;
         // Attaching would renew a lease that has an overdue revocation.
-        if holdings.validity.is_zero() {
+        if !is_renewed {
             return Ok(has_given_up);
         }
         let has_taken = if plan.claim.is_empty() {
@@ -181,7 +182,10 @@ impl<'a> ShardTaker<'a> {
 
     async fn claim(&self) -> Result<bool, Error> {
         let discovery = self.lease.discovery;
-        let (_permit, mut connection) = self.lease.attach().await?;
+        let mut attached = match self.lease.stream {
+            Some(_) => None,
+            None => Some(self.lease.attach().await?),
+        };
         let Some(map) = self.map().await? else { return Ok(false) };
         check_same_count(&self.service, map.table().count(), Some(self.report.count))?;
         let participant = self.participant(&map);
@@ -192,7 +196,7 @@ impl<'a> ShardTaker<'a> {
             let missing = queues.filter(|path| discovery.directory().stat(path).is_none());
             let creates = missing.map(|path| MultiOperation::create(path, None, CreateMode::Container));
             let operations = creates.chain(participant.transaction(&map, &plan)).collect();
-            match self.write(Some(&mut connection), operations).await {
+            match self.write(attached.as_mut().map(|(_permit, connection)| connection), operations).await {
                 // Moves free nodes, so even one at a time gets through a tight quota.
                 Err(error) if error.kind == ErrorKind::QuotaExceeded && plan.claim.len() > 1 => {
                     plan.claim.truncate(1)
@@ -239,7 +243,8 @@ impl<'a> ShardTaker<'a> {
     }
 
     fn registered(&self, service: &Service) -> Option<Zxid> {
-        service.entry(self.id).filter(|entry| entry.owner == self.lease.session).map(|entry| entry.registered)
+        let own = service.entry(self.id).filter(|entry| entry.owner == self.lease.session)?;
+        self.registration.is_none_or(|zxid| zxid == own.registered).then_some(own.registered)
     }
 
     /// Returns how many claims one transaction changes. Each takes up to three operations.
@@ -262,7 +267,6 @@ impl<'a> ShardTaker<'a> {
             return Ok(false);
         }
         self.lease
-            .discovery
             .writer()
             .write(self.lease.identities, session, &Operation::Multi(operations), None)
             .await?;

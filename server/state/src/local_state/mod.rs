@@ -23,6 +23,7 @@
 
 mod fan_out;
 mod hand_overs;
+mod holders;
 mod large_reads;
 mod revocation;
 mod session_owners;
@@ -111,6 +112,7 @@ pub struct LocalState {
     attached_count: Arc<AtomicUsize>,
     shared_reads: Mutex<large_reads::Cache>,
     own_changes: WeakTable<SessionId, Notify>,
+    node_changes: WeakTable<Arc<str>, Notify>,
     progress: watch::Sender<Progress>,
     tenants: watch::Sender<Arc<Tenants>>,
     pending_wakes: Notify,
@@ -191,6 +193,7 @@ impl LocalState {
             inner: Opaque::new(Mutex::new(inner)),
             shared_reads: Mutex::default(),
             own_changes: WeakTable::default(),
+            node_changes: WeakTable::default(),
             progress: watch::Sender::new(progress),
             tenants: watch::Sender::new(tenants),
             pending_wakes: Notify::new(),
@@ -365,12 +368,7 @@ impl LocalState {
             }
             inner.owners.record(&state, command, &applied);
             inner.hand_overs.record(&state, &applied.changes);
-            let owners = applied.changes.iter().map(|change| change.stat.ephemeral_owner);
-            for waiting in
-                owners.filter(|owner| owner.0 != 0).filter_map(|owner| self.own_changes.get(&owner))
-            {
-                waiting.notify_waiters();
-            }
+            self.signal_holders(&command.operation, &applied.changes);
             if let Some(session) = inner.publish(&state, self.member, command, applied) {
                 self.run_deferred_reads(&state, &mut inner, session);
             }
@@ -412,11 +410,6 @@ impl LocalState {
         self.progress.send_replace(progress);
         // Freeing a large tree takes a while, so do it without the locks.
         drop(replaced);
-    }
-
-    /// Returns a signal for each change to the ephemeral nodes of `session`, also to those that it has yet to create.
-    pub fn own_changes(&self, session: SessionId) -> Arc<Notify> {
-        self.own_changes.get_or_create(session, Notify::new)
     }
 
     /// Closes all connections and fails all pending calls with `reason`. Used at shutdown.

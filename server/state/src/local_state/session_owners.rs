@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use quorate_core::access::acl::Identity;
-use quorate_core::access::teams::Payer;
+use quorate_core::access::teams::{Payer, Resource};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, Timestamp, WriteNumber};
 use quorate_core::operations::command::{CloseReason, Command, Operation, Origin};
@@ -86,6 +86,26 @@ impl LocalState {
     pub fn admit_session(&self, identities: &[Identity]) -> Result<(), Error> {
         let state = self.state();
         state.check_session_budget(identities)?;
+        self.check_session_memory(&state, identities)
+    }
+
+    /// Like [`LocalState::admit_session`] for a session with claims, which takes no place in the budget of sessions
+    /// yet. Its client needs a connection, so the team's budget of connections on all `members` bounds such sessions.
+    pub fn admit_session_with_claims(&self, identities: &[Identity], members: usize) -> Result<(), Error> {
+        let state = self.state();
+        if let Some(team) = state.access().team_of(identities)
+            && let Some(limit) = state.access().teams().limit(team, Resource::Connections)
+        {
+            let all = self.lock().owners.slots.held_by(&Payer::Team(team.clone())) as u64;
+            let uncounted = all.saturating_sub(state.team_usage(team).sessions.unsigned_abs());
+            if uncounted >= limit.saturating_mul(members as u64) {
+                return Err(Resource::Connections.exceeded(team, limit));
+            }
+        }
+        self.check_session_memory(&state, identities)
+    }
+
+    fn check_session_memory(&self, state: &State, identities: &[Identity]) -> Result<(), Error> {
         let sessions = usize::try_from(state.counts().sessions).unwrap_or(usize::MAX);
         match state.access().payer_of(identities) {
             None | Some(Payer::Admin(_)) => Ok(()),

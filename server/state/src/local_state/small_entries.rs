@@ -63,7 +63,7 @@ fn names_its_nodes(operation: &Operation) -> bool {
 /// Returns the number of reads that may run as part of applying a session's write.
 fn deferred_reads(origin: &Origin, inner: &Inner) -> usize {
     let Origin::Session { session, .. } = origin else { return 0 };
-    inner.attached.get(session).map_or(0, |attached| attached.reads.len())
+    inner.attached.get(session).map_or(0, |attached| attached.deferred.len())
 }
 
 /// Returns the number of nodes and watches that an operation changes, or `None` if its cost may depend on the
@@ -74,7 +74,7 @@ fn changes_of(operation: &Operation, state: &State, inner: &Inner) -> Option<usi
         _ if operation.paths().any(|path| is_admin_only(path) || is_within(path, QUOTA_ROOT)) => None,
         Operation::Create(_) | Operation::Delete { .. } | Operation::SetData { .. } => Some(1),
         Operation::Multi(operations) => Some(operations.len()),
-        Operation::OpenSession { .. } => Some(0),
+        Operation::OpenSession { .. } | Operation::OpenSessionWithClaims { .. } => Some(0),
         Operation::CloseSession { session, .. } => {
             let watches = inner.attached.get(session).map_or(0, |here| inner.watches.count_of(here.watcher));
             Some(state.session(*session)?.ephemerals as usize + watches)

@@ -60,18 +60,24 @@ pub(super) struct Attached {
     pub(super) watcher: WatcherId,
     pub(super) outbox: Outbox,
     pub(super) in_flight: InFlight,
-    /// Reads deferred until earlier writes are applied, in request order.
-    pub(super) reads: VecDeque<DeferredRead>,
+    /// The requests whose replies wait until earlier writes are applied, in request order.
+    pub(super) deferred: VecDeque<Deferred>,
     pub(super) progress: Arc<Notify>,
     pub(super) confirmed_at: watch::Sender<Instant>,
 }
 
-/// A deferred read. It runs right after the session's preceding write is applied, before any other command.
+/// A request that is not in the log. It is served right after the session's preceding write is applied, before any
+/// other command.
 #[derive(Debug)]
-pub(super) struct DeferredRead {
+pub(super) struct Deferred {
     pub(super) after_write: WriteNumber,
-    pub(super) xid: u64,
-    pub(super) request: ReadRequest,
+    pub(super) request: Unlogged,
+}
+
+#[derive(Debug)]
+pub(super) enum Unlogged {
+    Read { xid: u64, request: ReadRequest },
+    RejectedWrite { number: WriteNumber, error: Error },
 }
 
 /// A unary call that waits for its result.
@@ -79,7 +85,7 @@ pub(super) struct DeferredRead {
 pub(super) struct PendingCall {
     pub(super) responder: oneshot::Sender<CallResult>,
     pub(super) attaching: Option<AttachParams>,
-    /// The encoded command, kept so that it can be proposed again. Only set for calls with a request id.
+    /// The encoded command, kept so that it can be proposed again. Only set if apply detects a second copy.
     pub(super) command: Option<Proposal>,
     /// Whether more than one copy of the command may reach the log.
     pub(super) was_resent: bool,
@@ -158,6 +164,32 @@ impl LocalState {
         true
     }
 
+    /// Rejects a session's write outside the log. Its reply follows those of the earlier requests.
+    ///
+    /// Returns false, without accepting the rejection, if `waiting_max` replies already wait for earlier writes.
+    pub fn reject_write(
+        &self,
+        (session, epoch): (SessionId, AttachEpoch),
+        number: WriteNumber,
+        error: Error,
+        waiting_max: usize,
+    ) -> bool {
+        let state = self.state();
+        let mut inner = self.lock();
+        let attached = inner.attached.get_mut(&session).filter(|attached| attached.epoch == epoch);
+        let Some(attached) = attached else { return true };
+        match attached.in_flight.ends() {
+            Some(_) if attached.deferred.len() >= waiting_max => return false,
+            Some((_, after_write)) => {
+                attached
+                    .deferred
+                    .push_back(Deferred { after_write, request: Unlogged::RejectedWrite { number, error } });
+            }
+            None => _ = attached.outbox.push(rejection(&state, number, error)),
+        }
+        true
+    }
+
     /// Returns the count and estimated bytes of a session's unapplied writes, or `None` if the session is not
     /// attached to this member with this `epoch`.
     pub fn in_flight(&self, session: SessionId, epoch: AttachEpoch) -> Option<(usize, usize)> {
@@ -182,7 +214,10 @@ impl LocalState {
             inner.attached.iter().filter(|(_, attached)| !attached.in_flight.is_empty()).collect();
         sessions.sort_by_key(|(session, _)| **session);
         let writes = sessions.into_iter().flat_map(|(_, attached)| attached.in_flight.commands());
-        let calls = inner.calls.values().filter_map(|call| call.command.clone());
+        // A write for a claim fails if one with a higher ticket overtakes it.
+        let mut calls = Vec::from_iter(&inner.calls);
+        calls.sort_unstable_by_key(|(ticket, _)| **ticket);
+        let calls = calls.into_iter().filter_map(|(_, call)| call.command.clone());
         writes.map(Proposal::from).chain(calls).collect()
     }
 
@@ -277,7 +312,7 @@ impl Inner {
             Origin::Session { session, epoch, number, .. } => {
                 self.complete_write(*session, *epoch, *number, applied.outcome).then_some(*session)
             }
-            Origin::Call { member: origin, ticket, .. } => {
+            Origin::Call { member: origin, ticket, .. } | Origin::Claim { member: origin, ticket, .. } => {
                 self.detach_if_moved(&applied.outcome);
                 if *origin == member {
                     self.completed_writes += 1;
@@ -329,7 +364,7 @@ impl Inner {
         if is_first {
             self.wakes.push(Wake::Session(attached.progress.clone()));
         }
-        attached.reads.front().is_some_and(|read| read.after_write <= number)
+        attached.deferred.front().is_some_and(|deferred| deferred.after_write <= number)
     }
 
     fn complete_call(&mut self, state: &State, ticket: u64, outcome: CommandOutcome) {
@@ -376,8 +411,7 @@ impl Inner {
             acknowledged.0.saturating_add(1).max(kept_from.saturating_sub(EVICTED_REPORTED_MAX));
         for number in (forgotten_from..kept_from).map(WriteNumber) {
             let detail = "the write has taken effect; its reply is no longer cached";
-            let result = Err(Error::new(ErrorKind::OutcomeUnknown, detail));
-            outbox.push(Outgoing::Write { number, reply: WriteReply { zxid: state.zxid(), result } });
+            outbox.push(rejection(state, number, Error::new(ErrorKind::OutcomeUnknown, detail)));
         }
         if is_injected(InjectedBug::MissedResponsesNotResent) {
             replies.clear();
@@ -388,8 +422,9 @@ impl Inner {
             outbox.push(Outgoing::Write { number, reply });
         }
         let epoch = attachment.epoch;
-        let (in_flight, reads) = (InFlight::new(outbox.backlog()), VecDeque::new());
-        let attached = Attached { epoch, watcher, outbox, in_flight, reads, progress, confirmed_at };
+        let in_flight = InFlight::new(outbox.backlog());
+        let attached =
+            Attached { epoch, watcher, outbox, in_flight, deferred: VecDeque::new(), progress, confirmed_at };
         self.attached.insert(attachment.session, attached);
         self.attached_count.store(self.attached.len(), Ordering::Relaxed);
     }
@@ -443,6 +478,10 @@ impl Inner {
             let _ = call.responder.send(Err(error.clone()));
         }
     }
+}
+
+pub(super) fn rejection(state: &State, number: WriteNumber, error: Error) -> Outgoing {
+    Outgoing::Write { number, reply: WriteReply { zxid: state.zxid(), result: Err(error) } }
 }
 
 fn moved() -> Error {

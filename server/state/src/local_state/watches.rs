@@ -16,7 +16,7 @@ use quorate_core::watches::{WatcherId, Watches};
 
 use super::fan_out::filter_by_roles;
 use super::large_reads::Found;
-use super::subscribers::DeferredRead;
+use super::subscribers::{Deferred, Unlogged, rejection};
 use super::{Inner, LocalState};
 use crate::load::{self, Usage};
 use crate::sessions::outbox::{Outbox, Outgoing, weight_of_read};
@@ -94,9 +94,10 @@ impl LocalState {
         let attached = inner.attached.get_mut(&session).filter(|attached| attached.epoch == epoch);
         let Some(attached) = attached else { return true };
         match attached.in_flight.ends() {
-            Some(_) if attached.reads.len() >= waiting_max => return false,
+            Some(_) if attached.deferred.len() >= waiting_max => return false,
             Some((_, after_write)) => {
-                attached.reads.push_back(DeferredRead { after_write, xid, request: request.clone() });
+                let request = Unlogged::Read { xid, request: request.clone() };
+                attached.deferred.push_back(Deferred { after_write, request });
             }
             None => {
                 let watcher = attached.watcher;
@@ -115,17 +116,31 @@ impl LocalState {
     pub(super) fn run_deferred_reads(&self, state: &State, inner: &mut Inner, session: SessionId) {
         let Some(attached) = inner.attached.get_mut(&session) else { return };
         let due = match attached.in_flight.ends() {
-            Some((first, _)) => attached.reads.partition_point(|read| read.after_write < first),
-            None => attached.reads.len(),
+            Some((first, _)) => attached.deferred.partition_point(|read| read.after_write < first),
+            None => attached.deferred.len(),
         };
-        let due: Vec<DeferredRead> = attached.reads.drain(..due).collect();
+        let due: Vec<Deferred> = attached.deferred.drain(..due).collect();
         let watcher = attached.watcher;
         let Some(reader) = inner.reader(watcher, Some(session)) else { return };
-        for DeferredRead { xid, request, .. } in &due {
-            self.serve(state, &reader, *xid, request, |result| {
-                inner.update_watches(state, &reader, request, result)
-            });
+        for deferred in due {
+            match deferred.request {
+                Unlogged::Read { xid, request } => self.serve(state, &reader, xid, &request, |result| {
+                    inner.update_watches(state, &reader, &request, result)
+                }),
+                Unlogged::RejectedWrite { number, error } => {
+                    _ = reader.outbox.push(rejection(state, number, error))
+                }
+            }
         }
+    }
+
+    /// Like [`LocalState::read_for_session`], for a connection that has no session.
+    pub fn read_for_watcher(&self, watcher: WatcherId, xid: u64, request: &ReadRequest) {
+        let state = self.state();
+        let Some(reader) = self.lock().reader(watcher, None) else { return };
+        self.serve(&state, &reader, xid, request, |result| {
+            self.lock().update_watches(&state, &reader, request, result)
+        });
     }
 
     /// Serves a session's read and queues the reply. Calls `update_watches` if the request involves a watch.

@@ -34,9 +34,9 @@ impl InFlight {
         InFlight { writes: VecDeque::new(), weight: 0, share: backlog.share(0) }
     }
 
-    /// Adds the next write, which contains `operations` operations. Write numbers must be consecutive.
+    /// Adds the next write, which contains `operations` operations. Write numbers must rise.
     pub fn push(&mut self, number: WriteNumber, command: Bytes, operations: usize) {
-        debug_assert!(self.writes.back().is_none_or(|(last, ..)| last.next() == number));
+        debug_assert!(self.writes.back().is_none_or(|(last, ..)| *last < number));
         let weight = command.len() + REPLY_OVERHEAD * operations;
         self.weight += weight;
         self.share.set(self.weight);

@@ -1,0 +1,390 @@
+//! Serves the requests of a session. One task takes them from its inbox, in order:
+//! - Writes are pipelined, up to a limit on their number and size.
+//! - A throttled write is rejected outside the log, so it delays no later request.
+//! - A single-node read with session consistency is passed to the local state, which runs it between the
+//!   session's preceding and following writes. It does not block the pipeline.
+//! - Any other read waits until the session's earlier writes have been applied locally, and later writes wait
+//!   for the read. Consecutive reads share one wait and one read barrier.
+//! - A read that had arrived when an earlier write of its session was proposed needs no read barrier. That write
+//!   follows everything that was committed before, so session consistency makes the read linearizable.
+//! - Reads pause while the outbox is full of responses that the client has not consumed.
+//!
+//! As a result, pipelined requests take effect and get their responses in the order in which they were sent.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_consensus::reads::serving::Serving;
+use quorate_core::access::acl::Identity;
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::id::{AttachEpoch, SessionId, WriteNumber};
+use quorate_core::operations::command::{Command, Operation, Origin};
+use quorate_core::operations::reply::{ReadReply, ReadResult};
+use quorate_core::operations::request::{Consistency, ReadRequest};
+use quorate_core::state::{Caller, SKIPPED_REPLIES_MAX};
+use quorate_state::client_memory::{IDLE_QUEUE_CAPACITY, SHORT_QUEUE_BYTES};
+use quorate_state::load::path_of;
+use quorate_state::sessions::inbox::{InboxReceiver, Incoming, QueuedRequest, RequestPermit};
+use quorate_state::sessions::outbox::{Outbox, Outgoing, RESERVED_REPLY_BYTES};
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::SessionKind;
+use crate::Sessions;
+use crate::auth::merge_identities;
+use crate::read::{check_paths, required_consistency};
+
+/// Maximum number of requests taken from an inbox in one batch.
+pub(super) const BATCH_MAX: usize = 512;
+/// How long a session may serve reads before it yields to the other connections on its worker thread.
+const TIME_SLICE: Duration = Duration::from_millis(1);
+/// The maximum number of a reconnecting client's watches that are restored per acquisition of the state lock.
+const REARM_STEP: usize = 1024;
+/// A client whose outbox is full is disconnected if it consumes no response for this long.
+const SLOW_CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Serves the requests of one attached session, in order.
+pub(super) struct SessionLoop {
+    pub sessions: Arc<Sessions>,
+    pub id: (SessionId, AttachEpoch),
+    pub kind: SessionKind,
+    pub timeout: Duration,
+    pub identities: Arc<[Identity]>,
+    pub outbox: Outbox,
+    pub progress: Arc<Notify>,
+    pub submitted: WriteNumber,
+    pub skipped: Option<Skipped>,
+    /// Whether a write was proposed after the current batch of requests had arrived.
+    pub has_written: bool,
+}
+
+/// The latest writes, if they were rejected outside the log. One command uses up their numbers before the next write.
+pub(super) struct Skipped {
+    pub first: WriteNumber,
+    pub error: Error,
+}
+
+/// The error that ends a session's request loop when the session is no longer attached to its connection. The
+/// error has no details, because the protocol frontend learns why the connection closed from its response
+/// queue (`Outbox`).
+struct Detached;
+
+impl SessionLoop {
+    pub async fn run(mut self, requests: InboxReceiver) {
+        // After the client has half-closed the connection, still respond to its earlier requests.
+        if self.serve(requests).await.is_ok() && self.wait_in_flight(0, 0).await.is_ok() {
+            self.outbox.finish();
+        }
+    }
+
+    async fn serve(&mut self, mut requests: InboxReceiver) -> Result<(), Detached> {
+        let (sessions, (session, epoch), touch_interval) = (self.sessions.clone(), self.id, self.timeout / 3);
+        let mut taken = Vec::new();
+        while requests.recv_many(&mut taken, BATCH_MAX).await > 0 {
+            // Stop serving a client that no longer receives responses.
+            if self.outbox.is_closed() {
+                return Err(Detached);
+            }
+            sessions.touch(session, epoch);
+            // The client's heartbeats may be stuck in the inbox behind this batch, so keep renewing the
+            // session until the batch has been served.
+            let began = Instant::now();
+            // Boxed, so that an idle session does not hold this future's memory.
+            let mut serving = Box::pin(self.serve_batch(&mut taken));
+            loop {
+                match timeout(touch_interval, &mut serving).await {
+                    Ok(served) => break served?,
+                    Err(_) => sessions.touch(session, epoch),
+                }
+            }
+            // The timer cannot fire during one long read. A ZooKeeper client's response needs a recent renewal.
+            if began.elapsed() > touch_interval / 2 {
+                sessions.touch(session, epoch);
+            }
+        }
+        Ok(())
+    }
+
+    async fn serve_batch(&mut self, taken: &mut Vec<QueuedRequest>) -> Result<(), Detached> {
+        let (session, epoch) = self.id;
+        let mut reads = Vec::new();
+        self.has_written = false;
+        for waiting in taken.drain(..) {
+            match *waiting.incoming {
+                Incoming::Read { xid, request, consistency } => {
+                    reads.push((xid, request, consistency, waiting.permit));
+                    continue;
+                }
+                Incoming::Write { number, acknowledged, operation } => {
+                    self.serve_reads(&mut reads).await?;
+                    self.submit(number, acknowledged, operation).await?;
+                }
+                Incoming::Heartbeat { sequence } => self.sessions.heartbeat(session, epoch, sequence),
+                Incoming::Rearm { xid, since, watches } => {
+                    self.serve_reads(&mut reads).await?;
+                    self.wait_in_flight(0, 0).await?;
+                    let limits = &self.sessions.limits;
+                    let checked = watches.iter().try_for_each(|(_, path)| limits.check_path(path));
+                    if checked.is_ok() {
+                        let local = &self.sessions.local;
+                        for (step, watches) in watches.chunks(REARM_STEP).enumerate() {
+                            if step > 0 {
+                                tokio::task::yield_now().await;
+                            }
+                            local.rearm_for_session(session, epoch, &self.identities, since, watches);
+                        }
+                    }
+                    self.respond_to_read(xid, checked.map(|()| ReadResult::Watch));
+                }
+                Incoming::Identified { xid, identities } => {
+                    self.serve_reads(&mut reads).await?;
+                    self.wait_in_flight(0, 0).await?;
+                    let mut all = self.identities.to_vec();
+                    let merged = merge_identities(&mut all, &identities);
+                    self.identities = all.into();
+                    self.sessions.local.identify(session, epoch, &self.identities);
+                    let charged = Box::pin(self.sessions.charge_to_team(session, &self.identities)).await;
+                    charged.map_err(|error| self.end(error))?;
+                    self.respond_to_read(xid, merged.map(|()| ReadResult::Identities(identities)));
+                }
+                Incoming::Rejected { xid, error } => {
+                    self.serve_reads(&mut reads).await?;
+                    self.wait_in_flight(0, 0).await?;
+                    self.respond_to_read(xid, Err(error));
+                }
+            }
+        }
+        taken.shrink_to(IDLE_QUEUE_CAPACITY);
+        self.serve_reads(&mut reads).await
+    }
+
+    async fn submit(
+        &mut self,
+        number: WriteNumber,
+        acknowledged: WriteNumber,
+        operation: Operation,
+    ) -> Result<(), Detached> {
+        if number <= self.submitted {
+            return Ok(()); // resent after a reconnect: the reply comes from the reply cache
+        }
+        if number != self.submitted.next() {
+            self.outbox.close(Error::bad_arguments(format!(
+                "write_number: received {} after {}, but write numbers must increase by exactly 1",
+                number.0, self.submitted.0
+            )));
+            return Err(Detached);
+        }
+        self.sessions.availability.ensure_serving().await.map_err(|error| self.end(error))?;
+        let limits = &self.sessions.limits;
+        let bytes =
+            if self.outbox.backlog().is_full() { SHORT_QUEUE_BYTES } else { limits.session_write_bytes };
+        self.wait_in_flight(limits.session_writes - 1, bytes).await?;
+        let is_denial_foreseen = self.sessions.writes.foresees_denial(&operation, &self.identities);
+        if is_denial_foreseen {
+            // An earlier write of the session may grant the right.
+            self.wait_in_flight(0, 0).await?;
+        }
+        let previous = std::mem::replace(&mut self.submitted, number);
+        let command = self
+            .sessions
+            .writes
+            .command_for_session(
+                self.id,
+                &self.identities,
+                number,
+                acknowledged,
+                operation,
+                is_denial_foreseen,
+            )
+            .await
+            .map_err(|error| self.end(error))?;
+        if let Some(error) = self.early_rejection(&command)
+            && self.may_skip(number, acknowledged)
+        {
+            while !self.sessions.local.reject_write(self.id, number, error.clone(), limits.session_writes) {
+                self.progress.notified().await;
+            }
+            self.skipped.get_or_insert(Skipped { first: number, error });
+            return Ok(());
+        }
+        if let Some(Skipped { first, error }) = self.skipped.take() {
+            let (session, epoch) = self.id;
+            let origin = Origin::Session { session, epoch, number: first, acknowledged };
+            let operation = Operation::SkipWrites { through: previous, error };
+            self.propose(Command { origin, identities: self.identities.clone(), operation }).await?;
+        }
+        self.has_written = true;
+        self.propose(command).await
+    }
+
+    async fn propose(&self, command: Command) -> Result<(), Detached> {
+        if self.sessions.writes.propose_for_session(command).await { Ok(()) } else { Err(Detached) }
+    }
+
+    /// Returns why a write should stay out of the log.
+    fn early_rejection(&self, command: &Command) -> Option<Error> {
+        // Other clients wait for disk space, because they would not repeat a release.
+        if self.kind == SessionKind::WithClaims
+            && let Some(why) = self.sessions.replica.write_rejection()
+        {
+            return Some(Error::new(ErrorKind::Overloaded, why));
+        }
+        self.sessions.writes.throttled(command)
+    }
+
+    /// Returns whether the next [`Operation::SkipWrites`] can include this write.
+    fn may_skip(&self, number: WriteNumber, acknowledged: WriteNumber) -> bool {
+        let first = self.skipped.as_ref().map_or(number, |skipped| skipped.first);
+        self.sessions.writes.view.cluster_version().skips_rejected_writes()
+            && number.0.saturating_sub(first.max(acknowledged).0) < SKIPPED_REPLIES_MAX
+    }
+
+    /// Serves a run of consecutive reads, ordered after the session's earlier writes and sharing one read
+    /// barrier.
+    async fn serve_reads(
+        &mut self,
+        reads: &mut Vec<(u64, ReadRequest, Consistency, RequestPermit)>,
+    ) -> Result<(), Detached> {
+        if reads.is_empty() {
+            return Ok(());
+        }
+        if !reads.iter().all(|(_, request, consistency, _)| self.is_between_writes(request, *consistency)) {
+            self.wait_in_flight(0, 0).await?;
+        }
+        let mut is_linearizable = false;
+        let mut at_least = None;
+        for (_, request, consistency, _) in reads.iter() {
+            match self.consistency_of(request, *consistency) {
+                Consistency::Linearizable => is_linearizable = true,
+                Consistency::AtLeast(zxid) => at_least = at_least.max(Some(zxid)),
+                Consistency::Session => {}
+            }
+        }
+        let (began, mut fresh) = (Instant::now(), Ok(()));
+        if is_linearizable {
+            fresh = self.sessions.reads.wait_fresh(Consistency::Linearizable).await;
+        }
+        if let (Ok(()), Some(zxid)) = (&fresh, at_least) {
+            fresh = self.sessions.reads.wait_fresh(Consistency::AtLeast(zxid)).await;
+        }
+        if let (Err(_), Serving::Stale(reason)) = (&fresh, self.sessions.availability.serving()) {
+            // Disconnect, so that the client retries the reads on another member.
+            return Err(self.end(reason.into()));
+        }
+        let local = &self.sessions.local;
+        let waiting_max = (RESERVED_REPLY_BYTES / self.sessions.limits.znode_bytes.max(1)).max(1);
+        let now = Instant::now();
+        if fresh.is_ok() {
+            let (path, took) = (path_of(&reads[0].1), now - began);
+            self.sessions.reads.slow.read(&self.sessions.replica, &self.identities, path, took);
+        }
+        let mut slice_end = now + TIME_SLICE;
+        let backlog_deadline = slice_end + self.timeout / 3;
+        for (xid, request, consistency, _permit) in reads.drain(..) {
+            if !self.outbox.has_capacity() {
+                self.wait_outbox_capacity().await?;
+            }
+            let rejection = match &fresh {
+                Err(error) if self.consistency_of(&request, consistency) != Consistency::Session => {
+                    Some(error.clone())
+                }
+                _ => check_paths(&self.sessions.limits, &request).err(),
+            };
+            match rejection {
+                None => {
+                    if self.outbox.backlog().admit_large().is_err() && Instant::now() < backlog_deadline {
+                        Box::pin(self.wait_backlog(&request, backlog_deadline)).await;
+                    }
+                    let read = || local.read_for_session(self.id, xid, &request, waiting_max);
+                    while !self.sessions.reads.run_read(&request, read).await {
+                        self.progress.notified().await;
+                    }
+                }
+                Some(error) => {
+                    self.wait_in_flight(0, 0).await?;
+                    self.respond_to_read(xid, Err(error));
+                }
+            }
+            // Replaying missed events may have scanned the whole change log, so it always ends the time slice.
+            if matches!(request, ReadRequest::AddWatch { since: Some(_), .. }) || Instant::now() > slice_end {
+                tokio::task::yield_now().await;
+                slice_end = Instant::now() + TIME_SLICE;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the consistency for which a read must wait, besides the session's earlier writes.
+    fn consistency_of(&self, request: &ReadRequest, requested: Consistency) -> Consistency {
+        match required_consistency(request, requested) {
+            Consistency::Linearizable if self.has_written => Consistency::Session,
+            required => required,
+        }
+    }
+
+    /// Returns whether a read can be pipelined with its session's writes, instead of waiting for them all to be
+    /// applied. That holds for single-node reads that need only session consistency.
+    fn is_between_writes(&self, request: &ReadRequest, requested: Consistency) -> bool {
+        use ReadRequest::{Exists, Get, GetAcl, Sync};
+        matches!(request, Get { .. } | Exists { .. } | GetAcl { .. } | Sync { .. })
+            && self.consistency_of(request, requested) == Consistency::Session
+    }
+
+    /// Delays a read whose large response would be rejected, until other connections have drained the backlog
+    /// or `deadline` has passed. Most ZooKeeper clients do not retry a rejected read.
+    async fn wait_backlog(&self, request: &ReadRequest, deadline: Instant) {
+        let backlog = self.outbox.backlog();
+        let caller = Caller { identities: &self.identities, session: Some(self.id.0) };
+        let is_admitted = || self.sessions.local.admits_read(backlog, &caller, request);
+        if !self.sessions.reads.run_read(request, is_admitted).await {
+            // After a timeout, the read itself reports the overload.
+            let _ = timeout_at(deadline, backlog.wait_for_capacity()).await;
+        }
+    }
+
+    /// Waits until the outbox has capacity. Reads complete faster than the network can send their responses,
+    /// so they need this backpressure. Disconnects a client that consumes nothing for [`SLOW_CLIENT_TIMEOUT`].
+    async fn wait_outbox_capacity(&self) -> Result<(), Detached> {
+        let mut taken = Instant::now();
+        while !self.outbox.has_capacity() {
+            match timeout(self.timeout / 3, self.outbox.taken()).await {
+                Ok(()) => taken = Instant::now(),
+                Err(_) if taken.elapsed() < SLOW_CLIENT_TIMEOUT => {}
+                Err(_) => self.outbox.close(Error::new(
+                    ErrorKind::Overloaded,
+                    format!(
+                        "client reads too slowly: no response was consumed for {} s",
+                        SLOW_CLIENT_TIMEOUT.as_secs()
+                    ),
+                )),
+            }
+            if self.outbox.is_closed() {
+                return Err(Detached);
+            }
+        }
+        Ok(())
+    }
+
+    fn end(&self, reason: Error) -> Detached {
+        self.outbox.close(reason);
+        Detached
+    }
+
+    fn respond_to_read(&self, xid: u64, result: Result<ReadResult, Error>) {
+        let zxid = self.sessions.local.progress_now().zxid;
+        self.outbox.push(Outgoing::Read { xid, reply: ReadReply { zxid, result } });
+    }
+
+    /// Waits until the session has at most `count_max` writes in flight, with a total size of at most
+    /// `weight_max` bytes.
+    async fn wait_in_flight(&self, count_max: usize, weight_max: usize) -> Result<(), Detached> {
+        let (session, epoch) = self.id;
+        loop {
+            match self.sessions.local.in_flight(session, epoch) {
+                None => return Err(Detached),
+                Some((count, weight)) if count <= count_max && weight <= weight_max => return Ok(()),
+                Some(_) => self.progress.notified().await,
+            }
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! Keeps a claim on a registration, and moves the instance's shards.
+
+use std::sync::Arc;
+
+use futures_util::future::OptionFuture;
+use quorate_core::access::acl::Identity;
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::registry::ServiceName;
+use quorate_core::tree::path::is_within;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
+
+use super::keeper::Keeper;
+use super::{ClaimState, InstanceClaim, Intent, Node, Notice};
+use crate::leases::shards::ShardTaker;
+use crate::leases::{Changes, RESTORED, ShardReport};
+use crate::registrar::{Inheritance, Lifetime, removed};
+use crate::resumption::claimed_marker_path;
+
+/// What a keeper knows of its instance.
+struct Registration {
+    service: ServiceName,
+    id: String,
+    marker: String,
+    /// Why some clients cannot use the instance.
+    limitation: Option<Error>,
+    turns: Arc<Semaphore>,
+    /// Set once the shards of this id and session belong to this claim.
+    turn: Option<OwnedSemaphorePermit>,
+    /// The watch on a sharded service.
+    changes: Option<Changes>,
+}
+
+impl Registration {
+    fn has_turn(&mut self) -> bool {
+        if self.turn.is_none() {
+            self.turn = self.turns.clone().try_acquire_owned().ok();
+        }
+        self.turn.is_some()
+    }
+}
+
+impl Keeper {
+    /// Returns once the instance and its shards are gone, with the reason unless the client has asked for that.
+    pub(super) async fn keep_instance(&mut self, claim: Box<InstanceClaim>) -> Result<(), Error> {
+        let path = claim.service.instance_path(&claim.instance.id);
+        let mut registration = Registration {
+            service: claim.service.clone(),
+            id: claim.instance.id.clone(),
+            marker: claimed_marker_path(&claim.service, self.stream.key.0, &claim.instance),
+            limitation: None,
+            turns: self.stream.turns.get_or_create(path, || Semaphore::new(1)),
+            turn: None,
+            changes: None,
+        };
+        let mut outcome = Box::pin(self.register(claim, &mut registration)).await;
+        if let Some(node) = self.node.clone() {
+            // On a resumed stream, older claims get here first, and so keep their turns.
+            registration.has_turn();
+            outcome = self.follow(&node, &mut registration).await;
+        }
+        // Even a claim without a node may have got shards on an earlier stream.
+        let mut nodes = self.instance_nodes(&registration);
+        if registration.has_turn() && self.latest().shards.is_some() {
+            nodes.extend(self.shard_nodes(&registration));
+        }
+        Box::pin(self.delete(nodes)).await;
+        outcome
+    }
+
+    async fn register(
+        &mut self,
+        claim: Box<InstanceClaim>,
+        registration: &mut Registration,
+    ) -> Result<(), Error> {
+        if !self.should_create() {
+            return Ok(());
+        }
+        let InstanceClaim { service, instance, adjustments } = *claim;
+        let directory = self.stream.discovery.directory();
+        let policy = directory.effective_policy(&directory.service(&service), &self.identities);
+        registration.limitation = instance.limitation(&policy.port).map(Error::bad_arguments);
+        let path = service.instance_path(&instance.id);
+        let lifetime = Lifetime::Claimed { session: self.stream.key.0, adjustments };
+        let registrar = self.stream.discovery.registrar().through(self.stream.writer.clone());
+        let registered = registrar
+            .register(&service, instance, Inheritance::default(), lifetime, None, self.identities.to_vec())
+            .await?;
+        self.set_node(Node { path, token: registered.zxid });
+        Ok(())
+    }
+
+    /// Reports the instance's changes, until it is removed and holds no shards, or is released.
+    async fn follow(&mut self, node: &Node, registration: &mut Registration) -> Result<(), Error> {
+        loop {
+            let update = self.latest();
+            match update.intent {
+                Intent::Release => return Ok(()),
+                Intent::Leave => Box::pin(self.delete(self.instance_nodes(registration))).await,
+                Intent::Hold => {}
+            }
+            let changed = self.next_change(&node.path);
+            let is_registered = self.owns(node);
+            // Read the drain before the step, so that a notice with a drain has the shards that were planned for it.
+            let notice = Notice {
+                error: registration.limitation.clone(),
+                adjustments: self.lease().adjustments(&node.path).filter(|_| is_registered),
+                is_deregistered: !is_registered,
+                ..Notice::default()
+            };
+            let is_finished = match &update.shards {
+                Some(report) if registration.has_turn() => {
+                    Box::pin(self.move_shards(node, registration, report, notice, changed)).await?
+                }
+                _ if !is_registered => true,
+                shards => {
+                    self.post(notice);
+                    let turn = OptionFuture::from(
+                        shards.as_ref().map(|_| registration.turns.clone().acquire_owned()),
+                    );
+                    let event = async {
+                        tokio::select! {
+                            biased;
+                            () = changed => {}
+                            Some(turn) = turn => registration.turn = turn.ok(),
+                        }
+                    };
+                    self.wait(event, None).await;
+                    false
+                }
+            };
+            if is_finished {
+                return match update.intent {
+                    Intent::Hold => Err(removed(&registration.service, &registration.id)),
+                    Intent::Leave | Intent::Release => Ok(()),
+                };
+            }
+        }
+    }
+
+    /// Takes one step for the instance's shards, reports them, and waits until another step is due. Returns true if the
+    /// instance is removed and has no shard left.
+    async fn move_shards(
+        &mut self,
+        node: &Node,
+        registration: &mut Registration,
+        report: &ShardReport,
+        mut notice: Notice,
+        changed: impl Future<Output = ()>,
+    ) -> Result<bool, Error> {
+        let stream = self.stream.clone();
+        let identities = self.identities.clone();
+        let mut taker = ShardTaker::new(stream.lease(&identities), &node.path, report)?;
+        taker.registration = Some(node.token);
+        // The superuser's watch takes nothing from the team's budget.
+        let changes = registration
+            .changes
+            .get_or_insert_with(|| Changes::new(stream.discovery.coordinator(), &[Identity::superuser()]));
+        let is_watching = changes.watch(&taker.service.path()).and(changes.check_complete()).is_ok();
+        let step = match self.lease().restore_delay(stream.ttl) {
+            Some(_) => Err(Error::new(ErrorKind::Unavailable, RESTORED)),
+            None => Box::pin(taker.advance(true)).await,
+        };
+        let is_busy = step == Ok(true);
+        let mut must_retry = step.is_err() || !is_watching;
+        if let Err(error) = step {
+            match error.kind {
+                ErrorKind::BadArguments | ErrorKind::NoAuth if !self.is_announced => return Err(error),
+                // The service has got another number of shards. The client must stop before its claims are deleted.
+                ErrorKind::BadArguments => notice.state = ClaimState::Revoked,
+                _ => {}
+            }
+            notice.error = Some(error);
+        }
+        match Box::pin(taker.grants()).await {
+            // The next step may still reject the claim, or withdraw the instance from a queue.
+            Ok(grants) if grants.is_empty() && is_busy && (!self.is_announced || notice.is_deregistered) => {}
+            Ok(grants) if grants.is_empty() && notice.is_deregistered => return Ok(true),
+            Ok(shards) => self.post(Notice { shards, ..notice }),
+            Err(error) if !self.is_announced => return Err(error),
+            // A notice without the shards would take them from the client.
+            Err(_) => must_retry = true,
+        }
+        if is_busy {
+            return Ok(false);
+        }
+        let mut keeps_watch = is_watching;
+        let event = async {
+            tokio::select! {
+                biased;
+                () = changed => {}
+                watched = Box::pin(changes.next_for(Some(&taker))), if is_watching => keeps_watch = watched.is_ok(),
+            }
+        };
+        self.wait(event, must_retry.then(|| Instant::now() + stream.ttl / 10)).await;
+        if !keeps_watch {
+            registration.changes = None;
+        }
+        Ok(false)
+    }
+
+    /// Returns the instance's node and its marker, which one transaction has created.
+    fn instance_nodes(&self, registration: &Registration) -> Vec<Node> {
+        let with_marker =
+            |node: &Node| [node.clone(), Node { path: registration.marker.clone(), token: node.token }];
+        self.node.iter().flat_map(with_marker).collect()
+    }
+
+    /// Returns the instance's places in the queues of shards.
+    fn shard_nodes(&self, registration: &Registration) -> Vec<Node> {
+        let root = registration.service.shards_path();
+        self.stream.discovery.coordinator().view().with_state(|state| {
+            let is_own = |path: &str| {
+                is_within(path, &root)
+                    && state.peek(path).is_some_and(|(_, data)| data == Some(registration.id.as_bytes()))
+            };
+            let nodes = state.ephemeral_nodes(self.stream.key.0, |_| true).into_iter();
+            nodes
+                .filter(|(path, _)| is_own(path))
+                .map(|(path, stat)| Node { path, token: stat.czxid })
+                .collect()
+        })
+    }
+}

@@ -1,0 +1,95 @@
+//! Keeps a claim on a lock.
+
+use futures_util::future::OptionFuture;
+use quorate_core::error::{Error, ErrorKind};
+use tokio::time::Instant;
+
+use super::keeper::{Keeper, deleted};
+use super::{ClaimState, Intent, LockClaim, Node, Notice};
+use crate::leases::RESTORED;
+use crate::leases::locks::Contender;
+
+impl Keeper {
+    /// Returns when the contender must be deleted, with the reason unless the client has released it.
+    pub(super) async fn keep_lock(&mut self, mut claim: LockClaim) -> Result<(), Error> {
+        if self.should_create() {
+            Box::pin(self.enqueue(&mut claim)).await?;
+        }
+        claim.data = None;
+        let Some(node) = self.node.clone() else { return Ok(()) };
+        let contender = Contender::new(node.path.clone(), node.token)
+            .ok_or_else(|| Error::bad_arguments("path: is not that of a lock's contender"))?;
+        // A client that may not read the queue must not learn who is first in it.
+        if !self.is_announced {
+            self.lease().check_readable(&contender.lock)?;
+        }
+        // A client that has had a notice of such a claim holds the lock.
+        let may_wait = claim.may_wait || self.is_announced;
+        Box::pin(self.await_turn(&node, &contender, may_wait)).await?;
+        while self.latest().intent == Intent::Hold {
+            let changed = self.next_change(&node.path);
+            // The queue may have been empty because an operator has deleted it.
+            if !self.owns(&node) {
+                return Err(deleted(&node));
+            }
+            self.post(Notice { error: self.lease().check_readable(&node.path).err(), ..Notice::default() });
+            self.wait(changed, None).await;
+        }
+        Ok(())
+    }
+
+    async fn enqueue(&mut self, claim: &mut LockClaim) -> Result<(), Error> {
+        self.lease().check_lock_path(&claim.path)?;
+        let created = self.lease().create_contender(None, &claim.path, claim.data.take()).await;
+        self.record_creation(created.map_err(|error| match error.kind {
+            // Other clients have kept changing the lock's parents. These kinds would mean something else to the client.
+            ErrorKind::NodeExists | ErrorKind::NoNode => Error::new(ErrorKind::Overloaded, error.to_string()),
+            _ => error,
+        })?)
+    }
+
+    /// Returns once no contender is before this one, or once the client has released the claim.
+    async fn await_turn(&mut self, node: &Node, contender: &Contender, may_wait: bool) -> Result<(), Error> {
+        let stream = self.stream.clone();
+        let coordinator = stream.discovery.coordinator();
+        let queue = stream.discovery.lock_queues().of(&contender.lock);
+        while self.latest().intent == Intent::Hold {
+            let changed = self.next_change(&node.path);
+            if !self.owns(node) {
+                return Err(deleted(node));
+            }
+            // Subscribe while the state is locked, or the predecessor could leave unnoticed.
+            let departure = coordinator.view().with_state(|state| {
+                queue.predecessor(state, contender).map(|found| found.map(|path| self.next_change(&path)))
+            });
+            let (departure, delay, warning) = match (departure, self.lease().restore_delay(stream.ttl)) {
+                (Ok(None), None) => return Ok(()),
+                (Ok(None), delay) => (None, delay, Some(Error::new(ErrorKind::Unavailable, RESTORED))),
+                (Ok(departure), _) => (departure, None, None),
+                // The queue cannot be read while it is being imported.
+                (Err(error), _) => (None, Some(stream.ttl / 10), Some(error)),
+            };
+            if !may_wait {
+                let detail = warning
+                    .map_or_else(|| format!("another client holds {}", contender.lock), |error| error.detail);
+                return Err(Error::new(ErrorKind::NodeExists, detail));
+            }
+            let error = self.lease().check_readable(&node.path).err().or(warning);
+            self.post(Notice { state: ClaimState::Waiting, error, ..Notice::default() });
+            let event = async {
+                tokio::select! {
+                    biased;
+                    () = changed => {}
+                    Some(()) = OptionFuture::from(departure) => {}
+                    // A stale member would not see the waiter's turn, which blocks the whole queue.
+                    reason = coordinator.availability().until_stale() => {
+                        stream.outbox.close(reason.into());
+                        std::future::pending().await
+                    }
+                }
+            };
+            self.wait(event, delay.map(|delay| Instant::now() + delay)).await;
+        }
+        Ok(())
+    }
+}

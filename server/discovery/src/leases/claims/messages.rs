@@ -1,0 +1,120 @@
+//! What a client claims, and what its member reports. docs/reference/session-protocol.md defines both.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_core::error::Error;
+use quorate_core::id::Zxid;
+use quorate_core::operations::command::Create;
+use quorate_core::registry::{Instance, ServiceName};
+
+use crate::leases::{ShardGrant, ShardReport};
+use crate::resumption::Adjustments;
+
+/// A client's request to keep something for its session.
+#[derive(Debug)]
+pub struct Claim {
+    /// What to keep.
+    pub subject: Subject,
+    /// The part that the client can change later.
+    pub update: Update,
+    /// Whether the client has sent the claim on an earlier stream.
+    pub is_resent: bool,
+    /// The node in the latest notice that the client has received.
+    pub known: Option<Node>,
+    /// The size of the request.
+    pub bytes: usize,
+}
+
+/// What a claim keeps.
+#[derive(Debug)]
+pub enum Subject {
+    /// A place in the queue of a lock.
+    Lock(LockClaim),
+    /// An ephemeral node.
+    Node(Create),
+    /// A registration with its shards.
+    Instance(Box<InstanceClaim>),
+}
+
+/// A claim on a lock.
+#[derive(Debug)]
+pub struct LockClaim {
+    /// The lock's node.
+    pub path: String,
+    /// The data of the contender's node.
+    pub data: Option<Bytes>,
+    /// Whether the claim waits for another holder, instead of ending.
+    pub may_wait: bool,
+}
+
+/// A claim on a registration.
+#[derive(Debug)]
+pub struct InstanceClaim {
+    /// The instance's service.
+    pub service: ServiceName,
+    /// The instance.
+    pub instance: Instance,
+    /// What the process has last seen of its registration in an earlier session.
+    pub adjustments: Option<Adjustments>,
+}
+
+/// The latest of what a client has said about a claim.
+#[derive(Clone, Debug)]
+pub struct Update {
+    /// What the member should do.
+    pub intent: Intent,
+    /// The instance's shards, if it takes any.
+    pub shards: Option<Arc<ShardReport>>,
+}
+
+/// What a client wants the member to do with a claim. It only ever rises.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Intent {
+    /// Acquire it, and report its changes.
+    Hold,
+    /// Remove the instance, and end the claim once its shards are released.
+    Leave,
+    /// Delete the claim's nodes at once.
+    Release,
+}
+
+/// An ephemeral node. A later node with the same path has another token.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Node {
+    /// The node's path.
+    pub path: String,
+    /// The zxid that created the node.
+    pub token: Zxid,
+}
+
+/// The whole state of a claim.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Notice {
+    /// How far the claim has come.
+    pub state: ClaimState,
+    /// The claim's node, if one was created.
+    pub node: Option<Node>,
+    /// Why the claim has ended, or else a warning.
+    pub error: Option<Error>,
+    /// The instance's shards, in ascending order.
+    pub shards: Vec<ShardGrant>,
+    /// The instance's drain and weight.
+    pub adjustments: Option<Adjustments>,
+    /// Whether the instance was removed.
+    pub is_deregistered: bool,
+}
+
+/// How far a claim has come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ClaimState {
+    /// The contender is in the lock's queue.
+    Waiting,
+    /// The session holds the subject.
+    #[default]
+    Held,
+    /// The client must stop, and then release the claim.
+    Revoked,
+    /// The claim has no node any more.
+    Ended,
+}

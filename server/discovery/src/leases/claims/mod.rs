@@ -1,0 +1,266 @@
+//! Keeps the locks, ephemeral nodes and registrations that a session claims on its stream, and reports their changes.
+//!
+//! The replicated state has only the nodes. The claims live as long as their stream, and the client sends them again on
+//! the next one, where `adoption` finds their nodes. Each claim has a `keeper`, which `lock` and `instance` drive.
+//! Invariants:
+//! - a node that the client may rely on is deleted only after the client has released it;
+//! - a claim that has ended has no node left;
+//! - no two claims share a node;
+//! - writes are fenced by the connection's epoch, so a new stream sees all that earlier ones have done.
+
+mod adoption;
+mod instance;
+mod keeper;
+mod lock;
+mod messages;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, StreamExt};
+use parking_lot::Mutex;
+use quorate_coordination::client_memory::{BacklogShare, SHORT_QUEUE_BYTES};
+use quorate_coordination::connection::Connection;
+use quorate_coordination::outbox::Outbox;
+use quorate_core::access::acl::Identity;
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::state::EPHEMERALS_MAX;
+use quorate_runtime::tasks::TaskGuard;
+use quorate_runtime::weak_table::WeakTable;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, watch};
+
+use self::adoption::Unclaimed;
+use self::keeper::Keeper;
+pub use self::messages::{
+    Claim, ClaimState, InstanceClaim, Intent, LockClaim, Node, Notice, Subject, Update,
+};
+use super::LeaseKey;
+use crate::Discovery;
+use crate::writer::Writer;
+
+/// The maximum number of a stream's claims, and of its unsent notices. Beyond it, the stream ends.
+const CLAIMS_MAX: usize = 2 * EPHEMERALS_MAX;
+/// The maximum memory of a stream's claims that have no node yet. Further claims are rejected.
+const STARTING_BYTES_MAX: usize = 32 << 20;
+/// The estimated memory of such a claim, without its request.
+const STARTING_OVERHEAD: usize = 4 << 10;
+/// A batch of notices ends once it has this many notices and shards.
+const BATCH_ITEMS: usize = 1024;
+
+/// The claims of one stream. Dropping it stops keeping them, but leaves their nodes.
+pub struct Claims {
+    stream: Arc<Stream>,
+    unclaimed: Unclaimed,
+    highest_xid: u64,
+    /// Starts with the first claim.
+    task: Option<(mpsc::Sender<BoxFuture<'static, ()>>, TaskGuard)>,
+}
+
+/// The receiving end of a stream's notices.
+pub struct Notices(Arc<Stream>);
+
+/// What the keepers of one stream share.
+struct Stream {
+    discovery: Discovery,
+    writer: Writer,
+    key: LeaseKey,
+    ttl: Duration,
+    outbox: Outbox,
+    starting_bytes: Arc<Semaphore>,
+    /// By an instance's path, the turn to manage its shards. Their nodes name only the session and the instance's id, so
+    /// a replaced instance must give up its shards before its successor in the same session takes any.
+    turns: WeakTable<String, Semaphore>,
+    table: Mutex<Table>,
+    has_notices: Notify,
+}
+
+#[derive(Default)]
+struct Table {
+    updates: BTreeMap<u64, watch::Sender<Update>>,
+    /// By their paths, the nodes and instances that are being released.
+    releases: BTreeMap<String, watch::Sender<Update>>,
+    /// Only a claim's latest notice is kept.
+    notices: BTreeMap<u64, Notice>,
+}
+
+/// Counts the memory of a claim that has no node yet.
+type Charge = (OwnedSemaphorePermit, BacklogShare);
+
+impl Claims {
+    /// Starts to serve the claims of a connection.
+    pub fn new(discovery: &Discovery, connection: &Connection) -> (Claims, Notices) {
+        let stream = Arc::new(Stream {
+            discovery: discovery.clone(),
+            writer: discovery.writer().fenced(discovery.coordinator().for_claims_of(connection)),
+            key: (connection.attachment.session, connection.attachment.password),
+            ttl: Duration::from_millis(connection.attachment.timeout_ms.into()),
+            outbox: connection.closer.clone(),
+            starting_bytes: Arc::new(Semaphore::new(STARTING_BYTES_MAX)),
+            turns: WeakTable::default(),
+            table: Mutex::default(),
+            has_notices: Notify::new(),
+        });
+        let unclaimed = discovery.coordinator().view().with_state(|state| Unclaimed::of(state, stream.key.0));
+        (Claims { stream: stream.clone(), unclaimed, highest_xid: 0, task: None }, Notices(stream))
+    }
+
+    /// Makes or changes the claim `xid`. Does not wait, so that it delays no heartbeat.
+    pub fn submit(&mut self, xid: u64, claim: Claim, identities: &[Identity]) {
+        let path = claim.subject.exclusive_path();
+        let known = self.stream.table.lock().updates.get(&xid).cloned();
+        let updates = match known {
+            Some(updates) => {
+                updates.send_modify(|last| {
+                    *last = Update { intent: last.intent.max(claim.update.intent), ..claim.update }
+                });
+                updates
+            }
+            // The client has changed a claim whose last notice was on its way.
+            None if !claim.is_resent && xid <= self.highest_xid => return,
+            None => match self.start(xid, claim, identities) {
+                Some(updates) => updates,
+                None => return,
+            },
+        };
+        let mut table = self.stream.table.lock();
+        if let Some(path) = path
+            && updates.borrow().intent == Intent::Release
+            && table.updates.contains_key(&xid)
+        {
+            table.releases.insert(path, updates);
+        }
+    }
+
+    /// Responds to a claim that cannot be decoded.
+    pub fn reject(&mut self, xid: u64, error: Error) {
+        if self.stream.table.lock().updates.contains_key(&xid) {
+            // The claim cannot end, because it may have a node that the client relies on.
+            self.stream.outbox.close(error);
+        } else {
+            self.highest_xid = self.highest_xid.max(xid);
+            self.stream
+                .post(xid, Notice { state: ClaimState::Ended, error: Some(error), ..Notice::default() });
+        }
+    }
+
+    /// Starts a claim's keeper, and returns the channel to it. Returns `None` if the claim has ended at once.
+    fn start(&mut self, xid: u64, claim: Claim, identities: &[Identity]) -> Option<watch::Sender<Update>> {
+        self.highest_xid = self.highest_xid.max(xid);
+        let view = self.stream.discovery.coordinator().view();
+        let adopted =
+            claim.is_resent.then(|| view.with_state(|state| self.unclaimed.adopt(state, &claim))).flatten();
+        // A removed instance may still have shards, and so needs a keeper.
+        let may_have_shards = claim.is_resent && matches!(claim.subject, Subject::Instance(_));
+        if let (None, Some(node), false) = (&adopted, &claim.known, may_have_shards) {
+            let error = Some(keeper::deleted(node));
+            self.stream.post(
+                xid,
+                Notice { state: ClaimState::Ended, node: claim.known, error, ..Notice::default() },
+            );
+            return None;
+        }
+        // A claim that has its node is bounded by the limits on nodes, and must not be lost to a shortage.
+        let charge =
+            match adopted.is_none().then(|| self.stream.charge(claim.bytes, claim.is_resent)).transpose() {
+                Ok(charge) => charge,
+                Err(error) if may_have_shards && claim.update.shards.is_some() => {
+                    self.stream.outbox.close(error);
+                    return None;
+                }
+                Err(error) => {
+                    self.reject(xid, error);
+                    return None;
+                }
+            };
+        let (updates, receiver) = watch::channel(claim.update.clone());
+        self.stream.table.lock().updates.insert(xid, updates.clone());
+        let keeper = Keeper::new(self.stream.clone(), xid, identities, receiver, &claim, adopted, charge);
+        let (keepers, _) = self.task.get_or_insert_with(|| {
+            let (sender, mut receiver) = mpsc::channel(CLAIMS_MAX);
+            // One task runs all keepers, so that claims start, and their writes are proposed, in order.
+            let keepers = stream::poll_fn(move |context| receiver.poll_recv(context));
+            (sender, TaskGuard::spawn("claims", keepers.for_each_concurrent(None, |keeper| keeper)))
+        });
+        if keepers.try_send(Box::pin(keeper.run(claim.subject))).is_err() {
+            self.stream.outbox.close(too_many_claims());
+        }
+        Some(updates)
+    }
+}
+
+impl Stream {
+    fn charge(&self, request_bytes: usize, is_resent: bool) -> Result<Charge, Error> {
+        let bytes = (STARTING_OVERHEAD + request_bytes).min(STARTING_BYTES_MAX);
+        if !is_resent && STARTING_BYTES_MAX - self.starting_bytes.available_permits() > SHORT_QUEUE_BYTES {
+            self.outbox.backlog().admit_large()?;
+        }
+        let permit = self.starting_bytes.clone().try_acquire_many_owned(bytes as u32).map_err(|_| {
+            let detail = format!(
+                "the session's new claims exceed {} MiB; retry with backoff",
+                STARTING_BYTES_MAX >> 20
+            );
+            Error::new(ErrorKind::Overloaded, detail)
+        })?;
+        Ok((permit, self.outbox.backlog().share(bytes)))
+    }
+
+    fn post(&self, xid: u64, notice: Notice) {
+        // The end of a session closes its stream and deletes its nodes in one step. That must not look like a
+        // deregistration, after which the instance would stay removed.
+        if self.outbox.is_closed() {
+            return;
+        }
+        let mut table = self.table.lock();
+        if notice.state == ClaimState::Ended {
+            table.updates.remove(&xid);
+        }
+        table.notices.insert(xid, notice);
+        if table.notices.len() > CLAIMS_MAX {
+            self.outbox.close(too_many_claims());
+        }
+        self.has_notices.notify_one();
+    }
+}
+
+impl Notices {
+    /// Removes a batch of notices, each with its claim's xid. Older claims come first.
+    pub fn take(&self) -> Vec<(u64, Notice)> {
+        let mut table = self.0.table.lock();
+        let mut taken = Vec::new();
+        let mut items = 0;
+        while items < BATCH_ITEMS
+            && let Some((xid, notice)) = table.notices.pop_first()
+        {
+            items += 1 + notice.shards.len();
+            taken.push((xid, notice));
+        }
+        taken
+    }
+
+    /// Waits until there is a notice.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn ready(&self) {
+        while self.0.table.lock().notices.is_empty() {
+            self.0.has_notices.notified().await;
+        }
+    }
+}
+
+impl Subject {
+    /// Returns the path of the claim's node, if a second claim would need the same.
+    fn exclusive_path(&self) -> Option<String> {
+        match self {
+            Subject::Node(node) if !node.mode.is_sequential() => Some(node.path.clone()),
+            Subject::Instance(claim) => Some(claim.service.instance_path(&claim.instance.id)),
+            Subject::Node(_) | Subject::Lock(_) => None,
+        }
+    }
+}
+
+fn too_many_claims() -> Error {
+    Error::new(ErrorKind::Overloaded, format!("the session has over {CLAIMS_MAX} claims or unread notices"))
+}

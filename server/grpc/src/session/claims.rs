@@ -1,0 +1,96 @@
+//! Translates between the API's claims and notices, and those of [`quorate_discovery::leases::claims`].
+
+use std::sync::Arc;
+
+use prost::Message;
+use quorate_core::error::Error;
+use quorate_core::id::Zxid;
+use quorate_core::operations::command::Create;
+use quorate_core::registry::ServiceName;
+use quorate_discovery::leases::claims::{
+    Claim, ClaimState, InstanceClaim, Intent, LockClaim, Node, Notice, Subject, Update,
+};
+use quorate_proto::v1;
+
+use crate::leases::{adjustments_from_wire, adjustments_to_wire};
+use crate::registry::new_instance;
+use crate::shards::{self, grant_to_wire};
+
+pub(super) fn claim_from_wire(xid: u64, wire: v1::Claim) -> Result<Claim, Error> {
+    if xid == 0 {
+        return Err(Error::bad_arguments("xid: a claim needs one, counted from 1"));
+    }
+    let bytes = wire.encoded_len();
+    let intent = match v1::claim::Intent::try_from(wire.intent) {
+        Ok(v1::claim::Intent::Hold) => Intent::Hold,
+        Ok(v1::claim::Intent::Leave) => Intent::Leave,
+        Ok(v1::claim::Intent::Release) => Intent::Release,
+        Err(_) => return Err(Error::bad_arguments(format!("claim.intent: {} is unknown", wire.intent))),
+    };
+    let mut update = Update { intent, shards: None };
+    let subject = match wire.subject.ok_or_else(|| Error::bad_arguments("claim.subject: is missing"))? {
+        v1::claim::Subject::Lock(lock) => {
+            Subject::Lock(LockClaim { path: lock.path, data: lock.data, may_wait: !lock.no_wait })
+        }
+        v1::claim::Subject::Node(node) => Subject::Node(ephemeral_node(node)?),
+        v1::claim::Subject::Instance(instance) => Subject::Instance(instance_claim(*instance, &mut update)?),
+    };
+    let known = (wire.token != 0).then_some(Node { path: wire.path, token: Zxid(wire.token) });
+    Ok(Claim { subject, update, is_resent: wire.resent, known, bytes })
+}
+
+fn ephemeral_node(wire: v1::Create) -> Result<Create, Error> {
+    let node = Create::try_from(wire)?;
+    if !node.mode.is_ephemeral() {
+        return Err(Error::bad_arguments("claim.node.mode: must be ephemeral"));
+    }
+    Ok(node)
+}
+
+/// Converts a claim on a registration, and puts its report on shards into `update`.
+fn instance_claim(wire: v1::InstanceClaim, update: &mut Update) -> Result<Box<InstanceClaim>, Error> {
+    let v1::InstanceClaim { shard_count, placement, confirmed, released, revocation_timeout_ms, .. } = wire;
+    let renewal = v1::RenewRequest {
+        shard_count,
+        placement,
+        confirmed,
+        released,
+        revocation_timeout_ms,
+        ..Default::default()
+    };
+    update.shards = shards::report(&renewal)?.map(Arc::new);
+    let service = ServiceName::new(&wire.namespace, &wire.service)?;
+    let instance = new_instance(
+        wire.instance.ok_or_else(|| Error::bad_arguments("claim.instance.instance: is missing"))?,
+    )?;
+    if instance.generation == 0 {
+        return Err(Error::bad_arguments(
+            "instance.generation: a claim needs one that identifies the process, such as its start time",
+        ));
+    }
+    Ok(Box::new(InstanceClaim {
+        service,
+        instance,
+        adjustments: wire.adjustments.map(adjustments_from_wire),
+    }))
+}
+
+pub(super) fn notice_to_wire((xid, notice): (u64, Notice)) -> v1::Notice {
+    let state = match notice.state {
+        ClaimState::Waiting => v1::notice::State::Waiting,
+        ClaimState::Held => v1::notice::State::Held,
+        ClaimState::Revoked => v1::notice::State::Revoked,
+        ClaimState::Ended => v1::notice::State::Ended,
+    };
+    let node = notice.node.unwrap_or_default();
+    v1::Notice {
+        xid,
+        state: state.into(),
+        path: node.path,
+        token: node.token.0,
+        error: notice.error.map(Into::into),
+        shards: notice.shards.iter().map(grant_to_wire).collect(),
+        adjustments: notice.adjustments.map(adjustments_to_wire),
+        deregistered: notice.is_deregistered,
+    }
+}

@@ -1,0 +1,138 @@
+//! Batches a session's replies, events and notices into frames.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use futures_util::future::OptionFuture;
+use prometheus::Histogram;
+use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint};
+use quorate_coordination::client_memory::Backlog;
+use quorate_coordination::connection::ConnectionGuard;
+use quorate_coordination::outbox::{Encoding, OutboxReader, Outgoing, SharedRead};
+use quorate_core::error::Error;
+use quorate_discovery::leases::claims::Notices;
+use quorate_frontends::requests::ResponseCounters;
+use quorate_proto::convert::{reply_to_read, reply_to_write};
+use quorate_proto::v1;
+use quorate_runtime::tasks::TaskGuard;
+
+use super::claims::notice_to_wire;
+use super::whole_values::{WholeValues, lacks_value};
+use crate::large_responses::Reply;
+
+/// Maximum number of messages in one frame.
+const FRAME_MESSAGES: usize = 256;
+/// The field number of `ServerFrame.messages`.
+const MESSAGES_FIELD: u32 = 3;
+/// The field number of `ServerMessage.reply`.
+const REPLY_FIELD: u32 = 1;
+/// The field number of `Reply.read`.
+const READ_FIELD: u32 = 5;
+
+/// Turns the session's outbox into frames. Dropping it detaches the session.
+pub(super) struct Writer {
+    pub greeting: Option<v1::server_frame::Greeting>,
+    pub outbox: OutboxReader,
+    /// Messages from the outbox that did not fit into the last frame.
+    pub unsent: Vec<Outgoing>,
+    pub notices: Option<Notices>,
+    pub whole_values: Option<WholeValues>,
+    pub delivery: Histogram,
+    pub responses: ResponseCounters,
+    pub _reader: TaskGuard,
+    pub _connection: ConnectionGuard,
+}
+
+impl Writer {
+    /// Returns the next frame, or `None` when the connection has closed normally.
+    pub async fn next_frame(&mut self) -> Result<Option<Reply<v1::ServerFrame>>, Error> {
+        if let Some(greeting) = self.greeting.take() {
+            return Ok(Some(Reply::Message(v1::ServerFrame {
+                greeting: Some(greeting),
+                ..Default::default()
+            })));
+        }
+        let mut taken = std::mem::take(&mut self.unsent);
+        if taken.is_empty() {
+            tokio::select! {
+                biased;
+                messages = self.outbox.take(FRAME_MESSAGES) => {
+                    taken = messages?;
+                    if taken.is_empty() {
+                        return Ok(None);
+                    }
+                }
+                Some(()) = OptionFuture::from(self.notices.as_ref().map(Notices::ready)) => {}
+            }
+        }
+        let _timer = self.delivery.start_timer();
+        let backlog = self.outbox.backlog();
+        let values =
+            self.whole_values.as_ref().map(|values| values.read(&mut taken, &mut self.unsent, backlog));
+        taken.iter().for_each(|outgoing| self.responses.record(outgoing));
+        let notices = self.notices.iter().flat_map(Notices::take).map(notice_to_wire).collect();
+        Ok(Some(frame_of(taken, values.unwrap_or_default(), notices, backlog)))
+    }
+}
+
+/// Builds one frame from the outgoing messages in `taken`. The events that lack their values get `values`, in order.
+///
+/// If several sessions share a large read result, its bytes are not copied into the frame. Instead, the frame
+/// is returned as a list of encoded buffers, one of which is the shared result. The client decodes their
+/// concatenation as a single frame.
+fn frame_of(
+    taken: Vec<Outgoing>,
+    mut values: VecDeque<v1::EventValue>,
+    notices: Vec<v1::Notice>,
+    backlog: &Backlog,
+) -> Reply<v1::ServerFrame> {
+    let mut frame = v1::ServerFrame { greeting: None, messages: Vec::with_capacity(taken.len()), notices };
+    let mut parts: Vec<Bytes> = Vec::new();
+    for outgoing in taken {
+        frame.messages.push(match outgoing {
+            Outgoing::Write { number, reply } => reply_to_write(number, reply).into(),
+            Outgoing::Read { xid, reply } => reply_to_read(xid, reply).into(),
+            Outgoing::Event(event) if !values.is_empty() && lacks_value(&event) => {
+                let event = v1::WatchEvent { value: values.pop_front(), ..(&event).into() };
+                v1::ServerMessage { message: Some(v1::server_message::Message::Event(event)) }
+            }
+            Outgoing::Event(event) => (&event).into(),
+            Outgoing::Heartbeat { sequence, zxid, delivered_through } => {
+                let delivered_through = Some(delivered_through.into());
+                let response = v1::HeartbeatAnswer { sequence, zxid: zxid.0, delivered_through };
+                v1::ServerMessage { message: Some(v1::server_message::Message::Heartbeat(response)) }
+            }
+            Outgoing::SharedRead { xid, zxid, shared } => {
+                let (mut own, result) = (std::mem::take(&mut frame).encode_to_vec(), encoded_result(&shared));
+                let mut head = v1::Reply { xid, zxid: zxid.0, ..Default::default() }.encode_to_vec();
+                put_field_header(&mut head, READ_FIELD, result.len());
+                let mut reply = Vec::new();
+                put_field_header(&mut reply, REPLY_FIELD, head.len() + result.len());
+                put_field_header(&mut own, MESSAGES_FIELD, reply.len() + head.len() + result.len());
+                parts.extend([backlog.hold([own, reply, head].concat().into()), result]);
+                continue;
+            }
+        });
+    }
+    if parts.is_empty() {
+        return Reply::Message(frame);
+    }
+    if !frame.messages.is_empty() {
+        parts.push(backlog.hold(frame.encode_to_vec().into()));
+    }
+    Reply::Parts(parts)
+}
+
+/// Encodes a read result that several sessions share as a `ReadResult` message. The encoding is cached.
+fn encoded_result(shared: &SharedRead) -> Bytes {
+    shared.encoded(Encoding::Protobuf, |reply| {
+        reply.result.clone().map(v1::ReadResult::from).unwrap_or_default().encode_to_vec().into()
+    })
+}
+
+/// Appends the key and the length of a field that contains a message.
+fn put_field_header(out: &mut Vec<u8>, field: u32, length: usize) {
+    encode_key(field, WireType::LengthDelimited, out);
+    encode_varint(length as u64, out);
+}
