@@ -105,13 +105,14 @@ impl ClientBuilder {
     }
 
     /// Sets how long a connection may receive nothing before its member counts as dead: 3.5 s by default, from
-    /// 1 s to an hour. The client pings an idle connection, and allows extra time for data that it is uploading.
+    /// 1 s to an hour. The client pings a connection that its heartbeats leave idle for too long. It allows extra time for
+    /// a heartbeat that it has only just sent, and for data that it is uploading.
     pub fn keep_alive_timeout(mut self, timeout: Duration) -> ClientBuilder {
         self.keep_alive_timeout = timeout.clamp(Duration::from_secs(1), Duration::from_secs(3600));
         self
     }
 
-    /// Sets the heartbeat interval, at least 100 ms. The default and maximum is a third of the session
+    /// Sets the heartbeat interval, at least 100 ms. The default and maximum is a quarter of the session
     /// timeout. Each acknowledged heartbeat extends the session's [`Client::deadline`], so a shorter interval
     /// leaves more time to reconnect after a failure.
     pub fn heartbeat_interval(mut self, interval: Duration) -> ClientBuilder {
@@ -192,7 +193,9 @@ impl ClientBuilder {
     /// If the future is dropped after the session was opened, that session expires after its timeout.
     pub async fn connect(mut self) -> Result<Client> {
         let chroot = Chroot::split_off(&mut self.endpoints)?.or(Chroot::new(&self.chroot)?)?;
-        let connector = Connector::new(self.failover()?.shuffled(), self.compression);
+        let heartbeats = self.options.heartbeat_interval.min(self.options.session_timeout / 4);
+        let connector =
+            Connector::new(self.failover()?.shuffled().with_heartbeats(heartbeats), self.compression);
         let consistency = self.options.consistency;
         let handle = session::open(self.options, connector).await?;
         Ok(Client { handle: Arc::new(handle), chroot, consistency, own_instances: Arc::default() })

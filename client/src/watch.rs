@@ -182,6 +182,15 @@ impl Watch {
     pub(crate) async fn is_current(&self) -> bool {
         self.listener.is_current(Zxid(0)).await
     }
+
+    /// Returns a zxid up to which the stream has yielded all events, if none is ready. Heartbeats advance it.
+    pub(crate) async fn yielded_through(&self) -> Option<Zxid> {
+        let (respond, response) = oneshot::channel();
+        self.listener.send_control(Control::Position(self.listener.key, respond));
+        let position = response.await.ok()??;
+        // The position may lie within its transaction.
+        self.listener.queue.is_empty().then_some(Zxid(position.zxid.0.saturating_sub(1)))
+    }
 }
 
 impl Stream for Watch {

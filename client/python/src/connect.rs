@@ -34,7 +34,7 @@ pub fn connect(options: Options) -> Result<Call> {
     let mut builder = quorate::Client::builder()
         .endpoints(options.endpoints)
         .session_timeout(session_timeout)
-        // Twice the default rate makes up for the time by which locks report a loss early.
+        // A higher rate than the default makes up for the time by which locks report a loss early.
         .heartbeat_interval(session_timeout / 6)
         .connect_timeout(seconds("connect_timeout", options.connect_timeout)?)
         .chroot(options.chroot)

@@ -63,13 +63,21 @@ impl Target {
             .connect_timeout(keep_alive_timeout * 2)
             .initial_stream_window_size(4 << 20)
             .initial_connection_window_size(8 << 20)
-            // With the defaults, two pings fall between a session's heartbeats. Each costs the member CPU time.
             .http2_keep_alive_interval(keep_alive_timeout / 3)
             .keep_alive_timeout(PING_TIMEOUT)
             .keep_alive_while_idle(true);
         tls.apply(&endpoint)?;
         let dialed = Arc::new(AtomicUsize::new(fastrand::u16(..).into()));
         Ok(Target { name: name.into(), endpoint, tls: tls.clone(), keep_alive_timeout, dialed })
+    }
+
+    /// Pings only if the response to a heartbeat is late, provided that heartbeats are frequent enough to keep the
+    /// socket open.
+    pub(super) fn expect_heartbeats(&mut self, interval: Duration) {
+        if interval <= self.keep_alive_timeout * 3 / 4 {
+            let ping_interval = (interval + self.keep_alive_timeout / 7).max(self.keep_alive_timeout / 3);
+            self.endpoint = self.endpoint.clone().http2_keep_alive_interval(ping_interval);
+        }
     }
 
     /// Connects, and waits for the member's first bytes.

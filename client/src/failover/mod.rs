@@ -109,6 +109,12 @@ impl Failover {
         })
     }
 
+    /// Lets a session's heartbeats take the place of pings.
+    pub(crate) fn with_heartbeats(mut self, interval: Duration) -> Failover {
+        self.targets.iter_mut().for_each(|target| target.expect_heartbeats(interval));
+        self
+    }
+
     /// Shuffles the endpoint order, which spreads clients over the members.
     pub(crate) fn shuffled(mut self) -> Failover {
         fastrand::shuffle(&mut self.order);

@@ -100,7 +100,8 @@ pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
-/// A stream whose reads and writes fail once nothing was received for `timeout`.
+/// A stream whose reads and writes fail once nothing was received for `timeout`, and the member has had most of that time
+/// to respond to something.
 pub(super) struct Socket {
     stream: Box<dyn Stream>,
     traffic: Arc<Traffic>,
@@ -108,12 +109,14 @@ pub(super) struct Socket {
     tick: Pin<Box<Sleep>>,
     received_at_tick: u64,
     idle: Duration,
+    /// The value of `idle` at the first write since the last read.
+    written_at: Option<Duration>,
 }
 
 impl Socket {
     pub(super) fn new(stream: Box<dyn Stream>, traffic: Arc<Traffic>, timeout: Duration) -> Socket {
         let (tick, received_at_tick) = (Box::pin(sleep(TICK)), traffic.received());
-        Socket { stream, traffic, timeout, tick, received_at_tick, idle: Duration::ZERO }
+        Socket { stream, traffic, timeout, tick, received_at_tick, idle: Duration::ZERO, written_at: None }
     }
 
     /// Polls the idle timer while an I/O operation is pending. Returns `TimedOut` once the timeout has
@@ -123,7 +126,9 @@ impl Socket {
             let received = self.traffic.received();
             self.idle = if received == self.received_at_tick { self.idle + TICK } else { Duration::ZERO };
             self.received_at_tick = received;
-            if self.idle >= self.timeout + self.traffic.upload_time() {
+            // An idle session sends its heartbeat late in the timeout. A short pause of the member must not end it then.
+            let response_due = self.written_at.unwrap_or(self.timeout) + self.timeout * 3 / 5;
+            if self.idle >= self.timeout.max(response_due) + self.traffic.upload_time() {
                 let message = format!("the member has not responded for {:?}", self.idle);
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, message)));
             }
@@ -137,6 +142,7 @@ impl Socket {
         poll: Poll<io::Result<usize>>,
         context: &mut Context<'_>,
     ) -> Poll<io::Result<usize>> {
+        self.written_at.get_or_insert(self.idle);
         match poll {
             Poll::Ready(result) => Poll::Ready(result.inspect(|bytes| self.traffic.record_write(*bytes))),
             Poll::Pending => self.poll_timeout(context),
@@ -156,6 +162,8 @@ impl AsyncRead for Socket {
         };
         if buffer.filled().len() > before {
             self.traffic.record_read(buffer.filled().len() - before);
+            self.idle = Duration::ZERO;
+            self.written_at = None;
         }
         Poll::Ready(result)
     }

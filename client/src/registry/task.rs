@@ -165,12 +165,15 @@ impl RegistrationTask {
                     });
                 }
             }
-            tokio::select! {
-                event = events.next() => drop(event.unwrap_or(Err(Error::Closed))?),
-                _ = session.changed() => {}
-                // Read the node periodically to advance `checked`. After an expiry, the change log must still
-                // reach back to that zxid.
-                () = sleep(client.session_timeout()) => {}
+            loop {
+                tokio::select! {
+                    event = events.next() => break drop(event.unwrap_or(Err(Error::Closed))?),
+                    _ = session.changed() => break,
+                    // After an expiry, the change log must still reach back to `checked`.
+                    () = sleep(client.session_timeout()) => {
+                        self.checked = self.checked.max(events.yielded_through().await.unwrap_or_default());
+                    }
+                }
             }
         }
     }
