@@ -20,7 +20,7 @@ func (c *caller) credentialsFor(address routing.Address, channel balancer.BuildO
 		bundle = instanceBundle{own.TransportCredentials(), own.PerRPCCredentials()}
 	}
 	switch {
-	case c.tls != nil && c.usesTLS(address):
+	case c.tls != nil && address.UsesTLS:
 		bundle.transport = reloadingCredentials{credentials.NewTLS(nil), c, address}
 	case c.tls != nil:
 		bundle.transport = insecure.NewCredentials()

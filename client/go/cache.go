@@ -9,6 +9,8 @@ import (
 	"path"
 	"slices"
 	"sync"
+
+	"quorate.invalid/quorate/internal/async"
 )
 
 // Cache is a local copy of a subtree, which the client keeps current. It always shows a state that the cluster has had,
@@ -45,7 +47,7 @@ type Change struct {
 // cacheListener merges the changes that a consumer has not taken yet, so they never outgrow two states of the tree.
 type cacheListener struct {
 	changes map[string]Change
-	wake    wakeup
+	wake    async.Wakeup
 }
 
 // Cache loads the node at path with the descendants that the client may read, and follows them with one watch. The node
@@ -98,7 +100,7 @@ func (c *Cache) Stale() bool { return c.Err() != nil }
 func (c *Cache) Err() error {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
-	return cmp.Or(context.Cause(c.task.ctx), c.client.State().Err, c.task.obstacle.load(), c.lag)
+	return cmp.Or(context.Cause(c.task.ctx), c.client.State().Err, c.task.lastError(), c.lag)
 }
 
 // Changes yields all nodes as added, and then the differences from each yielded state to the latest, sorted by path. A
@@ -132,15 +134,12 @@ func (c *Cache) Changes(ctx context.Context) iter.Seq2[[]Change, error] {
 }
 
 // Close removes the cache's watch. The last state stays readable.
-func (c *Cache) Close() {
-	c.task.stop(ErrClosed)
-	<-c.task.done
-}
+func (c *Cache) Close() { c.task.close() }
 
 func (c *Cache) listen() *cacheListener {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	listener := &cacheListener{changes: map[string]Change{}, wake: newWakeup()}
+	listener := &cacheListener{changes: map[string]Change{}, wake: async.NewWakeup()}
 	for path, node := range c.nodes {
 		listener.changes[path] = Change{Path: path, New: node}
 	}
@@ -197,7 +196,7 @@ func (l *cacheListener) add(change Change) {
 	} else {
 		l.changes[change.Path] = change
 	}
-	l.wake.notify()
+	l.wake.Notify()
 }
 
 func newCachedNode(data []byte, stat *Stat) *CachedNode {

@@ -3,22 +3,26 @@ package quorate
 import (
 	"context"
 	"errors"
-	"maps"
 	"math"
 	"time"
 
+	"quorate.invalid/quorate/internal/async"
+	"quorate.invalid/quorate/internal/failure"
 	pb "quorate.invalid/quorate/quoratepb"
 )
 
-// cacheLagMax is how long a cache may hold changes back before it counts as stale.
-const cacheLagMax = 2 * time.Second
+const (
+	// cacheLagMax is how long a cache may hold changes back before it counts as stale.
+	cacheLagMax      = 2 * time.Second
+	cacheReloadDelay = 250 * time.Millisecond
+)
 
-var errCacheBehind = kindError(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the cache is catching up")
+var errCacheBehind = failure.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the cache is catching up")
 
 // cacheLoader brings a cache from one complete state to the next, from one load until a gap.
 //
-// Reads return nodes that can be newer than the last event. Such a node is correct once the events have caught up with
-// it, so the loader publishes only at the end of a transaction at which no read is ahead.
+// The load returns nodes that can be newer than the last event, and an event lacks a large value that has changed again.
+// The loader publishes only at the end of a transaction at which the events have made up for both.
 type cacheLoader struct {
 	cache  *Cache
 	events *feed
@@ -26,8 +30,8 @@ type cacheLoader struct {
 	updates map[string]*CachedNode
 	// loadedAt is a zxid after the last page of the load.
 	loadedAt uint64
-	// ahead has the reads of large values that do not match their nodes' last events, by the server's paths.
-	ahead map[string]Node
+	// superseded has the nodes whose last events lack their values, each with the zxid by which the next event is due.
+	superseded map[string]uint64
 	// unfinished is the zxid of the last event, while more of its transaction may follow.
 	unfinished uint64
 	// heldSince is when the oldest of the updates arrived.
@@ -35,24 +39,26 @@ type cacheLoader struct {
 }
 
 func (c *Cache) follow(path string) error {
-	for phase := requesting; ; phase = maintaining {
+	for phase := failure.Requesting; ; phase = failure.Maintaining {
 		events := &feed{
 			client: c.client, serverPath: c.client.root.toServer(path),
 			kind: pb.WatchKind_WATCH_KIND_RECURSIVE, withValue: true, phase: phase,
 		}
-		loader := &cacheLoader{cache: c, events: events, updates: map[string]*CachedNode{}, ahead: map[string]Node{}}
+		loader := &cacheLoader{
+			cache: c, events: events, updates: map[string]*CachedNode{}, superseded: map[string]uint64{},
+		}
 		err := loader.run(c.task.ctx, path)
 		events.close()
-		if isDone(c.task.ready) {
-			phase = maintaining
+		if async.IsDone(c.task.ready) {
+			phase = failure.Maintaining
 		}
-		if c.task.ctx.Err() != nil || !errors.Is(err, ErrWatchGap) && isFinal(err, phase) {
+		if c.task.ctx.Err() != nil || !errors.Is(err, ErrWatchGap) && failure.IsFinal(err, phase) {
 			return err
 		}
-		noteObstacle(c.task.ctx, nil)
+		setLastError(c.task.ctx, nil)
 		c.setLag(err)
-		c.client.faults.report("loading a cache again", err)
-		sleep(c.task.ctx, pollInterval)
+		c.client.faults.Report("loading a cache again", err)
+		async.Sleep(c.task.ctx, cacheReloadDelay)
 	}
 }
 
@@ -65,9 +71,7 @@ func (l *cacheLoader) run(ctx context.Context, path string) error {
 		if err != nil {
 			return err
 		}
-		if err := l.apply(ctx, batch); err != nil {
-			return err
-		}
+		l.apply(batch)
 		isComplete := false
 		if position := l.events.position; position.GetOrdinal() == math.MaxUint32 || l.unfinished == 0 {
 			isComplete = l.endTransaction(position.GetZxid())
@@ -76,12 +80,12 @@ func (l *cacheLoader) run(ctx context.Context, path string) error {
 		case l.events.current == nil:
 			l.cache.setLag(errCacheBehind)
 			// Events are withheld from a client that has lost its rights, so a denial must lead to a new load.
-			l.events.phase = requesting
+			l.events.phase = failure.Requesting
 		case !isComplete:
 			if !l.heldSince.IsZero() && time.Since(l.heldSince) > cacheLagMax {
 				l.cache.setLag(errCacheBehind)
 			}
-			l.events.current.flush(ctx)
+			l.events.current.Flush(ctx)
 		}
 	}
 }
@@ -106,59 +110,30 @@ func (l *cacheLoader) load(ctx context.Context, path string) error {
 	return err
 }
 
-func (l *cacheLoader) apply(ctx context.Context, batch []*pb.WatchEvent) error {
-	values, err := l.readLargeValues(ctx, batch)
-	if err != nil {
-		return err
-	}
+func (l *cacheLoader) apply(batch []*pb.WatchEvent) {
 	for _, event := range batch {
 		zxid := event.Position.GetZxid()
 		if l.unfinished != 0 && l.unfinished != zxid {
 			l.endTransaction(zxid - 1)
 		}
 		l.unfinished = zxid
-		l.record(event, values[event.Path])
+		l.record(event)
 		if event.LastChange {
 			l.endTransaction(zxid)
 		}
 	}
-	return nil
 }
 
-func (l *cacheLoader) readLargeValues(ctx context.Context, batch []*pb.WatchEvent) (map[string]Node, error) {
-	values := map[string]Node{}
-	for index, event := range batch {
-		if _, isRead := values[event.Path]; isRead || !lacksValue(event) {
-			continue
-		}
-		read, err := l.cache.client.readOmitted(ctx, batch[index:])
-		if err != nil {
-			return nil, err
-		}
-		maps.Copy(values, read)
-	}
-	return values, nil
-}
-
-// record notes an event. If that lacks its value, read is the result of a later read.
-func (l *cacheLoader) record(event *pb.WatchEvent, read Node) {
+func (l *cacheLoader) record(event *pb.WatchEvent) {
 	if l.heldSince.IsZero() {
 		l.heldSince = time.Now()
 	}
-	// The oldest read that is not behind lets the events catch up with a value that keeps changing.
-	if earlier, ok := l.ahead[event.Path]; ok && earlier.Zxid >= event.Position.GetZxid() {
-		read = earlier
-	}
-	delete(l.ahead, event.Path)
+	delete(l.superseded, event.Path)
 	var node *CachedNode
 	switch {
 	case lacksValue(event):
-		if read.Stat != nil {
-			node = newCachedNode(read.Data, read.Stat)
-		}
-		if read.Stat.GetMzxid() != event.Stat.GetMzxid() {
-			l.ahead[event.Path] = read
-		}
+		// If no further event comes, the client may no longer read the node, which then leaves the cache.
+		l.superseded[event.Path] = event.Value.SupersededAt
 	case event.Kind != NodeDeleted:
 		node = newCachedNode(event.Value.GetData(), event.Stat)
 	}
@@ -170,23 +145,23 @@ func (l *cacheLoader) record(event *pb.WatchEvent, read Node) {
 	}
 }
 
-// endTransaction publishes the state at a zxid up to which all events are recorded, unless a read is ahead of it.
+// endTransaction publishes the state at a zxid up to which all events are recorded, unless a value is missing.
 func (l *cacheLoader) endTransaction(zxid uint64) bool {
 	l.unfinished = 0
 	if zxid < l.loadedAt {
 		return false
 	}
-	for path, read := range l.ahead {
-		if read.Zxid > zxid {
+	for path, dueBy := range l.superseded {
+		if dueBy > zxid {
 			return false
 		}
-		delete(l.ahead, path)
+		delete(l.superseded, path)
 	}
 	l.cache.publish(l.updates)
 	l.cache.setLag(nil)
 	l.updates = map[string]*CachedNode{}
 	l.heldSince = time.Time{}
-	if !isDone(l.cache.task.ready) {
+	if !async.IsDone(l.cache.task.ready) {
 		close(l.cache.task.ready)
 	}
 	return true

@@ -11,6 +11,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 	"google.golang.org/grpc"
 
+	"quorate.invalid/quorate/internal/async"
 	"quorate.invalid/quorate/internal/routing"
 )
 
@@ -109,7 +110,7 @@ type serviceCall struct {
 	timeout *time.Timer
 
 	firstRejected time.Time
-	delays        backoff
+	delays        async.Backoff
 }
 
 func (c *serviceCall) readKey(ctx context.Context) {
@@ -169,5 +170,5 @@ func (c *serviceCall) awaitResend(ctx context.Context) bool {
 	if c.firstRejected.IsZero() {
 		c.firstRejected = time.Now()
 	}
-	return time.Since(c.firstRejected) < resendTimeout && sleep(ctx, c.delays.next())
+	return time.Since(c.firstRejected) < resendTimeout && async.Sleep(ctx, c.delays.Next())
 }

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+
+	"quorate.invalid/quorate/internal/failure"
 )
 
 // Config configures a [Client]. Only Endpoints is required.
@@ -34,8 +36,8 @@ type Config struct {
 	// TokenFile holds the same as Token. The client uses its new content within a second.
 	TokenFile string
 
-	// TTL is how long a lease outlasts its client. It defaults to 10 s, and the cluster clamps it to its range of
-	// session timeouts.
+	// TTL is how long locks, ephemeral nodes and registrations outlast their client. It defaults to 10 s, and the
+	// cluster clamps it to its range of session timeouts.
 	TTL time.Duration
 	// HealthTimeout is how long a member may take to connect and respond before the client tries the next. It defaults
 	// to 2 s. Keep it above five round trips, and below a quarter of the TTL.
@@ -72,23 +74,23 @@ func parseEndpoints(config Config) (endpoints, error) {
 
 		address, suffix, _ := strings.Cut(address, "/")
 		if !isHostPort(address) {
-			return parsed, badArguments("endpoint %q is not HOST:PORT", entry)
+			return parsed, failure.BadArguments("endpoint %q is not HOST:PORT", entry)
 		}
 		parsed.addresses = append(parsed.addresses, address)
 		if suffix == "" {
 			continue
 		}
 		if root != "" && root != "/"+suffix {
-			return parsed, badArguments("both %s and /%s are given as the chroot", root, suffix)
+			return parsed, failure.BadArguments("both %s and /%s are given as the chroot", root, suffix)
 		}
 		root = "/" + suffix
 	}
 	if parsed.usesTLS && wantsPlaintext {
-		return parsed, badArguments("an endpoint starts with http://, but TLS is turned on")
+		return parsed, failure.BadArguments("an endpoint starts with http://, but TLS is turned on")
 	}
 	// A trailing slash often comes from an unset variable, and would select the parent of the intended subtree.
 	if root != "" && (!path.IsAbs(root) || path.Clean(root) != root) {
-		return parsed, badArguments("chroot %q must be an absolute path without empty or relative parts", root)
+		return parsed, failure.BadArguments("chroot %q must be an absolute path without empty or relative parts", root)
 	}
 	parsed.root = chroot(strings.TrimSuffix(root, "/"))
 	return parsed, nil

@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"strconv"
 
+	"quorate.invalid/quorate/internal/failure"
 	pb "quorate.invalid/quorate/quoratepb"
 )
 
@@ -66,7 +67,7 @@ func (c *Client) SetConfigValue(ctx context.Context, name string, data []byte) (
 	}
 	if len(data) > configBytesMax {
 		message := fmt.Sprintf("the value has %d bytes, but the limit is %d", len(data), configBytesMax)
-		return 0, kindError(pb.ErrorKind_ERROR_KIND_TOO_LARGE, message)
+		return 0, failure.New(pb.ErrorKind_ERROR_KIND_TOO_LARGE, message)
 	}
 	// A value is never null.
 	data = append([]byte{}, data...)
@@ -80,7 +81,7 @@ func (c *Client) SetConfigValue(ctx context.Context, name string, data []byte) (
 		}
 		// Another writer makes the change fail. A conflict in the history alone would only repeat itself.
 		isConflict := errors.Is(err, ErrBadVersion) || errors.Is(err, ErrNodeExists) || errors.Is(err, ErrNoNode)
-		if !isConflict || int(fromStatus(err).Detail.GetOperation()) >= len(change) {
+		if !isConflict || int(failure.From(err).Detail.GetOperation()) >= len(change) {
 			return 0, err
 		}
 	}
@@ -117,7 +118,7 @@ func (c *Client) planRevision(
 
 func configPath(name string) (string, error) {
 	if len(name) > configNameMax || !configLabels.MatchString(name+".") {
-		return "", badArguments("name %q must be dot-separated DNS labels, of at most %d bytes", name, configNameMax)
+		return "", failure.BadArguments("name %q must be dot-separated DNS labels, of at most %d bytes", name, configNameMax)
 	}
 	return configRoot + "/" + name, nil
 }

@@ -3,6 +3,8 @@ package quorate
 import (
 	"context"
 	"iter"
+
+	"quorate.invalid/quorate/internal/transport"
 )
 
 // ConnectionState says whether a client can reach the cluster.
@@ -17,20 +19,20 @@ type ConnectionState struct {
 
 // State returns the state of the connection. It makes no request.
 func (c *Client) State() ConnectionState {
-	state, _ := c.conn.observe()
-	return state
+	state, _ := c.conn.Observe()
+	return ConnectionState(state)
 }
 
 // WatchState yields the current state, and then a new one whenever the client loses or finds a member. It may skip
 // states that have already passed. It ends with ctx, or after the state of a closed client.
 func (c *Client) WatchState(ctx context.Context) iter.Seq[ConnectionState] {
 	return func(yield func(ConnectionState) bool) {
-		var last *ConnectionState
+		var last *transport.State
 		for ctx.Err() == nil {
-			state, changed := c.conn.observe()
+			state, changed := c.conn.Observe()
 			isClosed := state.Err == ErrClosed
 			if last == nil || last.Endpoint != state.Endpoint || isClosed {
-				if !yield(state) || isClosed {
+				if !yield(ConnectionState(state)) || isClosed {
 					return
 				}
 			}
@@ -41,14 +43,4 @@ func (c *Client) WatchState(ctx context.Context) iter.Seq[ConnectionState] {
 			}
 		}
 	}
-}
-
-// outage returns the fault that keeps calls from being sent, or nil.
-func (c *Client) outage() error {
-	if err := c.State().Err; err != nil || c.session == nil {
-		return err
-	}
-	c.session.mu.Lock()
-	defer c.session.mu.Unlock()
-	return c.session.fault
 }

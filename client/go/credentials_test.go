@@ -17,8 +17,6 @@ func secureConfig() quorate.Config {
 	return quorate.Config{
 		Endpoints: []string{setting("TEST_SECURE_MEMBER")},
 		CAFile:    setting("TEST_PKI") + "/ca.pem",
-		// On a busy machine, a TLS connection can take seconds, and further attempts add to the load.
-		HealthTimeout: 30 * time.Second,
 	}
 }
 
@@ -43,7 +41,6 @@ func TestWrongCredentialFailsAtOnce(t *testing.T) {
 		{TLS: &tls.Config{RootCAs: x509.NewCertPool()}},
 	} {
 		config.Endpoints = secure.Endpoints
-		config.HealthTimeout = secure.HealthTimeout
 		f.is(errorOf(quorate.New(f.ctx, config)), quorate.ErrAuthFailed)
 		f.is(f.ctx.Err(), nil)
 	}

@@ -2,13 +2,14 @@ package quorate
 
 import (
 	"bytes"
+	"cmp"
 	"context"
-	"errors"
+	"fmt"
 	"iter"
-	"math"
-	"path"
 
+	"quorate.invalid/quorate/internal/failure"
 	pb "quorate.invalid/quorate/quoratepb"
+	"quorate.invalid/quorate/quoratepb/sessionpb"
 )
 
 // Leader describes the leader of an election.
@@ -22,22 +23,30 @@ type Leader struct {
 // Campaign waits until the caller leads the election at path. An election is a lock whose holder publishes a value,
 // such as its address. Close the lock to resign.
 func (c *Client) Campaign(ctx context.Context, path string, value []byte) (*Lock, error) {
-	return c.lock(ctx, path, requesting, &contender{mayWait: true, data: bytes.Clone(value)})
+	return c.lock(ctx, path, failure.Requesting, &sessionpb.LockClaim{Data: value})
 }
 
 // Lead campaigns at path, and calls job whenever the caller becomes the leader. The job's context ends with ctx, or
 // when the leadership is lost. After a loss, Lead waits for the job to return, and campaigns again.
 //
 // Lead resigns and returns when ctx ends or the client is closed, or with the result of a job that returns while it
-// still leads.
+// still leads. If the job fails while it is being stopped, the result matches both that error and the reason to stop.
 func (c *Client) Lead(ctx context.Context, path string, value []byte, job func(context.Context, *Lock) error) error {
-	for phase := requesting; ; phase = maintaining {
-		lock, err := c.lock(ctx, path, phase, &contender{mayWait: true, data: bytes.Clone(value)})
+	for phase := failure.Requesting; ; phase = failure.Maintaining {
+		lock, err := c.lock(ctx, path, phase, &sessionpb.LockClaim{Data: value})
 		if err != nil {
 			return err
 		}
-		if isFinished, err := lock.runJob(ctx, job); isFinished {
+		isFinished, err := lock.runJob(ctx, job)
+		if isFinished {
 			return err
+		}
+		if cause := cmp.Or(context.Cause(ctx), context.Cause(c.open)); cause != nil {
+			// A job that returns its context's error has nothing to add.
+			if err == nil || err == context.Canceled || err == cause {
+				return cause
+			}
+			return fmt.Errorf("%w, and the job has failed: %w", cause, err)
 		}
 	}
 }
@@ -45,15 +54,15 @@ func (c *Client) Lead(ctx context.Context, path string, value []byte, job func(c
 func (l *Lock) runJob(ctx context.Context, job func(context.Context, *Lock) error) (isFinished bool, err error) {
 	defer l.Close()
 	// The job's context descends from the lock's, so that it has ended before a successor can start.
-	leading, cancel := context.WithCancelCause(l.held.Context)
-	defer cancel(nil)
-	stop := context.AfterFunc(ctx, func() { cancel(context.Cause(ctx)) })
+	leading := l.held.Child()
+	defer leading.End(nil)
+	stop := context.AfterFunc(ctx, func() { leading.End(context.Cause(ctx)) })
 	defer stop()
-	err = job(withValuesOf{&heldContext{Context: leading, period: l.held.period}, ctx}, l)
+	err = job(withValuesOf{leading, ctx}, l)
 	// A guard can reveal a loss before the handle has noticed it.
 	if err != nil && leading.Err() == nil {
-		if _, err := l.node.client.Txn(leading, l.Guard()); err != nil {
-			return false, nil
+		if _, guardErr := l.client.Txn(leading, l.Guard()); guardErr != nil {
+			return false, err
 		}
 	}
 	return l.Valid() && ctx.Err() == nil, err
@@ -74,7 +83,7 @@ func (c withValuesOf) Value(key any) any {
 
 // Proclaim changes the published value. It fails with [ErrGuardFailed] if the leadership has ended.
 func (l *Lock) Proclaim(ctx context.Context, value []byte) error {
-	_, err := l.node.client.Txn(ctx, l.Guard(), OpSet(l.node.path, value, AnyVersion).withoutChroot())
+	_, err := l.client.Txn(ctx, l.Guard(), OpSet(l.node, value, AnyVersion).withoutChroot())
 	return err
 }
 
@@ -99,30 +108,12 @@ func (c *Client) WatchLeader(ctx context.Context, path string) iter.Seq2[Leader,
 }
 
 func (c *Client) readLeader(ctx context.Context, election string) (Leader, error) {
-	for {
-		queue, err := c.perform(ctx, listRequest(election))
-		if err != nil {
-			return Leader{}, err
-		}
-		first := ""
-		lowest := uint32(math.MaxUint32)
-		for _, child := range queue.GetRead().GetChildren().GetChildren() {
-			if number, ok := queueNumber(child.Name); ok && number <= lowest {
-				lowest = number
-				first = child.Name
-			}
-		}
-		if first == "" {
-			return Leader{}, kindError(pb.ErrorKind_ERROR_KIND_NO_NODE, "the election at "+election+" has no leader")
-		}
-		node, err := c.get(ctx, path.Join(election, first))
-		// A caller that may not read the leader's node still learns that there is one.
-		if errors.Is(err, ErrPermissionDenied) {
-			return Leader{}, nil
-		}
-		// The leader may have resigned between the two reads.
-		if !errors.Is(err, ErrNoNode) && node.Stat.GetCzxid() <= queue.Zxid {
-			return Leader{Value: node.Data, Token: node.Stat.GetCzxid()}, err
-		}
+	// The session's read comes first, because it waits for this client's writes, such as a Proclaim that has timed out.
+	if _, err := c.perform(ctx, existsRequest(election)); err != nil {
+		return Leader{}, err
 	}
+	response, err := call(ctx, c, func(ctx context.Context) (*pb.LeaderResponse, error) {
+		return pb.NewElectionsClient(c.conn).Leader(ctx, &pb.LeaderRequest{Path: election})
+	})
+	return Leader{Value: response.GetLeader().GetData(), Token: response.GetLeader().GetToken()}, err
 }

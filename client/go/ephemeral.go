@@ -1,11 +1,11 @@
 package quorate
 
 import (
-	"bytes"
 	"context"
-	"errors"
 
+	"quorate.invalid/quorate/internal/failure"
 	pb "quorate.invalid/quorate/quoratepb"
+	"quorate.invalid/quorate/quoratepb/sessionpb"
 )
 
 // Ephemeral is a node that exists until its handle is closed or lost. A lost node is not created again,
@@ -14,57 +14,30 @@ type Ephemeral struct{ handle }
 
 // Ephemeral creates an ephemeral node, and fails like [Client.Create].
 func (c *Client) Ephemeral(ctx context.Context, path string, data []byte, options ...CreateOption) (*Ephemeral, error) {
-	return c.ephemeral(ctx, requesting, newEphemeralClaim(c.root, path, data, options))
+	return c.ephemeral(ctx, failure.Requesting, newEphemeralNode(c.root, path, data, options))
 }
 
 // Path returns the node's path, with its number if it is sequential.
-func (e *Ephemeral) Path() string { return e.node.client.root.toClient(e.node.path) }
+func (e *Ephemeral) Path() string { return e.client.root.toClient(e.node) }
 
 // Guard makes a transaction fail unless this node still exists.
-func (e *Ephemeral) Guard() Op { return GuardCreated(e.node.path, e.node.token).withoutChroot() }
+func (e *Ephemeral) Guard() Op { return GuardCreated(e.node, e.token).withoutChroot() }
 
-func (c *Client) ephemeral(ctx context.Context, phase phase, claim ephemeralClaim) (*Ephemeral, error) {
+func (c *Client) ephemeral(ctx context.Context, phase failure.Phase, node *pb.Create) (*Ephemeral, error) {
 	e := &Ephemeral{}
-	if err := e.acquire(ctx, c, phase, &claim); err != nil {
+	if err := e.acquire(ctx, c, phase, &sessionpb.Claim{Subject: &sessionpb.Claim_Node{Node: node}}); err != nil {
 		return nil, err
 	}
 	return e, nil
 }
 
-type ephemeralClaim struct {
-	node *pb.Create
-	// isUnreadable is set once the client was denied a read of its own node.
-	isUnreadable bool
-}
-
-func newEphemeralClaim(root chroot, path string, data []byte, options []CreateOption) ephemeralClaim {
-	// The request can outlive a cancelled call, so it needs its own copy of the data.
-	node := newNode(root, path, bytes.Clone(data), options)
+func newEphemeralNode(root chroot, path string, data []byte, options []CreateOption) *pb.Create {
+	node := newNode(root, path, data, options)
 	node.TtlMs = 0
 	if node.Mode == pb.CreateMode_CREATE_MODE_PERSISTENT_SEQUENTIAL {
 		node.Mode = pb.CreateMode_CREATE_MODE_EPHEMERAL_SEQUENTIAL
 	} else {
 		node.Mode = pb.CreateMode_CREATE_MODE_EPHEMERAL
 	}
-	return ephemeralClaim{node: node}
-}
-
-func (e *ephemeralClaim) create(ctx context.Context, node *holding) error {
-	calls, err := node.submit(createRequest(e.node))
-	if err != nil {
-		return err
-	}
-	return node.awaitCreation(ctx, calls[0])
-}
-
-func (e *ephemeralClaim) await(context.Context, *holding) error { return nil }
-
-func (e *ephemeralClaim) verify(ctx context.Context, node *holding) error {
-	if !e.isUnreadable {
-		if err := node.verify(ctx); !errors.Is(err, ErrPermissionDenied) {
-			return err
-		}
-		e.isUnreadable = true
-	}
-	return node.verifyByName(ctx)
+	return node
 }

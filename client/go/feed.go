@@ -6,6 +6,9 @@ import (
 	"iter"
 	"time"
 
+	"quorate.invalid/quorate/internal/async"
+	"quorate.invalid/quorate/internal/failure"
+	"quorate.invalid/quorate/internal/session"
 	pb "quorate.invalid/quorate/quoratepb"
 )
 
@@ -19,13 +22,13 @@ type feed struct {
 	serverPath string
 	kind       pb.WatchKind
 	withValue  bool
-	phase      phase
+	phase      failure.Phase
 	// position is that up to which events were returned. With nil, the feed starts when it is opened.
 	position *pb.Position
 
-	current  *subscription
+	current  *session.Subscription
 	openedAt time.Time
-	delays   backoff
+	delays   async.Backoff
 }
 
 // open subscribes, unless the feed has a subscription.
@@ -34,9 +37,9 @@ func (f *feed) open(ctx context.Context) (err error) {
 		return nil
 	}
 	if time.Since(f.openedAt) < time.Second {
-		sleep(ctx, f.delays.next())
+		async.Sleep(ctx, f.delays.Next())
 	}
-	f.current, err = retry(ctx, f.client, f.phase, func(ctx context.Context) (*subscription, error) {
+	f.current, err = retry(ctx, f.client, f.phase, func(ctx context.Context) (*session.Subscription, error) {
 		select {
 		case f.client.subscribing <- struct{}{}:
 			defer func() { <-f.client.subscribing }()
@@ -44,15 +47,11 @@ func (f *feed) open(ctx context.Context) (err error) {
 			return nil, ctx.Err()
 		}
 		add := &pb.AddWatch{Path: f.serverPath, Kind: f.kind, Since: f.position, WithValue: f.withValue}
-		added, err := f.client.session.subscribe(ctx, add, nil)
-		if err == errNoSession {
-			return f.client.subscribeWithoutSession(ctx, add)
-		}
-		return added, err
+		return f.client.session.Subscribe(ctx, add)
 	})
 	f.openedAt = time.Now()
 	if err == nil {
-		f.phase = maintaining
+		f.phase = failure.Maintaining
 	}
 	return err
 }
@@ -78,7 +77,7 @@ func (f *feed) next(ctx context.Context) ([]*pb.WatchEvent, error) {
 
 func (f *feed) close() {
 	if f.current != nil {
-		f.current.cancel()
+		f.current.Cancel()
 		f.current = nil
 	}
 }
@@ -99,16 +98,16 @@ func (o observation[T]) values(ctx context.Context, c *Client) iter.Seq2[T, erro
 	return func(yield func(T, error) bool) {
 		ctx, cancel := c.whileOpen(ctx)
 		defer cancel()
-		events := &feed{client: c, serverPath: o.serverPath, kind: o.kind, phase: requesting}
+		events := &feed{client: c, serverPath: o.serverPath, kind: o.kind, phase: failure.Requesting}
 		defer events.close()
 		var last, value T
 		// The watch comes first, so that no change after the read is missed.
 		err := events.open(ctx)
-		for phase := requesting; err == nil; phase = maintaining {
+		for phase := failure.Requesting; err == nil; phase = failure.Maintaining {
 			if value, err = retry(ctx, c, phase, o.read); err != nil && !errors.Is(err, ErrNoNode) {
 				break
 			}
-			if (phase == requesting || !o.isSame(last, value)) && !yield(value, nil) {
+			if (phase == failure.Requesting || !o.isSame(last, value)) && !yield(value, nil) {
 				return
 			}
 			last = value

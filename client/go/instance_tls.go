@@ -10,7 +10,9 @@ import (
 	"strings"
 	"sync/atomic"
 
+	"quorate.invalid/quorate/internal/failure"
 	"quorate.invalid/quorate/internal/routing"
+	"quorate.invalid/quorate/internal/transport"
 )
 
 // InstanceTLS names the PEM files for connections to a service's instances. They are read for each new connection.
@@ -26,7 +28,6 @@ type InstanceTLS struct {
 
 // WithInstanceTLS lets the registry decide how each connection is secured, and replaces any transport credentials. The
 // caller uses TLS if the service has an identity or the instance a protocol such as grpcs, and otherwise plaintext.
-// Members before 0.8.0 do not say which, so with them it uses TLS for all instances.
 func WithInstanceTLS(files InstanceTLS) CallerOption {
 	return CallerOption{configure: func(c *caller) error {
 		c.tls = &instanceFiles{InstanceTLS: files}
@@ -47,13 +48,13 @@ func (f *instanceFiles) reloadRoots() error {
 	if f.CAFile == "" {
 		return nil
 	}
-	pem, err := readPEM(f.CAFile)
+	pem, err := transport.ReadPEM(f.CAFile)
 	if err != nil {
-		return badArguments("InstanceTLS.CAFile: %v", err)
+		return failure.BadArguments("InstanceTLS.CAFile: %v", err)
 	}
 	roots := x509.NewCertPool()
 	if !roots.AppendCertsFromPEM(pem) {
-		return badArguments("InstanceTLS.CAFile: %s has no certificate", f.CAFile)
+		return failure.BadArguments("InstanceTLS.CAFile: %s has no certificate", f.CAFile)
 	}
 	f.roots.Store(roots)
 	return nil
@@ -63,16 +64,12 @@ func (f *instanceFiles) reloadCertificate() error {
 	if f.CertFile == "" && f.KeyFile == "" {
 		return nil
 	}
-	certificate, err := loadKeyPair(f.CertFile, f.KeyFile)
+	certificate, err := transport.LoadKeyPair(f.CertFile, f.KeyFile)
 	if err != nil {
-		return badArguments("InstanceTLS.CertFile and KeyFile: %v", err)
+		return failure.BadArguments("InstanceTLS.CertFile and KeyFile: %v", err)
 	}
 	f.certificate.Store(&certificate)
 	return nil
-}
-
-func (c *caller) usesTLS(address routing.Address) bool {
-	return address.UsesTLS || address.IsTLSUnknown && c.tls != nil
 }
 
 // tlsConfig returns the settings for one connection to an instance.
@@ -80,7 +77,7 @@ func (c *caller) tlsConfig(address routing.Address) *tls.Config {
 	files := cmp.Or(c.tls, &instanceFiles{})
 	if err := files.reload(); err != nil {
 		// A certificate and its key cannot be renewed at the same moment.
-		c.client.faults.report("keeping the previous TLS files for instances", err)
+		c.client.faults.Report("keeping the previous TLS files for instances", err)
 	}
 	serverName := cmp.Or(address.ServerName, c.name.host())
 	names := []string{cmp.Or(files.ServerName, serverName)}

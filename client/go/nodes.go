@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"quorate.invalid/quorate/internal/failure"
 	pb "quorate.invalid/quorate/quoratepb"
 	"quorate.invalid/quorate/quoratepb/sessionpb"
 )
@@ -11,10 +12,20 @@ import (
 // AnyVersion makes a write unconditional.
 const AnyVersion int32 = -1
 
-// Stat is a node's metadata, such as its Version.
+// Stat is a node's metadata.
+//
+//	Version, Cversion, Aversion int32  // count the changes to its data, its children and its ACL
+//	Czxid, Mzxid, Pzxid         uint64 // the writes that created it, last set it, and last changed its children
+//	CtimeMs, MtimeMs            int64  // when it was created and last set, in Unix milliseconds
+//	EphemeralOwner              uint64 // the session of an ephemeral node, or 0
+//	DataLength, NumChildren     int32
 type Stat = pb.Stat
 
-// ACLEntry grants Permissions to an identity, which consists of a Scheme and an Id.
+// ACLEntry grants permissions to an identity.
+//
+//	Permissions uint32 // PermitRead, PermitWrite and so on
+//	Scheme      string // such as "world", "digest" or "x509"
+//	Id          string // such as "anyone"
 type ACLEntry = pb.AclEntry
 
 // The bits of an [ACLEntry]'s Permissions.
@@ -140,7 +151,7 @@ func newNode(root chroot, path string, data []byte, options []CreateOption) *pb.
 func rejectEphemeral(node *pb.Create) error {
 	switch node.GetMode() {
 	case pb.CreateMode_CREATE_MODE_EPHEMERAL, pb.CreateMode_CREATE_MODE_EPHEMERAL_SEQUENTIAL:
-		return badArguments("mode: use Client.Ephemeral for an ephemeral node")
+		return failure.BadArguments("mode: use Client.Ephemeral for an ephemeral node")
 	default:
 		return nil
 	}

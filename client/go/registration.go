@@ -1,20 +1,37 @@
 package quorate
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"fmt"
-	"path"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 
+	"quorate.invalid/quorate/internal/failure"
+	"quorate.invalid/quorate/internal/session"
 	pb "quorate.invalid/quorate/quoratepb"
+	"quorate.invalid/quorate/quoratepb/sessionpb"
 )
 
-// Instance describes an instance of a service.
+// Instance describes an instance of a service. These are its main fields; [pb.Instance] describes all.
+//
+//	Id         string                     // unique within the service
+//	Address    string                     // an IP address or a host name
+//	Ports      map[string]uint32          // by name; callers use "main" by default
+//	Protocol   string                     // such as "grpc" or "http"
+//	Weight     *uint32                    // its share of the traffic, from 1 to 65,535; 1 by default
+//	Priority   uint32                     // callers prefer the lowest
+//	Locality   *quoratepb.Locality        // its Region, Zone and SubZone
+//	Version    string                     // the release that it runs
+//	Metadata   map[string]string          // for filters and routes
+//	Tags       []string                   // for filters
+//	Checks     []*quoratepb.InstanceCheck // the health checks that the cluster runs
+//	Generation uint64                     // a higher one replaces a lower one
+//	Health     Health                     // with a Reason for people
+//	Status     quoratepb.InstanceStatus   // output only: health, drain and maintenance combined
 type Instance = pb.Instance
 
 // NewInstance returns a gRPC instance with one port. Set further fields, such as Weight, before registering it.
@@ -22,13 +39,13 @@ func NewInstance(id, address string, port int) *Instance {
 	return &Instance{Id: id, Address: address, Protocol: "grpc", Ports: map[string]uint32{"main": uint32(port)}}
 }
 
-// Registration keeps an instance registered. If its lease expires during an outage, the instance registers again. An
+// Registration keeps an instance registered. If the session expires during an outage, the instance registers again. An
 // instance that an operator has removed, or that a newer process has replaced, stays removed.
 type Registration struct {
 	task   task
 	shards *shardSet
-	// latest is the state after the last renewal. It is set before the task is ready.
-	latest    atomic.Pointer[registrationState]
+	// claim is the latest. It is set before the task is ready.
+	claim     atomic.Pointer[session.Claim]
 	isClosing atomic.Bool
 
 	client *Client
@@ -43,25 +60,15 @@ type Registration struct {
 	reported *pb.InstanceReport
 }
 
-type registrationState struct {
-	lease        *lease
-	validity     *validity
-	isRegistered bool
-	shardCount   int
-	requestedAt  time.Time
-	// replaced is closed once there is a later state.
-	replaced chan struct{}
-}
-
 // Register registers an instance of a service, which is named as SERVICE or NAMESPACE/SERVICE. The instance replaces
 // one with the same id and a lower Generation, which defaults to the current time.
 func (c *Client) Register(
 	ctx context.Context, service string, instance *Instance, options ...RegisterOption,
 ) (*Registration, error) {
 	if instance == nil {
-		return nil, badArguments("the instance is nil")
+		return nil, failure.BadArguments("the instance is nil")
 	}
-	shards, err := newShardSet(options)
+	shards, err := newShardSet(options, c.session.TTL, c.faults.Logger)
 	if err != nil {
 		return nil, err
 	}
@@ -72,7 +79,6 @@ func (c *Client) Register(
 	r := &Registration{
 		shards: shards, client: c, name: c.serviceName(service), instance: instance, reported: &pb.InstanceReport{},
 	}
-	c.session.dropIfUnused()
 	if err := r.task.start(ctx, c, r.run); err != nil {
 		return nil, err
 	}
@@ -91,21 +97,6 @@ func nextGeneration() uint64 {
 	}
 }
 
-func (r *Registration) register(ctx context.Context, id *pb.RequestId) (*pb.Lease, error) {
-	c := r.client
-	response, err := pb.NewRegistryClient(c.conn).Register(ctx, &pb.RegisterRequest{
-		Namespace: r.name.namespace, Service: r.name.service, Instance: r.reportedInstance(),
-		TtlMs: toMillis(c.config.TTL), Resume: true, Adjustments: r.adjustments, RequestId: id,
-	})
-	if err != nil && fromStatus(err).isOverload() {
-		c.session.yield()
-	}
-	if warnings := response.GetWarnings(); len(warnings) > 0 {
-		c.faults.report("some clients cannot use "+r.instance.Id, warnings)
-	}
-	return response.GetLease(), err
-}
-
 // Context returns a context that ends when the registration has ended for good, which an outage does not cause. Its
 // [context.Cause] is [ErrRemoved], [ErrClosed], or the cluster's rejection.
 func (r *Registration) Context() context.Context { return r.task.ctx }
@@ -113,116 +104,97 @@ func (r *Registration) Context() context.Context { return r.task.ctx }
 // Valid reports whether the instance is known to be registered now.
 func (r *Registration) Valid() bool { return r.ValidFor() > 0 }
 
-// ValidFor returns how long the instance stays valid without another renewal, or 0 if it is not valid.
+// ValidFor returns how long the instance stays valid without another heartbeat, or 0 if it is not valid.
 func (r *Registration) ValidFor() time.Duration {
-	if latest := r.latest.Load(); latest.isRegistered {
-		return latest.validity.remaining()
+	state := r.claim.Load().State()
+	if state.IsOver() || state.Notice.Deregistered || r.task.ctx.Err() != nil {
+		return 0
 	}
-	return 0
+	return state.Period.Remaining()
 }
 
 // Close removes the instance, and waits until its shards are revoked and released. It may be called repeatedly. It
-// fails if no member confirms the end of the lease within the TTL. The lease then expires by itself.
+// fails if no member confirms the removal within the TTL. The client then keeps trying until the session has expired.
 //
 // A shard's own function should call Close in a new goroutine, or else Close waits out the revocation timeout.
 func (r *Registration) Close() error {
 	r.isClosing.Store(true)
 	if r.shards.count > 0 {
-		r.latest.Load().handOver(r.instance.Generation)
+		r.handOver(r.claim.Load())
 	}
-	r.task.stop(ErrClosed)
-	<-r.task.done
-	return r.task.releaseErr
+	r.task.close()
+	return r.claim.Load().AwaitEnd()
 }
 
-// handOver removes the instance but keeps its lease, so that the cluster revokes the shards. It returns once they are
-// released or lost.
-func (s *registrationState) handOver(generation uint64) {
-	wire := s.lease.wire
-	ctx, cancel := context.WithTimeout(s.validity.ctx, s.lease.ttl())
-	defer cancel()
-	commit := func(ops ...Op) error {
-		_, err := call(ctx, s.lease.client, func(ctx context.Context) (*pb.WriteResult, error) {
-			return unaryWrite(ctx, pb.NewZnodesClient(s.lease.client.conn), multiRequest(ops...), nil)
-		})
-		return err
-	}
-	// Deregistering by id could remove a newer process's instance. The guard also makes the request idempotent.
-	removal := []Op{GuardCreated(wire.Path, wire.Token), OpDelete(wire.Path, AnyVersion)}
-	// If this second node outlasts the instance, the cluster takes the removal for an operator's, and does not let the
-	// same generation register again.
-	marker := path.Join(wire.Path, "../..", fmt.Sprintf("owner-%x-g%x", wire.SessionId, generation))
-	err := commit(append(removal, OpDelete(marker, AnyVersion))...)
-	if errors.Is(err, ErrNoNode) || errors.Is(err, ErrPermissionDenied) {
-		err = commit(removal...)
-	}
-	if err == nil || errors.Is(err, ErrGuardFailed) {
-		<-s.validity.ctx.Done()
+// handOver removes the instance, so that the member revokes its shards. It returns once they are released or lost.
+func (r *Registration) handOver(claim *session.Claim) {
+	claim.Leave()
+	// A hand-over that makes no progress, as with full disks, must not keep the process from stopping.
+	timeout := r.shards.revocationTimeout + r.client.session.TTL()
+	for state := claim.State(); !state.IsOver(); state = claim.State() {
+		select {
+		case <-state.Changed:
+		case <-state.Period.Done():
+			return
+		case <-r.task.done:
+			return
+		case <-time.After(timeout):
+			return
+		}
 	}
 }
 
-// run holds one lease after another, and returns why the registration has ended.
+// run holds one claim after another, and returns why the registration has ended.
 func (r *Registration) run() error {
-	c := r.client
-	release, err := c.conn.reserveLongCall()
-	if err != nil {
-		return err
-	}
-	defer release()
-	phase := requesting
-	for {
-		lease, err := grant(r.task.ctx, c, phase, r.register)
-		if errors.Is(err, ErrNoNode) || phase == maintaining && errors.Is(err, ErrNodeExists) {
+	for phase := failure.Requesting; ; phase = failure.Maintaining {
+		claim, _, err := r.client.acquire(r.task.ctx, phase, r.request)
+		if errors.Is(err, ErrNoNode) || phase == failure.Maintaining && errors.Is(err, ErrNodeExists) {
 			return ErrRemoved
 		}
 		if err != nil {
 			return err
 		}
-		err = r.keep(lease)
-		lease.forget()
-		r.shards.awaitReleases()
-		if !errors.Is(err, ErrLost) {
-			r.task.releaseErr = lease.releaseWithin(lease.ttl())
-		}
-		if r.isClosing.Load() {
-			return ErrClosed
-		}
-		if !errors.Is(err, ErrLost) {
-			return err
-		}
-		c.faults.report("registering "+lease.wire.Path+" again", err)
-		phase = lease.phase
-	}
-}
-
-// keep renews one lease until it ends, or until the instance is removed and has no shards left.
-func (r *Registration) keep(lease *lease) error {
-	ctx, cancel := context.WithCancelCause(r.task.ctx)
-	defer cancel(ErrLost)
-	var period *validity
-	for {
-		requestedAt := time.Now()
-		held, deadline, err := r.shards.renew(ctx, lease)
-		if err != nil {
-			return err
-		}
-		if !held.Registered && len(held.Shards) == 0 {
-			return ErrRemoved
-		}
-		r.adjustments = held.Adjustments
-		// The lease can survive an outage in which its validity has lapsed. The shards of that period stay lost.
-		if period == nil || !period.extend(deadline) {
-			period = newValidity(ctx, deadline)
-		}
-		r.shards.update(lease, period, held)
-		state := &registrationState{
-			lease: lease, validity: period, isRegistered: held.Registered,
-			shardCount: len(held.Shards), requestedAt: requestedAt, replaced: make(chan struct{}),
-		}
-		if previous := r.latest.Swap(state); previous != nil {
-			close(previous.replaced)
-		} else {
+		if r.claim.Swap(claim) == nil {
 			close(r.task.ready)
 		}
+		err = r.follow(claim)
+		r.shards.stopAll(cmp.Or(context.Cause(r.task.ctx), ErrLost))
+		claim.Release()
+		switch {
+		case r.isClosing.Load(), r.task.ctx.Err() != nil:
+			return ErrClosed
+		case errors.Is(err, ErrNoNode):
+			return ErrRemoved
+		}
+		r.client.faults.Report("registering "+r.instance.Id+" again", err)
 	}
+}
+
+// follow passes the member's grants to the shards, and their progress to the member. It returns why the claim is over.
+func (r *Registration) follow(claim *session.Claim) error {
+	for {
+		state := claim.State()
+		if state.IsOver() {
+			return failure.FromDetail(state.Notice.Error)
+		}
+		r.adjustments = cmp.Or(state.Notice.Adjustments, r.adjustments)
+		r.shards.update(state.Period, state.Notice)
+		select {
+		case <-state.Changed:
+		case <-r.shards.changed:
+			// The same instance was encoded before.
+			_ = claim.Update(r.request())
+		case <-r.task.ctx.Done():
+			return context.Cause(r.task.ctx)
+		}
+	}
+}
+
+func (r *Registration) request() *sessionpb.Claim {
+	claim := r.shards.report()
+	claim.Namespace = r.name.namespace
+	claim.Service = r.name.service
+	claim.Instance = r.reportedInstance()
+	claim.Adjustments = r.adjustments
+	return &sessionpb.Claim{Subject: &sessionpb.Claim_Instance{Instance: claim}}
 }

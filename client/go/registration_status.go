@@ -5,10 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 
+	"quorate.invalid/quorate/internal/failure"
 	pb "quorate.invalid/quorate/quoratepb"
 )
 
@@ -22,7 +22,7 @@ const (
 	Critical = pb.Health_HEALTH_CRITICAL
 )
 
-var errRegisteringAgain = kindError(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the instance is not registered at the moment")
+var errRegisteringAgain = failure.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the instance is not registered at the moment")
 
 // ReportHealth sets the instance's health, with a reason for people. The cluster publishes at most one change a second.
 // It rejects the report if it runs a health check for the instance.
@@ -33,7 +33,7 @@ func (r *Registration) ReportHealth(ctx context.Context, health Health, reason s
 // ReportLoad sets the instance's load, in thousandths of its capacity. The cluster publishes it within five seconds.
 func (r *Registration) ReportLoad(ctx context.Context, thousandths int) error {
 	if thousandths < 0 || thousandths > math.MaxInt32 {
-		return badArguments("the load is %d, but must be from 0 to %d", thousandths, math.MaxInt32)
+		return failure.BadArguments("the load is %d, but must be from 0 to %d", thousandths, math.MaxInt32)
 	}
 	return r.report(ctx, &pb.InstanceReport{Load: proto.Uint32(uint32(thousandths))})
 }
@@ -51,22 +51,21 @@ func (r *Registration) Drain(ctx context.Context) error {
 	if err != nil && r.task.ctx.Err() == nil {
 		return err
 	}
-	drainedAt := time.Now()
+	claim := r.claim.Load()
 	for r.shards.count > 0 {
-		state := r.latest.Load()
-		// An earlier renewal could still be followed by a grant.
-		if !state.requestedAt.After(drainedAt) {
-			r.shards.notify()
-		} else if state.shardCount == 0 {
+		state := claim.State()
+		// A notice from before the drain could still be followed by a grant.
+		isDraining := state.Notice.Adjustments != nil && state.Notice.Adjustments.DrainWindowMs != nil
+		if state.IsOver() || isDraining && len(state.Notice.Shards) == 0 {
 			break
 		}
 		select {
-		case <-state.replaced:
+		case <-state.Changed:
 		case <-r.task.done:
 			return nil
 		case <-ctx.Done():
-			err := fmt.Errorf("%w while the instance has %d shards", context.Cause(ctx), state.shardCount)
-			return after(err, r.client.State().Err)
+			err := fmt.Errorf("%w while the instance has %d shards", context.Cause(ctx), len(state.Notice.Shards))
+			return failure.After(err, r.client.State().Err)
 		}
 	}
 	return nil
@@ -120,12 +119,12 @@ func (r *Registration) whileRegistered(ctx context.Context, send func(context.Co
 	if r.task.ctx.Err() != nil {
 		return context.Cause(r.task.ctx)
 	}
-	_, err := retry(ctx, r.client, requesting, func(ctx context.Context) (none struct{}, err error) {
+	_, err := retry(ctx, r.client, failure.Requesting, func(ctx context.Context) (none struct{}, err error) {
 		// The id may belong to a newer process by now.
 		if !r.Valid() {
 			return none, errRegisteringAgain
 		}
-		if err = send(ctx); err != nil && errors.Is(fromStatus(err), ErrNoNode) {
+		if err = send(ctx); err != nil && errors.Is(failure.From(err), ErrNoNode) {
 			return none, errRegisteringAgain
 		}
 		return none, err

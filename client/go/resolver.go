@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/resolver"
 
+	"quorate.invalid/quorate/internal/failure"
 	"quorate.invalid/quorate/internal/routing"
 )
 
@@ -32,7 +33,7 @@ const scheme = "quorate"
 func (c *Client) Dial(target string, options ...grpc.DialOption) (*grpc.ClientConn, error) {
 	service, isService := strings.CutPrefix(target, scheme+":///")
 	if !isService {
-		return nil, badArguments("target %q is not quorate:///SERVICE", target)
+		return nil, failure.BadArguments("target %q is not quorate:///SERVICE", target)
 	}
 	var callerOptions []CallerOption
 	for _, option := range options {
@@ -90,7 +91,7 @@ func (c *Client) serviceConfig(target string, options []grpc.DialOption) (string
 		c.warnOnce("with gRPC " + grpc.Version + ", Dial ignores a default service config")
 	} else if !field.IsNil() {
 		if err := json.Unmarshal([]byte(field.Elem().String()), &given); err != nil {
-			return "", badArguments("the default service config: %v", err)
+			return "", failure.BadArguments("the default service config: %v", err)
 		}
 	}
 	const balancing = "loadBalancingConfig"

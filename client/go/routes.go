@@ -8,6 +8,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
+	"quorate.invalid/quorate/internal/async"
 	"quorate.invalid/quorate/internal/routing"
 )
 
@@ -58,7 +59,7 @@ func (c *Client) followTables(ctx context.Context, key routesKey, update func(*r
 		if ctx.Err() == nil {
 			fail(err)
 		}
-		if c.open.Err() != nil || !sleep(ctx, refetchDelay) {
+		if c.open.Err() != nil || !async.Sleep(ctx, refetchDelay) {
 			return
 		}
 	}
@@ -95,7 +96,7 @@ func (s *serviceCopies) acquire(c *Client, key routesKey) *routes {
 
 func (c *Client) warnOnce(message string) {
 	if _, isLogged := c.services.warnings.LoadOrStore(message, true); !isLogged {
-		c.faults.logger.Warn("quorate: " + message)
+		c.faults.Logger.Warn("quorate: " + message)
 	}
 }
 

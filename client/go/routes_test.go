@@ -33,7 +33,14 @@ func TestOwnersMatchTheSharedVectors(t *testing.T) {
 	// One copy serves for all services, so each update must replace the previous one.
 	table := &routing.Table{}
 	for _, service := range vectors.Services {
-		table = table.ApplyRing(&pb.GetRingResponse{Members: service.Members})
+		update := &pb.WatchRoutingResponse{Snapshot: true, Plan: &pb.RoutingPlan{}}
+		for _, member := range service.Members {
+			update.Put = append(update.Put, &pb.RoutingTarget{
+				Id: member.InstanceId, Endpoint: member.Endpoint, HashKey: member.HashKey,
+				Rings: []*pb.RingPoints{{Points: member.Points}},
+			})
+		}
+		table = table.Apply(update)
 		table = table.ApplyShards(&pb.WatchShardsResponse{ShardCount: service.ShardCount, Routes: service.Routes})
 		for index, entry := range vectors.Keys {
 			want := service.Owners[index]

@@ -87,6 +87,18 @@ func TestLeadTellsAFailedJobFromALostLeadership(t *testing.T) {
 	f.equal(len(f.children("/election")), 0)
 }
 
+func TestLeadReturnsTheErrorOfACancelledJob(t *testing.T) {
+	f := setUp(t)
+	unsaved := errors.New("the state was not saved")
+	ctx, cancel := context.WithCancel(f.ctx)
+	err := f.client.Lead(ctx, "/election", nil, func(context.Context, *quorate.Lock) error {
+		cancel()
+		return unsaved
+	})
+	f.is(err, unsaved)
+	f.is(err, context.Canceled)
+}
+
 func TestDrainWaitsForTheShards(t *testing.T) {
 	f := setUp(t)
 	shards := &ledger{f: f}
@@ -171,7 +183,7 @@ func (s stuckStream) SendMsg(message any) error {
 	return s.ClientStream.SendMsg(frame)
 }
 
-func TestReadsWorkWhileNothingCanBeWritten(t *testing.T) {
+func TestReadWaitsForAWriteWhoseOutcomeIsOpen(t *testing.T) {
 	f := setUp(t)
 	stuck, stick := context.WithCancel(f.ctx)
 	defer stick()
@@ -187,9 +199,8 @@ func TestReadsWorkWhileNothingCanBeWritten(t *testing.T) {
 	})
 	config := quorate.Config{Endpoints: []string{setting("TEST_MEMBERS")}, DialOptions: []grpc.DialOption{intercept}}
 	writer := f.connect(config)
-	go writer.Set(f.ctx, "/"+f.name, nil, 0)
-	receive(f, stuck.Done())
-	for _, client := range []*quorate.Client{writer, f.connect(config)} {
-		f.equal(must(client.Get(f.ctx, "/"+f.name)).Stat.Version, int32(0))
-	}
+	f.is(errorOf(writer.Set(stuck, "/"+f.name, nil, 0)), quorate.ErrOutcomeUnknown)
+	ctx, cancel := context.WithTimeout(f.ctx, 4*time.Second)
+	defer cancel()
+	f.is(errorOf(writer.Get(ctx, "/"+f.name)), context.DeadlineExceeded)
 }

@@ -2,6 +2,8 @@ package quorate
 
 import (
 	"context"
+	"errors"
+	"net/http"
 	"path"
 	"strconv"
 	"sync/atomic"
@@ -9,6 +11,9 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
+	"quorate.invalid/quorate/internal/async"
+	"quorate.invalid/quorate/internal/failure"
+	"quorate.invalid/quorate/internal/session"
 	pb "quorate.invalid/quorate/quoratepb"
 )
 
@@ -50,7 +55,7 @@ func ShardOf(key string, count int) int { return int(xxhash.Sum64String(key) % u
 // Any other error that the handler returns causes no repetition.
 func (r *Registration) ShardFor(ctx context.Context, key string) (*Shard, error) {
 	if r.shards.count == 0 {
-		return nil, badArguments("the instance was registered without WithShards")
+		return nil, failure.BadArguments("the instance was registered without WithShards")
 	}
 	number := ShardOf(key, r.shards.count)
 	shard := r.shards.latest[number].Load()
@@ -60,18 +65,30 @@ func (r *Registration) ShardFor(ctx context.Context, key string) (*Shard, error)
 	return nil, newShardRejection(ctx, number)
 }
 
+// ShardForHTTP is like [Registration.ShardFor] for an HTTP handler. If it returns false, it has written the response,
+// after which callers that use one of Quorate's libraries send the request again.
+func (r *Registration) ShardForHTTP(w http.ResponseWriter, key string) (*Shard, bool) {
+	shard, err := r.ShardFor(context.Background(), key)
+	if errors.Is(err, ErrBadArguments) {
+		http.Error(w, err.Error(), http.StatusInternalServerError)
+	} else if err != nil {
+		w.Header().Set(shardTrailer, strconv.Itoa(ShardOf(key, r.shards.count)))
+		http.Error(w, "this instance does not hold the key's shard", http.StatusMisdirectedRequest)
+	}
+	return shard, err == nil
+}
+
 // Shard is one grant of one shard. A lost shard stays lost; the instance may get it again as a new Shard.
 type Shard struct {
-	set         *shardSet
-	lease       *lease
-	validity    *validity
+	set          *shardSet
+	instancePath string
+	// claim is the number of the claim that has got the grant.
+	claim       int
 	grant       *pb.ShardGrant
 	isConfirmed atomic.Bool
 
 	// held is a child of the validity's context, and serving is a child of held.
-	held    *heldContext
-	serving context.Context
-	revoke  context.CancelFunc
+	held, serving *session.HeldContext
 	// returned is closed once the application's function has returned, and released once a successor may start.
 	returned, released chan struct{}
 }
@@ -84,32 +101,29 @@ func (s *Shard) Token() uint64 { return s.grant.Token }
 
 // Guard makes a transaction fail with [ErrGuardFailed] unless the shard is still held.
 func (s *Shard) Guard() Op {
-	// The lease's node is SERVICE/instances/ID.
-	lock := path.Join(s.lease.wire.Path, "../../shards", strconv.Itoa(s.Number()))
+	// The instance's node is SERVICE/instances/ID.
+	lock := path.Join(s.instancePath, "../../shards", strconv.Itoa(s.Number()))
 	return GuardLock(lock, s.Token()).withoutChroot()
 }
 
 // Confirm reports that the shard is ready for requests. The instance gets further shards only as it confirms them.
 func (s *Shard) Confirm() {
 	if !s.isConfirmed.Swap(true) {
-		s.set.notify()
+		s.set.changed.Notify()
 	}
 }
 
 // Revoked returns a channel that is closed when the shard must move, or is lost. [Shard.Valid] tells which.
-func (s *Shard) Revoked() <-chan struct{} {
-	s.validity.remaining() // notices a lapse whose timer is late
-	return s.serving.Done()
-}
+func (s *Shard) Revoked() <-chan struct{} { return s.serving.Done() }
 
 // Context returns a context that ends when the shard is lost or released. A revoked shard is still held.
 func (s *Shard) Context() context.Context { return s.held }
 
 // Valid reports whether the shard is held. It reads the clock, so it is correct even directly after a pause.
-func (s *Shard) Valid() bool { return s.held.remaining() > 0 }
+func (s *Shard) Valid() bool { return s.held.Remaining() > 0 }
 
 // serve runs the application's function, after its call for the previous grant has returned.
-func (s *Shard) serve(previous *Shard) {
+func (s *Shard) serve(period *session.Validity, previous *Shard) {
 	defer close(s.returned)
 	if previous != nil {
 		<-previous.returned
@@ -118,23 +132,25 @@ func (s *Shard) serve(previous *Shard) {
 		s.set.serveGuarded(s)
 	}
 	hasGivenUp := s.serving.Err() == nil
-	s.held.end(ErrClosed)
+	s.held.End(ErrClosed)
 	if hasGivenUp {
-		sleep(s.validity.ctx, reloadDelay)
+		select {
+		case <-period.Done():
+		case <-time.After(reloadDelay):
+		}
 	}
 }
 
-// release runs once the shard is revoked or has ended. A function that hangs costs only its own shard: if the release
-// were overdue, the cluster would stop renewing the whole lease.
+// release runs once the shard is revoked or has ended. A function that hangs costs only its own shard.
 func (s *Shard) release() {
-	sleep(s.held, s.set.revocationTimeout)
-	s.held.end(ErrLost)
+	async.Sleep(s.held, s.set.revocationTimeout)
+	s.held.End(ErrLost)
 	select {
 	case <-s.returned:
-	case <-time.After(s.lease.stopMargin()):
+	case <-time.After(s.set.ttl() / 10):
 	}
 	close(s.released)
-	s.set.notify()
+	s.set.changed.Notify()
 }
 
-func (s *Shard) isReleased() bool { return isDone(s.released) }
+func (s *Shard) isReleased() bool { return async.IsDone(s.released) }

@@ -2,91 +2,73 @@ package quorate
 
 import (
 	"context"
-	"errors"
+	"log/slog"
+	"math"
 	"runtime/debug"
 	"sync/atomic"
 	"time"
 
+	"quorate.invalid/quorate/internal/async"
+	"quorate.invalid/quorate/internal/failure"
+	"quorate.invalid/quorate/internal/session"
 	pb "quorate.invalid/quorate/quoratepb"
+	"quorate.invalid/quorate/quoratepb/sessionpb"
 )
 
 const shardsMax = 1 << 16
 
-var errInterrupted = errors.New("a shard was confirmed or released")
-
-// shardSet turns the grants that renewals list into shards, and reports their progress in the next renewal.
+// shardSet turns the grants that notices list into shards, and reports their progress.
 type shardSet struct {
 	count             int
 	serve             func(*Shard)
 	placement         pb.ShardPlacement
 	revocationTimeout time.Duration
+	ttl               func() time.Duration
+	logger            *slog.Logger
 
-	// latest has the last grant of each shard, even after its release, so that no response can revive its token.
-	latest  []atomic.Pointer[Shard]
-	changed wakeup
-	// listed has the grants of the last response. Only the registration's task uses it.
+	// latest has the last grant of each shard, even after its release, so that no notice can revive its token.
+	latest []atomic.Pointer[Shard]
+	// changed asks for another report.
+	changed async.Wakeup
+	// Only the registration's task uses the rest. listed has the grants of the last notice.
 	listed []*pb.ShardGrant
+	// claims counts the claims that are over.
+	claims int
 }
 
-func newShardSet(options []RegisterOption) (*shardSet, error) {
-	set := &shardSet{revocationTimeout: 10 * time.Second, changed: newWakeup()}
+func newShardSet(options []RegisterOption, ttl func() time.Duration, logger *slog.Logger) (*shardSet, error) {
+	set := &shardSet{revocationTimeout: 10 * time.Second, ttl: ttl, logger: logger, changed: async.NewWakeup()}
 	for _, option := range options {
 		option(set)
 	}
 	if len(options) > 0 && (set.serve == nil || set.count < 1 || set.count > shardsMax) {
-		return nil, badArguments("shards need WithShards, with a function and a count from 1 to %d", shardsMax)
+		return nil, failure.BadArguments("shards need WithShards, with a function and a count from 1 to %d", shardsMax)
 	}
 	if set.revocationTimeout <= 0 {
-		return nil, badArguments("the revocation timeout must be positive")
+		return nil, failure.BadArguments("the revocation timeout must be positive")
 	}
 	set.latest = make([]atomic.Pointer[Shard], set.count)
 	return set, nil
 }
-
-func (set *shardSet) notify() { set.changed.notify() }
 
 // serveGuarded calls the application's function. A shard whose data makes it panic would otherwise end one instance
 // after another.
 func (set *shardSet) serveGuarded(shard *Shard) {
 	defer func() {
 		if cause := recover(); cause != nil {
-			shard.lease.client.faults.logger.Error("quorate: a shard's function has panicked",
+			set.logger.Error("quorate: a shard's function has panicked",
 				"shard", shard.Number(), "cause", cause, "stack", string(debug.Stack()))
 		}
 	}()
 	set.serve(shard)
 }
 
-// renew renews the lease. It interrupts the wait when there is progress to report, because a successor is waiting.
-func (set *shardSet) renew(ctx context.Context, lease *lease) (*pb.RenewResponse, time.Time, error) {
-	newRequest := func() *pb.RenewRequest { return set.report(lease) }
-	waiting, interrupt := context.WithCancelCause(ctx)
-	listened := make(chan struct{})
-	go func() {
-		defer close(listened)
-		select {
-		case <-set.changed:
-			interrupt(errInterrupted)
-		case <-waiting.Done():
-		}
-	}()
-	held, deadline, err := lease.renew(waiting, newRequest)
-	// The goroutine must end before the next report is made, or it could swallow a later notification.
-	interrupt(nil)
-	<-listened
-	if errors.Is(err, errInterrupted) {
-		// This call neither waits nor is interrupted, so that steady progress cannot starve the renewal.
-		return lease.renew(ctx, newRequest)
-	}
-	return held, deadline, err
-}
-
-func (set *shardSet) report(lease *lease) *pb.RenewRequest {
-	request := &pb.RenewRequest{
-		ShardCount: uint32(set.count),
-		Placement:  set.placement,
-		// The client enforces the timeout itself, and may need a failover to report the release.
-		RevocationTimeoutMs: toMillis(set.revocationTimeout + lease.ttl()),
+// report returns the fields of a claim that concern shards.
+func (set *shardSet) report() *sessionpb.InstanceClaim {
+	// The client enforces the timeout itself, and may need a failover to report the release.
+	timeoutMs := min((set.revocationTimeout + set.ttl()).Milliseconds(), math.MaxUint32)
+	request := &sessionpb.InstanceClaim{
+		ShardCount: uint32(set.count), Placement: set.placement, RevocationTimeoutMs: uint32(timeoutMs),
 	}
 	for _, grant := range set.listed {
 		shard := set.latest[grant.Shard].Load()
@@ -99,46 +81,54 @@ func (set *shardSet) report(lease *lease) *pb.RenewRequest {
 	return request
 }
 
-// update starts, revokes and ends shards to match a response.
-func (set *shardSet) update(lease *lease, period *validity, held *pb.RenewResponse) {
-	tokens := make(map[uint32]uint64, len(held.Shards))
-	for _, grant := range held.Shards {
+// update starts, revokes and ends shards to match a notice.
+func (set *shardSet) update(period *session.Validity, notice *sessionpb.Notice) {
+	// The shards are lost already, and each new grant would be lost at once.
+	if period.Remaining() == 0 {
+		return
+	}
+	tokens := make(map[uint32]uint64, len(notice.Shards))
+	for _, grant := range notice.Shards {
 		tokens[grant.Shard] = grant.Token
 	}
 	for _, grant := range set.listed {
 		if shard := set.latest[grant.Shard].Load(); tokens[grant.Shard] != shard.Token() {
-			shard.held.end(ErrLost)
+			shard.held.End(ErrLost)
 		}
 	}
-	set.listed = held.Shards
-	for _, grant := range held.Shards {
-		shard := set.latest[grant.Shard].Load()
-		if shard == nil || shard.lease != lease || shard.Token() < grant.Token {
-			set.start(lease, period, grant)
-		} else if grant.Revoked {
-			shard.revoke()
+	set.listed = notice.Shards
+	for _, grant := range notice.Shards {
+		switch shard := set.latest[grant.Shard].Load(); {
+		// A cluster that was set up again counts its tokens from the start.
+		case shard == nil || shard.claim != set.claims || shard.Token() < grant.Token:
+			set.start(period, notice, grant)
+		case grant.Revoked:
+			shard.serving.End(nil)
 		}
 	}
 }
 
-func (set *shardSet) start(lease *lease, period *validity, grant *pb.ShardGrant) {
+func (set *shardSet) start(period *session.Validity, notice *sessionpb.Notice, grant *pb.ShardGrant) {
 	shard := &Shard{
-		set: set, lease: lease, validity: period, grant: grant,
-		returned: make(chan struct{}), released: make(chan struct{}),
+		set: set, instancePath: notice.Path, claim: set.claims, grant: grant,
+		held: period.NewHeldContext(), returned: make(chan struct{}), released: make(chan struct{}),
 	}
-	shard.held = period.newHeldContext()
-	shard.serving, shard.revoke = context.WithCancel(shard.held.Context)
+	shard.serving = shard.held.Child()
 	if grant.Revoked {
-		shard.revoke()
+		shard.serving.End(nil)
 	}
-	context.AfterFunc(shard.serving, shard.release)
-	go shard.serve(set.latest[grant.Shard].Swap(shard))
+	context.AfterFunc(shard.serving.Context, shard.release)
+	go shard.serve(period, set.latest[grant.Shard].Swap(shard))
 }
 
-// awaitReleases waits until the application has stopped the shards of a lease whose validity has ended.
-func (set *shardSet) awaitReleases() {
+// stopAll ends the shards of a claim that is over, and waits until the application has stopped them.
+func (set *shardSet) stopAll(cause error) {
+	for _, grant := range set.listed {
+		set.latest[grant.Shard].Load().held.End(cause)
+	}
 	for _, grant := range set.listed {
 		<-set.latest[grant.Shard].Load().released
 	}
 	set.listed = nil
+	set.claims++
 }

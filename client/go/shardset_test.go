@@ -1,23 +1,15 @@
 package quorate
 
 import (
+	"log/slog"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"quorate.invalid/quorate/internal/session"
 	pb "quorate.invalid/quorate/quoratepb"
+	"quorate.invalid/quorate/quoratepb/sessionpb"
 )
-
-func TestLateResponseRevivesNoValidity(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		period := newValidity(t.Context(), time.Now().Add(time.Second))
-		period.timer.Stop() // as after a pause, when the timer has not run yet
-		time.Sleep(time.Second)
-		if period.extend(time.Now().Add(time.Hour)) || period.ctx.Err() == nil {
-			t.Fatal("the period continues after its deadline")
-		}
-	})
-}
 
 func TestEachTokenIsServedOnceAndAfterThePreviousOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -27,14 +19,13 @@ func TestEachTokenIsServedOnceAndAfterThePreviousOne(t *testing.T) {
 			served <- shard
 			<-shard.Revoked()
 			<-finish
-		})})
-		own := &lease{wire: &pb.Lease{TtlMs: 10_000}}
-		period := newValidity(t.Context(), time.Now().Add(time.Hour))
+		})}, func() time.Duration { return 10 * time.Second }, slog.Default())
+		period := session.NewValidity(t.Context(), time.Now().Add(time.Hour))
 		respond := func(wantServed, wantReleased int, grants ...*pb.ShardGrant) {
 			t.Helper()
-			set.update(own, period, &pb.RenewResponse{Shards: grants})
+			set.update(period, &sessionpb.Notice{Shards: grants})
 			synctest.Wait()
-			if released := set.report(own).Released; len(served) != wantServed || len(released) != wantReleased {
+			if released := set.report().Released; len(served) != wantServed || len(released) != wantReleased {
 				t.Fatalf("%d grants were served, and %d are released", len(served), len(released))
 			}
 		}

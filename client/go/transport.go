@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"sync/atomic"
 
+	"quorate.invalid/quorate/internal/failure"
 	"quorate.invalid/quorate/internal/routing"
 	pb "quorate.invalid/quorate/quoratepb"
 )
@@ -67,7 +68,7 @@ func (t *Transport) RoundTrip(request *http.Request) (*http.Response, error) {
 	body := &requestBody{request: request}
 	defer body.release()
 	if redirect := request.Response; redirect != nil && redirect.Request.URL.Host != request.URL.Host {
-		return nil, badArguments("the transport of %s cannot follow a redirect to another host", t.caller.name.host())
+		return nil, failure.BadArguments("the transport of %s cannot follow a redirect to another host", t.caller.name.host())
 	}
 	ctx, cancel := context.WithCancelCause(request.Context())
 	call := &serviceCall{cancel: cancel}
@@ -136,7 +137,7 @@ func (t *Transport) pick(ctx context.Context, call *serviceCall) (routing.Attemp
 			case errors.Is(err, ErrLimited):
 				return picked, fmt.Errorf("quorate: %w", t.caller.explain(err))
 			case !errors.Is(err, routing.ErrWait):
-				return picked, kindError(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, t.caller.explain(err).Error())
+				return picked, failure.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, t.caller.explain(err).Error())
 			}
 		} else if refusal := t.refusal.Load(); refusal != nil {
 			return routing.Attempt{}, *refusal

@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"quorate.invalid/quorate/internal/async"
 	"quorate.invalid/quorate/internal/routing"
 )
 
@@ -94,7 +95,7 @@ func (c *httpConnection) send(request *http.Request, picked routing.Attempt) (*h
 	request.Host = cmp.Or(request.Host, request.URL.Host)
 	request.URL = new(*request.URL)
 	request.URL.Host = c.backend.Address.Endpoint
-	if c.caller.usesTLS(c.backend.Address) {
+	if c.backend.Address.UsesTLS {
 		request.URL.Scheme = "https"
 	}
 	response, err := c.pool.RoundTrip(request)
@@ -180,12 +181,12 @@ func (c *httpConnection) reporting(dial instanceDialer) func(context.Context, st
 func (c *httpConnection) failsAllRequests(err error) bool {
 	failure, isNetwork := errors.AsType[*net.OpError](err)
 	isUnreachable := isNetwork && failure.Op == "dial" || errors.Is(err, context.DeadlineExceeded)
-	return isUnreachable || c.caller.usesTLS(c.backend.Address)
+	return isUnreachable || c.backend.Address.UsesTLS
 }
 
 // probe returns the instance to the traffic once it accepts a connection.
 func (c *httpConnection) probe(dial instanceDialer) {
-	for delay := instanceRedialDelayMin; sleep(c.open, delay); delay = min(2*delay, instanceRedialDelayMax) {
+	for delay := instanceRedialDelayMin; async.Sleep(c.open, delay); delay = min(2*delay, instanceRedialDelayMax) {
 		conn, err := dial(c.open)
 		if err == nil {
 			conn.Close()

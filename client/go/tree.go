@@ -6,6 +6,7 @@ import (
 	"path"
 	"slices"
 
+	"quorate.invalid/quorate/internal/failure"
 	pb "quorate.invalid/quorate/quoratepb"
 	"quorate.invalid/quorate/quoratepb/sessionpb"
 )
@@ -99,7 +100,7 @@ func (c *Client) createWithParents(
 			return results[len(missing)], nil
 		}
 		// Another client may have created an ancestor meanwhile.
-		isRace := errors.Is(err, ErrNodeExists) && int(fromStatus(err).Detail.GetOperation()) < len(missing)
+		isRace := errors.Is(err, ErrNodeExists) && int(failure.From(err).Detail.GetOperation()) < len(missing)
 		if !isRace && !errors.Is(err, ErrNoNode) {
 			return Result{}, err
 		}
@@ -128,7 +129,7 @@ func (c *Client) missingNodes(ctx context.Context, top, node string) ([]string, 
 
 func checkPath(node string) error {
 	if !path.IsAbs(node) || path.Clean(node) != node {
-		return badArguments("path %q must be absolute, without empty or relative parts", node)
+		return failure.BadArguments("path %q must be absolute, without empty or relative parts", node)
 	}
 	return nil
 }

@@ -3,6 +3,7 @@ package quorate
 import (
 	"context"
 
+	"quorate.invalid/quorate/internal/failure"
 	pb "quorate.invalid/quorate/quoratepb"
 	"quorate.invalid/quorate/quoratepb/sessionpb"
 )
@@ -26,7 +27,7 @@ func (c *Client) Txn(ctx context.Context, ops ...Op) ([]Result, error) {
 	var operations []*pb.MultiOperation
 	for index, op := range ops {
 		if op.encode == nil {
-			return nil, badArguments("operation %d is empty", index)
+			return nil, failure.BadArguments("operation %d is empty", index)
 		}
 		operation := op.encode(c.root)
 		if err := rejectEphemeral(operation.GetCreate()); err != nil {

@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"quorate.invalid/quorate/internal/failure"
 	"quorate.invalid/quorate/internal/session"
 	pb "quorate.invalid/quorate/quoratepb"
 )
@@ -36,9 +37,9 @@ type Event struct {
 	Stat *Stat
 	// Data is the node's data.
 	Data []byte
-	// DataOmitted means that the data was too large for the member's event. For NodeCreated and DataChanged, the client
-	// has then read Data from the node, so it may be newer than Stat. It is nil if the node was deleted or made
-	// unreadable meanwhile.
+	// DataOmitted means that the data was too large for the cluster's change log. For NodeCreated and DataChanged, Data
+	// was then read from the node, so it may be newer than Stat. It is nil if the node was deleted or made unreadable
+	// meanwhile.
 	DataOmitted bool
 	// Zxid identifies the write. The events of one transaction share it.
 	Zxid uint64
@@ -62,7 +63,7 @@ func (c *Client) watch(ctx context.Context, path string, afterZxid uint64, kind 
 	return func(yield func(Event, error) bool) {
 		ctx, cancel := c.whileOpen(ctx)
 		defer cancel()
-		events := &feed{client: c, serverPath: c.root.toServer(path), kind: kind, withValue: true, phase: requesting}
+		events := &feed{client: c, serverPath: c.root.toServer(path), kind: kind, withValue: true, phase: failure.Requesting}
 		defer events.close()
 		if afterZxid != 0 {
 			events.position = session.After(afterZxid)
@@ -111,7 +112,7 @@ func (c *Client) deliver(ctx context.Context, events *feed, yield func(Event, er
 }
 
 func lacksValue(event *pb.WatchEvent) bool {
-	return event.Value.GetNotKept() && (event.Kind == NodeCreated || event.Kind == DataChanged)
+	return event.Value.GetSupersededAt() != 0
 }
 
 // readOmitted reads the nodes of the first events that lack their values, and returns them by the server's paths. A

@@ -1035,8 +1035,10 @@ type EventValue struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The data. Absent means null, unless `not_kept` is set.
 	Data []byte `protobuf:"bytes,1,opt,name=data,proto3,oneof" json:"data,omitempty"`
-	// The data was too large to retain with the event. Read the node to get it.
-	NotKept       bool `protobuf:"varint,2,opt,name=not_kept,json=notKept,proto3" json:"not_kept,omitempty"`
+	// The data was too large to retain with the event. Read the node to get it, unless `whole_values` has added it.
+	NotKept bool `protobuf:"varint,2,opt,name=not_kept,json=notKept,proto3" json:"not_kept,omitempty"`
+	// Set if `whole_values` could not add the data: by this zxid, the node had changed again or become unreadable.
+	SupersededAt  uint64 `protobuf:"varint,3,opt,name=superseded_at,json=supersededAt,proto3" json:"superseded_at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1083,6 +1085,13 @@ func (x *EventValue) GetNotKept() bool {
 		return x.NotKept
 	}
 	return false
+}
+
+func (x *EventValue) GetSupersededAt() uint64 {
+	if x != nil {
+		return x.SupersededAt
+	}
+	return 0
 }
 
 // A watch event. A caller gets one event for each change, however many of its watches match.
@@ -1381,11 +1390,12 @@ const file_quorate_v1_common_proto_rawDesc = "" +
 	"\tRequestId\x12 \n" +
 	"\fissued_at_ms\x18\x01 \x01(\x03R\n" +
 	"issuedAtMs\x12\x14\n" +
-	"\x05nonce\x18\x02 \x01(\fR\x05nonce\"I\n" +
+	"\x05nonce\x18\x02 \x01(\fR\x05nonce\"n\n" +
 	"\n" +
 	"EventValue\x12\x17\n" +
 	"\x04data\x18\x01 \x01(\fH\x00R\x04data\x88\x01\x01\x12\x19\n" +
-	"\bnot_kept\x18\x02 \x01(\bR\anotKeptB\a\n" +
+	"\bnot_kept\x18\x02 \x01(\bR\anotKept\x12#\n" +
+	"\rsuperseded_at\x18\x03 \x01(\x04R\fsupersededAtB\a\n" +
 	"\x05_data\"\x8f\x02\n" +
 	"\n" +
 	"WatchEvent\x120\n" +

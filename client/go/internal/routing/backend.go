@@ -28,8 +28,7 @@ const (
 // Address says how to connect to an instance.
 type Address struct {
 	Endpoint, Protocol string
-	// UsesTLS means nothing if IsTLSUnknown, which is the case with members that lack Routing.Watch.
-	UsesTLS, IsTLSUnknown bool
+	UsesTLS            bool
 	// ServerName and Identity are those of the plan, if UsesTLS.
 	ServerName string
 	Identity   *pb.ServiceIdentity
@@ -37,7 +36,6 @@ type Address struct {
 
 func (t *Table) addressOf(target *Target) Address {
 	address := Address{Endpoint: target.Endpoint, Protocol: target.Protocol, UsesTLS: target.Tls}
-	address.IsTLSUnknown = t.isLegacy && t.decided == nil
 	if target.Tls {
 		address.ServerName = t.Plan.ServerName
 		address.Identity = t.Plan.Identity

@@ -8,8 +8,6 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
-
-	pb "quorate.invalid/quorate/quoratepb"
 )
 
 func TestIdleInstancesGetTheSharesOfTheirAlgorithm(t *testing.T) {
@@ -199,18 +197,6 @@ func TestUnknownSettingsAreNamedAndIgnored(t *testing.T) {
 	equal(t, len(UnknownSettings(nil)), 0)
 }
 
-func TestOlderMemberKeepsTheIdentityAndDrainingHolders(t *testing.T) {
-	b := newBench(t, oneTier+`identity {names: "web"}`, "tls: true")
-	ring := &pb.GetRingResponse{Members: []*pb.RingMember{{InstanceId: "b", Endpoint: "b:1", Points: 1}}}
-	holder := &pb.ShardRoute{InstanceId: "a", Endpoint: "a:1", Shards: []uint32{0}}
-	shards := &pb.WatchShardsResponse{ShardCount: 1, Routes: []*pb.ShardRoute{holder}}
-	b.Update(b.table.ApplyRing(ring).ApplyShards(shards).ApplyRing(ring))
-	b.hasShares(plain, 0, 100)
-	equal(t, b.run(keyed(1)), "a")
-	equal(t, b.connections, 2)
-	equal(t, b.backends["b"].Address.Identity.Names[0], "web")
-}
-
 func TestRestartEndsAnEjectionButAReconnectDoesNot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBench(t, oneTier, "", "")
@@ -225,11 +211,4 @@ func TestRestartEndsAnEjectionButAReconnectDoesNot(t *testing.T) {
 		b.backends["a"].Connected()
 		b.hasShares(plain, 50, 50)
 	})
-}
-
-func TestEmptyTableSaysNothingAboutTLS(t *testing.T) {
-	b := newBench(t, oneTier)
-	ring := &pb.GetRingResponse{Members: []*pb.RingMember{{InstanceId: "a", Endpoint: "a:1", Points: 1}}}
-	b.Update(b.table.ApplyRing(ring))
-	equal(t, b.backends["a"].Address.IsTLSUnknown, true)
 }

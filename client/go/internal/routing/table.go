@@ -27,9 +27,6 @@ type Table struct {
 	placements map[placementID]*lazyPlacement
 	// holders has an entry for each shard, with only an id and an endpoint. It is nil until it has been fetched.
 	holders []*Target
-	// isLegacy is set if the table was made from a ring. Then decided is the last table that was not, if any.
-	isLegacy bool
-	decided  *Table
 }
 
 // IsComplete reports whether the targets and the holders have both arrived. Without the holders, the keys of a sharded
@@ -101,11 +98,11 @@ func (t *Table) find(id string) (index int, isKnown bool) {
 	})
 }
 
-// callable returns the targets that may get calls, sorted by id unless they only hold shards.
+// callable returns the targets that may get calls, sorted by id.
 func (t *Table) callable() []*Target {
 	// An instance that gets no other calls may still hold shards.
 	if len(t.holders) > 0 {
-		return slices.Concat(t.targets, t.legacyHolders())
+		return t.targets
 	}
 	return slices.DeleteFunc(slices.Clone(t.targets), func(target *Target) bool {
 		return target.Group == 0 && len(target.Rings) == 0

@@ -18,7 +18,7 @@ type world struct {
 	random *rand.Rand
 	now    time.Time
 
-	machine Machine
+	machine *Machine
 	calls   []*Call
 	// The client follows all writes with one watch after another. seen is the zxid of its last event.
 	watch    *Watch
@@ -42,7 +42,7 @@ type world struct {
 
 func newWorld(t *testing.T, seed uint64) *world {
 	return &world{
-		T: t, random: rand.New(rand.NewPCG(seed, 0)), now: time.Unix(1, 0),
+		T: t, random: rand.New(rand.NewPCG(seed, 0)), now: time.Unix(1, 0), machine: NewMachine(),
 		applied: map[*Call]uint64{}, since: map[*Watch]uint64{},
 	}
 }
@@ -58,12 +58,8 @@ func (w *world) submit(call *Call) *Call {
 
 func (w *world) submitRandom() {
 	oneIn := func(n int) bool { return w.random.IntN(n) == 0 }
-	call := &Call{IsWrite: !oneIn(3), IsUrgent: oneIn(5), IsSentOnce: oneIn(8)}
-	call.IsBarrier = !call.IsWrite && oneIn(2)
-	if oneIn(4) {
-		call.Session = w.session
-	}
-	w.submit(call)
+	kinds := []Kind{Write, Write, Write, Write, Read, Barrier}
+	w.submit(&Call{Kind: kinds[w.random.IntN(len(kinds))], IsSentOnce: oneIn(8)})
 }
 
 func (w *world) abandonRandom() {
@@ -78,7 +74,7 @@ func (w *world) connect() {
 	if w.isConnected {
 		return
 	}
-	first := w.machine.Connect(10_000)
+	first := w.machine.Connect(timeout)
 	if first.Connect.Resume == nil {
 		w.session++
 		w.replies = nil
@@ -144,16 +140,13 @@ func (w *world) serve() {
 func (w *world) execute(request *sessionpb.Request) {
 	index, _ := strconv.Atoi(string(request.ProtoReflect().GetUnknown()))
 	call := w.calls[index]
-	if call.Session != 0 && call.Session != w.session {
-		w.Fatalf("call %d is sent in another session", index)
-	}
 	if call.Watch != nil {
 		w.watchID = call.Watch.ID
 		for zxid := w.since[call.Watch] + 1; zxid <= w.zxid(); zxid++ {
 			w.notify(zxid)
 		}
 	}
-	if !call.IsWrite {
+	if call.Kind != Write {
 		w.reply(&sessionpb.Reply{Xid: request.Xid, Zxid: w.zxid()})
 		return
 	}
@@ -178,11 +171,11 @@ func (w *world) notify(zxid uint64) {
 
 func (w *world) receive() {
 	count := w.random.IntN(len(w.downstream) + 1)
-	if failure := w.machine.Receive(&sessionpb.ServerFrame{Messages: w.downstream[:count]}, w.now); failure != nil {
+	if failure := w.machine.Receive(&sessionpb.ServerFrame{Messages: w.downstream[:count]}); failure != nil {
 		w.Fatal(failure)
 	}
 	w.downstream = w.downstream[count:]
-	if w.machine.ValidUntil().After(w.expiry) {
+	if w.machine.heartbeats.validUntil().After(w.expiry) {
 		w.Fatal("the client trusts the session beyond its expiry")
 	}
 }
@@ -191,7 +184,7 @@ func (w *world) consume() {
 	if w.watch == nil {
 		w.watch = NewWatch(uint64(len(w.since)) + 1)
 		w.since[w.watch] = w.position
-		w.submit(&Call{Watch: w.watch})
+		w.submit(&Call{Kind: Barrier, Watch: w.watch})
 	}
 	events, position, ended := w.watch.Take()
 	for _, event := range events {
@@ -219,24 +212,24 @@ func TestFaultsNeitherDoubleWritesNorLoseEvents(t *testing.T) {
 		t.Run(strconv.FormatUint(seed, 10), func(t *testing.T) {
 			w := newWorld(t, seed)
 			healthy := []func(){w.connect, w.send, w.serve, w.serve, w.receive, w.consume}
-			fault := func() { w.runRandomly(1, w.disconnect, w.abandonRandom, w.machine.InterruptReads, w.pass, w.pass) }
+			fault := func() { w.runRandomly(1, w.disconnect, w.abandonRandom, w.pass, w.pass) }
 			w.runRandomly(600, append(healthy, w.submitRandom, fault)...)
 			w.runRandomly(1500, healthy...)
 
-			if w.machine.Pending() != 0 || w.machine.bytesInFlight != 0 || w.seen != w.zxid() {
-				t.Fatalf("%d calls are left, and %d of %d events have arrived", w.machine.Pending(), w.seen, w.zxid())
+			if w.machine.Queued()+w.machine.InFlight() != 0 || w.machine.bytesInFlight != 0 || w.seen != w.zxid() {
+				t.Fatalf("%d calls are left, and %d of %d events have arrived", w.machine.InFlight(), w.seen, w.zxid())
 			}
 			for index, call := range w.calls {
 				outcomes[call.Err]++
 				isKnown := call.Err == nil || call.Err == ErrInterrupted
 				isLeft := call.Reply == nil && call.Err == nil
-				if isLeft || call.IsWrite && isKnown && call.Reply.GetZxid() != w.applied[call] {
+				if isLeft || call.Kind == Write && isKnown && call.Reply.GetZxid() != w.applied[call] {
 					t.Fatalf("call %d has the zxid %d, but got %v and %v", index, w.applied[call], call.Reply, call.Err)
 				}
 			}
 		})
 	}
-	if len(outcomes) != 4 {
+	if len(outcomes) != 3 {
 		t.Errorf("the runs do not reach every outcome: %v", outcomes)
 	}
 }
@@ -244,26 +237,29 @@ func TestFaultsNeitherDoubleWritesNorLoseEvents(t *testing.T) {
 func TestReleaseAndHeartbeatOvertakeAFullWindow(t *testing.T) {
 	w := newWorld(t, 0)
 	w.connect()
+	release := &claimEntry{}
+	w.machine.claims.submit(release)
+	w.send()
 	for range 3 * callsInFlightMax {
-		w.submit(&Call{IsWrite: true})
+		w.submit(&Call{Kind: Write})
 	}
 	if sent := len(w.machine.NextFrame(w.now).Requests); sent != callsInFlightMax {
 		t.Fatalf("the first frame has %d requests", sent)
 	}
-	release := w.submit(&Call{IsWrite: true, IsUrgent: true})
+	release.intent = sessionpb.Claim_INTENT_RELEASE
+	w.machine.claims.submit(release)
 	frame := w.machine.NextFrame(w.now.Add(timeout / 3))
 	if frame.Heartbeat == nil || len(frame.Requests) != 1 || release.place != nil {
 		t.Fatal("the second frame does not consist of the heartbeat and the release")
 	}
 }
 
-func TestHoldersAlwaysHaveMostOfTheTimeoutLeft(t *testing.T) {
+func TestHoldersAlwaysHaveSevenSecondsLeft(t *testing.T) {
 	w := newWorld(t, 0)
 	w.connect()
-	w.machine.SetHolders(true)
 	for range 100 {
 		w.now = w.now.Add(timeout / 100)
-		if left := w.machine.ValidUntil().Sub(w.now); left < timeout*8/10 {
+		if left := w.machine.heartbeats.validUntil().Sub(w.now); left <= 7*time.Second {
 			t.Fatalf("an outage of %v would cost the locks", left)
 		}
 		w.runRandomly(100, w.send, w.serve, w.receive)
@@ -274,7 +270,7 @@ func TestWriteAfterAPauseWaitsForTheNextSession(t *testing.T) {
 	w := newWorld(t, 0)
 	w.connect()
 	w.now = w.now.Add(2 * timeout)
-	write := w.submit(&Call{IsWrite: true})
+	write := w.submit(&Call{Kind: Write})
 	w.send()
 	w.disconnect()
 	w.runRandomly(200, w.connect, w.send, w.serve, w.receive)
@@ -295,12 +291,12 @@ func TestFullWatchEndsAtItsLastEvent(t *testing.T) {
 	}
 }
 
-func TestConcurrentLocksShareTheirCommits(t *testing.T) {
+func TestListingsDoNotKeepWritesFromSharingACommit(t *testing.T) {
 	w := newWorld(t, 0)
 	w.connect()
 	for range 100 {
-		w.submit(&Call{IsWrite: true})
-		w.submit(&Call{IsBarrier: true})
+		w.submit(&Call{Kind: Write})
+		w.submit(&Call{Kind: Barrier})
 		w.send()
 	}
 	if len(w.machine.writes) != 100 || len(w.machine.reads) != 1 {

@@ -1,7 +1,7 @@
-// Package testhook gives package quoratetest access to a client's leases, which are not part of the API.
+// Package testhook gives package quoratetest access to a client's session, which is not part of the API.
 package testhook
 
 import "context"
 
-// Expire ends all leases of a *quorate.Client in the cluster, and waits until the client has noticed that.
+// Expire ends the session of a *quorate.Client in the cluster, and waits until the client has noticed that.
 var Expire func(ctx context.Context, client any) error

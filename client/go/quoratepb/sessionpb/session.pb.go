@@ -1,7 +1,7 @@
 // A session: one stream for pipelined requests, replies, events and heartbeats.
 //
 // A client opens the stream, sends a `Connect` in its first frame and waits for `Connected` or
-// `Refused`. Then it sends requests without waiting for replies. docs/develop/grpc.md describes the steps.
+// `Refused`. Then it sends requests without waiting for replies. docs/reference/session-protocol.md has the rules.
 // The session guarantees:
 //
 // - Writes take effect in the order of their numbers, each exactly once. After losing its connection, the
@@ -37,6 +37,116 @@ const (
 	// Verify that runtime/protoimpl is sufficiently up-to-date.
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
+
+// What the client wants the member to do.
+type Claim_Intent int32
+
+const (
+	// Acquire it, and report its changes.
+	Claim_INTENT_HOLD Claim_Intent = 0
+	// Remove the instance, and end the claim once its shards are released. For other claims, like INTENT_RELEASE.
+	Claim_INTENT_LEAVE Claim_Intent = 1
+	// Delete the claim's nodes at once. The client has stopped relying on them.
+	Claim_INTENT_RELEASE Claim_Intent = 2
+)
+
+// Enum value maps for Claim_Intent.
+var (
+	Claim_Intent_name = map[int32]string{
+		0: "INTENT_HOLD",
+		1: "INTENT_LEAVE",
+		2: "INTENT_RELEASE",
+	}
+	Claim_Intent_value = map[string]int32{
+		"INTENT_HOLD":    0,
+		"INTENT_LEAVE":   1,
+		"INTENT_RELEASE": 2,
+	}
+)
+
+func (x Claim_Intent) Enum() *Claim_Intent {
+	p := new(Claim_Intent)
+	*p = x
+	return p
+}
+
+func (x Claim_Intent) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Claim_Intent) Descriptor() protoreflect.EnumDescriptor {
+	return file_quorate_v1_session_proto_enumTypes[0].Descriptor()
+}
+
+func (Claim_Intent) Type() protoreflect.EnumType {
+	return &file_quorate_v1_session_proto_enumTypes[0]
+}
+
+func (x Claim_Intent) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Claim_Intent.Descriptor instead.
+func (Claim_Intent) EnumDescriptor() ([]byte, []int) {
+	return file_quorate_v1_session_proto_rawDescGZIP(), []int{11, 0}
+}
+
+// How far a claim has come.
+type Notice_State int32
+
+const (
+	// The contender is in the lock's queue.
+	Notice_STATE_WAITING Notice_State = 0
+	// The session holds the lock, the node or the registration.
+	Notice_STATE_HELD Notice_State = 1
+	// The client has lacked a right for a session timeout. It must stop, and then release the claim.
+	Notice_STATE_REVOKED Notice_State = 2
+	// The claim has no node any more, and gets no further notice.
+	Notice_STATE_ENDED Notice_State = 3
+)
+
+// Enum value maps for Notice_State.
+var (
+	Notice_State_name = map[int32]string{
+		0: "STATE_WAITING",
+		1: "STATE_HELD",
+		2: "STATE_REVOKED",
+		3: "STATE_ENDED",
+	}
+	Notice_State_value = map[string]int32{
+		"STATE_WAITING": 0,
+		"STATE_HELD":    1,
+		"STATE_REVOKED": 2,
+		"STATE_ENDED":   3,
+	}
+)
+
+func (x Notice_State) Enum() *Notice_State {
+	p := new(Notice_State)
+	*p = x
+	return p
+}
+
+func (x Notice_State) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Notice_State) Descriptor() protoreflect.EnumDescriptor {
+	return file_quorate_v1_session_proto_enumTypes[1].Descriptor()
+}
+
+func (Notice_State) Type() protoreflect.EnumType {
+	return &file_quorate_v1_session_proto_enumTypes[1]
+}
+
+func (x Notice_State) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Notice_State.Descriptor instead.
+func (Notice_State) EnumDescriptor() ([]byte, []int) {
+	return file_quorate_v1_session_proto_rawDescGZIP(), []int{14, 0}
+}
 
 // A frame from a client. It batches all requests that were queued when it was sent.
 type ClientFrame struct {
@@ -125,7 +235,13 @@ type Connect struct {
 	// ERROR_KIND_MEMBER_BEHIND: try another member.
 	LastZxidSeen uint64 `protobuf:"varint,3,opt,name=last_zxid_seen,json=lastZxidSeen,proto3" json:"last_zxid_seen,omitempty"`
 	// Credentials, checked in this order. An invalid one fails with ERROR_KIND_AUTH_FAILED.
-	Credentials   []*quoratepb.Credential `protobuf:"bytes,4,rep,name=credentials,proto3" json:"credentials,omitempty"`
+	Credentials []*quoratepb.Credential `protobuf:"bytes,4,rep,name=credentials,proto3" json:"credentials,omitempty"`
+	// The session may make claims, and counts against its team's budget only while it has an ephemeral node. While the
+	// disks are full, its writes are rejected, and a new stream is read-only. Set it on all streams of the session or on
+	// none. Before cluster version 8, it is refused with ERROR_KIND_UNIMPLEMENTED.
+	WithClaims bool `protobuf:"varint,5,opt,name=with_claims,json=withClaims,proto3" json:"with_claims,omitempty"`
+	// The events of watches that set `with_value` carry values of any size.
+	WholeValues   bool `protobuf:"varint,6,opt,name=whole_values,json=wholeValues,proto3" json:"whole_values,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -186,6 +302,20 @@ func (x *Connect) GetCredentials() []*quoratepb.Credential {
 		return x.Credentials
 	}
 	return nil
+}
+
+func (x *Connect) GetWithClaims() bool {
+	if x != nil {
+		return x.WithClaims
+	}
+	return false
+}
+
+func (x *Connect) GetWholeValues() bool {
+	if x != nil {
+		return x.WholeValues
+	}
+	return false
 }
 
 // Names the session to resume.
@@ -278,6 +408,7 @@ type Request struct {
 	//	*Request_RemoveWatch
 	//	*Request_CheckWatch
 	//	*Request_Auth
+	//	*Request_Claim
 	Operation     isRequest_Operation `protobuf_oneof:"operation"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -530,6 +661,15 @@ func (x *Request) GetAuth() *quoratepb.Credential {
 	return nil
 }
 
+func (x *Request) GetClaim() *Claim {
+	if x != nil {
+		if x, ok := x.Operation.(*Request_Claim); ok {
+			return x.Claim
+		}
+	}
+	return nil
+}
+
 type isRequest_Operation interface {
 	isRequest_Operation()
 }
@@ -641,6 +781,11 @@ type Request_Auth struct {
 	Auth *quoratepb.Credential `protobuf:"bytes,60,opt,name=auth,proto3,oneof"`
 }
 
+type Request_Claim struct {
+	// Makes or changes the claim that `xid` names. The member responds with notices.
+	Claim *Claim `protobuf:"bytes,70,opt,name=claim,proto3,oneof"`
+}
+
 func (*Request_Create) isRequest_Operation() {}
 
 func (*Request_Delete) isRequest_Operation() {}
@@ -682,6 +827,8 @@ func (*Request_RemoveWatch) isRequest_Operation() {}
 func (*Request_CheckWatch) isRequest_Operation() {}
 
 func (*Request_Auth) isRequest_Operation() {}
+
+func (*Request_Claim) isRequest_Operation() {}
 
 // Ends the session.
 type CloseSession struct {
@@ -777,7 +924,9 @@ type ServerFrame struct {
 	//	*ServerFrame_Refused
 	Greeting isServerFrame_Greeting `protobuf_oneof:"greeting"`
 	// The messages, in the order in which they happened.
-	Messages      []*ServerMessage `protobuf:"bytes,3,rep,name=messages,proto3" json:"messages,omitempty"`
+	Messages []*ServerMessage `protobuf:"bytes,3,rep,name=messages,proto3" json:"messages,omitempty"`
+	// The claims whose state has changed.
+	Notices       []*Notice `protobuf:"bytes,4,rep,name=notices,proto3" json:"notices,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -844,6 +993,13 @@ func (x *ServerFrame) GetMessages() []*ServerMessage {
 	return nil
 }
 
+func (x *ServerFrame) GetNotices() []*Notice {
+	if x != nil {
+		return x.Notices
+	}
+	return nil
+}
+
 type isServerFrame_Greeting interface {
 	isServerFrame_Greeting()
 }
@@ -882,7 +1038,11 @@ type Connected struct {
 	// The member that serves the stream.
 	MemberId uint64 `protobuf:"varint,6,opt,name=member_id,json=memberId,proto3" json:"member_id,omitempty"`
 	// The last zxid that the member had applied.
-	Zxid          uint64 `protobuf:"varint,7,opt,name=zxid,proto3" json:"zxid,omitempty"`
+	Zxid uint64 `protobuf:"varint,7,opt,name=zxid,proto3" json:"zxid,omitempty"`
+	// The member has understood `connect.with_claims`.
+	WithClaims bool `protobuf:"varint,8,opt,name=with_claims,json=withClaims,proto3" json:"with_claims,omitempty"`
+	// If present, no session was attached, for this reason. The stream serves only reads, watches and heartbeats.
+	ReadOnly      *quoratepb.ErrorDetail `protobuf:"bytes,9,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -964,6 +1124,20 @@ func (x *Connected) GetZxid() uint64 {
 		return x.Zxid
 	}
 	return 0
+}
+
+func (x *Connected) GetWithClaims() bool {
+	if x != nil {
+		return x.WithClaims
+	}
+	return false
+}
+
+func (x *Connected) GetReadOnly() *quoratepb.ErrorDetail {
+	if x != nil {
+		return x.ReadOnly
+	}
+	return nil
 }
 
 // One message from the member to the client.
@@ -1271,27 +1445,462 @@ func (x *HeartbeatAnswer) GetDeliveredThrough() *quoratepb.Position {
 	return nil
 }
 
+// Asks the member to keep a lock, an ephemeral node or a registration for the session.
+type Claim struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Exactly one of these fields is set.
+	//
+	// Types that are valid to be assigned to Subject:
+	//
+	//	*Claim_Lock
+	//	*Claim_Node
+	//	*Claim_Instance
+	Subject isClaim_Subject `protobuf_oneof:"subject"`
+	// The intent, which can only move towards INTENT_RELEASE.
+	Intent Claim_Intent `protobuf:"varint,4,opt,name=intent,proto3,enum=quorate.v1.Claim_Intent" json:"intent,omitempty"`
+	// The claim was sent on an earlier stream of this session.
+	Resent bool `protobuf:"varint,5,opt,name=resent,proto3" json:"resent,omitempty"`
+	// The `path` of the claim's latest notice, if it has had one.
+	Path string `protobuf:"bytes,6,opt,name=path,proto3" json:"path,omitempty"`
+	// The `token` of the claim's latest notice, if it has had one.
+	Token         uint64 `protobuf:"varint,7,opt,name=token,proto3" json:"token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Claim) Reset() {
+	*x = Claim{}
+	mi := &file_quorate_v1_session_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Claim) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Claim) ProtoMessage() {}
+
+func (x *Claim) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_session_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Claim.ProtoReflect.Descriptor instead.
+func (*Claim) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_session_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *Claim) GetSubject() isClaim_Subject {
+	if x != nil {
+		return x.Subject
+	}
+	return nil
+}
+
+func (x *Claim) GetLock() *LockClaim {
+	if x != nil {
+		if x, ok := x.Subject.(*Claim_Lock); ok {
+			return x.Lock
+		}
+	}
+	return nil
+}
+
+func (x *Claim) GetNode() *quoratepb.Create {
+	if x != nil {
+		if x, ok := x.Subject.(*Claim_Node); ok {
+			return x.Node
+		}
+	}
+	return nil
+}
+
+func (x *Claim) GetInstance() *InstanceClaim {
+	if x != nil {
+		if x, ok := x.Subject.(*Claim_Instance); ok {
+			return x.Instance
+		}
+	}
+	return nil
+}
+
+func (x *Claim) GetIntent() Claim_Intent {
+	if x != nil {
+		return x.Intent
+	}
+	return Claim_INTENT_HOLD
+}
+
+func (x *Claim) GetResent() bool {
+	if x != nil {
+		return x.Resent
+	}
+	return false
+}
+
+func (x *Claim) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *Claim) GetToken() uint64 {
+	if x != nil {
+		return x.Token
+	}
+	return 0
+}
+
+type isClaim_Subject interface {
+	isClaim_Subject()
+}
+
+type Claim_Lock struct {
+	// A lock or a leadership.
+	Lock *LockClaim `protobuf:"bytes,1,opt,name=lock,proto3,oneof"`
+}
+
+type Claim_Node struct {
+	// A node, whose mode must be ephemeral.
+	Node *quoratepb.Create `protobuf:"bytes,2,opt,name=node,proto3,oneof"`
+}
+
+type Claim_Instance struct {
+	// An instance of a service, with its shards.
+	Instance *InstanceClaim `protobuf:"bytes,3,opt,name=instance,proto3,oneof"`
+}
+
+func (*Claim_Lock) isClaim_Subject() {}
+
+func (*Claim_Node) isClaim_Subject() {}
+
+func (*Claim_Instance) isClaim_Subject() {}
+
+// A place in the queue of a lock. One session can have several in the same queue.
+type LockClaim struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The lock's node. If it does not exist, it is created with its parents.
+	Path string `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	// The data of the contender's node, which other clients can see; absent means null.
+	Data []byte `protobuf:"bytes,2,opt,name=data,proto3,oneof" json:"data,omitempty"`
+	// End the claim with ERROR_KIND_NODE_EXISTS instead of waiting for another holder.
+	NoWait        bool `protobuf:"varint,3,opt,name=no_wait,json=noWait,proto3" json:"no_wait,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LockClaim) Reset() {
+	*x = LockClaim{}
+	mi := &file_quorate_v1_session_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LockClaim) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LockClaim) ProtoMessage() {}
+
+func (x *LockClaim) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_session_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LockClaim.ProtoReflect.Descriptor instead.
+func (*LockClaim) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_session_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *LockClaim) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *LockClaim) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
+func (x *LockClaim) GetNoWait() bool {
+	if x != nil {
+		return x.NoWait
+	}
+	return false
+}
+
+// A registration, as by Registry.Register with `resume`. The fields about shards are those of Shards.Renew.
+type InstanceClaim struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The namespace. Empty means `default`.
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The service name.
+	Service string `protobuf:"bytes,2,opt,name=service,proto3" json:"service,omitempty"`
+	// The instance, with a generation that identifies its process.
+	Instance *quoratepb.Instance `protobuf:"bytes,3,opt,name=instance,proto3" json:"instance,omitempty"`
+	// The `adjustments` of the latest notice in an earlier session.
+	Adjustments *quoratepb.Adjustments `protobuf:"bytes,4,opt,name=adjustments,proto3" json:"adjustments,omitempty"`
+	// The number of the service's shards, or 0 if the instance takes none.
+	ShardCount uint32 `protobuf:"varint,5,opt,name=shard_count,json=shardCount,proto3" json:"shard_count,omitempty"`
+	// The placement that the instance asks for.
+	Placement quoratepb.ShardPlacement `protobuf:"varint,6,opt,name=placement,proto3,enum=quorate.v1.ShardPlacement" json:"placement,omitempty"`
+	// All grants that the client can serve.
+	Confirmed []*quoratepb.ShardGrant `protobuf:"bytes,7,rep,name=confirmed,proto3" json:"confirmed,omitempty"`
+	// The grants that the client has stopped serving for good. Repeat each until a notice no longer lists it.
+	Released []*quoratepb.ShardGrant `protobuf:"bytes,8,rep,name=released,proto3" json:"released,omitempty"`
+	// How long the client may take to release a revoked shard; 0 means 10 s.
+	RevocationTimeoutMs uint32 `protobuf:"varint,9,opt,name=revocation_timeout_ms,json=revocationTimeoutMs,proto3" json:"revocation_timeout_ms,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
+}
+
+func (x *InstanceClaim) Reset() {
+	*x = InstanceClaim{}
+	mi := &file_quorate_v1_session_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InstanceClaim) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InstanceClaim) ProtoMessage() {}
+
+func (x *InstanceClaim) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_session_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InstanceClaim.ProtoReflect.Descriptor instead.
+func (*InstanceClaim) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_session_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *InstanceClaim) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *InstanceClaim) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *InstanceClaim) GetInstance() *quoratepb.Instance {
+	if x != nil {
+		return x.Instance
+	}
+	return nil
+}
+
+func (x *InstanceClaim) GetAdjustments() *quoratepb.Adjustments {
+	if x != nil {
+		return x.Adjustments
+	}
+	return nil
+}
+
+func (x *InstanceClaim) GetShardCount() uint32 {
+	if x != nil {
+		return x.ShardCount
+	}
+	return 0
+}
+
+func (x *InstanceClaim) GetPlacement() quoratepb.ShardPlacement {
+	if x != nil {
+		return x.Placement
+	}
+	return quoratepb.ShardPlacement(0)
+}
+
+func (x *InstanceClaim) GetConfirmed() []*quoratepb.ShardGrant {
+	if x != nil {
+		return x.Confirmed
+	}
+	return nil
+}
+
+func (x *InstanceClaim) GetReleased() []*quoratepb.ShardGrant {
+	if x != nil {
+		return x.Released
+	}
+	return nil
+}
+
+func (x *InstanceClaim) GetRevocationTimeoutMs() uint32 {
+	if x != nil {
+		return x.RevocationTimeoutMs
+	}
+	return 0
+}
+
+// The whole state of a claim. The member may skip states that have already passed.
+type Notice struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The `xid` of the claim.
+	Xid uint64 `protobuf:"varint,1,opt,name=xid,proto3" json:"xid,omitempty"`
+	// The state.
+	State Notice_State `protobuf:"varint,2,opt,name=state,proto3,enum=quorate.v1.Notice_State" json:"state,omitempty"`
+	// The claim's node: the contender, the ephemeral node or the instance. Empty if none was created.
+	Path string `protobuf:"bytes,3,opt,name=path,proto3" json:"path,omitempty"`
+	// The zxid that created this node, which is a lock's fencing token.
+	Token uint64 `protobuf:"varint,4,opt,name=token,proto3" json:"token,omitempty"`
+	// With STATE_ENDED, the reason, unless the client has released the claim. Otherwise a warning, for logs.
+	Error *quoratepb.ErrorDetail `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
+	// The shards that the instance holds, in ascending order.
+	Shards []*quoratepb.ShardGrant `protobuf:"bytes,6,rep,name=shards,proto3" json:"shards,omitempty"`
+	// The instance's drain and weight.
+	Adjustments *quoratepb.Adjustments `protobuf:"bytes,7,opt,name=adjustments,proto3" json:"adjustments,omitempty"`
+	// The instance was removed. The claim ends once its shards are released.
+	Deregistered  bool `protobuf:"varint,8,opt,name=deregistered,proto3" json:"deregistered,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Notice) Reset() {
+	*x = Notice{}
+	mi := &file_quorate_v1_session_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Notice) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Notice) ProtoMessage() {}
+
+func (x *Notice) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_session_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Notice.ProtoReflect.Descriptor instead.
+func (*Notice) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_session_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *Notice) GetXid() uint64 {
+	if x != nil {
+		return x.Xid
+	}
+	return 0
+}
+
+func (x *Notice) GetState() Notice_State {
+	if x != nil {
+		return x.State
+	}
+	return Notice_STATE_WAITING
+}
+
+func (x *Notice) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *Notice) GetToken() uint64 {
+	if x != nil {
+		return x.Token
+	}
+	return 0
+}
+
+func (x *Notice) GetError() *quoratepb.ErrorDetail {
+	if x != nil {
+		return x.Error
+	}
+	return nil
+}
+
+func (x *Notice) GetShards() []*quoratepb.ShardGrant {
+	if x != nil {
+		return x.Shards
+	}
+	return nil
+}
+
+func (x *Notice) GetAdjustments() *quoratepb.Adjustments {
+	if x != nil {
+		return x.Adjustments
+	}
+	return nil
+}
+
+func (x *Notice) GetDeregistered() bool {
+	if x != nil {
+		return x.Deregistered
+	}
+	return false
+}
+
 var File_quorate_v1_session_proto protoreflect.FileDescriptor
 
 const file_quorate_v1_session_proto_rawDesc = "" +
 	"\n" +
 	"\x18quorate/v1/session.proto\x12\n" +
-	"quorate.v1\x1a\x17quorate/v1/common.proto\x1a\x1bquorate/v1/operations.proto\"\xc6\x01\n" +
+	"quorate.v1\x1a\x17quorate/v1/common.proto\x1a\x1bquorate/v1/operations.proto\x1a\x19quorate/v1/registry.proto\x1a\x17quorate/v1/shards.proto\"\xc6\x01\n" +
 	"\vClientFrame\x12-\n" +
 	"\aconnect\x18\x01 \x01(\v2\x13.quorate.v1.ConnectR\aconnect\x12/\n" +
 	"\brequests\x18\x02 \x03(\v2\x13.quorate.v1.RequestR\brequests\x123\n" +
 	"\theartbeat\x18\x03 \x01(\v2\x15.quorate.v1.HeartbeatR\theartbeat\x12\"\n" +
-	"\facknowledged\x18\x04 \x01(\x04R\facknowledged\"\xbb\x01\n" +
+	"\facknowledged\x18\x04 \x01(\x04R\facknowledged\"\xff\x01\n" +
 	"\aConnect\x121\n" +
 	"\x06resume\x18\x01 \x01(\v2\x19.quorate.v1.ResumeSessionR\x06resume\x12\x1d\n" +
 	"\n" +
 	"timeout_ms\x18\x02 \x01(\rR\ttimeoutMs\x12$\n" +
 	"\x0elast_zxid_seen\x18\x03 \x01(\x04R\flastZxidSeen\x128\n" +
-	"\vcredentials\x18\x04 \x03(\v2\x16.quorate.v1.CredentialR\vcredentials\"J\n" +
+	"\vcredentials\x18\x04 \x03(\v2\x16.quorate.v1.CredentialR\vcredentials\x12\x1f\n" +
+	"\vwith_claims\x18\x05 \x01(\bR\n" +
+	"withClaims\x12!\n" +
+	"\fwhole_values\x18\x06 \x01(\bR\vwholeValues\"J\n" +
 	"\rResumeSession\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\x04R\tsessionId\x12\x1a\n" +
-	"\bpassword\x18\x02 \x01(\fR\bpassword\"\xd7\t\n" +
+	"\bpassword\x18\x02 \x01(\fR\bpassword\"\x82\n" +
+	"\n" +
 	"\aRequest\x12\x10\n" +
 	"\x03xid\x18\x01 \x01(\x04R\x03xid\x12!\n" +
 	"\fwrite_number\x18\x02 \x01(\x04R\vwriteNumber\x129\n" +
@@ -1321,17 +1930,19 @@ const file_quorate_v1_session_proto_rawDesc = "" +
 	"\fremove_watch\x183 \x01(\v2\x17.quorate.v1.RemoveWatchH\x00R\vremoveWatch\x129\n" +
 	"\vcheck_watch\x184 \x01(\v2\x16.quorate.v1.CheckWatchH\x00R\n" +
 	"checkWatch\x12,\n" +
-	"\x04auth\x18< \x01(\v2\x16.quorate.v1.CredentialH\x00R\x04authB\v\n" +
+	"\x04auth\x18< \x01(\v2\x16.quorate.v1.CredentialH\x00R\x04auth\x12)\n" +
+	"\x05claim\x18F \x01(\v2\x11.quorate.v1.ClaimH\x00R\x05claimB\v\n" +
 	"\toperation\"\x0e\n" +
 	"\fCloseSession\"'\n" +
 	"\tHeartbeat\x12\x1a\n" +
-	"\bsequence\x18\x01 \x01(\x04R\bsequence\"\xbc\x01\n" +
+	"\bsequence\x18\x01 \x01(\x04R\bsequence\"\xea\x01\n" +
 	"\vServerFrame\x125\n" +
 	"\tconnected\x18\x01 \x01(\v2\x15.quorate.v1.ConnectedH\x00R\tconnected\x123\n" +
 	"\arefused\x18\x02 \x01(\v2\x17.quorate.v1.ErrorDetailH\x00R\arefused\x125\n" +
-	"\bmessages\x18\x03 \x03(\v2\x19.quorate.v1.ServerMessageR\bmessagesB\n" +
+	"\bmessages\x18\x03 \x03(\v2\x19.quorate.v1.ServerMessageR\bmessages\x12,\n" +
+	"\anotices\x18\x04 \x03(\v2\x12.quorate.v1.NoticeR\anoticesB\n" +
 	"\n" +
-	"\bgreeting\"\xda\x01\n" +
+	"\bgreeting\"\xb1\x02\n" +
 	"\tConnected\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\x04R\tsessionId\x12\x1a\n" +
@@ -1341,7 +1952,10 @@ const file_quorate_v1_session_proto_rawDesc = "" +
 	"\x05epoch\x18\x04 \x01(\x04R\x05epoch\x12,\n" +
 	"\x12last_applied_write\x18\x05 \x01(\x04R\x10lastAppliedWrite\x12\x1b\n" +
 	"\tmember_id\x18\x06 \x01(\x04R\bmemberId\x12\x12\n" +
-	"\x04zxid\x18\a \x01(\x04R\x04zxid\"\xb2\x01\n" +
+	"\x04zxid\x18\a \x01(\x04R\x04zxid\x12\x1f\n" +
+	"\vwith_claims\x18\b \x01(\bR\n" +
+	"withClaims\x124\n" +
+	"\tread_only\x18\t \x01(\v2\x17.quorate.v1.ErrorDetailR\breadOnly\"\xb2\x01\n" +
 	"\rServerMessage\x12)\n" +
 	"\x05reply\x18\x01 \x01(\v2\x11.quorate.v1.ReplyH\x00R\x05reply\x12.\n" +
 	"\x05event\x18\x02 \x01(\v2\x16.quorate.v1.WatchEventH\x00R\x05event\x12;\n" +
@@ -1358,7 +1972,51 @@ const file_quorate_v1_session_proto_rawDesc = "" +
 	"\x0fHeartbeatAnswer\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12\x12\n" +
 	"\x04zxid\x18\x02 \x01(\x04R\x04zxid\x12A\n" +
-	"\x11delivered_through\x18\x03 \x01(\v2\x14.quorate.v1.PositionR\x10deliveredThrough2G\n" +
+	"\x11delivered_through\x18\x03 \x01(\v2\x14.quorate.v1.PositionR\x10deliveredThrough\"\xd7\x02\n" +
+	"\x05Claim\x12+\n" +
+	"\x04lock\x18\x01 \x01(\v2\x15.quorate.v1.LockClaimH\x00R\x04lock\x12(\n" +
+	"\x04node\x18\x02 \x01(\v2\x12.quorate.v1.CreateH\x00R\x04node\x127\n" +
+	"\binstance\x18\x03 \x01(\v2\x19.quorate.v1.InstanceClaimH\x00R\binstance\x120\n" +
+	"\x06intent\x18\x04 \x01(\x0e2\x18.quorate.v1.Claim.IntentR\x06intent\x12\x16\n" +
+	"\x06resent\x18\x05 \x01(\bR\x06resent\x12\x12\n" +
+	"\x04path\x18\x06 \x01(\tR\x04path\x12\x14\n" +
+	"\x05token\x18\a \x01(\x04R\x05token\"?\n" +
+	"\x06Intent\x12\x0f\n" +
+	"\vINTENT_HOLD\x10\x00\x12\x10\n" +
+	"\fINTENT_LEAVE\x10\x01\x12\x12\n" +
+	"\x0eINTENT_RELEASE\x10\x02B\t\n" +
+	"\asubject\"Z\n" +
+	"\tLockClaim\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\tR\x04path\x12\x17\n" +
+	"\x04data\x18\x02 \x01(\fH\x00R\x04data\x88\x01\x01\x12\x17\n" +
+	"\ano_wait\x18\x03 \x01(\bR\x06noWaitB\a\n" +
+	"\x05_data\"\xad\x03\n" +
+	"\rInstanceClaim\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x18\n" +
+	"\aservice\x18\x02 \x01(\tR\aservice\x120\n" +
+	"\binstance\x18\x03 \x01(\v2\x14.quorate.v1.InstanceR\binstance\x129\n" +
+	"\vadjustments\x18\x04 \x01(\v2\x17.quorate.v1.AdjustmentsR\vadjustments\x12\x1f\n" +
+	"\vshard_count\x18\x05 \x01(\rR\n" +
+	"shardCount\x128\n" +
+	"\tplacement\x18\x06 \x01(\x0e2\x1a.quorate.v1.ShardPlacementR\tplacement\x124\n" +
+	"\tconfirmed\x18\a \x03(\v2\x16.quorate.v1.ShardGrantR\tconfirmed\x122\n" +
+	"\breleased\x18\b \x03(\v2\x16.quorate.v1.ShardGrantR\breleased\x122\n" +
+	"\x15revocation_timeout_ms\x18\t \x01(\rR\x13revocationTimeoutMs\"\x82\x03\n" +
+	"\x06Notice\x12\x10\n" +
+	"\x03xid\x18\x01 \x01(\x04R\x03xid\x12.\n" +
+	"\x05state\x18\x02 \x01(\x0e2\x18.quorate.v1.Notice.StateR\x05state\x12\x12\n" +
+	"\x04path\x18\x03 \x01(\tR\x04path\x12\x14\n" +
+	"\x05token\x18\x04 \x01(\x04R\x05token\x12-\n" +
+	"\x05error\x18\x05 \x01(\v2\x17.quorate.v1.ErrorDetailR\x05error\x12.\n" +
+	"\x06shards\x18\x06 \x03(\v2\x16.quorate.v1.ShardGrantR\x06shards\x129\n" +
+	"\vadjustments\x18\a \x01(\v2\x17.quorate.v1.AdjustmentsR\vadjustments\x12\"\n" +
+	"\fderegistered\x18\b \x01(\bR\fderegistered\"N\n" +
+	"\x05State\x12\x11\n" +
+	"\rSTATE_WAITING\x10\x00\x12\x0e\n" +
+	"\n" +
+	"STATE_HELD\x10\x01\x12\x11\n" +
+	"\rSTATE_REVOKED\x10\x02\x12\x0f\n" +
+	"\vSTATE_ENDED\x10\x032G\n" +
 	"\aSession\x12<\n" +
 	"\x04Open\x12\x17.quorate.v1.ClientFrame\x1a\x17.quorate.v1.ServerFrame(\x010\x01B\x14Z\x12quorate/v1/sessionb\x06proto3"
 
@@ -1374,91 +2032,118 @@ func file_quorate_v1_session_proto_rawDescGZIP() []byte {
 	return file_quorate_v1_session_proto_rawDescData
 }
 
-var file_quorate_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_quorate_v1_session_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_quorate_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_quorate_v1_session_proto_goTypes = []any{
-	(*ClientFrame)(nil),                // 0: quorate.v1.ClientFrame
-	(*Connect)(nil),                    // 1: quorate.v1.Connect
-	(*ResumeSession)(nil),              // 2: quorate.v1.ResumeSession
-	(*Request)(nil),                    // 3: quorate.v1.Request
-	(*CloseSession)(nil),               // 4: quorate.v1.CloseSession
-	(*Heartbeat)(nil),                  // 5: quorate.v1.Heartbeat
-	(*ServerFrame)(nil),                // 6: quorate.v1.ServerFrame
-	(*Connected)(nil),                  // 7: quorate.v1.Connected
-	(*ServerMessage)(nil),              // 8: quorate.v1.ServerMessage
-	(*Reply)(nil),                      // 9: quorate.v1.Reply
-	(*HeartbeatAnswer)(nil),            // 10: quorate.v1.HeartbeatAnswer
-	(*quoratepb.Credential)(nil),       // 11: quorate.v1.Credential
-	(*quoratepb.Consistency)(nil),      // 12: quorate.v1.Consistency
-	(*quoratepb.Create)(nil),           // 13: quorate.v1.Create
-	(*quoratepb.Delete)(nil),           // 14: quorate.v1.Delete
-	(*quoratepb.DeleteRecursive)(nil),  // 15: quorate.v1.DeleteRecursive
-	(*quoratepb.SetData)(nil),          // 16: quorate.v1.SetData
-	(*quoratepb.SetAcl)(nil),           // 17: quorate.v1.SetAcl
-	(*quoratepb.Multi)(nil),            // 18: quorate.v1.Multi
-	(*quoratepb.Get)(nil),              // 19: quorate.v1.Get
-	(*quoratepb.Exists)(nil),           // 20: quorate.v1.Exists
-	(*quoratepb.GetAcl)(nil),           // 21: quorate.v1.GetAcl
-	(*quoratepb.List)(nil),             // 22: quorate.v1.List
-	(*quoratepb.Ephemerals)(nil),       // 23: quorate.v1.Ephemerals
-	(*quoratepb.CountDescendants)(nil), // 24: quorate.v1.CountDescendants
-	(*quoratepb.MultiRead)(nil),        // 25: quorate.v1.MultiRead
-	(*quoratepb.WhoAmI)(nil),           // 26: quorate.v1.WhoAmI
-	(*quoratepb.Sync)(nil),             // 27: quorate.v1.Sync
-	(*quoratepb.ReadSessions)(nil),     // 28: quorate.v1.ReadSessions
-	(*quoratepb.AddWatch)(nil),         // 29: quorate.v1.AddWatch
-	(*quoratepb.RemoveWatch)(nil),      // 30: quorate.v1.RemoveWatch
-	(*quoratepb.CheckWatch)(nil),       // 31: quorate.v1.CheckWatch
-	(*quoratepb.ErrorDetail)(nil),      // 32: quorate.v1.ErrorDetail
-	(*quoratepb.WatchEvent)(nil),       // 33: quorate.v1.WatchEvent
-	(*quoratepb.WriteResult)(nil),      // 34: quorate.v1.WriteResult
-	(*quoratepb.ReadResult)(nil),       // 35: quorate.v1.ReadResult
-	(*quoratepb.Position)(nil),         // 36: quorate.v1.Position
+	(Claim_Intent)(0),                  // 0: quorate.v1.Claim.Intent
+	(Notice_State)(0),                  // 1: quorate.v1.Notice.State
+	(*ClientFrame)(nil),                // 2: quorate.v1.ClientFrame
+	(*Connect)(nil),                    // 3: quorate.v1.Connect
+	(*ResumeSession)(nil),              // 4: quorate.v1.ResumeSession
+	(*Request)(nil),                    // 5: quorate.v1.Request
+	(*CloseSession)(nil),               // 6: quorate.v1.CloseSession
+	(*Heartbeat)(nil),                  // 7: quorate.v1.Heartbeat
+	(*ServerFrame)(nil),                // 8: quorate.v1.ServerFrame
+	(*Connected)(nil),                  // 9: quorate.v1.Connected
+	(*ServerMessage)(nil),              // 10: quorate.v1.ServerMessage
+	(*Reply)(nil),                      // 11: quorate.v1.Reply
+	(*HeartbeatAnswer)(nil),            // 12: quorate.v1.HeartbeatAnswer
+	(*Claim)(nil),                      // 13: quorate.v1.Claim
+	(*LockClaim)(nil),                  // 14: quorate.v1.LockClaim
+	(*InstanceClaim)(nil),              // 15: quorate.v1.InstanceClaim
+	(*Notice)(nil),                     // 16: quorate.v1.Notice
+	(*quoratepb.Credential)(nil),       // 17: quorate.v1.Credential
+	(*quoratepb.Consistency)(nil),      // 18: quorate.v1.Consistency
+	(*quoratepb.Create)(nil),           // 19: quorate.v1.Create
+	(*quoratepb.Delete)(nil),           // 20: quorate.v1.Delete
+	(*quoratepb.DeleteRecursive)(nil),  // 21: quorate.v1.DeleteRecursive
+	(*quoratepb.SetData)(nil),          // 22: quorate.v1.SetData
+	(*quoratepb.SetAcl)(nil),           // 23: quorate.v1.SetAcl
+	(*quoratepb.Multi)(nil),            // 24: quorate.v1.Multi
+	(*quoratepb.Get)(nil),              // 25: quorate.v1.Get
+	(*quoratepb.Exists)(nil),           // 26: quorate.v1.Exists
+	(*quoratepb.GetAcl)(nil),           // 27: quorate.v1.GetAcl
+	(*quoratepb.List)(nil),             // 28: quorate.v1.List
+	(*quoratepb.Ephemerals)(nil),       // 29: quorate.v1.Ephemerals
+	(*quoratepb.CountDescendants)(nil), // 30: quorate.v1.CountDescendants
+	(*quoratepb.MultiRead)(nil),        // 31: quorate.v1.MultiRead
+	(*quoratepb.WhoAmI)(nil),           // 32: quorate.v1.WhoAmI
+	(*quoratepb.Sync)(nil),             // 33: quorate.v1.Sync
+	(*quoratepb.ReadSessions)(nil),     // 34: quorate.v1.ReadSessions
+	(*quoratepb.AddWatch)(nil),         // 35: quorate.v1.AddWatch
+	(*quoratepb.RemoveWatch)(nil),      // 36: quorate.v1.RemoveWatch
+	(*quoratepb.CheckWatch)(nil),       // 37: quorate.v1.CheckWatch
+	(*quoratepb.ErrorDetail)(nil),      // 38: quorate.v1.ErrorDetail
+	(*quoratepb.WatchEvent)(nil),       // 39: quorate.v1.WatchEvent
+	(*quoratepb.WriteResult)(nil),      // 40: quorate.v1.WriteResult
+	(*quoratepb.ReadResult)(nil),       // 41: quorate.v1.ReadResult
+	(*quoratepb.Position)(nil),         // 42: quorate.v1.Position
+	(*quoratepb.Instance)(nil),         // 43: quorate.v1.Instance
+	(*quoratepb.Adjustments)(nil),      // 44: quorate.v1.Adjustments
+	(quoratepb.ShardPlacement)(0),      // 45: quorate.v1.ShardPlacement
+	(*quoratepb.ShardGrant)(nil),       // 46: quorate.v1.ShardGrant
 }
 var file_quorate_v1_session_proto_depIdxs = []int32{
-	1,  // 0: quorate.v1.ClientFrame.connect:type_name -> quorate.v1.Connect
-	3,  // 1: quorate.v1.ClientFrame.requests:type_name -> quorate.v1.Request
-	5,  // 2: quorate.v1.ClientFrame.heartbeat:type_name -> quorate.v1.Heartbeat
-	2,  // 3: quorate.v1.Connect.resume:type_name -> quorate.v1.ResumeSession
-	11, // 4: quorate.v1.Connect.credentials:type_name -> quorate.v1.Credential
-	12, // 5: quorate.v1.Request.consistency:type_name -> quorate.v1.Consistency
-	13, // 6: quorate.v1.Request.create:type_name -> quorate.v1.Create
-	14, // 7: quorate.v1.Request.delete:type_name -> quorate.v1.Delete
-	15, // 8: quorate.v1.Request.delete_recursive:type_name -> quorate.v1.DeleteRecursive
-	16, // 9: quorate.v1.Request.set_data:type_name -> quorate.v1.SetData
-	17, // 10: quorate.v1.Request.set_acl:type_name -> quorate.v1.SetAcl
-	18, // 11: quorate.v1.Request.multi:type_name -> quorate.v1.Multi
-	4,  // 12: quorate.v1.Request.close_session:type_name -> quorate.v1.CloseSession
-	19, // 13: quorate.v1.Request.get:type_name -> quorate.v1.Get
-	20, // 14: quorate.v1.Request.exists:type_name -> quorate.v1.Exists
-	21, // 15: quorate.v1.Request.get_acl:type_name -> quorate.v1.GetAcl
-	22, // 16: quorate.v1.Request.list:type_name -> quorate.v1.List
-	23, // 17: quorate.v1.Request.ephemerals:type_name -> quorate.v1.Ephemerals
-	24, // 18: quorate.v1.Request.count_descendants:type_name -> quorate.v1.CountDescendants
-	25, // 19: quorate.v1.Request.multi_read:type_name -> quorate.v1.MultiRead
-	26, // 20: quorate.v1.Request.who_am_i:type_name -> quorate.v1.WhoAmI
-	27, // 21: quorate.v1.Request.sync:type_name -> quorate.v1.Sync
-	28, // 22: quorate.v1.Request.read_sessions:type_name -> quorate.v1.ReadSessions
-	29, // 23: quorate.v1.Request.add_watch:type_name -> quorate.v1.AddWatch
-	30, // 24: quorate.v1.Request.remove_watch:type_name -> quorate.v1.RemoveWatch
-	31, // 25: quorate.v1.Request.check_watch:type_name -> quorate.v1.CheckWatch
-	11, // 26: quorate.v1.Request.auth:type_name -> quorate.v1.Credential
-	7,  // 27: quorate.v1.ServerFrame.connected:type_name -> quorate.v1.Connected
-	32, // 28: quorate.v1.ServerFrame.refused:type_name -> quorate.v1.ErrorDetail
-	8,  // 29: quorate.v1.ServerFrame.messages:type_name -> quorate.v1.ServerMessage
-	9,  // 30: quorate.v1.ServerMessage.reply:type_name -> quorate.v1.Reply
-	33, // 31: quorate.v1.ServerMessage.event:type_name -> quorate.v1.WatchEvent
-	10, // 32: quorate.v1.ServerMessage.heartbeat:type_name -> quorate.v1.HeartbeatAnswer
-	34, // 33: quorate.v1.Reply.write:type_name -> quorate.v1.WriteResult
-	35, // 34: quorate.v1.Reply.read:type_name -> quorate.v1.ReadResult
-	32, // 35: quorate.v1.Reply.error:type_name -> quorate.v1.ErrorDetail
-	36, // 36: quorate.v1.HeartbeatAnswer.delivered_through:type_name -> quorate.v1.Position
-	0,  // 37: quorate.v1.Session.Open:input_type -> quorate.v1.ClientFrame
-	6,  // 38: quorate.v1.Session.Open:output_type -> quorate.v1.ServerFrame
-	38, // [38:39] is the sub-list for method output_type
-	37, // [37:38] is the sub-list for method input_type
-	37, // [37:37] is the sub-list for extension type_name
-	37, // [37:37] is the sub-list for extension extendee
-	0,  // [0:37] is the sub-list for field type_name
+	3,  // 0: quorate.v1.ClientFrame.connect:type_name -> quorate.v1.Connect
+	5,  // 1: quorate.v1.ClientFrame.requests:type_name -> quorate.v1.Request
+	7,  // 2: quorate.v1.ClientFrame.heartbeat:type_name -> quorate.v1.Heartbeat
+	4,  // 3: quorate.v1.Connect.resume:type_name -> quorate.v1.ResumeSession
+	17, // 4: quorate.v1.Connect.credentials:type_name -> quorate.v1.Credential
+	18, // 5: quorate.v1.Request.consistency:type_name -> quorate.v1.Consistency
+	19, // 6: quorate.v1.Request.create:type_name -> quorate.v1.Create
+	20, // 7: quorate.v1.Request.delete:type_name -> quorate.v1.Delete
+	21, // 8: quorate.v1.Request.delete_recursive:type_name -> quorate.v1.DeleteRecursive
+	22, // 9: quorate.v1.Request.set_data:type_name -> quorate.v1.SetData
+	23, // 10: quorate.v1.Request.set_acl:type_name -> quorate.v1.SetAcl
+	24, // 11: quorate.v1.Request.multi:type_name -> quorate.v1.Multi
+	6,  // 12: quorate.v1.Request.close_session:type_name -> quorate.v1.CloseSession
+	25, // 13: quorate.v1.Request.get:type_name -> quorate.v1.Get
+	26, // 14: quorate.v1.Request.exists:type_name -> quorate.v1.Exists
+	27, // 15: quorate.v1.Request.get_acl:type_name -> quorate.v1.GetAcl
+	28, // 16: quorate.v1.Request.list:type_name -> quorate.v1.List
+	29, // 17: quorate.v1.Request.ephemerals:type_name -> quorate.v1.Ephemerals
+	30, // 18: quorate.v1.Request.count_descendants:type_name -> quorate.v1.CountDescendants
+	31, // 19: quorate.v1.Request.multi_read:type_name -> quorate.v1.MultiRead
+	32, // 20: quorate.v1.Request.who_am_i:type_name -> quorate.v1.WhoAmI
+	33, // 21: quorate.v1.Request.sync:type_name -> quorate.v1.Sync
+	34, // 22: quorate.v1.Request.read_sessions:type_name -> quorate.v1.ReadSessions
+	35, // 23: quorate.v1.Request.add_watch:type_name -> quorate.v1.AddWatch
+	36, // 24: quorate.v1.Request.remove_watch:type_name -> quorate.v1.RemoveWatch
+	37, // 25: quorate.v1.Request.check_watch:type_name -> quorate.v1.CheckWatch
+	17, // 26: quorate.v1.Request.auth:type_name -> quorate.v1.Credential
+	13, // 27: quorate.v1.Request.claim:type_name -> quorate.v1.Claim
+	9,  // 28: quorate.v1.ServerFrame.connected:type_name -> quorate.v1.Connected
+	38, // 29: quorate.v1.ServerFrame.refused:type_name -> quorate.v1.ErrorDetail
+	10, // 30: quorate.v1.ServerFrame.messages:type_name -> quorate.v1.ServerMessage
+	16, // 31: quorate.v1.ServerFrame.notices:type_name -> quorate.v1.Notice
+	38, // 32: quorate.v1.Connected.read_only:type_name -> quorate.v1.ErrorDetail
+	11, // 33: quorate.v1.ServerMessage.reply:type_name -> quorate.v1.Reply
+	39, // 34: quorate.v1.ServerMessage.event:type_name -> quorate.v1.WatchEvent
+	12, // 35: quorate.v1.ServerMessage.heartbeat:type_name -> quorate.v1.HeartbeatAnswer
+	40, // 36: quorate.v1.Reply.write:type_name -> quorate.v1.WriteResult
+	41, // 37: quorate.v1.Reply.read:type_name -> quorate.v1.ReadResult
+	38, // 38: quorate.v1.Reply.error:type_name -> quorate.v1.ErrorDetail
+	42, // 39: quorate.v1.HeartbeatAnswer.delivered_through:type_name -> quorate.v1.Position
+	14, // 40: quorate.v1.Claim.lock:type_name -> quorate.v1.LockClaim
+	19, // 41: quorate.v1.Claim.node:type_name -> quorate.v1.Create
+	15, // 42: quorate.v1.Claim.instance:type_name -> quorate.v1.InstanceClaim
+	0,  // 43: quorate.v1.Claim.intent:type_name -> quorate.v1.Claim.Intent
+	43, // 44: quorate.v1.InstanceClaim.instance:type_name -> quorate.v1.Instance
+	44, // 45: quorate.v1.InstanceClaim.adjustments:type_name -> quorate.v1.Adjustments
+	45, // 46: quorate.v1.InstanceClaim.placement:type_name -> quorate.v1.ShardPlacement
+	46, // 47: quorate.v1.InstanceClaim.confirmed:type_name -> quorate.v1.ShardGrant
+	46, // 48: quorate.v1.InstanceClaim.released:type_name -> quorate.v1.ShardGrant
+	1,  // 49: quorate.v1.Notice.state:type_name -> quorate.v1.Notice.State
+	38, // 50: quorate.v1.Notice.error:type_name -> quorate.v1.ErrorDetail
+	46, // 51: quorate.v1.Notice.shards:type_name -> quorate.v1.ShardGrant
+	44, // 52: quorate.v1.Notice.adjustments:type_name -> quorate.v1.Adjustments
+	2,  // 53: quorate.v1.Session.Open:input_type -> quorate.v1.ClientFrame
+	8,  // 54: quorate.v1.Session.Open:output_type -> quorate.v1.ServerFrame
+	54, // [54:55] is the sub-list for method output_type
+	53, // [53:54] is the sub-list for method input_type
+	53, // [53:53] is the sub-list for extension type_name
+	53, // [53:53] is the sub-list for extension extendee
+	0,  // [0:53] is the sub-list for field type_name
 }
 
 func init() { file_quorate_v1_session_proto_init() }
@@ -1488,6 +2173,7 @@ func file_quorate_v1_session_proto_init() {
 		(*Request_RemoveWatch)(nil),
 		(*Request_CheckWatch)(nil),
 		(*Request_Auth)(nil),
+		(*Request_Claim)(nil),
 	}
 	file_quorate_v1_session_proto_msgTypes[6].OneofWrappers = []any{
 		(*ServerFrame_Connected)(nil),
@@ -1503,18 +2189,25 @@ func file_quorate_v1_session_proto_init() {
 		(*Reply_Read)(nil),
 		(*Reply_Error)(nil),
 	}
+	file_quorate_v1_session_proto_msgTypes[11].OneofWrappers = []any{
+		(*Claim_Lock)(nil),
+		(*Claim_Node)(nil),
+		(*Claim_Instance)(nil),
+	}
+	file_quorate_v1_session_proto_msgTypes[12].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quorate_v1_session_proto_rawDesc), len(file_quorate_v1_session_proto_rawDesc)),
-			NumEnums:      0,
-			NumMessages:   11,
+			NumEnums:      2,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
 		GoTypes:           file_quorate_v1_session_proto_goTypes,
 		DependencyIndexes: file_quorate_v1_session_proto_depIdxs,
+		EnumInfos:         file_quorate_v1_session_proto_enumTypes,
 		MessageInfos:      file_quorate_v1_session_proto_msgTypes,
 	}.Build()
 	File_quorate_v1_session_proto = out.File

@@ -1,7 +1,7 @@
 // A session: one stream for pipelined requests, replies, events and heartbeats.
 //
 // A client opens the stream, sends a `Connect` in its first frame and waits for `Connected` or
-// `Refused`. Then it sends requests without waiting for replies. docs/develop/grpc.md describes the steps.
+// `Refused`. Then it sends requests without waiting for replies. docs/reference/session-protocol.md has the rules.
 // The session guarantees:
 //
 // - Writes take effect in the order of their numbers, each exactly once. After losing its connection, the

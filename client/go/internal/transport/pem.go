@@ -1,4 +1,4 @@
-package quorate
+package transport
 
 import (
 	"crypto/tls"
@@ -14,9 +14,9 @@ var (
 	pemSection = regexp.MustCompile(`(?s)-----BEGIN ([^-]+)-----(.*?)-----END [^-]+-----`)
 )
 
-// readPEM returns a file's sections in the strict form that package pem needs. Like the command-line tool, it accepts
+// ReadPEM returns a file's sections in the strict form that package pem needs. Like the command-line tool, it accepts
 // indentation, a byte-order mark, UTF-16, and files that were joined without a line break.
-func readPEM(file string) ([]byte, error) {
+func ReadPEM(file string) ([]byte, error) {
 	content, err := os.ReadFile(file)
 	if err != nil {
 		return nil, err
@@ -31,13 +31,13 @@ func readPEM(file string) ([]byte, error) {
 	return strict, nil
 }
 
-// loadKeyPair reads a certificate, and its key in PKCS #8, PKCS #1 or SEC 1.
-func loadKeyPair(certFile, keyFile string) (tls.Certificate, error) {
-	certificate, err := readPEM(certFile)
+// LoadKeyPair reads a certificate, and its key in PKCS #8, PKCS #1 or SEC 1.
+func LoadKeyPair(certFile, keyFile string) (tls.Certificate, error) {
+	certificate, err := ReadPEM(certFile)
 	if err != nil {
 		return tls.Certificate{}, err
 	}
-	key, err := readPEM(keyFile)
+	key, err := ReadPEM(keyFile)
 	if err != nil {
 		return tls.Certificate{}, err
 	}

@@ -1,4 +1,4 @@
-package quorate
+package transport
 
 import (
 	"context"
@@ -9,10 +9,18 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/resolver"
+
+	"quorate.invalid/quorate/internal/async"
+	"quorate.invalid/quorate/internal/failure"
+	pb "quorate.invalid/quorate/quoratepb"
 )
 
 const (
-	messageBytesMax = 64 << 20
+	// MessageBytesMax is the largest request that any member accepts.
+	MessageBytesMax = 64 << 20
+	// The HTTP/2 windows are static, because gRPC tunes dynamic ones with a PING after each lone message. This one
+	// allows 40 MiB a second at a round trip of 200 ms.
+	streamWindowBytes = 8 << 20
 	// memberConnectTimeout covers a name lookup, the handshakes and the first health check.
 	memberConnectTimeout = time.Minute
 	// A host name can have one address for each member, so a new channel must not always start with the same one.
@@ -21,20 +29,19 @@ const (
 
 // memberDialer connects to the endpoints in turn. Only the connection's monitor uses it.
 type memberDialer struct {
-	config    Config
-	endpoints endpoints
+	config    Options
 	login     *login
-	faults    *faultLog
+	faults    *failure.Log
 	names     *cachingResolver
 	transport credentials.TransportCredentials
 	next      int
 }
 
-func newMemberDialer(config Config, endpoints endpoints, login *login, faults *faultLog) (*memberDialer, error) {
+func newMemberDialer(config Options, login *login, faults *failure.Log) (*memberDialer, error) {
 	d := &memberDialer{
-		config: config, endpoints: endpoints, login: login, faults: faults,
+		config: config, login: login, faults: faults,
 		names: &cachingResolver{Builder: resolver.Get("dns")},
-		next:  rand.N(len(endpoints.addresses)), // spreads clients over the members
+		next:  rand.N(len(config.Addresses)), // spreads clients over the members
 	}
 	// This checks the files and options. A channel connects only when it is used.
 	trial, err := d.dialNext()
@@ -46,21 +53,21 @@ func newMemberDialer(config Config, endpoints endpoints, login *login, faults *f
 
 // search passes each channel to install with the result of its first check, until one is healthy. It returns false if
 // ctx ends first. A slow attempt continues beside the next, because all may be slow, as with a slow name server.
-func (d *memberDialer) search(ctx context.Context, install func(*channel, error)) bool {
+func (d *memberDialer) search(ctx context.Context, install func(*Channel, error)) bool {
 	type checked struct {
-		*channel
+		*Channel
 		err error
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	results := make(chan checked)
-	var pending []*channel
+	var pending []*Channel
 	defer func() {
 		cancel()
 		for _, loser := range pending {
 			loser.Close()
 		}
 	}()
-	var delays backoff
+	var delays async.Backoff
 	due := time.After(0)
 	for {
 		select {
@@ -69,16 +76,16 @@ func (d *memberDialer) search(ctx context.Context, install func(*channel, error)
 		case <-due:
 			due = time.After(d.config.HealthTimeout)
 			if len(pending) > 0 {
-				d.faults.report("trying another connection", pending[len(pending)-1].endpoint+" has not responded")
+				d.faults.Report("trying another connection", pending[len(pending)-1].endpoint+" has not responded")
 			}
 			// The oldest attempts are the closest to success.
-			if last := len(pending) - 1; last > len(d.endpoints.addresses) {
+			if last := len(pending) - 1; last > len(d.config.Addresses) {
 				pending[last].Close()
 				pending = pending[:last]
 			}
 			next, err := d.dialNext()
 			if err != nil {
-				d.faults.report("skipping an endpoint", err)
+				d.faults.Report("skipping an endpoint", err)
 				continue
 			}
 			pending = append(pending, next)
@@ -89,26 +96,26 @@ func (d *memberDialer) search(ctx context.Context, install func(*channel, error)
 				}
 			}()
 		case result := <-results:
-			index := slices.Index(pending, result.channel)
+			index := slices.Index(pending, result.Channel)
 			if index < 0 || ctx.Err() != nil {
 				continue
 			}
 			pending = slices.Delete(pending, index, index+1)
 			// A team that has used up its connections may still renew and release.
-			if result.err == nil || fromStatus(result.err).isOverload() {
-				d.next = slices.Index(d.endpoints.addresses, result.endpoint) + 1
-				install(result.channel, nil)
+			if result.err == nil || failure.From(result.err).Kind == pb.ErrorKind_ERROR_KIND_OVERLOADED {
+				d.next = slices.Index(d.config.Addresses, result.endpoint) + 1
+				install(result.Channel, nil)
 				return true
 			}
-			install(result.channel, result.describe(result.err))
-			d.faults.report("cannot use "+result.endpoint, result.err)
-			due = time.After(delays.next())
+			install(result.Channel, result.describe(result.err))
+			d.faults.Report("cannot use "+result.endpoint, result.err)
+			due = time.After(delays.Next())
 		}
 	}
 }
 
-func (d *memberDialer) dialNext() (*channel, error) {
-	transport, err := loadTransport(d.config, d.endpoints.usesTLS)
+func (d *memberDialer) dialNext() (*Channel, error) {
+	transport, err := loadTransport(d.config)
 	switch {
 	case err == nil:
 		d.transport = transport
@@ -116,9 +123,9 @@ func (d *memberDialer) dialNext() (*channel, error) {
 		return nil, err
 	default:
 		// A certificate and its key cannot be renewed at the same moment.
-		d.faults.report("keeping the previous TLS files", err)
+		d.faults.Report("keeping the previous TLS files", err)
 	}
-	address := d.endpoints.addresses[d.next%len(d.endpoints.addresses)]
+	address := d.config.Addresses[d.next%len(d.config.Addresses)]
 	d.next++
 	options := []grpc.DialOption{
 		grpc.WithTransportCredentials(d.transport),
@@ -126,11 +133,13 @@ func (d *memberDialer) dialNext() (*channel, error) {
 		grpc.WithResolvers(d.names),
 		grpc.WithDisableServiceConfig(), // avoids a TXT lookup, which some DNS servers let time out
 		grpc.WithDefaultServiceConfig(shuffleAddresses),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(messageBytesMax)),
+		grpc.WithStaticStreamWindowSize(streamWindowBytes),
+		grpc.WithStaticConnWindowSize(2 * streamWindowBytes),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(MessageBytesMax)),
 	}
 	conn, err := grpc.NewClient("dns:///"+address, append(options, d.config.DialOptions...)...)
 	if err != nil {
-		return nil, badArguments("endpoint %q: %v", address, err)
+		return nil, failure.BadArguments("endpoint %q: %v", address, err)
 	}
-	return &channel{ClientConn: conn, endpoint: address}, nil
+	return &Channel{ClientConn: conn, endpoint: address}, nil
 }

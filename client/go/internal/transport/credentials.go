@@ -1,4 +1,4 @@
-package quorate
+package transport
 
 import (
 	"context"
@@ -13,6 +13,9 @@ import (
 
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
+
+	"quorate.invalid/quorate/internal/async"
+	"quorate.invalid/quorate/internal/failure"
 )
 
 const tokenReloadInterval = 500 * time.Millisecond
@@ -21,31 +24,31 @@ const tokenReloadInterval = 500 * time.Millisecond
 var tokenSyntax = regexp.MustCompile(`^(qt_[!-~]+|e[wy][\w-]+\.[\w-]+\.[\w-]*)$`)
 
 // loadTransport reads the TLS files, if there are any.
-func loadTransport(config Config, usesTLS bool) (credentials.TransportCredentials, error) {
-	if !usesTLS {
+func loadTransport(config Options) (credentials.TransportCredentials, error) {
+	if !config.UsesTLS {
 		return insecure.NewCredentials(), nil
 	}
 	if config.TLS != nil {
-		if config.hasTLSFiles() {
-			return nil, badArguments("set either TLS or the TLS files")
+		if config.CAFile != "" || config.CertFile != "" || config.KeyFile != "" {
+			return nil, failure.BadArguments("set either TLS or the TLS files")
 		}
 		return credentials.NewTLS(config.TLS), nil
 	}
 	settings := &tls.Config{}
 	if config.CAFile != "" {
-		pem, err := readPEM(config.CAFile)
+		pem, err := ReadPEM(config.CAFile)
 		if err != nil {
-			return nil, badArguments("CAFile: %v", err)
+			return nil, failure.BadArguments("CAFile: %v", err)
 		}
 		settings.RootCAs = x509.NewCertPool()
 		if !settings.RootCAs.AppendCertsFromPEM(pem) {
-			return nil, badArguments("CAFile: %s has no certificate", config.CAFile)
+			return nil, failure.BadArguments("CAFile: %s has no certificate", config.CAFile)
 		}
 	}
 	if config.CertFile != "" || config.KeyFile != "" {
-		certificate, err := loadKeyPair(config.CertFile, config.KeyFile)
+		certificate, err := LoadKeyPair(config.CertFile, config.KeyFile)
 		if err != nil {
-			return nil, badArguments("CertFile and KeyFile: %v", err)
+			return nil, failure.BadArguments("CertFile and KeyFile: %v", err)
 		}
 		settings.Certificates = []tls.Certificate{certificate}
 	}
@@ -61,12 +64,12 @@ type login struct {
 	readAt time.Time
 }
 
-func newLogin(config Config) (*login, error) {
+func newLogin(config Options) (*login, error) {
 	var err error
 	l := &login{}
 	switch {
 	case config.Token != "" && config.TokenFile != "":
-		err = badArguments("set either Token or TokenFile")
+		err = failure.BadArguments("set either Token or TokenFile")
 	case config.Token != "":
 		l.header, err = authorization(config.Token)
 	case config.TokenFile != "":
@@ -99,13 +102,27 @@ func (l *login) current() string {
 	return l.header
 }
 
+// WatchCredential returns a function that waits until the token file has another credential than it has now. That
+// function returns false if ctx ends first, or at once if there is no such file.
+func (c *Connection) WatchCredential() (awaitChange func(ctx context.Context) bool) {
+	known := c.login.current()
+	return func(ctx context.Context) bool {
+		for c.login.file != "" && async.Sleep(ctx, tokenReloadInterval) {
+			if c.login.current() != known {
+				return true
+			}
+		}
+		return false
+	}
+}
+
 // RequireTransportSecurity leaves that decision to the cluster's access policy.
 func (l *login) RequireTransportSecurity() bool { return false }
 
 func readAuthorization(file string) (string, error) {
 	content, err := os.ReadFile(file)
 	if err != nil {
-		return "", badArguments("TokenFile: %v", err)
+		return "", failure.BadArguments("TokenFile: %v", err)
 	}
 	return authorization(string(content))
 }
@@ -118,7 +135,7 @@ func authorization(credential string) (string, error) {
 	}
 	token := strings.TrimSpace(strings.TrimPrefix(credential, "token:"))
 	if !tokenSyntax.MatchString(token) {
-		return "", badArguments("the credential is not a token, a JWT or user:NAME:PASSWORD")
+		return "", failure.BadArguments("the credential is not a token, a JWT or user:NAME:PASSWORD")
 	}
 	return "Bearer " + token, nil
 }

@@ -1,4 +1,4 @@
-package quorate
+package transport
 
 import (
 	"context"
@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"google.golang.org/grpc/resolver"
+
+	"quorate.invalid/quorate/internal/async"
 )
 
 // lookupInterval is the least time between two lookups of an endpoint for the cache.
@@ -19,26 +21,26 @@ type cachingResolver struct {
 	// known maps an endpoint to its resolver.State.
 	known sync.Map
 	// requests wakes the goroutine of each endpoint. The map does not change once channels are in use.
-	requests map[string]wakeup
+	requests map[string]async.Wakeup
 }
 
 // start looks all endpoints up, and each again whenever it is dialled. A channel's own lookup cannot fill the cache,
 // because it ends with the channel, which outdated addresses can cause at once.
 func (r *cachingResolver) start(ctx context.Context, endpoints []string, tasks *sync.WaitGroup) {
-	r.requests = map[string]wakeup{}
+	r.requests = map[string]async.Wakeup{}
 	for _, endpoint := range endpoints {
 		host, port, _ := net.SplitHostPort(endpoint)
 		if net.ParseIP(host) != nil {
 			continue
 		}
-		requested := newWakeup()
+		requested := async.NewWakeup()
 		r.requests[endpoint] = requested
 		tasks.Go(func() {
 			for ctx.Err() == nil {
 				if addresses, err := net.DefaultResolver.LookupHost(ctx, host); err == nil {
 					r.known.Store(endpoint, stateOfAddresses(addresses, port))
 				}
-				sleep(ctx, lookupInterval)
+				async.Sleep(ctx, lookupInterval)
 				select {
 				case <-requested:
 				case <-ctx.Done():
@@ -51,7 +53,7 @@ func (r *cachingResolver) start(ctx context.Context, endpoints []string, tasks *
 func (r *cachingResolver) Build(
 	target resolver.Target, conn resolver.ClientConn, options resolver.BuildOptions,
 ) (resolver.Resolver, error) {
-	r.requests[target.Endpoint()].notify()
+	r.requests[target.Endpoint()].Notify()
 	if state, ok := r.known.Load(target.Endpoint()); ok {
 		_ = conn.UpdateState(state.(resolver.State)) // an error only asks for a lookup
 		conn = keepingAddresses{conn}

@@ -1,0 +1,64 @@
+// Package async has the signals and delays with which the library's goroutines wait.
+package async
+
+import (
+	"context"
+	"math/rand/v2"
+	"time"
+)
+
+// Wakeup wakes one goroutine. Notifications that it has not taken yet are merged.
+type Wakeup chan struct{}
+
+func NewWakeup() Wakeup { return make(Wakeup, 1) }
+
+func (w Wakeup) Notify() {
+	select {
+	case w <- struct{}{}:
+	default:
+	}
+}
+
+// Broadcast wakes all goroutines that wait for a change of some state. That state's mutex guards it.
+type Broadcast struct{ waiting chan struct{} }
+
+func (b *Broadcast) Next() <-chan struct{} {
+	if b.waiting == nil {
+		b.waiting = make(chan struct{})
+	}
+	return b.waiting
+}
+
+func (b *Broadcast) Notify() {
+	if b.waiting != nil {
+		close(b.waiting)
+		b.waiting = nil
+	}
+}
+
+func IsDone(done <-chan struct{}) bool {
+	select {
+	case <-done:
+		return true
+	default:
+		return false
+	}
+}
+
+// Backoff produces growing delays with jitter. They stay short, because a lease may be running out.
+type Backoff struct{ limit time.Duration }
+
+func (b *Backoff) Next() time.Duration {
+	b.limit = min(max(2*b.limit, 20*time.Millisecond), 500*time.Millisecond)
+	return b.limit/2 + rand.N(b.limit/2)
+}
+
+// Sleep returns false if ctx ends first.
+func Sleep(ctx context.Context, duration time.Duration) bool {
+	select {
+	case <-ctx.Done():
+		return false
+	case <-time.After(duration):
+		return true
+	}
+}

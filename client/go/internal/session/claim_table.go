@@ -1,0 +1,115 @@
+package session
+
+import (
+	"container/list"
+	"maps"
+	"slices"
+
+	pb "quorate.invalid/quorate/quoratepb"
+	"quorate.invalid/quorate/quoratepb/sessionpb"
+)
+
+// claimEntry is one claim, from its submission to its last notice.
+type claimEntry struct {
+	// subject is an encoded Claim with only that field.
+	subject []byte
+	intent  sessionpb.Claim_Intent
+	// notice is the latest, or nil. onChange is called after each, and when the session is valid again.
+	notice   *sessionpb.Notice
+	onChange func()
+
+	// xid is 0 until the claim is sent.
+	xid      uint64
+	isResent bool
+	// place is set while the claim waits to be sent.
+	place *list.Element
+}
+
+func (c *claimEntry) hasEnded() bool { return c.notice.GetState() == sessionpb.Notice_STATE_ENDED }
+
+// claimTable has the claims that have not ended. Each belongs to a handle or a waiting caller, or is being released.
+type claimTable struct {
+	sent map[uint64]*claimEntry
+	// unanswered has the xids of the claims for which this stream owes a notice.
+	unanswered map[uint64]bool
+	queue      list.List
+}
+
+// submit queues a claim that is new or has changed.
+func (t *claimTable) submit(claim *claimEntry) {
+	switch {
+	case claim.hasEnded():
+	case claim.xid == 0 && claim.intent != sessionpb.Claim_INTENT_HOLD:
+		t.end(claim, nil)
+	case claim.place == nil:
+		claim.place = t.queue.PushBack(claim)
+	}
+}
+
+// resend puts the claims of earlier streams before the new ones. Those with a known node come first, so that the member
+// gives their nodes to no other claim.
+func (t *claimTable) resend() {
+	newestFirst := slices.Backward(slices.Sorted(maps.Keys(t.sent)))
+	for _, hasNotice := range []bool{false, true} {
+		for _, xid := range newestFirst {
+			if claim := t.sent[xid]; (claim.notice != nil) == hasNotice {
+				t.dequeue(claim)
+				claim.isResent = true
+				claim.place = t.queue.PushFront(claim)
+			}
+		}
+	}
+}
+
+// take returns the requests for one frame.
+func (t *claimTable) take(nextXid func() uint64) (requests []*sessionpb.Request) {
+	for size := 0; t.queue.Len() > 0 && size < frameBytes; {
+		claim := t.queue.Front().Value.(*claimEntry)
+		t.dequeue(claim)
+		if claim.xid == 0 {
+			claim.xid = nextXid()
+			t.sent[claim.xid] = claim
+		}
+		if claim.notice == nil || claim.intent == sessionpb.Claim_INTENT_RELEASE {
+			t.unanswered[claim.xid] = true
+		}
+		wire := &sessionpb.Claim{
+			Intent: claim.intent, Resent: claim.isResent, Path: claim.notice.GetPath(), Token: claim.notice.GetToken(),
+		}
+		claim.isResent = false
+		// Protobuf appends these bytes to the message's other fields.
+		wire.ProtoReflect().SetUnknown(claim.subject)
+		size += len(claim.subject)
+		requests = append(requests, &sessionpb.Request{Xid: claim.xid, Operation: &sessionpb.Request_Claim{Claim: wire}})
+	}
+	return requests
+}
+
+func (t *claimTable) receive(claim *claimEntry, notice *sessionpb.Notice) {
+	claim.notice = notice
+	delete(t.unanswered, claim.xid)
+	if claim.hasEnded() {
+		t.dequeue(claim)
+		delete(t.sent, claim.xid)
+	}
+	claim.onChange()
+}
+
+// end ends a claim for which the member sends no last notice.
+func (t *claimTable) end(claim *claimEntry, reason *pb.ErrorDetail) {
+	t.receive(claim, &sessionpb.Notice{State: sessionpb.Notice_STATE_ENDED, Error: reason})
+}
+
+// expire ends the claims that were sent. The others wait for the next session.
+func (t *claimTable) expire() {
+	for _, claim := range t.sent {
+		t.end(claim, &pb.ErrorDetail{Kind: pb.ErrorKind_ERROR_KIND_SESSION_EXPIRED, Detail: "the session has ended"})
+	}
+}
+
+func (t *claimTable) dequeue(claim *claimEntry) {
+	if claim.place != nil {
+		t.queue.Remove(claim.place)
+		claim.place = nil
+	}
+}
