@@ -5,6 +5,7 @@ import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import com.google.protobuf.ByteString;
 import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
@@ -158,7 +159,7 @@ class HoldingTest extends ClusterFixture {
     var values = new LinkedBlockingQueue<EventValue>();
     client.watch("/", zxid, event -> values.add(event.getValue()));
     assertTrue(values.take().getNotKept());
-    assertEquals(6000, values.take().getData().size());
+    assertEquals(EventValue.newBuilder().setData(ByteString.copyFrom(new byte[6000])).build(), values.take());
   }
 
   @Test

@@ -138,7 +138,7 @@ public final class CacheFeed {
         return;
       }
       pending.nodes().put(path, Optional.of(new Node(path, event.getValue().getData(), event.getStat())));
-      if (event.getValue().getNotKept()) {
+      if (event.getValue().getSupersededAt() != 0) {
         superseded.put(path, event.getValue().getSupersededAt());
       }
     }

@@ -26,7 +26,12 @@ public abstract class NodeEvents extends WatchTable.Entry {
     NodeEvents events = new NodeEvents(nodes, subscription, path, kind, afterZxid) {
       @Override
       protected void onEvent(WatchEvent received) {
-        var event = received.toBuilder().clearWatchIds().setPath(nodes.chroot.toClient(received.getPath())).build();
+        var builder = received.toBuilder().clearWatchIds().setPath(nodes.chroot.toClient(received.getPath()));
+        // The member marks each large value. To a listener, the mark means that the value is missing.
+        if (received.getValue().hasData()) {
+          builder.getValueBuilder().clearNotKept();
+        }
+        WatchEvent event = builder.build();
         subscription.deliver(event.getValue().getData().size(), () -> to.accept(event));
         pauseIfFull();
       }
