@@ -11,14 +11,21 @@ import quorate.client.Quorate;
 import quorate.client.v1.Instance;
 import quorate.client.v1.WatchEvent;
 
-/** Uses each main feature once, as the team shop. Takes the endpoints, and the files of a CA, certificate and key. */
+/** Uses each main feature, as the team shop. Takes the endpoints, and for TLS a CA, a certificate and its key. */
 public final class Tour {
   public static void main(String[] arguments) throws IOException {
     var server = Grpc.newServerBuilderForPort(0, InsecureServerCredentials.create())
         .addService(new HealthStatusManager().getHealthService()).build().start();
     var instance = Instance.newBuilder().setId("cart-1").setAddress("127.0.0.1").putPorts("main", server.getPort());
-    var settings = Quorate.builder(arguments[0]).chroot("/apps/shop").namespace("shop")
-        .tls(Path.of(arguments[1]), Path.of(arguments[2]), Path.of(arguments[3]));
+    var settings = Quorate.builder(arguments[0]).chroot("/apps/shop").namespace("shop");
+    if (arguments.length > 1) {
+      settings.tls(Path.of(arguments[1]), Path.of(arguments[2]), Path.of(arguments[3]));
+    } else {
+      // `quorated dev` has no team yet, and so lacks the team's node.
+      try (var client = Quorate.builder(arguments[0]).connect()) {
+        client.ensurePath("/apps/shop");
+      }
+    }
 
     // Closing the client also closes the ephemeral node, the watch and the registration.
     try (var client = settings.connect()) {

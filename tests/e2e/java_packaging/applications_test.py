@@ -1,4 +1,4 @@
-"""The library works in applications as docs/develop/java-packaging.md builds them."""
+"""The library works in applications as docs/develop/java.md builds them."""
 
 import os
 import re
@@ -9,17 +9,21 @@ import threading
 import zipfile
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
 
+from support import builds
 from support.command_line import run
+from support.polling import eventually
+from support.ports import free_port
 from support.tools import ROOT, call
 
 HERE = Path(__file__).parent
 REPOSITORY = Path(os.environ.get("MAVEN_REPOSITORY", f"{os.environ['WORK']}/maven")).resolve()
 VERSION = re.search("<version>(.*?)<", (ROOT / "client/java/pom.xml").read_text())[1]
-OLDEST_GRPC = re.search(r"grpc-java ([\d.]+) or later", (ROOT / "docs/develop/java-packaging.md").read_text())[1]
+OLDEST_GRPC = re.search(r"grpc-java ([\d.]+) or later", (ROOT / "docs/develop/java.md").read_text())[1]
 JAVA = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
 
 pytestmark = [pytest.mark.cluster(1), pytest.mark.timeout(900)]
@@ -68,6 +72,7 @@ def test_the_repository_has_sources_and_javadoc():
             assert {f"quorate/client/{name}.{extension}" for name in ("Quorate", "v1/Instance")} <= {
                 *archive.namelist()
             }
+            assert archive.read("META-INF/LICENSE") == (ROOT / "client/java/LICENSE").read_bytes()
         assert jar.with_suffix(".jar.sha1").exists()
 
 
@@ -100,13 +105,49 @@ def test_the_example_and_the_manual_run_with_the_oldest_grpc_in_a_shaded_jar(clu
 
 
 @pytest.mark.parametrize("boot", ["3.5.16", "4.2.0"])
-def test_spring_boot_opens_and_closes_the_client(cluster, web, work, boot):
+def test_spring_boot_goes_through_a_rolling_deploy(cluster, web, stack, work, boot):
     project = shutil.copytree(HERE / "spring", work / "shop")
     pom = project / "pom.xml"
     pom.write_text(re.sub("<version>.*?<", f"<version>{boot}<", pom.read_text(), count=1))
-    for snippet in snippets("java-packaging.md"):
-        assert textwrap.indent(snippet, "  ") in (project / "src/main/java/shop/Shop.java").read_text()
+    [snippet] = [each for each in snippets("java.md") if each.startswith("@Bean")]
+    assert textwrap.indent(snippet, "  ") in (project / "src/main/java/shop/Shop.java").read_text()
     build(project, web)
-    output = run(*JAVA, "-jar", project / "target/shop-1.jar", f"--quorate.endpoints={cluster.endpoints[0]}")
-    assert "orders is SERVING" in output
-    cluster.cli.run("lock", "/locks/shop", "--wait=0s", "--", "true")
+
+    def launch(name, *command):
+        with (work / name).open("w") as output:
+            process = stack.enter_context(subprocess.Popen(command, stdout=output))
+        stack.callback(process.kill)
+        return process
+
+    def start(port):
+        flags = [f"--quorate.endpoints={cluster.endpoints[0]}", "--server.address=127.0.0.1", f"--server.port={port}"]
+        process = launch(f"{port}.log", *JAVA, "-jar", project / "target/shop-1.jar", *flags)
+        eventually(lambda: "orders is SERVING" in (work / f"{port}.log").read_text())
+        return process
+
+    def await_calls(port):
+        def count():
+            assert caller.poll() is None, "a call has failed"
+            return (work / "calls").read_text().count(f":{port}=200")
+
+        before = count()
+        eventually(lambda: count() > before + 20)
+
+    def stop(process, port):
+        process.terminate()
+        process.wait()
+        cluster.cli.run("lock", f"/locks/{port}", "--wait=0s", "--", "true")
+
+    ports = [free_port() for _ in range(3)]
+    old = start(ports[0])
+    caller = launch("calls", builds.java_program(HERE / "ShopCaller.java"), cluster.endpoints[0])
+    await_calls(ports[0])
+    for old_port, new_port in pairwise(ports):
+        new = start(new_port)
+        await_calls(new_port)
+        stop(old, old_port)
+        await_calls(new_port)
+        old = new
+    caller.kill()
+    stop(old, ports[-1])
+    assert set((work / "calls").read_text().split()) == {f"127.0.0.1:{port}=200" for port in ports}

@@ -65,6 +65,11 @@ def test_the_tour_runs_as_a_team_over_tls(classpath, secure_cluster, work):
     assert "QuorateException: AUTH_FAILED" in attempt(*tour(work, work / "foreign")).stderr
 
 
+def test_the_tour_runs_without_a_team_or_tls(classpath, stack):
+    cluster = stack.enter_context(Cluster(1))
+    assert run(*JAVA, "-cp", classpath, "Tour", cluster.endpoints[0]).splitlines()[-1] == "the owner is SERVING"
+
+
 def test_each_form_of_private_key_logs_in(classpath, secure_cluster, work):
     generators = {
         "pkcs1": "genrsa -traditional 2048",
@@ -93,7 +98,7 @@ def test_each_form_of_private_key_logs_in(classpath, secure_cluster, work):
 
 def test_the_snippets_run(classpath, stack, work):
     cluster = stack.enter_context(Cluster(1))
-    statements = "".join(block for block in blocks("java") if not block.startswith("class "))
+    statements = "".join(block for block in blocks("java") if not block.startswith(("class ", "@Bean")))
     statements = statements.replace("10.0.0.1:7400,10.0.0.2:7400,10.0.0.3:7400", cluster.endpoints[0])
     statements = statements.replace(".connect()", ".timeout(Duration.ofMinutes(2)).connect()")
     assert ":7400" not in statements

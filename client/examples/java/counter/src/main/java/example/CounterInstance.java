@@ -77,12 +77,7 @@ final class CounterInstance implements AutoCloseable {
     }
     timer.shutdown();
     leader.close();
-    try (var registration = registered.join()) {
-      registration.drain(DRAIN_WINDOW);
-      registration.drained().completeOnTimeout(null, DRAIN_WINDOW.toSeconds(), TimeUnit.SECONDS).join();
-    } catch (QuorateException error) {
-      LOG.log(Level.WARNING, "stopping without a drain: " + error.getMessage());
-    }
+    registered.join().drainAndClose(DRAIN_WINDOW);
     configuration.close();
     try {
       Thread.sleep(LINGER.toMillis());
