@@ -340,7 +340,7 @@ MEMBERS = [
 
 
 # Human-readable texts and runtime statistics. Only their type is recorded.
-VOLATILE = {"message", "hint", "next", "settings", "cluster_id", "rules_version", "term", "connections", "watches"}
+VOLATILE = {"idle_ms", "message", "hint", "next", "settings", "cluster_id", "rules_version", "term", "connections", "watches"}
 VOLATILE |= {"checkpoint_index", "data_bytes", "change_log_bytes", "bytes", "records"}
 VOLATILE |= {"disk_free_bytes", "disk_reserve_bytes", "open_files", "open_files_max", "clock_ahead_ms"}
 # These limits of a team are shares of the machine's memory, so both runs agree on them but another machine does not.
