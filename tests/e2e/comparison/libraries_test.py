@@ -1,5 +1,6 @@
 """Puts this tree's libraries into a copy of the last release, and runs that release's tests."""
 
+import re
 import shutil
 from pathlib import Path
 
@@ -11,15 +12,29 @@ from support.tools import ROOT
 
 pytestmark = pytest.mark.timeout(1800)
 
+# The Java tests of the public API borrow these helpers from the library, which has since moved them.
+JAVA_HELPERS = {
+    "Task.THREADS": "concurrent.Threads.BLOCKING",
+    "Waits.": "concurrent.Waits.",
+    "ResendingCall.": "routing.ResendingCall.",
+    "RouteFeed ": "routing.RouteFeed ",
+}
+
 
 def released_library(work, language):
     """Returns the library's directory in a new copy of the release, without the tests of private code."""
     copy = shutil.copytree(builds.released_sources(builds.release_commit(), ".", ":!jepsen-tests"), work / "release")
     for line in Path(__file__).with_name("internal-tests.txt").read_text().splitlines():
         if line.startswith(f"client/{language}/"):
-            file, reason = line.split(" # ")
-            omissions.record("skipped", file, reason)
-            (copy / file).unlink()
+            test, reason = line.split(" # ")
+            omissions.record("skipped", test, reason)
+            file, _, method = test.partition("::")
+            if method and language == "go":
+                (copy / file).write_text((copy / file).read_text().replace(f"func {method}(", "func _("))
+            elif method:
+                (copy / file).write_text(re.sub(rf"@Test(?=\s+void {method}\()", "", (copy / file).read_text()))
+            else:
+                (copy / file).unlink()
     return copy / "client" / language
 
 
@@ -40,6 +55,9 @@ def test_java_passes_the_last_releases_tests(work):
         shutil.rmtree(library / part)
         shutil.copytree(ROOT / "client/java" / part, library / part)
     shutil.copy(ROOT / "client/java/pom.xml", library)
+    for file in library.glob("src/test/**/*.java"):
+        for old, new in JAVA_HELPERS.items():
+            file.write_text(file.read_text().replace(old, f"quorate.client.internal.{new}"))
     runners.java(library)
 
 

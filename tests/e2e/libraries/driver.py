@@ -45,7 +45,7 @@ class Driver:
         token: Path | None = None,
         log: TextIO | None = None,
     ) -> None:
-        self.id = id or language
+        self.id = id or language.replace(".", "-")
         self.holdings: list[Holding] = []
         self.changes: list[tuple[str, int]] = []
         self.seen: list[str] = []

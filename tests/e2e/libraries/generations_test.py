@@ -1,10 +1,11 @@
-"""The libraries share locks and shards with those of release 0.7.0, which use no session.
+"""The libraries share locks and shards with those of release 0.7.0, which use no session, and of 0.8.0, which poll.
 
-A `released` driver is that release's program and library. A `rebuilt` one is the same program with this library.
+A driver that is named after a release has its program and its library. A `rebuilt` one is 0.8.0's program with this library.
 """
 
 import os
 import signal
+import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -13,12 +14,14 @@ from contextlib import contextmanager
 import pytest
 
 from support.cluster import Cluster
-from support.polling import eventually
+from support.polling import TIMEOUT, eventually
 
-from . import workload
+from . import programs, workload
 from .driver import LANGUAGES, SHARDS, TTL, CommandError, Driver, assert_exclusive
 
-DRIVERS = [f"{language}-{generation}" for language in LANGUAGES for generation in ("released", "rebuilt")]
+RELEASED = [f"{language}-{release}" for language in LANGUAGES for release in ("0.7.0", "0.8.0")]
+REBUILT = [f"{language}-rebuilt" for language in LANGUAGES]
+DRIVERS = RELEASED + REBUILT
 
 
 @pytest.fixture
@@ -78,17 +81,40 @@ def calling(drivers, holders):
 
 def test_a_rolling_upgrade_and_rollback_lose_no_write_lock_or_call(stack, released):
     cluster = stack.enter_context(Cluster(3, program=released / "quorated"))
-    drivers = [stack.enter_context(Driver(name, cluster.endpoints)) for name in DRIVERS]
+    drivers = [stack.enter_context(Driver(name, cluster.endpoints)) for name in RELEASED]
     workload.hold_and_wait(cluster, drivers)
     held = [driver.held() for driver in drivers]
     with workload.writing(drivers), calling(drivers, workload.settle(cluster, drivers)):
-        for program in os.environ["QUORATED"], released / "quorated":
+        for program in os.environ["QUORATED"], released / "quorated", os.environ["QUORATED"]:
             for index in range(3):
                 cluster.kill(index, signal.SIGTERM)
                 cluster.restart(index, program)
             # A lease that this release does not renew is lost by then.
             time.sleep(TTL + 2)
             assert [driver.held() for driver in drivers] == held
+        cluster.cli.run("cluster", "upgrade")
     for driver in drivers:
         driver("fenced", f"/locks/{driver}", f"/alive-{driver}", "still")
-    assert_exclusive(drivers)
+
+    successors = [stack.enter_context(Driver(name, cluster.endpoints)) for name in REBUILT]
+    for driver in successors:
+        driver("register", "orders", SHARDS)
+    for driver in drivers:
+        driver("leave", "orders")
+        workload.route(successors[0])
+    workload.settle(cluster, successors)
+    assert_exclusive(drivers + successors)
+
+
+@pytest.mark.parametrize("name", REBUILT)
+def test_the_library_names_the_remedy_until_the_cluster_version_is_raised(stack, released, name):
+    cluster = stack.enter_context(Cluster(1, program=released / "quorated"))
+    cluster.cli.run("cluster", "upgrade")
+    for _ in "the old member", "the new member":
+        command = [programs.driver(name), cluster.endpoints[0], name, "10000"]
+        ended = subprocess.run(command, input="", capture_output=True, text=True, timeout=TIMEOUT, check=False)
+        assert "quorate cluster upgrade" in ended.stderr, ended
+        cluster.kill(0, signal.SIGTERM)
+        cluster.restart(0, os.environ["QUORATED"])
+    cluster.cli.run("cluster", "upgrade")
+    stack.enter_context(Driver(name, cluster.endpoints))("ephemeral", "/here")

@@ -15,7 +15,7 @@ LIBRARY_PATHS = ("client/go", "client/java", "proto/proto")
 
 @cache
 def driver(name: str) -> Path:
-    """Returns a client's driver. generations_test.py explains the names that end in `-released` and `-rebuilt`."""
+    """Returns a client's driver. generations_test.py explains the names that end in a release or in `-rebuilt`."""
     match name.split("-"):
         case ["rust"]:
             return builds.rust_example("driver")
@@ -24,9 +24,10 @@ def driver(name: str) -> Path:
         case ["kazoo"]:
             return builds.python_program(HERE.parent / "recovery/kazoo_driver.py")
         case [language, generation]:
+            version = "0.8.0" if generation == "rebuilt" else generation
             sources = "compat-tests/libraries"
-            old = builds.released_sources(builds.release_commit("0.7.0"), *LIBRARY_PATHS, sources)
-            return build(language, old / sources, old if generation == "released" else libraries())
+            old = builds.released_sources(builds.release_commit(version), *LIBRARY_PATHS, sources)
+            return build(language, old / sources, libraries() if generation == "rebuilt" else old)
         case _:
             return build(name, HERE, libraries())
 

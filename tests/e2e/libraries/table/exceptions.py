@@ -14,16 +14,8 @@ NOT_APPLICABLE: list[Rule] = [
 
 # These cells run, and fail the table once they pass.
 EXPECTED_FAILURES: list[Rule] = [
-    # Go
-    ("at_rest", "go", "requests", "it polls its nodes, renews each registration, and sends PINGs"),
-    ("full_disks", "go", "lock leader ephemeral", "it drops its stream, and cannot attach another"),
-    ("full_disks", "go", "writes", "a write takes effect after a read has shown that it did not"),
-    ("throttled", "go", "log_entries", "each caller repeats its write, and each rejection is a transaction"),
-    ("crowd", "go", "waiters", "each waiter lists the queue"),
-    ("distant_link", "go", "large_cache", "the cache publishes nothing while any value is newer than its event"),
-    # Rust and Python
-    ("at_rest", "python rust", "requests", "it sends PINGs and requests, and Python six heartbeats in a TTL"),
-    ("silence", "rust", "waiters lock leader ephemeral registration shards writes", "its heartbeats are 3.3 s apart"),
+    ("at_rest", "python", "requests", "it needs six heartbeats in a TTL to report a loss a tenth of the TTL early"),
+    ("silence", "rust", "shards", "with four heartbeats and a tenth of the TTL to stop, shards outlast only 6.5 s"),
     ("short_of_watches", "python rust", "shards", "an instance that cannot restore its watches gives its shards up"),
 ]
 
