@@ -11,7 +11,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
 	"quorate.invalid/quorate"
@@ -37,7 +36,6 @@ type fleet struct {
 	clients       []*quorate.Client
 	registrations []*quorate.Registration
 	updates       atomic.Int64
-	grants        atomic.Int64
 	lastTerm      uint64
 	report        fleetReport
 }
@@ -46,12 +44,12 @@ type fleet struct {
 // registration is lost.
 func fleetCommand(ctx context.Context) error {
 	var o fleetOptions
-	flag.IntVar(&o.Instances, "instances", 20_000, "registered instances, each with its own lease")
+	flag.IntVar(&o.Instances, "instances", 20_000, "registered instances")
 	flag.IntVar(&o.Services, "services", 1000, "services")
 	flag.IntVar(&o.Clients, "clients", 1000, "clients that share the instances, each with its own connection")
 	flag.IntVar(&o.Follows, "follows", 3, "services that each client follows")
 	flag.IntVar(&o.Observers, "observers", 0, "observers, which then serve all clients")
-	flag.IntVar(&o.TTL, "ttl", 30, "the leases' TTL in seconds, from 4 to 40")
+	flag.IntVar(&o.TTL, "ttl", 10, "the clients' TTL in seconds, from 4 to 40")
 	flag.IntVar(&o.Rate, "rate", 20, "instances that the deploy replaces each second")
 	flag.IntVar(&o.Seconds, "seconds", 18, "seconds to measure at rest, and in the deploy")
 	timeout := flag.Duration("timeout", 10*time.Minute, "time after which the run fails")
@@ -132,7 +130,7 @@ func (f *fleet) start(ctx context.Context) error {
 		members = members[memberCount:]
 	}
 	countUpdates := observeRoutes(func(proto.Message) { f.updates.Add(1) })
-	config := libraryConfig(members, countUpdates, grpc.WithChainUnaryInterceptor(f.countGrants))
+	config := libraryConfig(members, countUpdates)
 	config.TTL = time.Duration(f.options.TTL) * time.Second
 	f.clients = make([]*quorate.Client, f.options.Clients)
 	f.registrations = make([]*quorate.Registration, f.options.Instances)
@@ -157,19 +155,6 @@ func (f *fleet) start(ctx context.Context) error {
 	}
 	sleep(ctx, quietPeriod)
 	return nil
-}
-
-// countGrants counts the leases that instances get. The members' count of expiries would include empty sessions, which
-// a busy client may leave to expire.
-func (f *fleet) countGrants(
-	ctx context.Context, method string, request, response any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker,
-	options ...grpc.CallOption,
-) error {
-	err := invoke(ctx, method, request, response, conn, options...)
-	if err == nil && method == pb.Registry_Register_FullMethodName {
-		f.grants.Add(1)
-	}
-	return err
 }
 
 func (f *fleet) register(ctx context.Context, n int) (err error) {
@@ -201,10 +186,13 @@ func (f *fleet) deploy(ctx context.Context) error {
 	return nil
 }
 
-// killLeader compares the instances' leases before and after, because the library hides a loss by registering again.
+// killLeader compares the instances' sessions before and after, because the library hides a loss by registering again.
 func (f *fleet) killLeader(ctx context.Context) error {
-	before, err := f.listLeases(ctx)
+	before, err := f.listSessions(ctx)
 	if err != nil {
+		return err
+	}
+	if err := f.countExpiredLeases(ctx); err != nil {
 		return err
 	}
 	leader := f.status(ctx, f.cluster.members[0]).GetLeaderId()
@@ -214,15 +202,15 @@ func (f *fleet) killLeader(ctx context.Context) error {
 	if err := f.cluster.kill(f.cluster.members[leader-1]); err != nil {
 		return err
 	}
-	if err := f.measure(ctx, "failover", f.outlastLeases); err != nil {
+	if err := f.measure(ctx, "failover", f.outlastSessions); err != nil {
 		return err
 	}
-	after, err := f.listLeases(ctx)
+	after, err := f.listSessions(ctx)
 	if err != nil {
 		return err
 	}
-	for lease := range before {
-		if after[lease] {
+	for id, session := range before {
+		if after[id] == session {
 			f.report.Kept++
 		}
 	}
@@ -230,14 +218,14 @@ func (f *fleet) killLeader(ctx context.Context) error {
 	if f.report.Kept != f.options.Instances {
 		return fmt.Errorf("only %d of %d registrations have lasted", f.report.Kept, f.options.Instances)
 	}
-	if started := f.options.Instances + f.options.Rate*f.options.Seconds; f.grants.Load() != int64(started) {
-		return fmt.Errorf("%d instances have needed %d leases", started, f.grants.Load())
+	if expired := f.expired.Load(); expired > 0 {
+		return fmt.Errorf("%d sessions had expired before the leader was killed", expired)
 	}
 	return nil
 }
 
-// outlastLeases waits for a new leader, and then until that would have ended any lease that is not renewed.
-func (f *fleet) outlastLeases(ctx context.Context) error {
+// outlastSessions waits for a new leader, and then until that would have ended any session that is not renewed.
+func (f *fleet) outlastSessions(ctx context.Context) error {
 	start := time.Now()
 	f.retry(ctx, func() error {
 		// Connecting makes a write. One that was forwarded to the dead leader would fail only after seconds.
@@ -255,18 +243,18 @@ func (f *fleet) outlastLeases(ctx context.Context) error {
 	return nil
 }
 
-// listLeases returns the session id of each registered instance.
-func (f *fleet) listLeases(ctx context.Context) (map[uint64]bool, error) {
+// listSessions returns the session id of each registered instance.
+func (f *fleet) listSessions(ctx context.Context) (map[string]uint64, error) {
 	var mu sync.Mutex
-	leases := map[uint64]bool{}
+	sessions := map[string]uint64{}
 	err := concurrently(ctx, f.options.Services, func(n int) error {
 		instances, err := f.clients[n%len(f.clients)].Instances(ctx, otherService(n))
 		mu.Lock()
 		defer mu.Unlock()
 		for _, instance := range instances {
-			leases[instance.SessionId] = true
+			sessions[instance.Id] = instance.SessionId
 		}
 		return err
 	})
-	return leases, err
+	return sessions, err
 }

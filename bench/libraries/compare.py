@@ -22,6 +22,8 @@ WORKLOADS = {
 OPERATIONS = {operation for workloads in WORKLOADS.values() for operation, _ in workloads}
 # A sustained run is measured in slices, so that its range shows a stall.
 SLICE_SECONDS = 5
+# A dead client's session has ended by then on all systems.
+EXPIRY_SECONDS = 13
 
 
 def main() -> None:
@@ -33,7 +35,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=5, help="length of a round")
     parser.add_argument("--warm-up", type=float, default=20, help="seconds of each workload beforehand, on a JVM")
     parser.add_argument("--sustained", type=int, default=2_000_000, help="Go's sets without a pause; 0 skips them")
-    parser.add_argument("--idle-clients", type=int, default=300, help="registered clients; 0 skips them")
+    parser.add_argument("--idle-clients", type=int, default=1000, help="clients that hold something; 0 skips them")
     parser.add_argument("--idle-seconds", type=float, default=20, help="how long to measure them")
     options = parser.parse_args()
 
@@ -54,6 +56,8 @@ def compare(language: str, peer: str, servers: Etcd | ZooKeeper, options: argpar
     with Cluster(3) as cluster, Worker(language, "quorate", cluster) as ours, Worker(language, peer, servers) as theirs:
         if not options.no_age:
             subprocess.run([HERE.parent / "deploy/run.sh", "age", cluster.endpoints[0]], check=True)
+        ours.send("create")
+        theirs.send("create")
         for workload in workloads:
             ours.run(*workload, options.warm_up if language == "java" else 0.3)
             theirs.run(*workload, options.warm_up if peer == "zookeeper" else 0.3)
@@ -65,7 +69,12 @@ def compare(language: str, peer: str, servers: Etcd | ZooKeeper, options: argpar
         if language == "go" and options.sustained:
             sustain(ours, theirs, options.sustained)
         if options.idle_clients:
-            idle([ours, theirs], options.idle_clients, options.idle_seconds)
+            empty = idle_cpu([ours, theirs], options.idle_seconds)
+            many = options.idle_clients
+            for holding in ("hold", many, 1), ("register", many, 1), ("register", max(many // 10, 1), 20):
+                with Worker(language, "quorate", cluster) as our, Worker(language, peer, servers) as their:
+                    idle([our, their], holding, empty, options.idle_seconds)
+                time.sleep(EXPIRY_SECONDS)
 
 
 def alternate(ours: Worker, theirs: Worker, operation: str, callers: int, options: argparse.Namespace) -> None:
@@ -88,20 +97,22 @@ def sustain(ours: Worker, theirs: Worker, writes: int) -> None:
     print_row(f"set × 256, {done:,} in a row", slices, peer, [each.rate / peer_rate for each in slices])
 
 
-def idle(workers: list[Worker], clients: int, seconds: float) -> None:
-    def milliseconds_per_second() -> list[float]:
-        # Let the members finish the previous step's work.
-        time.sleep(2)
-        before = [worker.members_cpu() for worker in workers]
-        time.sleep(seconds)
-        return [1000 * (worker.members_cpu() - start) / seconds for worker, start in zip(workers, before)]
+def idle_cpu(workers: list[Worker], seconds: float) -> list[float]:
+    """Returns the cores that each system's members use."""
+    # Let the members finish the previous step's work.
+    time.sleep(2)
+    before = [worker.members_cpu() for worker in workers]
+    time.sleep(seconds)
+    return [(worker.members_cpu() - start) / seconds for worker, start in zip(workers, before)]
 
-    empty = milliseconds_per_second()
-    for worker in workers:
-        worker.run("register", clients, 0)
-    added = [total - base for total, base in zip(milliseconds_per_second(), empty)]
-    cells = " | ".join(f"{extra:.0f} ms/s on top of {base:.0f}" for extra, base in zip(added, empty))
-    print(f"| members' CPU time for {clients} idle clients | {cells} | {added[0] / added[1]:.2f}× | |", flush=True)
+
+def idle(workers: list[Worker], holding: tuple[str, int, int], empty: list[float], seconds: float) -> None:
+    operation, clients, count = holding
+    starting = [worker.send(*holding).members_cpu for worker in workers]
+    resting = [total - base for total, base in zip(idle_cpu(workers, seconds), empty)]
+    for phase, (ours, theirs) in ("to start", starting), ("each second", resting):
+        cells = f"{1e6 * ours / clients:,.0f} µs | {1e6 * theirs / clients:,.0f} µs | {ours / theirs:.2f}×"
+        print(f"| {operation} × {count}, for each of {clients} clients, {phase} | {cells} | |", flush=True)
 
 
 def print_row(name: str, ours: list[Round], theirs: list[Round], ratios: list[float]) -> None:

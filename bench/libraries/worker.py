@@ -3,8 +3,10 @@
 A worker is started as `PROGRAM SYSTEM ENDPOINTS`. It replies to each line of its input with a count, and exits if any
 operation fails.
 
-- `OPERATION CALLERS MILLISECONDS` repeats an operation through one client. Each caller has its own node of 100 bytes.
-- `register CLIENTS 0` opens further clients, each with one registration and a TTL of 10 s.
+- `create 0 0` gives each caller its own node of 100 bytes.
+- `OPERATION CALLERS MILLISECONDS` repeats an operation through one client.
+- `register CLIENTS COUNT` opens further clients, each with that many registrations and a TTL of 10 s.
+- `hold CLIENTS COUNT` does the same with locks.
 """
 
 import os
@@ -58,8 +60,11 @@ class Worker:
         self.process.wait()
 
     def run(self, operation: str, callers: int, seconds: float) -> Round:
+        return self.send(operation, callers, round(seconds * 1000))
+
+    def send(self, operation: str, callers: int = 0, amount: int = 0) -> Round:
         before = self._clocks()
-        print(operation, callers, round(seconds * 1000), file=self.process.stdin, flush=True)
+        print(operation, callers, amount, file=self.process.stdin, flush=True)
         reply = self.process.stdout.readline() if self.process.stdout else ""
         if not reply:
             raise RuntimeError(f"{self.process.args!r} has exited during {operation}")

@@ -41,6 +41,10 @@ func (t etcdTarget) lock(ctx context.Context, path string) error {
 	return mutex.Unlock(ctx)
 }
 
+func (t etcdTarget) hold(ctx context.Context, path string) error {
+	return concurrency.NewMutex(t.session, path).Lock(ctx)
+}
+
 func (t etcdTarget) register(ctx context.Context, id string) error {
 	_, err := t.client.Put(ctx, "/idle/"+id, string(value), clientv3.WithLease(t.session.Lease()))
 	return err

@@ -23,6 +23,8 @@ type target interface {
 	get(ctx context.Context, path string) error
 	// lock takes a free lock, and releases it.
 	lock(ctx context.Context, path string) error
+	// hold takes a free lock, and keeps it.
+	hold(ctx context.Context, path string) error
 	register(ctx context.Context, id string) error
 }
 
@@ -31,23 +33,37 @@ type operation func(ctx context.Context, path string) error
 func main() {
 	ctx := context.Background()
 	client := connect(ctx)
-	for caller := range callersMax {
-		check(client.create(ctx, pathOf(caller)))
-	}
 	operations := map[string]operation{"set": client.set, "get": client.get, "lock": client.lock}
 	for {
 		var name string
-		var callers, milliseconds int
-		if _, err := fmt.Scanln(&name, &callers, &milliseconds); err != nil {
+		var callers, amount int
+		if _, err := fmt.Scanln(&name, &callers, &amount); err != nil {
 			return
 		}
-		if name == "register" {
+		switch name {
+		case "create":
+			for caller := range callersMax {
+				check(client.create(ctx, pathOf(caller)))
+			}
+			fmt.Println(callersMax)
+		case "register", "hold":
 			for number := range callers {
-				check(connect(ctx).register(ctx, fmt.Sprint("idle-", number)))
+				openIdle(ctx, name, number, amount)
 			}
 			fmt.Println(callers)
+		default:
+			fmt.Println(repeat(ctx, operations[name], callers, time.Duration(amount)*time.Millisecond))
+		}
+	}
+}
+
+func openIdle(ctx context.Context, name string, number, count int) {
+	client := connect(ctx)
+	for item := range count {
+		if id := fmt.Sprint(name, "-", number, "-", item); name == "hold" {
+			check(client.hold(ctx, "/"+id))
 		} else {
-			fmt.Println(repeat(ctx, operations[name], callers, time.Duration(milliseconds)*time.Millisecond))
+			check(client.register(ctx, id))
 		}
 	}
 }

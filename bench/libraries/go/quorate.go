@@ -37,6 +37,11 @@ func (t quorateTarget) lock(ctx context.Context, path string) error {
 	return lock.Close()
 }
 
+func (t quorateTarget) hold(ctx context.Context, path string) error {
+	_, err := t.client.Lock(ctx, path)
+	return err
+}
+
 func (t quorateTarget) register(ctx context.Context, id string) error {
 	_, err := t.client.Register(ctx, "idle", quorate.NewInstance(id, "127.0.0.1", 1))
 	return err

@@ -56,6 +56,11 @@ final class CuratorTarget implements Target {
   }
 
   @Override
+  public void hold(String path) throws Exception {
+    new InterProcessMutex(client, path).acquire();
+  }
+
+  @Override
   public void register(String id) throws Exception {
     client.create().withMode(CreateMode.EPHEMERAL).forPath("/" + id, VALUE);
   }

@@ -41,6 +41,11 @@ final class QuorateTarget implements Target {
   }
 
   @Override
+  public void hold(String path) {
+    client.lock(path);
+  }
+
+  @Override
   public void register(String id) {
     client.register("idle", Instance.newBuilder().setId(id).setAddress("127.0.0.1").putPorts("main", 1).build());
   }

@@ -17,5 +17,8 @@ interface Target {
   /** Takes a free lock, and releases it. */
   void lock(String path) throws Exception;
 
+  /** Takes a free lock, and keeps it. */
+  void hold(String path) throws Exception;
+
   void register(String id) throws Exception;
 }

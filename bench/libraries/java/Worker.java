@@ -26,28 +26,35 @@ public final class Worker {
   public static void main(String[] arguments) throws Exception {
     Thread.currentThread().setUncaughtExceptionHandler((thread, error) -> fail(error));
     Target target = connect(arguments);
-    for (String path : PATHS) {
-      target.create(path);
-    }
-    var registered = new ArrayList<Target>();
+    var idle = new ArrayList<Target>();
     var input = new Scanner(System.in);
     while (input.hasNext()) {
       String name = input.next();
       int callers = input.nextInt();
-      long deadline = System.nanoTime() + input.nextLong() * 1_000_000;
+      long amount = input.nextLong();
+      long deadline = System.nanoTime() + amount * 1_000_000;
       long count = switch (name) {
         case "set" -> repeat(target::set, callers, deadline);
         case "get" -> repeat(target::get, callers, deadline);
         case "lock" -> repeat(target::lock, callers, deadline);
         case "set-async" -> pipeline(target::setAsync, callers, deadline);
         case "get-async" -> pipeline(target::getAsync, callers, deadline);
-        case "register" -> {
+        case "create" -> {
+          for (String path : PATHS) {
+            target.create(path);
+          }
+          yield PATHS.size();
+        }
+        case "register", "hold" -> {
           for (int number = 0; number < callers; number++) {
             Target client = connect(arguments);
-            client.register("idle-java-" + number);
-            registered.add(client);
+            Blocking acquire = name.equals("hold") ? id -> client.hold("/" + id) : client::register;
+            for (int item = 0; item < amount; item++) {
+              acquire.call(name + "-java-" + number + "-" + item);
+            }
+            idle.add(client);
           }
-          yield registered.size();
+          yield idle.size();
         }
         default -> throw new IllegalArgumentException("unknown operation: " + name);
       };

@@ -24,8 +24,11 @@ class QuorateTarget:
     def lock(self, path: str) -> None:
         self.client.lock(path).release()
 
-    def register(self, id: str) -> None:
-        self.registration = self.client.register("idle", id, "127.0.0.1", 1)
+    def hold(self, id: str) -> object:
+        return self.client.lock(f"/{id}")
+
+    def register(self, id: str) -> object:
+        return self.client.register("idle", id, "127.0.0.1", 1)
 
 
 class KazooTarget:
@@ -44,8 +47,11 @@ class KazooTarget:
         self.locks[path].acquire()
         self.locks[path].release()
 
-    def register(self, id: str) -> None:
-        self.client.create(f"/{id}", VALUE, ephemeral=True)
+    def hold(self, id: str) -> object:
+        return self.client.Lock(f"/{id}").acquire()
+
+    def register(self, id: str) -> object:
+        return self.client.create(f"/{id}", VALUE, ephemeral=True)
 
 
 def connect() -> QuorateTarget | KazooTarget:
@@ -63,24 +69,27 @@ def repeat(operation: Callable[[str], object], deadline: float, path: str) -> in
 
 def main() -> None:
     target = connect()
-    for path in PATHS:
-        target.client.create(path, VALUE)
     operations: dict[str, Callable[[str], object]] = {
         "set": lambda path: target.client.set(path, VALUE),
         "get": target.get,
         "lock": target.lock,
     }
-    registered = []
+    idle = []
     with ThreadPoolExecutor(len(PATHS)) as threads:
         for line in sys.stdin:
-            name, callers, milliseconds = line.split()
-            if name == "register":
+            name, callers, amount = line.split()
+            if name == "create":
+                for path in PATHS:
+                    target.client.create(path, VALUE)
+                print(len(PATHS), flush=True)
+            elif name in ("register", "hold"):
                 for number in range(int(callers)):
-                    registered.append(connect())
-                    registered[-1].register(f"idle-python-{number}")
+                    client = connect()
+                    acquire = client.hold if name == "hold" else client.register
+                    idle.append((client, [acquire(f"{name}-python-{number}-{item}") for item in range(int(amount))]))
                 print(callers, flush=True)
             else:
-                caller = partial(repeat, operations[name], time.monotonic() + int(milliseconds) / 1000)
+                caller = partial(repeat, operations[name], time.monotonic() + int(amount) / 1000)
                 print(sum(threads.map(caller, PATHS[: int(callers)])), flush=True)
 
 
