@@ -100,12 +100,23 @@ func (b *grpcBalancer) Connect(backend *routing.Backend) (routing.Connection, ro
 func (b *grpcBalancer) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
 	call := info.Ctx.Value(grpcCallKey{}).(*grpcCall)
 	call.wasSent = false
+	// A call that has already expired would count as the instance's timeout.
+	if err := info.Ctx.Err(); err != nil {
+		return balancer.PickResult{}, status.FromContextError(err).Err()
+	}
 	picked, err := call.pick(info.Ctx, b.instances)
 	switch {
 	case err == nil:
 		return balancer.PickResult{
 			SubConn: picked.Backend.Connection.(*grpcConnection).SubConn,
-			Done:    func(done balancer.DoneInfo) { picked.Finish(call.record(done)) },
+			Done: func(done balancer.DoneInfo) {
+				outcome := call.record(done)
+				// A service config may also retry errors that do not count against the instance.
+				if outcome == routing.Success && done.Err != nil {
+					picked.Avoid()
+				}
+				picked.Finish(outcome)
+			},
 		}, nil
 	case errors.Is(err, routing.ErrWait):
 		err = balancer.ErrNoSubConnAvailable

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/balancer"
@@ -18,7 +19,6 @@ import (
 type grpcCall struct {
 	context.Context
 	serviceCall
-	isStream bool
 	// These describe the last attempt of a unary call.
 	wasSent, wasRejected bool
 }
@@ -65,7 +65,7 @@ func (c *serviceChannel) newStream(
 	open grpc.Streamer, options ...grpc.CallOption,
 ) (grpc.ClientStream, error) {
 	call := c.newCall(ctx, method)
-	call.isStream = true
+	call.IsStream = true
 	options = append(slices.Clip(options), grpc.OnFinish(func(error) { call.end() }))
 	stream, err := open(call, description, conn, method, options...)
 	if err != nil || call.timeout == nil {
@@ -96,11 +96,11 @@ func (c *grpcCall) Values(name string) []string {
 func (c *grpcCall) record(done balancer.DoneInfo) routing.Outcome {
 	code := status.Code(done.Err)
 	isRejected := code == codes.Unavailable && isShardRejection(done.Err, done.Trailer)
-	if !c.isStream {
+	if !c.IsStream {
 		c.wasSent = done.BytesSent
 		c.wasRejected = isRejected && c.isAmong(done.Trailer[shardTrailer])
 	}
-	if !done.BytesSent || isRejected {
+	if !done.BytesSent || isRejected || isEncodingError(done) {
 		return routing.Inconclusive
 	}
 	switch code {
@@ -113,11 +113,24 @@ func (c *grpcCall) record(done balancer.DoneInfo) routing.Outcome {
 	}
 }
 
+// isEncodingError reports whether gRPC could not marshal or compress the request, or found it too large. It does that
+// after sending the headers, and only the message tells such an error from a stream that the instance has reset.
+func isEncodingError(done balancer.DoneInfo) bool {
+	switch failure := status.Convert(done.Err); failure.Code() {
+	case codes.Internal:
+		return len(done.Trailer) == 0 && strings.HasPrefix(failure.Message(), "grpc: error while ")
+	case codes.ResourceExhausted:
+		return !done.BytesReceived
+	default:
+		return false
+	}
+}
+
 func (c *grpcCall) outcomeOfAbandoned(done balancer.DoneInfo) routing.Outcome {
 	isCancelled := status.Code(c.explain(done.Err)) == codes.Canceled
 	switch {
 	// Callers routinely cancel calls, and let a stream run until its deadline.
-	case isCancelled, c.isStream && done.BytesReceived:
+	case isCancelled, c.IsStream && done.BytesReceived:
 		return routing.Inconclusive
 	case done.BytesReceived:
 		return routing.Failure

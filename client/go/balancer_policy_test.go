@@ -251,3 +251,17 @@ func TestCancelledCallsEjectNoInstance(t *testing.T) {
 		f.equal(receive(f, code), codes.Canceled)
 	}
 }
+
+func TestInvalidAndExpiredCallsEjectNoInstance(t *testing.T) {
+	f := setUp(t)
+	serveCalls(t, f.listenAs("primary", ""), respondWith("primary"))
+	serveCalls(t, f.listenAs("standby", "priority: 1"), respondWith("standby"))
+	f.setPolicy("outlier {failures: 1 ejection_ms: 60000 ejected_permille_max: 500}")
+	conn := f.dialWeb(plaintextCalls)
+	err := conn.Invoke(f.ctx, "/test.Backend/Get", wrapperspb.String("\xff"), &wrapperspb.StringValue{})
+	f.equal(status.Code(err), codes.Internal)
+	expired, cancel := context.WithDeadline(f.ctx, time.Now())
+	defer cancel()
+	f.equal(codeOfCall(expired, conn), codes.DeadlineExceeded)
+	f.equal(must(identify(f.ctx, conn, "")), "primary")
+}

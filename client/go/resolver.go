@@ -7,7 +7,6 @@ import (
 	"reflect"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 
 	"google.golang.org/grpc"
@@ -68,7 +67,7 @@ func (c *Client) Dial(target string, options ...grpc.DialOption) (*grpc.ClientCo
 	if err != nil {
 		return nil, err
 	}
-	channel.retain = sync.OnceFunc(func() { go channel.retainUntilClosed(conn) })
+	go channel.retainUntilClosed(conn)
 	return conn, nil
 }
 
@@ -108,12 +107,10 @@ type serviceChannel struct {
 	*caller
 	// lacksTimeout is set while the policy is known to have no timeout, which saves each call a context.
 	lacksTimeout atomic.Bool
-	// retain starts retainUntilClosed when the channel is first used.
-	retain func()
 }
 
-// retainUntilClosed keeps the service's copy while the channel is idle and has no resolver, because the next call may
-// come during an outage.
+// retainUntilClosed keeps the service's copy while the channel is idle and has no resolver, because the first or next
+// call may come during an outage.
 func (c *serviceChannel) retainUntilClosed(conn *grpc.ClientConn) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
@@ -138,7 +135,6 @@ func (c *serviceChannel) OverrideAuthority(resolver.Target) string { return c.na
 func (c *serviceChannel) Build(
 	_ resolver.Target, conn resolver.ClientConn, _ resolver.BuildOptions,
 ) (resolver.Resolver, error) {
-	c.retain()
 	update := func(table *routing.Table) {
 		// An error only asks for another resolution, which the next update brings.
 		_ = conn.UpdateState(resolver.State{Attributes: attributes.New(resolutionKey{}, &resolution{c, table})})

@@ -2,6 +2,7 @@ package quorate
 
 import (
 	"context"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc"
@@ -11,33 +12,54 @@ import (
 	pb "quorate.invalid/quorate/quoratepb"
 )
 
+// queuedUpdatesMax limits the updates that wait to be applied. Beyond it, the stream is not read.
+const queuedUpdatesMax = 256
+
 func followService(c *Client, key routesKey) *routes {
 	r := &routes{client: c, key: key}
 	r.ctx, r.stop = context.WithCancelCause(c.open)
 	r.latest.Store(&publishedTable{&routing.Table{}, make(chan struct{})})
 	go func() { r.stop(applyStream(r, r.watchRouting, r.applyRouting)) }()
-	go func() { r.stop(applyStream(r, r.watchShards, (*routing.Table).ApplyShards)) }()
+	go func() { r.stop(applyStream(r, r.watchShards, applyShards)) }()
 	return r
 }
 
-// applyStream applies one of a service's two streams to its copy.
+// applyStream applies one of a service's two streams to its copy. Updates that arrive meanwhile are applied together,
+// because each new table may have to fill a Maglev table.
 func applyStream[M any](
 	r *routes,
 	watch func(ctx context.Context, hasCopy bool) (grpc.ServerStreamingClient[M], error),
-	apply func(*routing.Table, *M) *routing.Table,
+	apply func(*routing.Table, []*M) *routing.Table,
 ) error {
+	queued := make(chan *M, queuedUpdatesMax)
+	defer close(queued)
+	var unapplied sync.WaitGroup
+	go func() {
+		for first := range queued {
+			batch := []*M{first}
+			for range len(queued) {
+				batch = append(batch, <-queued)
+			}
+			r.publish(func(table *routing.Table) *routing.Table { return apply(table, batch) })
+			unapplied.Add(-len(batch))
+		}
+	}()
 	var hasCopy, isStale bool
 	open := func(ctx context.Context) (grpc.ServerStreamingClient[M], error) {
 		if hasCopy && !isStale {
 			isStale = true
 			r.staleStreams.Add(1)
 		}
+		// The request names the copy's version.
+		unapplied.Wait()
 		return watch(ctx, hasCopy)
 	}
 	return follow(r.ctx, r.client, open, func(message *M) bool {
-		r.publish(func(table *routing.Table) *routing.Table { return apply(table, message) })
+		unapplied.Add(1)
+		queued <- message
 		hasCopy = true
 		if isStale {
+			unapplied.Wait()
 			isStale = false
 			r.staleStreams.Add(-1)
 		}
@@ -53,11 +75,20 @@ func (r *routes) watchRouting(ctx context.Context, hasCopy bool) (pb.Routing_Wat
 	return pb.NewRoutingClient(r.client.conn).Watch(ctx, request)
 }
 
-func (r *routes) applyRouting(table *routing.Table, update *pb.WatchRoutingResponse) *routing.Table {
-	for _, setting := range routing.UnknownSettings(update.Plan) {
-		r.client.warnOnce("the policy of " + r.key.name.host() + " has a setting that this library ignores: " + setting)
+func (r *routes) applyRouting(table *routing.Table, updates []*pb.WatchRoutingResponse) *routing.Table {
+	for _, update := range updates {
+		for _, setting := range routing.UnknownSettings(update.Plan) {
+			r.client.warnOnce("the policy of " + r.key.name.host() + " has a setting that this library ignores: " + setting)
+		}
 	}
-	return table.Apply(update)
+	return table.Apply(updates...)
+}
+
+func applyShards(table *routing.Table, updates []*pb.WatchShardsResponse) *routing.Table {
+	for _, update := range updates {
+		table = table.ApplyShards(update)
+	}
+	return table
 }
 
 func (r *routes) watchShards(ctx context.Context, hasCopy bool) (pb.Shards_WatchClient, error) {

@@ -62,8 +62,8 @@ func (t *Transport) Close() {
 // RoundTrip sends a request, which counts as in flight until its response's body is read or closed. It fails with
 // [ErrUnavailable] if no instance can be reached.
 //
-// If connecting fails, the request goes to another instance. It is also sent again after a response with the status
-// 421 or 503 and the header quorate-shard, provided that it has no body, or has GetBody.
+// If connecting fails before anything was sent, the request goes to another instance. It is also sent again after a
+// response with the status 421 or 503 and the header quorate-shard, provided that it has no body, or has GetBody.
 func (t *Transport) RoundTrip(request *http.Request) (*http.Response, error) {
 	body := &requestBody{request: request}
 	defer body.release()
@@ -98,13 +98,15 @@ func (t *Transport) attempts(
 		if err != nil {
 			return nil, err
 		}
-		outgoing := request.WithContext(ctx)
-		if outgoing.Body, err = body.open(); err != nil {
+		content, err := body.open()
+		if err != nil {
 			picked.Finish(routing.Inconclusive)
 			return nil, err
 		}
-		response, err := picked.Backend.Connection.(*httpConnection).send(outgoing, picked)
-		if !body.canReopen() || ctx.Err() != nil || !t.awaitRepeat(ctx, call, response, err) {
+		attempt := &httpAttempt{Attempt: picked}
+		response, err := picked.Backend.Connection.(*httpConnection).send(attempt.observe(ctx, request, content))
+		attempt.finishWith(ctx, response, err)
+		if !body.canReopen() || ctx.Err() != nil || !t.awaitRepeat(ctx, call, attempt, response, err) {
 			return response, err
 		}
 		if response != nil {
@@ -114,13 +116,18 @@ func (t *Transport) attempts(
 }
 
 // awaitRepeat reports whether a request must be sent again, after any delay.
-func (t *Transport) awaitRepeat(ctx context.Context, call *serviceCall, response *http.Response, err error) bool {
-	if _, wasUnsent := errors.AsType[unsentError](err); wasUnsent {
+func (t *Transport) awaitRepeat(
+	ctx context.Context, call *serviceCall, attempt *httpAttempt, response *http.Response, err error,
+) bool {
+	if _, cannotConnect := errors.AsType[connectError](err); cannotConnect && !attempt.isSent.Load() {
 		// The instance counts as failed, so the next pick avoids it.
 		return true
 	}
 	if err == nil && call.isAmong(rejectedShards(response)) {
 		return call.awaitResend(ctx)
+	}
+	if err != nil && attempt.isCallersFault() {
+		return false
 	}
 	isUnavailable := err != nil || response.StatusCode == http.StatusServiceUnavailable
 	return isUnavailable && t.caller.isIdempotent && call.TakeRetry()

@@ -46,17 +46,8 @@ func (n *httpNetwork) Changed(routing.State) { n.wake() }
 func (n *httpNetwork) Connect(backend *routing.Backend) (routing.Connection, routing.State) {
 	c := &httpConnection{caller: n.caller, backend: backend}
 	c.open, c.stop = context.WithCancel(context.Background())
-	c.pool = &http.Transport{
-		DialContext:         c.reporting(c.dialPlaintext),
-		DialTLSContext:      c.reporting(c.dialTLS),
-		MaxIdleConnsPerHost: httpIdleMax,
-		IdleConnTimeout:     httpIdleTimeout,
-	}
-	if slices.Contains(http2Protocols, backend.Address.Protocol) {
-		c.pool.Protocols = &http.Protocols{}
-		c.pool.Protocols.SetHTTP2(true)
-		c.pool.Protocols.SetUnencryptedHTTP2(true)
-	}
+	c.plaintext = c.newPool()
+	c.secure = c.newPool()
 	if backend.IsSuspect {
 		c.isProbing = true
 		go c.probe(c.dialPlaintext)
@@ -69,69 +60,55 @@ func (n *httpNetwork) Connect(backend *routing.Backend) (routing.Connection, rou
 type httpConnection struct {
 	caller  *caller
 	backend *routing.Backend
-	pool    *http.Transport
-	open    context.Context
-	stop    context.CancelFunc
+	// With one pool, net/http would send an https request over an open plaintext HTTP/2 connection.
+	plaintext, secure *http.Transport
+	open              context.Context
+	stop              context.CancelFunc
 
 	// mu ensures that a probe runs whenever the backend counts as failed.
 	mu        sync.Mutex
 	isProbing bool
 }
 
-// unsentError is a failure to connect.
-type unsentError struct{ error }
+// connectError is a failure to connect.
+type connectError struct{ error }
 
-func (e unsentError) Unwrap() error { return e.error }
+func (e connectError) Unwrap() error { return e.error }
+
+func (c *httpConnection) newPool() *http.Transport {
+	pool := &http.Transport{
+		DialContext:         c.reporting(c.dialPlaintext),
+		DialTLSContext:      c.reporting(c.dialTLS),
+		MaxIdleConnsPerHost: httpIdleMax,
+		IdleConnTimeout:     httpIdleTimeout,
+	}
+	if slices.Contains(http2Protocols, c.backend.Address.Protocol) {
+		pool.Protocols = &http.Protocols{}
+		pool.Protocols.SetHTTP2(true)
+		pool.Protocols.SetUnencryptedHTTP2(true)
+	}
+	return pool
+}
 
 func (c *httpConnection) Close() {
 	c.stop()
 	// Closing a TLS connection can block.
-	go c.pool.CloseIdleConnections()
+	go c.secure.CloseIdleConnections()
+	go c.plaintext.CloseIdleConnections()
 }
 
 // send makes one attempt, with a shallow copy of the application's request.
-func (c *httpConnection) send(request *http.Request, picked routing.Attempt) (*http.Response, error) {
-	ctx := request.Context()
+func (c *httpConnection) send(request *http.Request) (*http.Response, error) {
 	request.Host = cmp.Or(request.Host, request.URL.Host)
 	request.URL = new(*request.URL)
 	request.URL.Host = c.backend.Address.Endpoint
 	if c.backend.Address.UsesTLS {
 		request.URL.Scheme = "https"
 	}
-	response, err := c.pool.RoundTrip(request)
-	if err != nil {
-		picked.Finish(outcomeOfError(ctx, err))
-		return nil, err
+	if request.URL.Scheme == "https" {
+		return c.secure.RoundTrip(request)
 	}
-	outcome := outcomeOfResponse(response)
-	afterBody(response, func(err error) {
-		if err != nil && ctx.Err() == nil {
-			outcome = routing.Failure
-		}
-		picked.Finish(outcome)
-	})
-	return response, nil
-}
-
-func outcomeOfError(ctx context.Context, err error) routing.Outcome {
-	if errors.Is(errors.Join(ctx.Err(), context.Cause(ctx)), context.DeadlineExceeded) {
-		return routing.Timeout
-	}
-	if _, wasUnsent := errors.AsType[unsentError](err); wasUnsent || ctx.Err() != nil {
-		return routing.Inconclusive
-	}
-	return routing.Failure
-}
-
-func outcomeOfResponse(response *http.Response) routing.Outcome {
-	switch {
-	case len(rejectedShards(response)) > 0:
-		return routing.Inconclusive
-	case response.StatusCode >= http.StatusInternalServerError:
-		return routing.Failure
-	default:
-		return routing.Success
-	}
+	return c.plaintext.RoundTrip(request)
 }
 
 func rejectedShards(response *http.Response) []string {
@@ -150,7 +127,7 @@ func (c *httpConnection) dialPlaintext(ctx context.Context) (net.Conn, error) {
 
 func (c *httpConnection) dialTLS(ctx context.Context) (net.Conn, error) {
 	config := c.caller.tlsConfig(c.backend.Address)
-	if c.pool.Protocols != nil {
+	if c.secure.Protocols != nil {
 		config.NextProtos = []string{"h2"}
 	}
 	dialer := tls.Dialer{NetDialer: &net.Dialer{Timeout: instanceConnectTimeout}, Config: config}
@@ -172,7 +149,7 @@ func (c *httpConnection) reporting(dial instanceDialer) func(context.Context, st
 			c.isProbing = true
 			go c.probe(dial)
 		}
-		return nil, unsentError{err}
+		return nil, connectError{err}
 	}
 }
 

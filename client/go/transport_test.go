@@ -8,6 +8,8 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/iotest"
+	"time"
 
 	"quorate.invalid/quorate"
 )
@@ -110,4 +112,51 @@ func TestHTTPSRequestLeavesPlaintextInstancesUsable(t *testing.T) {
 	web := f.httpClient()
 	f.equal(errorOf(web.Get("https://web/")) != nil, true)
 	f.equal(bodyOf(web.Get("http://web/")), "a web ")
+}
+
+func TestRequestThatCrashesAnInstanceReachesNoOther(t *testing.T) {
+	f := setUp(t)
+	primary := f.listenAs("primary", "")
+	f.serveHTTP(primary, func(_ http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/crash" {
+			primary.Close()
+			panic(http.ErrAbortHandler)
+		}
+	})
+	f.serveHTTP(f.listenAs("standby", "priority: 1"), echoAs("standby"))
+	web := f.httpClient()
+	f.equal(bodyOf(web.Get("http://web/")), "")
+	f.equal(errorOf(web.Get("http://web/crash")) != nil, true)
+	f.equal(bodyOf(web.Get("http://web/")), "standby web ")
+}
+
+func TestInvalidRequestsEjectNoInstance(t *testing.T) {
+	for _, protocol := range []string{"http", "h2c"} {
+		t.Run(protocol, func(t *testing.T) {
+			f := setUp(t)
+			f.serveHTTP(f.listenAs("primary", `protocol: "`+protocol+`"`), func(_ http.ResponseWriter, r *http.Request) {
+				if _, err := io.ReadAll(r.Body); err != nil || r.Method == "POST" {
+					<-r.Context().Done()
+				}
+			})
+			f.serveHTTP(f.listenAs("standby", "priority: 1"), echoAs("standby"))
+			f.setPolicy("outlier {failures: 1 ejection_ms: 60000 ejected_permille_max: 500}")
+			web := f.httpClient()
+			expired, cancel := context.WithDeadline(f.ctx, time.Now())
+			defer cancel()
+			for _, spoil := range []func(*http.Request){
+				func(r *http.Request) { r.Header.Set("X", "a\nb") },
+				func(r *http.Request) { r.Body = io.NopCloser(iotest.ErrReader(io.ErrClosedPipe)) },
+				func(r *http.Request) { r.ContentLength = 2 },
+				func(r *http.Request) { r.URL.Scheme = "https" },
+				func(r *http.Request) { *r = *r.WithContext(expired) },
+			} {
+				request := must(http.NewRequestWithContext(f.ctx, "POST", "http://web/", strings.NewReader("body")))
+				spoil(request)
+				request.GetBody = nil
+				f.equal(errorOf(web.Do(request)) != nil, true)
+				f.equal(bodyOf(web.Get("http://web/")), "")
+			}
+		})
+	}
 }

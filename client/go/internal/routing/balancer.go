@@ -22,10 +22,7 @@ type Network interface {
 type Balancer struct {
 	network Network
 	limits  limits
-	// pending counts the calls that wait because of the circuit breaker.
-	pending atomic.Int64
-	// acquiring keeps concurrent calls within the circuit breaker's limit. It is taken before mu.
-	acquiring sync.Mutex
+	queue   queue
 	// view is nil after a change. The next call builds it, so that a burst of changes costs only one.
 	view atomic.Pointer[view]
 
@@ -146,8 +143,7 @@ func (b *Balancer) reconnect(backend *Backend) {
 
 // release ends a call's use of an instance.
 func (b *Balancer) release(backend *Backend) {
-	backend.inFlight.Add(-1)
-	if b.pending.Load() > 0 {
+	if b.queue.release(b.viewAt(time.Now()), backend) {
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		b.notify()

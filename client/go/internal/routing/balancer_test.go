@@ -8,6 +8,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	pb "quorate.invalid/quorate/quoratepb"
 )
 
 func TestIdleInstancesGetTheSharesOfTheirAlgorithm(t *testing.T) {
@@ -24,7 +26,7 @@ func TestIdleInstancesGetTheSharesOfTheirAlgorithm(t *testing.T) {
 
 func TestAdaptiveAlgorithmsAvoidTheWorseInstance(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		newBench(t, oneTier+"policy {balancing: BALANCING_LEAST_LOAD}", "load: 900", "").hasShares(plain, 0, 100)
+		newBench(t, oneTier+"policy {balancing: BALANCING_LEAST_LOAD}", "load: 900", "").hasShares(plain, 37.5, 62.5)
 
 		b := newBench(t, oneTier+"policy {balancing: BALANCING_LEAST_REQUEST}", "", "")
 		b.startAt("a")
@@ -36,6 +38,31 @@ func TestAdaptiveAlgorithmsAvoidTheWorseInstance(t *testing.T) {
 		slow.Finish(Success)
 		b.hasShares(plain, 0, 100)
 	})
+}
+
+func TestStreamIsNoLatency(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBench(t, oneTier+"policy {balancing: BALANCING_PEAK_EWMA}", "", "")
+		unary := b.startAt("b")
+		time.Sleep(time.Second)
+		unary.Finish(Success)
+		stream := b.start(&Call{IsStream: true})
+		equal(t, stream.Backend.ID, "a")
+		b.hasShares(plain, 100, 0)
+		time.Sleep(5 * time.Second)
+		stream.Finish(Success)
+		b.hasShares(plain, 100, 0)
+	})
+}
+
+func TestUpdatesApplyTogetherInOrder(t *testing.T) {
+	before := newBench(t, oneTier, "", "").table
+	after := before.Apply(
+		&pb.WatchRoutingResponse{Version: 2, Removed: []string{"a"}, Put: []*Target{{Id: "c"}}},
+		&pb.WatchRoutingResponse{Version: 3, Removed: []string{"c"}})
+	equal(t, after.Version, 3)
+	equal(t, len(after.targets), 1)
+	equal(t, before.targets[0].Id+after.targets[0].Id, "ab")
 }
 
 // startAt starts a call with a key that the instance owns.

@@ -22,6 +22,8 @@ type Call struct {
 	// Hash is the XXH64 hash of the key, if HasKey.
 	Hash   uint64
 	HasKey bool
+	// IsStream means that the call's duration is up to the application, and so is no latency.
+	IsStream bool
 
 	// Table is the table of the last pick, or nil.
 	Table *Table
@@ -30,7 +32,23 @@ type Call struct {
 	retries  uint32
 	// A stream can end on another goroutine than the one that picks.
 	pendingAt atomic.Pointer[Balancer]
-	failedAt  atomic.Pointer[Backend]
+	failedAt  atomic.Pointer[failedAttempt]
+	// granted is the instance on which the queue has reserved room. The queue's mutex guards it.
+	granted *Backend
+}
+
+type failedAttempt struct {
+	id      string
+	earlier *failedAttempt
+}
+
+func (c *Call) hasFailedAt(id string) bool {
+	for attempt := c.failedAt.Load(); attempt != nil; attempt = attempt.earlier {
+		if attempt.id == id {
+			return true
+		}
+	}
+	return false
 }
 
 // Pick starts an attempt, which the caller must finish. It fails with [ErrWait], with [ErrLimited], or with the reason
@@ -45,29 +63,15 @@ func (b *Balancer) Pick(call *Call) (Attempt, error) {
 	call.Table = v.table
 	call.balancer = b
 
-	backend, err := v.acquire(call)
-	if err == errBusy && call.pendingAt.Swap(b) == nil {
-		if limit := policy.GetCircuitBreaker().GetPending(); b.pending.Add(1) > int64(limit) {
-			call.StopWaiting()
-			return Attempt{}, fmt.Errorf("%w: %d calls may wait for a busy instance", ErrLimited, limit)
-		}
-		// A call that has ended since the first try did not see this one waiting.
-		backend, err = v.acquire(call)
+	backend, err := b.queue.acquire(v, call)
+	if err == nil && call.IsStream {
+		backend.streams.Add(1)
 	}
-	if err == errBusy {
-		return Attempt{}, ErrWait
-	}
-	call.StopWaiting()
 	return Attempt{Backend: backend, call: call, table: v.table, started: now}, err
 }
 
 // acquire chooses an instance, and counts the call as in flight there.
 func (v *view) acquire(call *Call) (*Backend, error) {
-	// Only the circuit breaker needs the choice and the count to be one step.
-	if v.table.Plan.GetPolicy().GetCircuitBreaker() != nil {
-		call.balancer.acquiring.Lock()
-		defer call.balancer.acquiring.Unlock()
-	}
 	chosen, err := v.choose(call)
 	if err != nil {
 		return nil, err
@@ -84,8 +88,10 @@ func (v *view) acquire(call *Call) (*Backend, error) {
 
 // StopWaiting gives up the call's place in the circuit breaker's queue, if it has one.
 func (c *Call) StopWaiting() {
-	if balancer := c.pendingAt.Swap(nil); balancer != nil {
-		balancer.pending.Add(-1)
+	if balancer := c.pendingAt.Load(); balancer != nil {
+		if granted := balancer.queue.leave(c); granted != nil {
+			balancer.release(granted)
+		}
 	}
 }
 
@@ -112,21 +118,33 @@ const (
 
 // Attempt is a call in flight to one instance.
 type Attempt struct {
-	Backend *Backend
-	call    *Call
-	table   *Table
-	started time.Time
+	Backend      *Backend
+	call         *Call
+	table        *Table
+	started      time.Time
+	hasResponded bool
+}
+
+// Exclude takes a delay that the caller has caused out of the latency.
+func (a *Attempt) Exclude(delay time.Duration) { a.started = a.started.Add(delay) }
+
+// Responded records the latency at the response's headers, so that a long body does not count.
+func (a *Attempt) Responded(outcome Outcome) {
+	a.measure(outcome)
+	a.hasResponded = true
 }
 
 // Finish ends the attempt. It must be called once.
 func (a Attempt) Finish(outcome Outcome) {
 	backend := a.Backend
 	defer backend.balancer.release(backend)
+	if a.call.IsStream {
+		backend.streams.Add(-1)
+	} else if !a.hasResponded {
+		a.measure(outcome)
+	}
 	if outcome == Inconclusive {
 		return
-	}
-	if a.table.Plan.GetPolicy().GetBalancing() == pb.Balancing_BALANCING_PEAK_EWMA {
-		a.measure(outcome)
 	}
 	if outcome != Timeout {
 		backend.timeouts.Store(0)
@@ -135,7 +153,7 @@ func (a Attempt) Finish(outcome Outcome) {
 		backend.failures.Store(0)
 		return
 	}
-	a.call.failedAt.Store(backend)
+	a.Avoid()
 	limit := a.table.outlier().Failures
 	if limit == 0 {
 		return
@@ -148,7 +166,13 @@ func (a Attempt) Finish(outcome Outcome) {
 	}
 }
 
+// Avoid sends the call's later attempts to other instances.
+func (a Attempt) Avoid() { a.call.failedAt.Store(&failedAttempt{a.Backend.ID, a.call.failedAt.Load()}) }
+
 func (a Attempt) measure(outcome Outcome) {
+	if outcome == Inconclusive || a.table.Plan.GetPolicy().GetBalancing() != pb.Balancing_BALANCING_PEAK_EWMA {
+		return
+	}
 	now := time.Now()
 	elapsed := now.Sub(a.started).Seconds()
 	// A quick failure must not attract more calls.

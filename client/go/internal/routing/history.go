@@ -21,7 +21,8 @@ const (
 
 // history is what a caller has learnt from its calls to one instance. It outlasts a connection.
 type history struct {
-	inFlight atomic.Int64
+	// inFlight includes the streams.
+	inFlight, streams atomic.Int64
 	// These count consecutive outcomes.
 	failures, timeouts atomic.Uint32
 	latency            peakAverage

@@ -19,6 +19,10 @@ const (
 	unknownLoad = 500
 	// unknownLatency is assumed for an instance that has calls but has never responded, in seconds.
 	unknownLatency = 1000
+	// streamLatency is assumed instead if all those calls are streams, so that their number breaks ties.
+	streamLatency = 1e-9
+	// decisiveLoadGap is the difference between two loads from which the lower one always wins.
+	decisiveLoadGap = 800
 )
 
 // pool applies the policy's algorithm to the instances of one release in one tier.
@@ -92,9 +96,9 @@ func (p *pool) choose(call *Call, worst grade) *candidate {
 	return chosen
 }
 
-// suits reports whether a candidate has room for a call, and has not just failed it.
+// suits reports whether a candidate has room for a call, and has not failed it.
 func (p *pool) suits(c *candidate, call *Call) bool {
-	return !p.isBusy(c) && c.backend != call.failedAt.Load()
+	return !p.isBusy(c) && !call.hasFailedAt(c.target.Id)
 }
 
 func (p *pool) isBusy(c *candidate) bool {
@@ -146,11 +150,12 @@ func (p *pool) byAlgorithm() int {
 	case pb.Balancing_BALANCING_WEIGHTED_RANDOM:
 		return p.sample()
 	case pb.Balancing_BALANCING_LEAST_REQUEST:
-		return p.betterOfTwo(requestCost)
+		return p.betterOfTwo(requestCost, 0)
 	case pb.Balancing_BALANCING_PEAK_EWMA:
-		return p.betterOfTwo(latencyCost)
+		return p.betterOfTwo(latencyCost, 0)
 	case pb.Balancing_BALANCING_LEAST_LOAD:
-		return p.betterOfTwo(loadCost)
+		// All callers see the same reports, so a small difference must move only a few calls.
+		return p.betterOfTwo(loadCost, decisiveLoadGap*math.Sqrt(rand.Float64()))
 	default:
 		return p.inTurn()
 	}
@@ -167,13 +172,14 @@ func (p *pool) at(point uint64) int {
 
 func (p *pool) sample() int { return p.at(rand.N(p.totalWeight())) }
 
-func (p *pool) betterOfTwo(cost func(*candidate) float64) int {
+// betterOfTwo samples two candidates, and takes the second if it is better by more than margin.
+func (p *pool) betterOfTwo(cost func(*candidate) float64, margin float64) int {
 	first := p.sample()
 	second := p.sample()
 	if first == second {
 		second = (first + 1) % len(p.best)
 	}
-	if cost(p.best[second]) < cost(p.best[first]) {
+	if cost(p.best[second])+margin < cost(p.best[first]) {
 		return second
 	}
 	return first
@@ -185,8 +191,10 @@ func requestCost(c *candidate) float64 { return float64(c.backend.inFlight.Load(
 func latencyCost(c *candidate) float64 {
 	inFlight := c.backend.inFlight.Load()
 	latency, isKnown := c.backend.latency.at(time.Now())
-	if !isKnown && inFlight > 0 {
+	if !isKnown && inFlight > c.backend.streams.Load() {
 		latency = unknownLatency
+	} else if !isKnown {
+		latency = streamLatency
 	}
 	return latency * float64(inFlight+1)
 }

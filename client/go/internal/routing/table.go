@@ -33,29 +33,37 @@ type Table struct {
 // service would go to the wrong instances.
 func (t *Table) IsComplete() bool { return t.Plan != nil && t.holders != nil }
 
-// Apply returns the table after a response of Routing.Watch.
-func (t *Table) Apply(update *pb.WatchRoutingResponse) *Table {
-	next := &Table{Version: update.Version, Plan: t.Plan, holders: t.holders}
-	if update.Plan != nil {
-		next.Plan = update.Plan
+// Apply returns the table after some responses of Routing.Watch. It updates the rings once for all of them.
+func (t *Table) Apply(updates ...*pb.WatchRoutingResponse) *Table {
+	next := *t
+	next.targets = slices.Clone(t.targets)
+	for _, update := range updates {
+		next.merge(update)
 	}
-	if !update.Snapshot {
-		next.targets = slices.Clone(t.targets)
+	next.inheritPlacements(t)
+	return &next
+}
+
+func (t *Table) merge(update *pb.WatchRoutingResponse) {
+	t.Version = update.Version
+	if update.Plan != nil {
+		t.Plan = update.Plan
+	}
+	if update.Snapshot {
+		t.targets = nil
 	}
 	for _, id := range update.Removed {
-		if index, isKnown := next.find(id); isKnown {
-			next.targets = slices.Delete(next.targets, index, index+1)
+		if index, isKnown := t.find(id); isKnown {
+			t.targets = slices.Delete(t.targets, index, index+1)
 		}
 	}
 	for _, target := range update.Put {
-		if index, isKnown := next.find(target.Id); isKnown {
-			next.targets[index] = target
+		if index, isKnown := t.find(target.Id); isKnown {
+			t.targets[index] = target
 		} else {
-			next.targets = slices.Insert(next.targets, index, target)
+			t.targets = slices.Insert(t.targets, index, target)
 		}
 	}
-	next.inheritPlacements(t)
-	return next
 }
 
 // ApplyShards returns the table after a response of Shards.Watch.

@@ -75,25 +75,39 @@ func (v *view) choose(call *Call) (*candidate, error) {
 	if call.HasKey && (v.table.ShardCount() > 0 || !v.table.balancesByKey()) {
 		return v.chooseOwner(call.Hash)
 	}
-	first := available
+	remaining := passes
 	if call.HasKey && v.table.Plan.EnforcesOwnership {
-		first = unreachable
+		remaining = passes[len(passes)-1:]
 	}
-	// Each pass accepts worse instances. The later ones find the instance to wait for, or to name in the error.
-	for worst := first; worst <= unreachable; worst++ {
+	for _, pass := range remaining {
 		for index, rule := range v.table.Plan.GetRules() {
 			if !matches(rule, call) {
 				continue
 			}
-			for _, tier := range v.tiers[index] {
-				if pool := tier().choose(call, worst); pool != nil {
-					return pool.choose(call, worst), nil
+			for position, tier := range v.tiers[index] {
+				if !pass.ignoresSplit && isSplit(rule.Tiers[0]) && !isSplit(rule.Tiers[position]) {
+					continue
+				}
+				if pool := tier().choose(call, pass.worst); pool != nil {
+					return pool.choose(call, pass.worst), nil
 				}
 			}
 		}
 	}
 	return nil, errNoInstance
 }
+
+// passes accept ever worse instances. Errors must not move calls to a release with the weight 0, so the split holds
+// until all its instances are unreachable. The last pass finds the instance to name in the error.
+var passes = []struct {
+	worst        grade
+	ignoresSplit bool
+}{
+	{available, false}, {ejected, false}, {recovering, false},
+	{available, true}, {ejected, true}, {recovering, true}, {unreachable, true},
+}
+
+func isSplit(tier *pb.RoutingTier) bool { return len(tier.Pools) > 0 && tier.Pools[0].Release != nil }
 
 func (v *view) chooseOwner(hash uint64) (*candidate, error) {
 	owner := v.table.Owner(hash)
