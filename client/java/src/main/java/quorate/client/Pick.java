@@ -57,7 +57,17 @@ public final class Pick implements AutoCloseable {
     request.finish(InFlight.Outcome.SUCCEEDED);
   }
 
-  /** Counts a failure toward the instance's ejection, unless the request has succeeded. */
+  /** Records the latency now, so that the time to read a long response does not count. The request continues. */
+  public void responded() {
+    request.responded();
+  }
+
+  /** Ends a request that the caller has cancelled, or could not build. It does not count as the instance's failure. */
+  public void abandon() {
+    request.finish(InFlight.Outcome.NONE);
+  }
+
+  /** Counts a failure toward the instance's ejection, unless the request has already ended. */
   @Override
   public void close() {
     request.finish(InFlight.Outcome.FAILED);

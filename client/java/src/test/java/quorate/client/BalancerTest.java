@@ -62,11 +62,21 @@ class BalancerTest extends RoutingFixture {
   @Test
   void aChannelThatStartsDuringAnOutageRecovers() throws Exception {
     client.register("web", serve("a"));
-    var channel = channel(connect(relayed().timeout(Duration.ofSeconds(3))));
+    var caller = connect(relayed().timeout(Duration.ofSeconds(3)));
     relay.cut();
+    var channel = channel(caller);
     assertEquals("UNAVAILABLE", call(channel));
     relay.heal();
     eventually(() -> call(channel).equals("a"));
+  }
+
+  @Test
+  void theFirstCallMayComeDuringAnOutage() throws Exception {
+    client.register("web", serve("a"));
+    var channel = channel(connect(relayed()));
+    eventually(() -> channel.getState(false) == ConnectivityState.READY);
+    relay.cut();
+    assertEquals("a", call(channel));
   }
 
   @Test

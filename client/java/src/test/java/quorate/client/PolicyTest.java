@@ -5,6 +5,8 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import com.google.protobuf.StringValue;
 import io.grpc.CallOptions;
 import io.grpc.InsecureChannelCredentials;
+import io.grpc.ManagedChannel;
+import io.grpc.health.v1.HealthCheckResponse.ServingStatus;
 import io.grpc.stub.ClientCalls;
 import java.util.List;
 import java.util.Map;
@@ -105,5 +107,41 @@ class PolicyTest extends RoutingFixture {
     for (var caller : Stream.generate(() -> background(() -> tally(channel))).limit(16).toList()) {
       assertEquals(Map.of("a", 20), caller.get());
     }
+  }
+
+  @Test
+  void aCallToAFrozenInstanceFails() throws Exception {
+    registerRelayed(serve("frozen")).holdResponses();
+    assertEquals("UNAVAILABLE", call(channel(client), CallOptions.DEFAULT.withDeadlineAfter(40, TimeUnit.SECONDS)));
+  }
+
+  @Test
+  void aServiceConfigAddsHealthChecksButKeepsThePolicy() throws Exception {
+    client.register("web", serve("primary"));
+    register("standby", instance -> instance.setPriority(1));
+    var channel = configured(Map.of("loadBalancingConfig", List.of(Map.of("round_robin", Map.of())),
+        "healthCheckConfig", Map.of("serviceName", "")));
+    eventually(() -> tally(channel).equals(Map.of("primary", 20)));
+    health.get("primary").setStatus("", ServingStatus.NOT_SERVING);
+    eventually(() -> tally(channel).equals(Map.of("standby", 20)));
+    health.get("primary").setStatus("", ServingStatus.SERVING);
+    eventually(() -> tally(channel).equals(Map.of("primary", 20)));
+  }
+
+  @Test
+  void aHedgeGoesToAnotherInstance() throws Exception {
+    client.register("web", serve("a"));
+    client.register("web", serve("b"));
+    policy("--balancing random");
+    var hedging = Map.of("maxAttempts", 2.0, "hedgingDelay", "0.02s");
+    var methods = List.of(Map.of("name", List.of(Map.of()), "hedgingPolicy", hedging, "timeout", "10s"));
+    var channel = configured(Map.of("methodConfig", methods));
+    eventually(() -> tally(channel).size() == 2);
+    holding.add("a");
+    assertEquals(Map.of("b", 20), tally(channel));
+  }
+
+  private ManagedChannel configured(Map<String, ?> config) {
+    return build(client.channelBuilder("quorate:///web", CallerOptions.DEFAULT).defaultServiceConfig(config));
   }
 }

@@ -19,6 +19,7 @@ import io.grpc.Status;
 import io.grpc.StatusRuntimeException;
 import io.grpc.netty.shaded.io.grpc.netty.NettyServerBuilder;
 import io.grpc.protobuf.ProtoUtils;
+import io.grpc.protobuf.services.HealthStatusManager;
 import io.grpc.stub.ClientCalls;
 import io.grpc.stub.MetadataUtils;
 import io.grpc.stub.ServerCalls;
@@ -51,6 +52,7 @@ abstract class RoutingFixture extends ClusterFixture {
   final Set<String> holding = ConcurrentHashMap.newKeySet();
   final BlockingQueue<Runnable> held = new LinkedBlockingQueue<>();
   final Map<String, Server> servers = new HashMap<>();
+  final Map<String, HealthStatusManager> health = new HashMap<>();
 
   Instance serve(String id) throws IOException {
     return serve(id, InsecureServerCredentials.create());
@@ -73,7 +75,9 @@ abstract class RoutingFixture extends ClusterFixture {
       }
     }));
     var address = new InetSocketAddress("127.0.0.1", 0);
-    var server = NettyServerBuilder.forAddress(address, credentials).addService(service.build()).build();
+    health.put(id, new HealthStatusManager());
+    var server = NettyServerBuilder.forAddress(address, credentials).addService(service.build())
+        .addService(health.get(id).getHealthService()).build();
     resources.add(server::shutdownNow);
     servers.put(id, server);
     return instance(id, server.start().getPort());

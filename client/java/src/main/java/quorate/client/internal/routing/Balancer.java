@@ -4,6 +4,7 @@ import io.grpc.ConnectivityState;
 import io.grpc.LoadBalancer;
 import io.grpc.LoadBalancerProvider;
 import io.grpc.Status;
+import io.grpc.protobuf.services.HealthCheckingLoadBalancerUtil;
 import java.util.HashSet;
 import java.util.Map;
 import java.util.Set;
@@ -23,7 +24,7 @@ final class Balancer extends LoadBalancer {
   private Balancer(Helper helper) {
     this.helper = helper;
     wakeCalls = new Coalesced(helper.getSynchronizationContext(), this::publish);
-    router = new Router(Target.State.CONNECTING, wakeCalls);
+    router = new Router(true, System::nanoTime, wakeCalls);
   }
 
   @Override
@@ -86,12 +87,16 @@ final class Balancer extends LoadBalancer {
 
   private PickResult pick(RoutedCall call) {
     Selection selection = router.selection();
-    Selection.Choice choice = selection.reserve(call, call.lastTarget());
+    Selection.Choice choice = router.queue.reserve(selection, call);
     Target target = choice.target();
     return switch (choice.verdict()) {
       case RESERVED -> send(call, target);
       case PENDING -> PickResult.withNoResult();
-      case BUSY -> enqueue(call);
+      case BUSY -> {
+        call.stopWaitingIfClosed();
+        yield PickResult.withNoResult();
+      }
+      case OVERFLOWED -> PickResult.withDrop(Limits.overflow(selection.routes.policy()));
       // The instance may have failed after the selection was made, and the next one may have an alternative.
       case FAILED -> !router.isCurrent(selection)
           ? pick(call)
@@ -106,22 +111,21 @@ final class Balancer extends LoadBalancer {
       router.release(target);
       return PickResult.withNoResult();
     }
-    return PickResult.withSubchannel(dialer.subchannel, call.begin(new InFlight(router, target), dialer));
-  }
-
-  private PickResult enqueue(RoutedCall call) {
-    if (call.isQueued()) {
-      return PickResult.withNoResult();
-    }
-    // A request that ended before this one joined the queue has not woken it, so pick once more.
-    Status status = call.enqueue();
-    return status.isOk() ? pick(call) : PickResult.withDrop(status);
+    var request = new InFlight(router, target, call.isStream());
+    return PickResult.withSubchannel(dialer.subchannel, call.begin(request, dialer));
   }
 
   static final class Provider extends LoadBalancerProvider {
     @Override
     public LoadBalancer newLoadBalancer(Helper helper) {
-      return new Balancer(helper);
+      var plain = new Factory() {
+        @Override
+        public LoadBalancer newLoadBalancer(Helper checking) {
+          return new Balancer(checking);
+        }
+      };
+      // This checks the instances' health only if the service config has a healthCheckConfig.
+      return HealthCheckingLoadBalancerUtil.newHealthCheckingLoadBalancer(plain, helper);
     }
 
     @Override

@@ -22,6 +22,8 @@ import java.util.concurrent.TimeUnit;
 final class Dialer {
   /** After this long, requests stop waiting for the first attempt if they have an alternative. */
   private static final long OVERDUE_MILLIS = 3000;
+  /** After this much longer, the instance counts as unreachable. A frozen process still accepts connections. */
+  private static final long GIVE_UP_MILLIS = 5000;
   private static final long PROBE_INTERVAL_MILLIS = 2000;
   /** With many unconnected instances, the interval is this long for each, so that probes cannot swamp the caller. */
   private static final long PROBE_SPACING_MILLIS = 10;
@@ -69,7 +71,7 @@ final class Dialer {
     if (nanos >= COUNTED_TIMEOUT_MIN.toNanos() && target.timeouts.incrementAndGet() == router.outlier().getFailures()) {
       helper.getSynchronizationContext().execute(() -> {
         if (!isClosed && target.state == Target.State.READY) {
-          router.setState(target, Target.State.OVERDUE);
+          becomeOverdue();
           unconnected.add(this);
           replaceSubchannel();
         }
@@ -104,26 +106,41 @@ final class Dialer {
       }
       // An instance that has failed stays unavailable while gRPC reconnects.
       case CONNECTING -> scheduleProbe();
-      case TRANSIENT_FAILURE -> {
-        Status status = change.getStatus();
-        String reason = "cannot connect to " + target.id + " at " + target.endpoint + ": " + describe(status);
-        target.failure = Status.UNAVAILABLE.withDescription(reason).withCause(status.getCause());
-        if (target.state != Target.State.FAILED) {
-          router.setState(target, Target.State.FAILED);
-        }
-        addresses.refresh(target.endpoint);
-      }
+      case TRANSIENT_FAILURE -> fail(change.getStatus());
       default -> {}
     }
   }
 
   private void beginConnecting() {
     unconnected.add(this);
+    if (overdueTimer != null) {
+      overdueTimer.cancel();
+    }
     overdueTimer = schedule(OVERDUE_MILLIS, () -> {
       if (target.state == Target.State.CONNECTING) {
-        router.setState(target, Target.State.OVERDUE);
+        becomeOverdue();
       }
     });
+  }
+
+  private void becomeOverdue() {
+    router.setState(target, Target.State.OVERDUE);
+    overdueTimer = schedule(GIVE_UP_MILLIS, () -> {
+      if (target.state == Target.State.OVERDUE) {
+        fail(Status.UNAVAILABLE.withDescription("timed out"));
+      }
+    });
+  }
+
+  private void fail(Status status) {
+    String reason = "cannot connect to " + target.id + " at " + target.endpoint + ": " + describe(status);
+    target.failure = Status.UNAVAILABLE.withDescription(reason).withCause(status.getCause());
+    // A failed health check can end the state READY directly.
+    unconnected.add(this);
+    if (target.state != Target.State.FAILED) {
+      router.setState(target, Target.State.FAILED);
+    }
+    addresses.refresh(target.endpoint);
   }
 
   private void endConnecting() {

@@ -14,25 +14,40 @@ public final class InFlight {
 
   public final Target target;
   private final Router router;
-  private final long startedAt = System.nanoTime();
+  private final long startedAt;
+  /** The duration of a stream is up to the application, and so is no latency. */
+  private final boolean isStream;
+  private final AtomicBoolean isMeasured = new AtomicBoolean();
   private final AtomicBoolean isFinished = new AtomicBoolean();
 
   /** Takes over a successful {@link Target#tryBegin}. */
-  InFlight(Router router, Target target) {
+  InFlight(Router router, Target target, boolean isStream) {
     this.router = router;
     this.target = target;
+    this.isStream = isStream;
+    startedAt = router.clock.getAsLong();
+    if (isStream) {
+      target.streams.incrementAndGet();
+    }
   }
 
   long elapsedNanos() {
-    return System.nanoTime() - startedAt;
+    return router.clock.getAsLong() - startedAt;
+  }
+
+  /** Records the latency now, so that a long body does not count. */
+  public void responded() {
+    measure(false);
   }
 
   public void finish(Outcome outcome) {
     if (isFinished.getAndSet(true)) {
       return;
     }
-    if (router.selection().routes.policy().getBalancing() == Balancing.BALANCING_PEAK_EWMA) {
-      target.measure(elapsedNanos(), outcome == Outcome.NONE);
+    if (isStream) {
+      target.streams.decrementAndGet();
+    } else {
+      measure(outcome != Outcome.SUCCEEDED);
     }
     if (outcome == Outcome.SUCCEEDED) {
       target.failures.set(0);
@@ -40,5 +55,12 @@ public final class InFlight {
       router.countFailure(target);
     }
     router.release(target);
+  }
+
+  private void measure(boolean isLowerBound) {
+    Balancing balancing = router.selection().routes.policy().getBalancing();
+    if (balancing == Balancing.BALANCING_PEAK_EWMA && !isMeasured.getAndSet(true)) {
+      target.measure(elapsedNanos(), isLowerBound);
+    }
   }
 }

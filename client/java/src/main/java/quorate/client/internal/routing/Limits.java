@@ -3,18 +3,16 @@ package quorate.client.internal.routing;
 import io.grpc.Status;
 import java.util.Arrays;
 import java.util.concurrent.TimeUnit;
-import java.util.concurrent.atomic.AtomicInteger;
 import quorate.client.v1.Policy;
 import quorate.client.v1.RateLimit;
 import quorate.client.v1.RetryBudget;
 
-/** The counters behind a policy's rate limit, retry budget and queue, for one caller. Its numbers are unsigned. */
+/** The counters behind a policy's rate limit and retry budget, for one caller. Its numbers are unsigned. */
 final class Limits {
   private static final RetryBudget DEFAULT_BUDGET =
       RetryBudget.newBuilder().setPermille(200).setPerSecondMin(10).setAttemptsMax(3).build();
   private static final int WINDOW_SECONDS = 10;
 
-  private final AtomicInteger waiting = new AtomicInteger();
   private RateLimit rateLimit;
   private double tokens;
   private long filledAt;
@@ -32,23 +30,11 @@ final class Limits {
         + policy.getRateLimit().getPerSecond() + " requests per second was exceeded");
   }
 
-  /** Counts a request as waiting. If that succeeds, the caller must call {@link #dequeue}. */
-  Status enqueue(Policy policy) {
+  /** Returns the error of a request for which the circuit breaker's queue has no room. */
+  static Status overflow(Policy policy) {
     long limit = Integer.toUnsignedLong(policy.getCircuitBreaker().getPending());
-    if (waiting.incrementAndGet() <= limit || !policy.hasCircuitBreaker()) {
-      return Status.OK;
-    }
-    dequeue();
     return Status.RESOURCE_EXHAUSTED.withDescription(
         "the circuit breaker is open: at most " + limit + " requests may wait for an instance");
-  }
-
-  void dequeue() {
-    waiting.decrementAndGet();
-  }
-
-  boolean hasWaiting() {
-    return waiting.get() > 0;
   }
 
   /** Adds a request's share to the retry budget. */

@@ -20,7 +20,28 @@ public final class Picker {
   /** After this long without a holder or room under the circuit breaker, a pick fails. */
   private static final Duration WAIT_MAX = Duration.ofSeconds(5);
 
-  private record Request(String key, String path, Map<String, String> headers) implements Selection.Request {
+  /** Not a record, because the queue must tell equal requests apart. */
+  static class Request implements Selection.Request {
+    private final String key;
+    private final String path;
+    private final Map<String, String> headers;
+
+    Request(String key, String path, Map<String, String> headers) {
+      this.key = key;
+      this.path = path;
+      this.headers = headers;
+    }
+
+    @Override
+    public String key() {
+      return key;
+    }
+
+    @Override
+    public String path() {
+      return path;
+    }
+
     @Override
     public String header(String name) {
       var matching = headers.entrySet().stream().filter(header -> name.equalsIgnoreCase(header.getKey()));
@@ -33,8 +54,7 @@ public final class Picker {
   private final CallerSettings options;
   private final AtomicReference<CompletableFuture<Void>> changed = new AtomicReference<>(new CompletableFuture<>());
   private final Runnable wake = () -> changed.getAndSet(new CompletableFuture<>()).complete(null);
-  // The application connects, so every instance counts as connected.
-  private final Router router = new Router(Target.State.READY, wake);
+  private final Router router = new Router(false, System::nanoTime, wake);
 
   public Picker(RouteFeeds feeds, ServiceName name, CallerSettings options) {
     this.feeds = feeds;
@@ -68,7 +88,6 @@ public final class Picker {
   }
 
   private Picked awaitPick(Request request) {
-    checkLimit(router.limits.enqueue(routes().policy()));
     try {
       Deadline deadline = Waits.after(WAIT_MAX);
       while (!deadline.isExpired()) {
@@ -81,7 +100,7 @@ public final class Picker {
       }
       throw unavailable("timed out waiting for the shard's holder, or for room under the circuit breaker");
     } finally {
-      router.limits.dequeue();
+      router.stopWaiting(request);
     }
   }
 
@@ -91,7 +110,10 @@ public final class Picker {
       updateRouter();
     }
     Selection selection = router.selection();
-    Selection.Choice choice = selection.reserve(request, null);
+    Selection.Choice choice = router.queue.reserve(selection, request);
+    if (choice.verdict() == Selection.Verdict.OVERFLOWED) {
+      checkLimit(Limits.overflow(selection.routes.policy()));
+    }
     if (choice.verdict() == Selection.Verdict.FAILED) {
       throw unavailable(selection.failure().getDescription());
     }
@@ -102,7 +124,7 @@ public final class Picker {
       router.release(choice.target());
       throw unavailable(InstanceSecurity.DAMAGED);
     }
-    return Optional.of(new Picked(new InFlight(router, choice.target()), selection.routes.policy()));
+    return Optional.of(new Picked(new InFlight(router, choice.target(), false), selection.routes.policy()));
   }
 
   private synchronized void updateRouter() {

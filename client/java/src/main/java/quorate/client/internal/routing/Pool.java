@@ -16,6 +16,8 @@ import quorate.client.v1.RoutingTarget;
 final class Pool {
   /** The load of an instance that reports none, in thousandths. */
   private static final int UNKNOWN_LOAD = 500;
+  /** The difference between two loads from which the lower one always wins. */
+  private static final int DECISIVE_LOAD_GAP = 800;
   /** With key failover, a key passes over an instance that has this multiple of its share of the requests in flight. */
   private static final double LOAD_FACTOR = 1.25;
 
@@ -117,26 +119,33 @@ final class Pool {
       case BALANCING_RANDOM -> ThreadLocalRandom.current().nextInt(ready.size());
       case BALANCING_WEIGHTED_RANDOM -> weights.random();
       // Idle instances tie, so that the weighted sample decides between them.
-      case BALANCING_LEAST_REQUEST -> betterOfTwo(index -> (double) target(index).inFlight.get() / weights.of(index));
-      case BALANCING_PEAK_EWMA -> betterOfTwo(this::expectedLatency);
-      case BALANCING_LEAST_LOAD -> betterOfTwo(this::load);
+      case BALANCING_LEAST_REQUEST ->
+          betterOfTwo(0, index -> (double) target(index).inFlight.get() / weights.of(index));
+      case BALANCING_PEAK_EWMA -> betterOfTwo(0, this::expectedLatency);
+      // All callers see the same reports, so a small difference must move only a few requests.
+      case BALANCING_LEAST_LOAD ->
+          betterOfTwo(DECISIVE_LOAD_GAP * Math.sqrt(ThreadLocalRandom.current().nextDouble()), this::load);
     };
   }
 
-  private int betterOfTwo(IntToDoubleFunction cost) {
+  /** Samples two instances, and takes the second if it is better by more than the margin. */
+  private int betterOfTwo(double margin, IntToDoubleFunction cost) {
     int first = weights.random();
     int second = weights.random();
     if (first == second) {
       second = (first + 1) % ready.size();
     }
-    return cost.applyAsDouble(second) < cost.applyAsDouble(first) ? second : first;
+    return cost.applyAsDouble(second) + margin < cost.applyAsDouble(first) ? second : first;
   }
 
   private double expectedLatency(int index) {
     int inFlight = target(index).inFlight.get();
     double latency = target(index).latencyNanos();
-    // A new instance gets one request at once, but no more until it has responded.
-    return Double.isNaN(latency) ? inFlight * (double) Long.MAX_VALUE : latency * (inFlight + 1);
+    if (Double.isNaN(latency)) {
+      // A new instance gets one request at once, but no more until it has responded. Streams only break ties.
+      latency = inFlight > target(index).streams.get() ? Long.MAX_VALUE : 1;
+    }
+    return latency * (inFlight + 1);
   }
 
   private double load(int index) {

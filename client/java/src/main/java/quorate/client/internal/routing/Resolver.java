@@ -98,7 +98,10 @@ public final class Resolver extends NameResolver {
         .intercept(ResendingCall.interceptor(options.isIdempotent()))
         // An idle channel stops following the service, and so meets an outage with an old table. 30 days mean never.
         .idleTimeout(30, TimeUnit.DAYS);
-    return options.credentials() == null ? builder : builder.addTransportFilter(filter);
+    if (options.credentials() != null) {
+      builder.addTransportFilter(filter);
+    }
+    return new BalancedChannelBuilder(builder, feeds::warnOnce);
   }
 
   @Override

@@ -5,11 +5,13 @@ import io.grpc.ClientStreamTracer;
 import io.grpc.Deadline;
 import io.grpc.LoadBalancer;
 import io.grpc.Metadata;
+import io.grpc.MethodDescriptor;
 import io.grpc.Status;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Locale;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.TimeUnit;
 import java.util.function.Consumer;
 import java.util.function.Predicate;
@@ -31,16 +33,16 @@ final class RoutedCall implements Selection.Request {
   private final Consumer<String> cancel;
   private final List<Attempt> attempts = new ArrayList<>(1);
   private volatile LoadBalancer.PickSubchannelArgs args;
-  private volatile Target lastTarget;
+  /** The queue reads this under its own lock, so it must not need this call's. */
+  private final List<Target> tried = new CopyOnWriteArrayList<>();
   private volatile Status timeout;
-  private Router router;
+  private volatile Router router;
   private Status admission;
   private CompletableFuture<Boolean> timer;
   /** The attempts that instances have failed, including those of the caller's own retry policy. */
   private int failures;
   private int retriedFailures;
-  private boolean isQueued;
-  private boolean isClosed;
+  private volatile boolean isClosed;
 
   RoutedCall(boolean isIdempotent, Deadline contextDeadline, Consumer<String> cancel) {
     this.isIdempotent = isIdempotent;
@@ -88,22 +90,20 @@ final class RoutedCall implements Selection.Request {
     return admission;
   }
 
-  /** Returns the instance of the last attempt, which a retry avoids, or null. */
-  Target lastTarget() {
-    return lastTarget;
+  @Override
+  public boolean hasTried(Target target) {
+    return tried.contains(target);
   }
 
-  synchronized boolean isQueued() {
-    return isQueued;
+  boolean isStream() {
+    return args.getMethodDescriptor().getType() != MethodDescriptor.MethodType.UNARY;
   }
 
-  synchronized Status enqueue() {
-    if (isQueued) {
-      return Status.OK;
+  /** Leaves the queue, which a pick can join even after the call has ended. */
+  void stopWaitingIfClosed() {
+    if (isClosed && router != null) {
+      router.stopWaiting(this);
     }
-    Status status = isClosed ? Status.CANCELLED : router.limits.enqueue(router.selection().routes.policy());
-    isQueued = status.isOk();
-    return status;
   }
 
   /** Returns the tracer that reports the outcome of a pick. */
@@ -116,6 +116,7 @@ final class RoutedCall implements Selection.Request {
       @Override
       public ClientStreamTracer newClientStreamTracer(ClientStreamTracer.StreamInfo info, Metadata headers) {
         attempt.isOpen = true;
+        tried.add(request.target);
         return attempt;
       }
     };
@@ -147,22 +148,14 @@ final class RoutedCall implements Selection.Request {
     synchronized (this) {
       isClosed = true;
       stopTimer();
-      dequeue();
     }
+    stopWaitingIfClosed();
     release(attempt -> true);
     return timeout != null && status.getCode() == Status.Code.CANCELLED ? timeout : status;
   }
 
   private synchronized boolean tryAdd(Attempt attempt) {
-    dequeue();
     return !isClosed && attempts.add(attempt);
-  }
-
-  private void dequeue() {
-    if (isQueued) {
-      isQueued = false;
-      router.limits.dequeue();
-    }
   }
 
   /** Ends attempts that will report no outcome. That may pick for other calls, so it must not hold the lock. */
@@ -219,6 +212,8 @@ final class RoutedCall implements Selection.Request {
     @Override
     public void inboundHeaders() {
       hasResponded = true;
+      // gRPC now cancels any hedge that still waits.
+      router.stopWaiting(RoutedCall.this);
       request.target.timeouts.set(0);
     }
 
@@ -245,7 +240,9 @@ final class RoutedCall implements Selection.Request {
         attempts.remove(this);
         if (outcome == Outcome.FAILED) {
           failures++;
-          lastTarget = request.target;
+        } else if (isRejected || !isSent) {
+          // The call has not run, and its key should stay with this instance.
+          tried.remove(request.target);
         }
       }
       request.finish(outcome);

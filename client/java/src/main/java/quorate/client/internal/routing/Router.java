@@ -9,6 +9,7 @@ import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.function.Function;
+import java.util.function.LongSupplier;
 import quorate.client.internal.concurrent.Threads;
 import quorate.client.internal.concurrent.Waits;
 import quorate.client.v1.OutlierEjection;
@@ -23,7 +24,11 @@ final class Router {
   private static final Duration TICK = Duration.ofMillis(250);
 
   final Limits limits = new Limits();
-  private final Target.State initialState;
+  final RequestQueue queue = new RequestQueue();
+  /** Returns nanoseconds, as {@code System.nanoTime} does. */
+  final LongSupplier clock;
+  /** If the application connects, every instance counts as connected. */
+  private final boolean seesConnections;
   private final Runnable wakeRequests;
   private final Map<List<Integer>, AtomicLong> turns = new ConcurrentHashMap<>();
   /** The instances that are ejected or in slow start. */
@@ -32,8 +37,9 @@ final class Router {
   private boolean isTicking;
 
   /** {@code wakeRequests} makes waiting requests choose again. The router calls it without holding its lock. */
-  Router(Target.State initialState, Runnable wakeRequests) {
-    this.initialState = initialState;
+  Router(boolean seesConnections, LongSupplier clock, Runnable wakeRequests) {
+    this.seesConnections = seesConnections;
+    this.clock = clock;
     this.wakeRequests = wakeRequests;
   }
 
@@ -53,13 +59,13 @@ final class Router {
       InstanceSecurity security = securities.apply(instance);
       Target target = selection.targets.get(instance.getId());
       if (target == null || !target.endpoint.equals(instance.getEndpoint()) || !target.security.equals(security)) {
-        target = new Target(instance, security, initialState);
+        target = new Target(instance, security, seesConnections ? Target.State.CONNECTING : Target.State.READY, clock);
       }
       targets.put(target.id, target);
     }
     selection = new Selection(routes, targets, turns);
     recovering.removeIf(target -> targets.get(target.id) != target);
-    if (ejectedMax() == 0) {
+    if (!allowsEjection() || (seesConnections && ejectedMax() == 0)) {
       endEjections();
     }
   }
@@ -84,15 +90,24 @@ final class Router {
   }
 
   void countFailure(Target target) {
-    if (Integer.compareUnsigned(target.failures.incrementAndGet(), outlier().getFailures()) >= 0 && tryEject(target)) {
+    target.failures.incrementAndGet();
+    if (isFailing(target) && tryEject(target)) {
       wakeRequests.run();
     }
   }
 
   /** Ends a request, which may make room for one that waits. */
   void release(Target target) {
-    if (target.inFlight.getAndDecrement() >= selection.inFlightMax && limits.hasWaiting()) {
+    if (queue.release(selection, target)) {
       wakeRequests.run();
+    }
+  }
+
+  /** Gives up a request's place in the queue, if it has one. */
+  void stopWaiting(Selection.Request request) {
+    Selection.Choice granted = queue.leave(request);
+    if (granted != null) {
+      release(granted.target());
     }
   }
 
@@ -103,24 +118,64 @@ final class Router {
     reselect();
   }
 
+  private boolean isFailing(Target target) {
+    return Integer.compareUnsigned(target.failures.get(), outlier().getFailures()) >= 0;
+  }
+
   private synchronized boolean tryEject(Target target) {
-    long ejected = recovering.stream().filter(each -> each.ejection.isActive).count();
-    if (target.ejection.isActive || ejected >= ejectedMax() || selection.targets.get(target.id) != target) {
+    if (!allowsEjection() || target.ejection.isActive || selection.targets.get(target.id) != target) {
       return false;
     }
-    target.failures.set(0);
-    target.ejection.begin(outlier(), System.nanoTime());
-    recovering.add(target);
+    boolean isWithinLimit = recovering.stream().filter(each -> each.ejection.isActive).count() < ejectedMax();
+    List<Target> outliers = isWithinLimit ? List.of(target) : failingPools();
+    if (outliers.isEmpty()) {
+      return false;
+    }
+    for (Target outlier : outliers) {
+      outlier.failures.set(0);
+      outlier.ejection.begin(outlier(), clock.getAsLong());
+      recovering.add(outlier);
+    }
     reselect();
     scheduleTick();
     return true;
   }
 
-  private long ejectedMax() {
-    boolean hasSoleOwners = selection.routes.plan.getEnforcesOwnership() || selection.routes.shardCount() > 0;
-    if (hasSoleOwners || outlier().getFailures() == 0) {
-      return 0;
+  /**
+   * Returns the instances of each pool that fails as a whole, if another pool works. Where the application connects,
+   * such a pool may be unreachable, and the limit of ejections would keep its requests from a standby.
+   */
+  private List<Target> failingPools() {
+    if (seesConnections) {
+      return List.of();
     }
+    record PoolId(long group, String release) {}
+    var rules = selection.routes.plan.getRulesList().stream();
+    boolean isSplit = rules.flatMap(rule -> rule.getTiersList().stream()).anyMatch(Selection::isSplit);
+    var failing = new HashMap<Target, PoolId>();
+    var working = new HashSet<PoolId>();
+    for (var instance : selection.routes.callable()) {
+      Target target = selection.targets.get(instance.getId());
+      if (target.ejection.isActive) {
+        continue;
+      }
+      var pool = new PoolId(instance.getGroup(), isSplit ? instance.getRelease() : "");
+      if (isFailing(target)) {
+        failing.put(target, pool);
+      } else {
+        working.add(pool);
+      }
+    }
+    failing.values().removeAll(working);
+    return working.isEmpty() ? List.of() : List.copyOf(failing.keySet());
+  }
+
+  private boolean allowsEjection() {
+    boolean hasSoleOwners = selection.routes.plan.getEnforcesOwnership() || selection.routes.shardCount() > 0;
+    return !hasSoleOwners && outlier().getFailures() != 0 && outlier().getEjectedPermilleMax() != 0;
+  }
+
+  private long ejectedMax() {
     return (long) selection.targets.size() * outlier().getEjectedPermilleMax() / 1000;
   }
 
@@ -131,10 +186,11 @@ final class Router {
     }
   }
 
-  private void tick() {
+  /** Advances ejections and slow starts. */
+  void tick() {
     synchronized (this) {
       isTicking = false;
-      recovering.removeIf(target -> target.ejection.advance(outlier(), System.nanoTime()));
+      recovering.removeIf(target -> target.ejection.advance(outlier(), clock.getAsLong()));
       reselect();
       scheduleTick();
     }

@@ -24,6 +24,11 @@ final class Selection {
     String path();
 
     String header(String name);
+
+    /** Returns whether another attempt of the request has failed on an instance, or still runs there. */
+    default boolean hasTried(Target target) {
+      return false;
+    }
   }
 
   enum Verdict {
@@ -32,6 +37,8 @@ final class Selection {
     PENDING,
     /** The request must queue for room under the circuit breaker. */
     BUSY,
+    /** That queue is full. */
+    OVERFLOWED,
     FAILED
   }
 
@@ -75,14 +82,10 @@ final class Selection {
   }
 
   /** Chooses the instance for a request, and counts the request as in flight if it can be sent. */
-  Choice reserve(Request request, Target avoided) {
-    if (inFlightMax == Integer.MAX_VALUE) {
-      return tryReserve(request, avoided);
-    }
-    // Otherwise two requests could choose an instance with room for one, and the second would wait needlessly.
-    synchronized (this) {
-      return tryReserve(request, avoided);
-    }
+  Choice reserve(Request request) {
+    Choice choice = tryReserve(request, target -> hasRoom(target) && !request.hasTried(target));
+    // An instance that the request has tried may be the only one with room.
+    return choice.verdict() == Verdict.BUSY ? tryReserve(request, this::hasRoom) : choice;
   }
 
   /** Returns why a request has no instance. */
@@ -92,8 +95,12 @@ final class Selection {
         .orElse(Status.UNAVAILABLE.withDescription("the service has no usable instance"));
   }
 
-  private Choice tryReserve(Request request, Target avoided) {
-    Target target = choose(request, avoided);
+  private boolean hasRoom(Target target) {
+    return target.inFlight.get() < inFlightMax;
+  }
+
+  private Choice tryReserve(Request request, Predicate<Target> isPreferred) {
+    Target target = choose(request, isPreferred);
     if (target == null) {
       // A shard without a holder is about to get one, unless there is no instance to take it.
       boolean isMoving = request.key() != null && routes.shardCount() > 0 && !targets.isEmpty();
@@ -104,25 +111,26 @@ final class Selection {
       case CONNECTING, OVERDUE -> Verdict.PENDING;
       case FAILED -> Verdict.FAILED;
     };
-    // The instance to be avoided may be the only one with room.
-    return verdict == Verdict.BUSY && avoided != null ? tryReserve(request, null) : new Choice(verdict, target);
+    return new Choice(verdict, target);
   }
 
-  /**
-   * Returns the instance for a request, or null. It is unconnected, at its limit, or the one to be {@code avoided} only
-   * if the request has no alternative.
-   */
-  private Target choose(Request request, Target avoided) {
+  /** Returns the instance for a request, or null. It is unconnected or not preferred only without an alternative. */
+  private Target choose(Request request, Predicate<Target> isPreferred) {
     // Only the registry moves such a key: no other instance stands in for an unreachable owner.
     if (request.key() != null && (routes.shardCount() > 0 || !routes.balancesByKey())) {
       return routes.owner(request.key()).map(owner -> targets.get(owner.id())).orElse(null);
     }
-    Predicate<Target> isPreferred = target -> target != avoided && target.inFlight.get() < inFlightMax;
-    Target target = choose(request, Standard.HEALTHY, isPreferred);
-    return target != null ? target : choose(request, Standard.LAST_RESORT, isPreferred);
+    // Errors must not move requests to a release with the weight 0, so the split holds while it has any connection.
+    Target target = choose(request, false, isPreferred);
+    return target != null ? target : choose(request, true, isPreferred);
   }
 
-  private Target choose(Request request, Standard standard, Predicate<Target> isPreferred) {
+  private Target choose(Request request, boolean ignoresSplit, Predicate<Target> isPreferred) {
+    Target target = choose(request, Standard.HEALTHY, ignoresSplit, isPreferred);
+    return target != null ? target : choose(request, Standard.LAST_RESORT, ignoresSplit, isPreferred);
+  }
+
+  private Target choose(Request request, Standard standard, boolean ignoresSplit, Predicate<Target> isPreferred) {
     // Routes do not apply to a sharded service. The last rule is not a route.
     int first = routes.shardCount() > 0 ? Math.max(0, tiers.length - 1) : 0;
     for (int rule = first; rule < tiers.length; rule++) {
@@ -130,6 +138,10 @@ final class Selection {
         continue;
       }
       for (int index = 0; index < tiers[rule].length; index++) {
+        RoutingRule plan = routes.plan.getRules(rule);
+        if (!ignoresSplit && isSplit(plan.getTiers(0)) && !isSplit(plan.getTiers(index))) {
+          continue;
+        }
         Target target = choose(tier(rule, index, standard), request.key(), isPreferred);
         if (target != null) {
           return target;
@@ -176,6 +188,10 @@ final class Selection {
   /** Returns a counter that starts at random, so that callers do not all begin with the same instance. */
   private AtomicLong turn(Integer... position) {
     return turns.computeIfAbsent(List.of(position), unused -> new AtomicLong(ThreadLocalRandom.current().nextInt()));
+  }
+
+  static boolean isSplit(RoutingTier tier) {
+    return tier.getPoolsCount() > 0 && tier.getPools(0).hasRelease();
   }
 
   private static boolean matches(RoutingRule rule, Request request) {

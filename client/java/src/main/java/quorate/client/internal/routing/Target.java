@@ -2,6 +2,7 @@ package quorate.client.internal.routing;
 
 import io.grpc.Status;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.LongSupplier;
 import quorate.client.v1.RoutingTarget;
 
 /** What one caller knows about an instance that a member cannot: its connection, its requests and their outcomes. */
@@ -22,6 +23,8 @@ public final class Target {
   public final String endpoint;
   public final InstanceSecurity security;
   final AtomicInteger inFlight = new AtomicInteger();
+  /** The requests in flight that are streams. */
+  final AtomicInteger streams = new AtomicInteger();
   /** The numbers of consecutive failures, and of consecutive timeouts. */
   final AtomicInteger failures = new AtomicInteger();
   final AtomicInteger timeouts = new AtomicInteger();
@@ -29,10 +32,12 @@ public final class Target {
   volatile State state;
   /** Why the state is {@code FAILED}. */
   volatile Status failure;
+  private final LongSupplier clock;
   private double latencyNanos = Double.NaN;
   private long measuredAt;
 
-  Target(RoutingTarget instance, InstanceSecurity security, State state) {
+  Target(RoutingTarget instance, InstanceSecurity security, State state, LongSupplier clock) {
+    this.clock = clock;
     id = instance.getId();
     endpoint = instance.getEndpoint();
     this.security = security;
@@ -57,17 +62,17 @@ public final class Target {
     return latencyNanos * decay();
   }
 
-  /** Records a latency. A request without an outcome would have taken longer, so it cannot lower the average. */
+  /** Records a latency. A success might have taken longer than a failure, which thus cannot lower the average. */
   synchronized void measure(long nanos, boolean isLowerBound) {
     if (isLowerBound && nanos <= latencyNanos()) {
       return;
     }
     double kept = decay();
     latencyNanos = nanos < latencyNanos ? latencyNanos * kept + nanos * (1 - kept) : nanos;
-    measuredAt = System.nanoTime();
+    measuredAt = clock.getAsLong();
   }
 
   private double decay() {
-    return Math.exp((measuredAt - System.nanoTime()) / DECAY_NANOS);
+    return Math.exp((measuredAt - clock.getAsLong()) / DECAY_NANOS);
   }
 }
