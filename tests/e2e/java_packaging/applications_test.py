@@ -84,7 +84,7 @@ def test_the_example_and_the_manual_run_with_the_oldest_grpc_in_a_shaded_jar(clu
         {"".join(f"import {package}.*;" for package in packages)}
         public class Manual {{
           public static void main(String[] endpoints) throws Exception {{
-            try (var client = Quorate.builder(endpoints).connect()) {{ {"".join(snippets("java-calling.md"))} }}
+            try (var client = Quorate.builder(endpoints).connect()) {{ {"".join(snippets("calling.md"))} }}
           }}
         }}""")
     # An application's own channel needs gRPC's service files, which Quorate's channels do not.
