@@ -33,6 +33,8 @@ public final class Callbacks implements Executor {
   private final Queue<Runnable> queue = new ConcurrentLinkedQueue<>();
   private final AtomicInteger workers = new AtomicInteger();
   private final AtomicBoolean isRecruiting = new AtomicBoolean();
+  /** The new worker that is waiting out its pace, or null. */
+  private volatile Thread paced;
 
   private Callbacks(String name, int unpacedWorkers) {
     threads = Threads.onDemand(name);
@@ -77,7 +79,9 @@ public final class Callbacks implements Executor {
   private void work() {
     CURRENT.set(this);
     if (workers.incrementAndGet() > unpacedWorkers) {
+      paced = Thread.currentThread();
       LockSupport.parkNanos(PACE.toNanos());
+      paced = null;
     }
     isRecruiting.set(false);
     try {
@@ -89,6 +93,8 @@ public final class Callbacks implements Executor {
       }
     } finally {
       workers.decrementAndGet();
+      // The flood is over, so the next callback need not wait for the pace.
+      LockSupport.unpark(paced);
       recruit();
     }
   }
