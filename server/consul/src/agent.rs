@@ -121,11 +121,9 @@ pub async fn services(call: &Call<'_>) -> Result<Response, Failure> {
     let filter = call.filter(&schema::SERVICE)?;
     let (found, is_filtered) = own_instances(call, None).await?;
     let records: Vec<_> = found.iter().map(|(service, entry)| Record::new(service, entry)).collect();
-    let services: BTreeMap<_, _> = records
-        .iter()
-        .map(|record| (&record.alias.id, record.service()))
-        .filter(|(_, service)| filter.selects(service))
-        .collect();
+    let all = || records.iter().map(|record| (&record.alias.id, record.service()));
+    let services =
+        filter.run(|| BTreeMap::from_iter(all().filter(|(_, service)| filter.selects(service)))).await?;
     Ok((filter_mark(call, is_filtered), Json(services)).into_response())
 }
 
@@ -188,7 +186,8 @@ pub async fn checks(call: &Call<'_>) -> Result<Response, Failure> {
         }
         checks.insert(check.check_id.clone(), check);
     }
-    checks.retain(|_, check| filter.selects(check));
+    let checks =
+        filter.run(|| BTreeMap::from_iter(checks.iter().filter(|(_, check)| filter.selects(check)))).await?;
     Ok((filter_mark(call, is_filtered), Json(checks)).into_response())
 }
 

@@ -82,12 +82,12 @@ pub async fn respond(call: &Call<'_>, query: &Query) -> Result<Response, Failure
     {
         wait.until_with_slot(call, slot, pace(call, query, &view)).await?;
     }
-    let mut result = view.read(call, query).await;
+    let mut result = view.read(call, query).await?;
     if result.changed <= index {
         drop(result);
         result = match wait.until(call, next_result(call, query, &view, index)).await? {
-            Some(result) => result,
-            None => view.read(call, query).await,
+            Some(result) => result?,
+            None => view.read(call, query).await?,
         };
     }
     if result.is_filtered {
@@ -214,15 +214,15 @@ fn too_many(limit: usize) -> Failure {
 
 /// Waits until `query` has a result that is newer than the client's result at `index` and differs from it in
 /// content, and returns the new result.
-async fn next_result(call: &Call<'_>, query: &Query, view: &View, index: u64) -> Encoded {
+async fn next_result(call: &Call<'_>, query: &Query, view: &View, index: u64) -> Result<Encoded, Failure> {
     let mut changes = Changes::subscribe(call.directory(), query);
     // The digest of the client's result. It is unknown while `index` is ahead of this member.
     let (mut known, mut has_woken) = (None, false);
     loop {
         let started = Instant::now();
-        let result = view.read(call, query).await;
+        let result = view.read(call, query).await?;
         if result.changed > index && known != Some(result.digest) {
-            return result;
+            return Ok(result);
         }
         if (result.changed..=result.index).contains(&index) {
             known = Some(result.digest);

@@ -11,9 +11,15 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::query::Query;
 use crate::record::Record;
 
-/// The instances of a query's last result, in the result's order.
+/// What is known of the instances in a query's last result.
 #[derive(Default)]
-pub struct Items(Vec<Item>);
+pub struct Items {
+    /// For one service: its instances, in the result's order.
+    encoded: Vec<Item>,
+    /// For a namespace: whether each instance may pass the filter, by the address of its entry. Keeping the entry
+    /// prevents the reuse of that address.
+    verdicts: HashMap<usize, (ParsedEntry, bool)>,
+}
 
 /// One service instance, and its encoded part of a query's JSON result.
 struct Item {
@@ -35,30 +41,63 @@ impl Items {
         datacenter: &str,
     ) -> (Bytes, u128) {
         if query.service().is_none() {
-            let body = query.encode(instances, datacenter);
+            let body = query.encode(self.passing(query, instances, datacenter).into_iter(), datacenter);
             let digest = digest_of(&body);
             return (body.into_bytes().into_boxed_slice().into(), digest);
         }
         // The unchanged items keep their order, so sorting takes linear time.
         let mut added: HashMap<_, _> =
             instances.map(|(service, entry)| (Arc::as_ptr(entry.entry()), (service, entry))).collect();
-        self.0.retain(|item| added.remove(&Arc::as_ptr(item.entry.entry())).is_some());
+        self.encoded.retain(|item| added.remove(&Arc::as_ptr(item.entry.entry())).is_some());
         let selected = added.into_values().filter(|(_, entry)| query.selects(entry));
-        self.0.extend(selected.map(|(service, entry)| Item::new(query, service, entry, datacenter)));
-        self.0.sort_by(|a, b| {
+        let items = selected.map(|(service, entry)| Item::new(query, service, entry, datacenter));
+        self.encoded.extend(items.take_while(|_| !query.filter.has_given_up()));
+        self.encoded.sort_by(|a, b| {
             a.order.cmp(&b.order).then_with(|| a.entry.instance.id.cmp(&b.entry.instance.id))
         });
         self.join()
     }
 
+    /// Returns the instances that may pass the filter, which it evaluates only on those that have changed.
+    fn passing<'a>(
+        &mut self,
+        query: &Query,
+        instances: impl Iterator<Item = (&'a ServiceName, &'a ParsedEntry)>,
+        datacenter: &str,
+    ) -> Vec<(&'a ServiceName, &'a ParsedEntry)> {
+        if query.filter.is_empty() {
+            return instances.collect();
+        }
+        let mut earlier = std::mem::take(&mut self.verdicts);
+        self.verdicts.reserve(earlier.len());
+        let mut passing = Vec::new();
+        for (service, entry) in instances {
+            let address = Arc::as_ptr(entry.entry()).addr();
+            let verdict = earlier.remove(&address).or_else(|| {
+                let passes =
+                    !query.filter.has_given_up() && query.may_pass_filter(service, entry, datacenter);
+                (!query.filter.has_given_up()).then(|| (entry.clone(), passes))
+            });
+            let Some(verdict @ (_, passes)) = verdict else { continue };
+            passing.extend(passes.then_some((service, entry)));
+            self.verdicts.insert(address, verdict);
+        }
+        passing
+    }
+
+    /// Returns the approximate memory of what is kept beside the result.
+    pub fn bytes(&self) -> usize {
+        self.verdicts.capacity() * size_of::<(usize, ParsedEntry, bool)>()
+    }
+
     /// Joins the items into a JSON array, and returns it with its digest. Each item's `json` becomes a slice
     /// of the new array, so that the previous array can be freed.
     fn join(&mut self) -> (Bytes, u128) {
-        let length: usize = self.0.iter().map(|item| item.json.len() + 1).sum();
+        let length: usize = self.encoded.iter().map(|item| item.json.len() + 1).sum();
         let (mut body, mut digest) = (Vec::with_capacity(length + 2), Xxh3::new());
         body.push(b'[');
         // An instance without checks, or one that the filter rejects, adds nothing. Its item saves encoding it again.
-        for item in self.0.iter().filter(|item| !item.json.is_empty()) {
+        for item in self.encoded.iter().filter(|item| !item.json.is_empty()) {
             if body.len() > 1 {
                 body.push(b',');
             }
@@ -67,7 +106,7 @@ impl Items {
         }
         body.push(b']');
         let (body, mut start) = (Bytes::from(body), 1_usize);
-        for item in self.0.iter_mut().filter(|item| !item.json.is_empty()) {
+        for item in self.encoded.iter_mut().filter(|item| !item.json.is_empty()) {
             let end = start + item.json.len();
             (item.json, start) = (body.slice(start..end), end + 1);
         }

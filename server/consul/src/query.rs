@@ -128,7 +128,18 @@ impl Query {
         }
     }
 
-    /// Encodes the result, given the instances that the caller may see.
+    /// Returns false if the filter leaves nothing of an instance in a result about the whole namespace.
+    pub fn may_pass_filter(&self, service: &ServiceName, entry: &ParsedEntry, datacenter: &str) -> bool {
+        let record = Record::new(service, entry);
+        match &self.selection {
+            Selection::Services => self.filter.selects(&record.catalog_item(datacenter)),
+            Selection::State(_) => node_checks(&record.alias.node, std::slice::from_ref(&record))
+                .any(|check| self.filter.selects(&check)),
+            _ => true,
+        }
+    }
+
+    /// Encodes the result, given the instances that the caller may see and that [may pass](Query::may_pass_filter).
     pub fn encode<'a>(
         &self,
         instances: impl Iterator<Item = (&'a ServiceName, &'a ParsedEntry)>,
@@ -139,12 +150,7 @@ impl Query {
         records.sort_by(|a, b| (&a.alias.node, &a.alias.id).cmp(&(&b.alias.node, &b.alias.id)));
         let nodes = || records.chunk_by(|a, b| a.alias.node == b.alias.node);
         match &self.selection {
-            Selection::Services => {
-                records.retain(|record| {
-                    self.filter.is_empty() || self.filter.selects(&record.catalog_item(datacenter))
-                });
-                to_json(&tags_by_service(&records))
-            }
+            Selection::Services => to_json(&tags_by_service(&records)),
             Selection::Nodes => self.list(nodes().map(|records| records[0].node(datacenter))),
             Selection::Node(name, shape) => {
                 let found = nodes().find(|records| is_named(&records[0].alias.node, name));

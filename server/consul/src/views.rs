@@ -10,6 +10,7 @@
 //!   or the roles have changed. Services with instances imported from another cluster are rechecked in full
 //!   on every change.
 
+use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 use std::io::Read;
 use std::sync::Arc;
@@ -32,6 +33,7 @@ use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::Xxh3;
 
+use crate::failure::Failure;
 use crate::items::Items;
 use crate::query::{Query, Selection, Shape};
 use crate::request::Call;
@@ -173,7 +175,7 @@ impl View {
     }
 
     /// Returns the caller's current result.
-    pub async fn read(&self, call: &Call<'_>, query: &Query) -> Encoded {
+    pub async fn read(&self, call: &Call<'_>, query: &Query) -> Result<Encoded, Failure> {
         let mut cached = self.0.lock().await;
         let registry_version = call.directory().registry_version();
         cached.refresh(call, query, registry_version);
@@ -183,7 +185,7 @@ impl View {
         for loaded in services.iter().filter(|loaded| !loaded.restricted.is_empty()) {
             let Loaded { service, restricted, .. } = loaded.as_ref();
             for entry in readable(call.directory(), service, restricted, &call.identities) {
-                granted.insert(Arc::as_ptr(entry.entry()));
+                granted.insert(Arc::as_ptr(entry.entry()).addr());
                 key.update(entry.path(service.name()).as_bytes());
             }
         }
@@ -193,36 +195,49 @@ impl View {
             results.clear();
         }
         let is_first = results.is_empty();
-        let result = results.entry(key).or_insert_with(|| {
-            let visible = services.iter().flat_map(|loaded| {
-                let own =
-                    loaded.restricted.iter().filter(|entry| granted.contains(&Arc::as_ptr(entry.entry())));
-                loaded.public.iter().chain(own).map(move |entry| (loaded.service.name(), entry))
-            });
-            let (body, mut digest) = items.encode(query, visible, call.datacenter());
-            if query.selection == Selection::Services {
-                // Gateways such as APISIX watch this list to learn that any instance has changed.
-                digest ^= services.iter().map(|loaded| u128::from(loaded.redefined.0)).sum::<u128>();
+        let result = match results.entry(key) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(place) => {
+                let visible = || {
+                    services.iter().flat_map(|loaded| {
+                        let own = loaded
+                            .restricted
+                            .iter()
+                            .filter(|entry| granted.contains(&Arc::as_ptr(entry.entry()).addr()));
+                        loaded.public.iter().chain(own).map(move |entry| (loaded.service.name(), entry))
+                    })
+                };
+                let kept_bytes = items.bytes();
+                let encoded = query.filter.run(|| items.encode(query, visible(), call.datacenter())).await;
+                call.shared
+                    .views
+                    .growth
+                    .fetch_add(items.bytes().saturating_sub(kept_bytes), Ordering::Relaxed);
+                let (body, mut digest) = encoded?;
+                if query.selection == Selection::Services {
+                    // Gateways such as APISIX watch this list to learn that any instance has changed.
+                    digest ^= services.iter().map(|loaded| u128::from(loaded.redefined.0)).sum::<u128>();
+                }
+                let replaced = if is_first { std::mem::replace(bytes, body.len()) } else { 0 };
+                call.shared.views.growth.fetch_add(body.len().saturating_sub(replaced), Ordering::Relaxed);
+                place.insert(Encoded {
+                    index: *version,
+                    changed: *version,
+                    digest,
+                    body,
+                    is_filtered,
+                    charge: SharedCharge::default(),
+                    gzip: Arc::default(),
+                })
             }
-            let replaced = if is_first { std::mem::replace(bytes, body.len()) } else { 0 };
-            call.shared.views.growth.fetch_add(body.len().saturating_sub(replaced), Ordering::Relaxed);
-            Encoded {
-                index: *version,
-                changed: *version,
-                digest,
-                body,
-                is_filtered,
-                charge: SharedCharge::default(),
-                gzip: Arc::default(),
-            }
-        });
+        };
         // Consul's index for a service's checks, and for a service without instances, rises with other services too.
         if matches!(query.selection, Selection::Service { shape: Shape::Checks, .. })
             || !services.iter().any(|loaded| loaded.service.has_instances())
         {
             result.index = result.index.max(registry_version.0);
         }
-        result.clone()
+        Ok(result.clone())
     }
 }
 

@@ -172,10 +172,17 @@ impl Parser<'_> {
         if self.patterns > PATTERNS_MAX {
             return Err(format!("it has more than {PATTERNS_MAX} regular expressions"));
         }
-        let compiled = RegexBuilder::new(text).size_limit(PATTERN_BYTES_MAX).build();
-        compiled
-            .map(Test::Pattern)
-            .map_err(|error| format!("the regular expression {} is invalid: {error}", quoted(text)))
+        // The library reveals the compiled size only by exceeding a limit.
+        let mut size = PATTERN_BYTES_MAX >> 7;
+        loop {
+            match RegexBuilder::new(text).size_limit(size).build() {
+                Ok(pattern) => return Ok(Test::Pattern(pattern, size)),
+                Err(_) if size < PATTERN_BYTES_MAX => size *= 2,
+                Err(error) => {
+                    return Err(format!("the regular expression {} is invalid: {error}", quoted(text)));
+                }
+            }
+        }
     }
 
     /// Consumes this keyword or symbol, if it is next.
