@@ -33,6 +33,9 @@ pub(super) struct LastPacket(Arc<Mutex<PacketTimes>>);
 struct PacketTimes {
     last: Instant,
     longest_pause: Duration,
+    last_ping: Option<Instant>,
+    /// The shortest time between two pings. Other packets can postpone a ping, but never bring it forward.
+    ping_interval: Duration,
 }
 
 impl LastPacket {
@@ -42,6 +45,16 @@ impl LastPacket {
         times.longest_pause = times.longest_pause.max(now - times.last);
         times.last = now;
     }
+
+    /// Records that the latest packet was a ping.
+    pub(super) fn record_ping(&self) {
+        let mut times = self.0.lock();
+        let now = times.last;
+        // Pings that were read together do not show when they were sent.
+        if let Some(previous) = times.last_ping.replace(now).filter(|previous| *previous < now) {
+            times.ping_interval = times.ping_interval.min(now - previous);
+        }
+    }
 }
 
 impl ResponseBarrier {
@@ -50,7 +63,13 @@ impl ResponseBarrier {
         session_timeout: Duration,
         send_heartbeat: impl Fn() + Send + Sync + 'static,
     ) -> ResponseBarrier {
-        let times = PacketTimes { last: Instant::now(), longest_pause: Duration::ZERO };
+        let times = PacketTimes {
+            last: Instant::now(),
+            longest_pause: Duration::ZERO,
+            last_ping: None,
+            // Known clients ping after at most two thirds of the timeout.
+            ping_interval: session_timeout * 2 / 3,
+        };
         let last_packet = LastPacket(Arc::new(Mutex::new(times)));
         ResponseBarrier {
             confirmed_at,
@@ -67,8 +86,8 @@ impl ResponseBarrier {
 
     fn is_ping_overdue(&self, is_requested: bool) -> bool {
         let times = self.last_packet.0.lock();
-        // Known clients ping after at most two thirds of the timeout. Any other is judged by its earlier pauses.
-        let interval = times.longest_pause.max(self.session_timeout * 2 / 3);
+        // The barrier shuts after a third of the timeout, when most clients' pings are only just due.
+        let interval = times.ping_interval.max(times.longest_pause).max(self.session_timeout / 3);
         // While responses are pending, the client's pings may be left unread.
         let silence_max =
             if is_requested { self.session_timeout } else { self.session_timeout.min(interval * 9 / 8) };
@@ -117,6 +136,29 @@ mod tests {
         };
         assert!(!tokio::join!(barrier.wait_open(false), confirm_after_a_second(2 * second)).0);
         assert!(tokio::join!(barrier.wait_open(false), confirm_after_a_second(second)).0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_busy_client_is_judged_by_the_interval_of_its_pings() {
+        let second = Duration::from_secs(1);
+        // With a timeout of 30 s: that interval, the client's silence before an event, and whether it gets the event.
+        for (interval, silence, expected) in
+            [(10, 11, true), (10, 12, false), (20, 21, true), (40, 21, true), (40, 23, false)]
+        {
+            let (confirm, confirmed_at) = watch::channel(Instant::now());
+            let mut barrier = ResponseBarrier::new(confirmed_at, 30 * second, move || {
+                _ = confirm.send_replace(Instant::now())
+            });
+            for time in 0..=interval + 1 {
+                advance(second).await;
+                barrier.last_packet.record();
+                if time % interval == 0 {
+                    barrier.last_packet.record_ping();
+                }
+            }
+            advance(silence * second).await;
+            assert_eq!(barrier.wait_open(false).await, expected, "{interval} s, then {silence} s");
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -440,7 +440,10 @@ impl RequestReader {
                     Err(error) => self.send(Incoming::Rejected { xid: 0, error }).await,
                 }
             }
-            DecodedRequest::Ping => self.send(Incoming::Heartbeat { sequence: 0 }).await,
+            DecodedRequest::Ping => {
+                self.last_packet.record_ping();
+                self.send(Incoming::Heartbeat { sequence: 0 }).await
+            }
             DecodedRequest::Auth { scheme, credential } => self.authenticate(xid, &scheme, &credential).await,
             DecodedRequest::Sasl(token) => {
                 let (reply, identities) = Box::pin(self.frontend.sasl(&mut self.identities, token)).await;
