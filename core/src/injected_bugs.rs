@@ -95,6 +95,8 @@ injected_bugs! {
     FollowersSkipReadIndex = "followers_skip_read_index",
     /// A leader confirms its leadership without contacting a quorum.
     OneVoterConfirms = "one_voter_confirms",
+    /// A leader confirms a read with a vote from before that read arrived.
+    StaleVoteConfirms = "stale_vote_confirms",
     /// Each member applies entries with its own clock instead of the time in the entry header.
     TimeByMember = "time_by_member",
     /// After a leader change, the old leader forwards its own internal commands to the new leader. It should

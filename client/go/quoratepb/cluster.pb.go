@@ -712,8 +712,12 @@ type Diagnostics struct {
 	RecentElections uint64 `protobuf:"varint,19,opt,name=recent_elections,json=recentElections,proto3" json:"recent_elections,omitempty"`
 	// The audit records that the member has dropped in the last hour.
 	RecentlyLostAuditRecords uint64 `protobuf:"varint,20,opt,name=recently_lost_audit_records,json=recentlyLostAuditRecords,proto3" json:"recently_lost_audit_records,omitempty"`
-	unknownFields            protoimpl.UnknownFields
-	sizeCache                protoimpl.SizeCache
+	// For how long at a time the member gets no CPU, up to 2 s. 0 unless that has happened twice in the last 10 s.
+	PauseMs uint64 `protobuf:"varint,21,opt,name=pause_ms,json=pauseMs,proto3" json:"pause_ms,omitempty"`
+	// The whole validity of the certificate that expires at `certificate_end_ms`.
+	CertificateLifetimeMs *int64 `protobuf:"varint,22,opt,name=certificate_lifetime_ms,json=certificateLifetimeMs,proto3,oneof" json:"certificate_lifetime_ms,omitempty"`
+	unknownFields         protoimpl.UnknownFields
+	sizeCache             protoimpl.SizeCache
 }
 
 func (x *Diagnostics) Reset() {
@@ -882,6 +886,20 @@ func (x *Diagnostics) GetRecentElections() uint64 {
 func (x *Diagnostics) GetRecentlyLostAuditRecords() uint64 {
 	if x != nil {
 		return x.RecentlyLostAuditRecords
+	}
+	return 0
+}
+
+func (x *Diagnostics) GetPauseMs() uint64 {
+	if x != nil {
+		return x.PauseMs
+	}
+	return 0
+}
+
+func (x *Diagnostics) GetCertificateLifetimeMs() int64 {
+	if x != nil && x.CertificateLifetimeMs != nil {
+		return *x.CertificateLifetimeMs
 	}
 	return 0
 }
@@ -4182,7 +4200,7 @@ const file_quorate_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"_leader_idB\x15\n" +
 	"\x13_certificate_end_msB\x11\n" +
-	"\x0f_reaches_leader\"\xae\a\n" +
+	"\x0f_reaches_leader\"\xa2\b\n" +
 	"\vDiagnostics\x12!\n" +
 	"\fstale_reason\x18\x01 \x01(\tR\vstaleReason\x12\x1d\n" +
 	"\n" +
@@ -4208,10 +4226,13 @@ const file_quorate_v1_cluster_proto_rawDesc = "" +
 	"\x0fissuer_problems\x18\x10 \x03(\tR\x0eissuerProblems\x12+\n" +
 	"\x11security_settings\x18\x12 \x03(\tR\x10securitySettings\x12)\n" +
 	"\x10recent_elections\x18\x13 \x01(\x04R\x0frecentElections\x12=\n" +
-	"\x1brecently_lost_audit_records\x18\x14 \x01(\x04R\x18recentlyLostAuditRecordsB\n" +
+	"\x1brecently_lost_audit_records\x18\x14 \x01(\x04R\x18recentlyLostAuditRecords\x12\x19\n" +
+	"\bpause_ms\x18\x15 \x01(\x04R\apauseMs\x12;\n" +
+	"\x17certificate_lifetime_ms\x18\x16 \x01(\x03H\x02R\x15certificateLifetimeMs\x88\x01\x01B\n" +
 	"\n" +
 	"\b_sync_usB\x1a\n" +
-	"\x18_snapshot_received_bytes\"P\n" +
+	"\x18_snapshot_received_bytesB\x1a\n" +
+	"\x18_certificate_lifetime_ms\"P\n" +
 	"\aRepairs\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\rR\x05count\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\tR\x04last\x12\x1b\n" +

@@ -98,6 +98,8 @@ pub enum Cause {
     Elections,
     /// A member has dropped audit records.
     AuditLoss,
+    /// A member keeps getting no CPU for a while.
+    CpuStarvation,
 }
 
 /// A problem that a health check found, or a check that could not be completed.
@@ -184,6 +186,7 @@ impl Cause {
             Cause::Memory => "memory",
             Cause::Elections => "elections",
             Cause::AuditLoss => "audit_loss",
+            Cause::CpuStarvation => "cpu_starvation",
         }
     }
 }

@@ -77,6 +77,7 @@ pub(super) fn of_member(
             "run `quorate migrate finish` on its host, one member at a time",
         ));
     }
+    findings.extend(starvation(member));
     if fault.is_none() {
         findings.extend(unknown(view, member));
         findings.extend(slow_disk(member));
@@ -146,6 +147,20 @@ fn elections(view: &ClusterView) -> Option<Finding> {
     let remedy = "unless members were restarted, find the cause with: quorate cluster events";
     // A warning would stop a rolling restart that waits for a healthy cluster after each member.
     (count >= FREQUENT_ELECTIONS).then(|| Finding::new(Severity::Note, Cause::Elections, what, remedy))
+}
+
+fn starvation(member: &MemberView) -> Option<Finding> {
+    /// A busy machine causes shorter pauses now and then.
+    const PAUSE_MS: u64 = 500;
+    let pause_ms = member.diagnostics().map(|own| own.pause_ms).filter(|ms| *ms >= PAUSE_MS)?;
+    let what = format!(
+        "member {} is short of CPU time: it keeps pausing for {} or more",
+        member.id,
+        duration(pause_ms)
+    );
+    let remedy =
+        "raise its CPU limit, or move other work off its host; the pauses can also cause other findings";
+    Some(Finding::new(Severity::Note, Cause::CpuStarvation, what, remedy))
 }
 
 fn slow_disk(member: &MemberView) -> Option<Finding> {
@@ -284,13 +299,17 @@ fn unknown(view: &ClusterView, member: &MemberView) -> Option<Finding> {
 }
 
 fn resources(report: &Report, now: Timestamp, findings: &mut Vec<Finding>) {
+    // Automatic issuers renew a short-lived certificate when a half or a third of its life is left.
+    let lifetime_ms = report.diagnostics.as_ref().and_then(|own| own.certificate_lifetime_ms);
+    let notice_ms = lifetime_ms.map_or(CERTIFICATE_MS, |lifetime| CERTIFICATE_MS.min(lifetime / 4));
     if let Some(expiry) =
-        report.certificate_expiry.filter(|expiry| expiry.0.saturating_sub(now.0) < CERTIFICATE_MS)
+        report.certificate_expiry.filter(|expiry| expiry.0.saturating_sub(now.0) < notice_ms)
     {
         let (severity, expired_or_expires) =
             if expiry <= now { (Severity::Critical, "expired") } else { (Severity::Warning, "expires") };
         let what = format!("its certificate {expired_or_expires} at {}", expiry.in_utc());
-        let remedy = "replace the certificate's files; the member reloads them";
+        let remedy =
+            "replace the certificate's files, and its CA if that expires then; the member reloads them";
         findings.push(Finding::new(severity, Cause::Certificate, what, remedy));
     }
     if let Some([open, limit]) = report.files

@@ -109,6 +109,10 @@ pub struct Diagnostics {
     pub disk_stalled_ms: u64,
     /// The usual duration of a synced write to the member's log, in milliseconds.
     pub sync_ms: u64,
+    /// The length of the member's recurring scheduling pauses.
+    pub pause_ms: u64,
+    /// The whole validity of the member's certificate.
+    pub certificate_lifetime_ms: Option<i64>,
     /// How long the leader has had uncommitted entries without committing any, in milliseconds. Set only by
     /// the leader.
     pub commit_stalled_ms: u64,

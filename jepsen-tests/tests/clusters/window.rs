@@ -105,7 +105,8 @@ async fn a_read_does_not_wait_for_the_whole_round_before_it() {
     let cluster = distant_cluster().await;
     let (_, follower) = cluster.follower();
     let leader = cluster.leader().coordinator().expect("the leader runs").replica().clone();
-    for (replica, round_trips) in [(leader, 1), (follower, 2)] {
+    // With three voters, a follower's own vote saves the second round trip.
+    for replica in [leader, follower] {
         let mut reads = JoinSet::new();
         for _ in 0..200 {
             let (replica, due) = (replica.clone(), Instant::now());
@@ -116,7 +117,7 @@ async fn a_read_does_not_wait_for_the_whole_round_before_it() {
             sleep(Duration::from_millis(11)).await;
         }
         let median = median(reads).await;
-        assert!(median < ROUND_TRIP * round_trips * 3 / 2, "{median:?} of simulated time");
+        assert!(median < ROUND_TRIP * 3 / 2, "{median:?} of simulated time");
     }
 }
 

@@ -176,6 +176,8 @@ fn diagnostics(wire: &v1::Diagnostics) -> Diagnostics {
         near_limits: wire.near_limits.iter().cloned().map(near_limit).collect(),
         stale_reason: wire.stale_reason.clone(),
         disk_stalled_ms: wire.disk_stalled_ms,
+        certificate_lifetime_ms: wire.certificate_lifetime_ms,
+        pause_ms: wire.pause_ms,
         sync_ms: wire.sync_us.unwrap_or(0) / 1000,
         commit_stalled_ms: wire.commit_stalled_ms,
         writes_stalled_ms: wire.writes_stalled_ms,

@@ -107,7 +107,27 @@ impl Trust {
 
     /// Returns the expiry times of all CA certificates, in seconds since the Unix epoch.
     pub fn ca_expiries(&self) -> impl Iterator<Item = i64> {
-        self.listed().filter(|listed| listed.is_ca).map(|ca| ca.names.valid.1)
+        self.ca_periods().map(|(_, end)| end)
+    }
+
+    /// Returns the validity periods of all CA certificates.
+    pub fn ca_periods(&self) -> impl Iterator<Item = (i64, i64)> {
+        self.listed().filter(|listed| listed.is_ca).map(|ca| ca.names.valid)
+    }
+
+    /// Returns the validity period that ends first among a chain's leaf and its known issuers.
+    pub fn limiting_period(&self, leaf: &Certificate, chain: &[Certificate]) -> (i64, i64) {
+        let mut path = vec![leaf];
+        while let Some(last) = path.last() {
+            let issuers =
+                chain.iter().chain(self.listed()).filter(|ca| ca.is_ca && ca.subject.matches(&last.issuer));
+            // A CA that was renewed with its key lasts as long as its latest certificate.
+            match issuers.max_by_key(|ca| ca.names.valid.1) {
+                Some(issuer) if !path.contains(&issuer) => path.push(issuer),
+                _ => break,
+            }
+        }
+        path.iter().map(|each| each.names.valid).min_by_key(|(_, end)| *end).unwrap_or(leaf.names.valid)
     }
 
     /// Returns whether the revocation list of a trusted CA is past its next update.

@@ -1,14 +1,15 @@
 //! Session heartbeats. Each member batches them and forwards them to the leader. It responds to the client
-//! only after the leader has received the batch *and then* completed a quorum round.
+//! only after the leader has received the batch, and a quorum has confirmed that leader since the batch was formed.
 //!
-//! A heartbeat response therefore proves that the leader recorded the heartbeat and was still the leader
-//! afterwards. The client counts its timeout from when it *sent* its last acknowledged heartbeat, so the
+//! A heartbeat response therefore proves that the leader recorded the heartbeat and had no successor when
+//! it arrived. The client counts its timeout from when it *sent* its last acknowledged heartbeat, so the
 //! client's deadline always comes before the leader's.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, SessionId};
@@ -21,6 +22,10 @@ use crate::Sessions;
 
 /// How long heartbeats are collected into one batch.
 const BATCH_DELAY: Duration = Duration::from_millis(25);
+/// A starved member may run for less than [`BATCH_DELAY`] at a time, and its pauses collect the heartbeats anyway.
+const STARVED_BATCH_DELAY: Duration = Duration::from_millis(2);
+/// Batches overlap, so that a heartbeat waits for one slow confirmation instead of two.
+const BATCHES_MAX: usize = 4;
 /// Maximum number of heartbeats awaiting a response. Further heartbeats still renew their sessions but get no
 /// response, so their clients send new ones.
 const WAITING_MAX: usize = 200_000;
@@ -157,17 +162,33 @@ impl Sessions {
         Ok(confirmed)
     }
 
+    async fn next_batch(&self) -> Batch {
+        loop {
+            self.heartbeats.ready.notified().await;
+            let is_starved = !self.replica.timing().own_pause().is_zero();
+            sleep(if is_starved { STARVED_BATCH_DELAY } else { BATCH_DELAY }).await;
+            let batch = std::mem::take(&mut *self.heartbeats.waiting.lock());
+            // A heartbeat that joined the previous batch has left its notification behind.
+            if !batch.touched.is_empty() {
+                return batch;
+            }
+        }
+    }
+
     /// Forwards batches of heartbeats to the leader until the member stops.
     pub async fn run_heartbeats(&self) {
         let mut backoff = Backoff::default();
-        loop {
-            self.heartbeats.ready.notified().await;
-            sleep(BATCH_DELAY).await;
-            let waiting = std::mem::take(&mut *self.heartbeats.waiting.lock());
-            let mut sessions: Vec<_> = waiting.touched.into_iter().collect();
+        let mut resumed_at = Instant::now();
+        let send = |batch: Batch| async move {
+            let mut sessions = Vec::from_iter(batch.touched);
             sessions.sort_unstable();
             let sent_at = Instant::now();
             let result = self.confirm_heartbeats(&sessions).await;
+            (sessions, batch.awaiting_response, sent_at, result)
+        };
+        let batches = stream::repeat(()).then(|()| self.next_batch());
+        let mut results = batches.map(send).buffered(BATCHES_MAX).boxed();
+        while let Some((sessions, awaiting_response, sent_at, result)) = results.next().await {
             let has_failed = result.is_err();
             let confirmed = match result {
                 Ok(confirmed) => {
@@ -193,15 +214,17 @@ impl Sessions {
                     self.heartbeats.touch(session, epoch);
                 }
             }
-            for (session, epoch, sequence) in waiting.awaiting_response {
+            for (session, epoch, sequence) in awaiting_response {
                 if is_confirmed(session, epoch) {
                     self.local.queue_heartbeat_response(session, epoch, sequence);
                 } else if is_attached(session, epoch) {
                     self.heartbeats.queue_heartbeat(session, epoch, sequence);
                 }
             }
-            if has_failed {
+            // Batches that were in flight together have failed for one reason, which is worth one delay.
+            if has_failed && sent_at >= resumed_at {
                 backoff.wait().await;
+                resumed_at = Instant::now();
             }
         }
     }

@@ -56,6 +56,10 @@ fn cause(replica: &Replica, took: Duration) -> String {
     let (queued, unapplied) =
         (replica.proposal_queue_depth(), replica.committed_index().saturating_sub(status.applied_index));
     match (sync, round_trip) {
+        // Pauses also lengthen the other measurements.
+        _ if timing.of_quorum().is_starved() => {
+            "a member that is short of CPU time; run `quorate cluster check`".into()
+        }
         (Some(sync), _) => format!("the disk, which took {} ms to sync", sync.as_millis()),
         (_, Some(delay)) => format!("the network, which has a round trip of {} ms", delay.as_millis()),
         _ if queued > 0 => format!("the proposal queue, which holds {queued} batches; run `quorate top`"),

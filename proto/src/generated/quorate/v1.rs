@@ -2406,6 +2406,12 @@ pub struct Diagnostics {
     /// The audit records that the member has dropped in the last hour.
     #[prost(uint64, tag = "20")]
     pub recently_lost_audit_records: u64,
+    /// For how long at a time the member gets no CPU, up to 2 s. 0 unless that has happened twice in the last 10 s.
+    #[prost(uint64, tag = "21")]
+    pub pause_ms: u64,
+    /// The whole validity of the certificate that expires at `certificate_end_ms`.
+    #[prost(int64, optional, tag = "22")]
+    pub certificate_lifetime_ms: ::core::option::Option<i64>,
 }
 /// A member's repairs within the last week.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -108,7 +108,7 @@ impl Monitor {
                 memory_usable_bytes,
             }),
             reaches_leader: Some(self.is_serving()),
-            diagnostics: Some(self.diagnostics()),
+            diagnostics: Some(self.diagnostics(certificates)),
             ..from_partial(replica.own_status())
         }
     }
@@ -125,7 +125,7 @@ impl Monitor {
         cluster.imports.contains("/").then_some("it serves no clients until the import of / is complete")
     }
 
-    fn diagnostics(&self) -> v1::Diagnostics {
+    fn diagnostics(&self, certificates: Option<&Certificates>) -> v1::Diagnostics {
         let stalls = self.sample_progress();
         let (members, membership_index) = self.coordinator.replica().committed_members();
         let others = other_members(&self.coordinator);
@@ -158,6 +158,10 @@ impl Monitor {
             },
             is_removed: self.coordinator.availability().serving() == Serving::Stale(StaleReason::Removed),
             disk_stalled_ms: self.timing().disk_stall().map_or(0, millis),
+            pause_ms: millis(self.timing().own_pause()),
+            certificate_lifetime_ms: certificates
+                .map(Certificates::active)
+                .map(|own| (own.ends - own.begins) * 1000),
             sync_us: self.timing().own_sync().map(micros),
             commit_stalled_ms: millis(stalls.commit),
             writes_stalled_ms: millis(stalls.writes),

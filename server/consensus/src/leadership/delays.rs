@@ -8,16 +8,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::machine::Time;
+use super::pauses::PAUSE_MAX;
 use super::timeouts::{
     MEASURING_INTERVAL, RESPONSE_WAIT_MAX, ROUND_TRIP_SLOW, ROUND_TRIP_UNMEASURED, SYNC_SLOW,
 };
 use crate::membership::voters::Voters;
 
-/// A round trip and a sync time.
+/// A round trip, a sync time, and the length of recurring scheduling pauses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Delay {
     pub round_trip: Duration,
     pub sync: Duration,
+    pub pause: Duration,
 }
 
 /// One member's measurements of its peers.
@@ -33,6 +35,7 @@ struct Peer {
     /// The latest round trips, newest first.
     samples: [Duration; 3],
     sync: Duration,
+    pause: Duration,
     measured_at: Time,
     /// Whether a handshake has failed or its lease has expired since the measurement.
     is_suspected: bool,
@@ -46,7 +49,7 @@ impl Peer {
 
     /// Returns false once two handshakes should have succeeded since the last one.
     fn is_recent(&self, now: Time) -> bool {
-        now < self.measured_at + 2 * MEASURING_INTERVAL + 4 * self.round_trip()
+        now < self.measured_at + 2 * MEASURING_INTERVAL + 4 * (self.round_trip() + self.pause)
     }
 }
 
@@ -55,11 +58,17 @@ impl Delays {
         Delays { member, voters: Voters::default(), peers: BTreeMap::new() }
     }
 
-    /// Records the duration of a handshake, and the sync time that the peer reported in it.
+    /// Records the duration of a handshake, and the delays that the peer reported in it.
     pub fn record(&mut self, now: Time, member: u64, delay: Delay) {
         let [round_trip, sync] = [delay.round_trip, delay.sync].map(|sample| sample.min(RESPONSE_WAIT_MAX));
         let [first, second, _] = self.peers.get(&member).map_or([round_trip; 3], |peer| peer.samples);
-        let peer = Peer { samples: [round_trip, first, second], sync, measured_at: now, is_suspected: false };
+        let peer = Peer {
+            samples: [round_trip, first, second],
+            sync,
+            pause: delay.pause.min(PAUSE_MAX),
+            measured_at: now,
+            is_suspected: false,
+        };
         self.peers.insert(member, peer);
     }
 
@@ -88,10 +97,12 @@ impl Delays {
 
     pub fn of_peer(&self, now: Time, member: u64) -> Delay {
         match self.peers.get(&member) {
-            Some(peer) if peer.is_recent(now) => Delay { round_trip: peer.round_trip(), sync: peer.sync },
+            Some(peer) if peer.is_recent(now) => {
+                Delay { round_trip: peer.round_trip(), sync: peer.sync, pause: peer.pause }
+            }
             old => {
                 let round_trip = old.map_or(Duration::MAX, Peer::round_trip).min(ROUND_TRIP_UNMEASURED);
-                Delay { round_trip, sync: Duration::ZERO }
+                Delay { round_trip, ..Delay::default() }
             }
         }
     }
@@ -112,7 +123,9 @@ impl Delays {
         let delay = self.with(now, leader);
         let ceiling =
             self.alternative(now, leader).map_or(Duration::MAX, |theirs| theirs.max(ROUND_TRIP_SLOW));
-        Delay { round_trip: delay.round_trip.min(ceiling), ..delay }
+        // Likewise, a starved leader is replaced if the others are not starved.
+        let pause = delay.pause.min(self.without(now, leader).pause);
+        Delay { round_trip: delay.round_trip.min(ceiling), pause, ..delay }
     }
 
     /// Returns a pessimistic round trip to a quorum without `leader`, if there is one. It follows a slowdown at
@@ -122,8 +135,9 @@ impl Delays {
         if !self.voters.has_quorum(|voter| voter != leader && quorum.contains(&voter)) {
             return None;
         }
-        let latest =
-            |peer: &Peer| peer.samples[0].max(now.saturating_sub(peer.measured_at + MEASURING_INTERVAL));
+        let latest = |peer: &Peer| {
+            peer.samples[0].max(peer.pause).max(now.saturating_sub(peer.measured_at + MEASURING_INTERVAL))
+        };
         Some(quorum.iter().filter_map(|voter| self.peers.get(voter)).map(latest).max().unwrap_or_default())
     }
 
@@ -132,7 +146,7 @@ impl Delays {
         let usable = self.peers.iter().filter(|(id, peer)| self.voters.contains(**id) && peer.is_recent(now));
         let mut usable: Vec<_> = usable.collect();
         usable.sort_by_key(|(id, peer)| {
-            (Some(**id) == avoided, peer.is_suspected, peer.round_trip() + peer.sync)
+            (Some(**id) == avoided, peer.is_suspected, peer.round_trip() + peer.sync + peer.pause)
         });
         for (id, _) in usable {
             if self.voters.has_quorum(|voter| members.contains(&voter)) {
@@ -148,6 +162,7 @@ impl Delays {
         peers.fold(Delay::default(), |delay, peer| Delay {
             round_trip: delay.round_trip.max(peer.round_trip()),
             sync: delay.sync.max(peer.sync.min(SYNC_SLOW)),
+            pause: delay.pause.max(peer.pause),
         })
     }
 }
@@ -165,7 +180,7 @@ mod tests {
         let mut delays = Delays::new(1);
         delays.set_peers(|_| true, Voters(vec![[1, 2, 3].into()]));
         for (member, round_trip) in (2..).zip(round_trips_ms.map(ms)) {
-            delays.record(ms(0), member, Delay { round_trip, sync: round_trip });
+            delays.record(ms(0), member, Delay { round_trip, sync: round_trip, pause: ms(0) });
         }
         delays
     }
@@ -181,10 +196,26 @@ mod tests {
     }
 
     #[test]
+    fn a_leaders_pauses_lengthen_its_lease_only_if_the_others_are_starved_too() {
+        let starved = Delay { pause: ms(900), ..Delay::default() };
+        let mut delays = measured([2, 2]);
+        delays.record(ms(0), 3, starved);
+        assert_eq!(delays.with(ms(0), 1).pause, ms(0));
+        assert_eq!(delays.with(ms(0), 3).pause, ms(900));
+        assert_eq!(delays.of_leader(ms(0), 3).pause, ms(0));
+        delays.record(ms(0), 2, starved);
+        assert_eq!(delays.of_leader(ms(0), 3).pause, ms(900));
+        assert_eq!(delays.alternative(ms(0), 3), Some(ms(900)));
+    }
+
+    #[test]
     fn a_voter_that_is_gone_stops_counting() {
         let delays = measured([2, 900]);
         assert_eq!(delays.with(ms(8_000), 3), Delay::default());
-        assert_eq!(delays.of_peer(ms(8_000), 3), Delay { round_trip: ROUND_TRIP_UNMEASURED, sync: ms(0) });
+        assert_eq!(
+            delays.of_peer(ms(8_000), 3),
+            Delay { round_trip: ROUND_TRIP_UNMEASURED, ..Delay::default() }
+        );
     }
 
     #[test]

@@ -10,6 +10,7 @@ pub(crate) mod driver;
 pub(crate) mod elector;
 pub(crate) mod machine;
 pub(crate) mod monitor;
+mod pauses;
 pub(crate) mod probes;
 mod reason;
 pub mod timeouts;

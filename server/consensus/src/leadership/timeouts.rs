@@ -1,4 +1,4 @@
-//! Derives every timeout between members from a round trip and a sync time.
+//! Derives every timeout between members from a round trip, a sync time and the length of scheduling pauses.
 //!
 //! Each timeout is a floor for a fast network, plus the round trips and syncs that its operation needs.
 //! docs/internals/decisions/0003-timeouts.md has the reasons.
@@ -30,11 +30,12 @@ pub struct Timeouts {
     pub(super) floors: Timing,
     pub(super) round_trip: Duration,
     pub(super) sync: Duration,
+    pub(super) pause: Duration,
 }
 
 impl Timeouts {
     pub(crate) fn unmeasured(floors: Timing) -> Timeouts {
-        Timeouts { floors, round_trip: ROUND_TRIP_UNMEASURED, sync: Duration::ZERO }
+        Timeouts { floors, round_trip: ROUND_TRIP_UNMEASURED, sync: Duration::ZERO, pause: Duration::ZERO }
     }
 
     /// Returns the timeouts for a round trip of at least `round_trip`.
@@ -44,6 +45,11 @@ impl Timeouts {
 
     pub(crate) fn round_trip(self) -> Duration {
         self.round_trip
+    }
+
+    /// Returns whether a member that the work needs is short of CPU time.
+    pub fn is_starved(self) -> bool {
+        !self.pause.is_zero()
     }
 
     /// Returns the time that the network may add to a request.
@@ -136,7 +142,8 @@ impl Timeouts {
 
     /// Returns how long commands wait for the entries in flight before they get an entry of their own.
     pub(crate) fn batch(self) -> Duration {
-        (SECOND / 100).max(self.append() / 8)
+        // A starved member that waited longer would run into its next pause.
+        (SECOND / 100).max(Timeouts { pause: Duration::ZERO, ..self }.append() / 8)
     }
 
     /// Returns the expected duration of an append.
@@ -145,6 +152,7 @@ impl Timeouts {
     }
 
     fn delay(self, round_trips: u32, syncs: u32) -> Duration {
-        self.round_trip * round_trips + self.sync * syncs
+        // A message finds its receiver halfway through a pause on average.
+        (self.round_trip + self.pause / 2) * round_trips + self.sync * syncs
     }
 }

@@ -81,6 +81,7 @@ impl Handshaker {
             address: self.peers.advertised_address().map(handshake::address_to_wire),
             wall_clock_ms: Some(self.clock.wall().0),
             sync_us: self.peers.timing.expected_sync().as_micros() as u64,
+            pause_us: self.peers.timing.own_pause().as_micros() as u64,
             zookeeper: own.address.zookeeper.clone(),
             ..handshake::base_message(own.member)
         }
@@ -115,7 +116,8 @@ impl Handshaker {
                     }
                 };
             if theirs.member == member {
-                self.peers.timing.record(member, sent.elapsed(), Duration::from_micros(theirs.sync_us));
+                let [sync, pause] = [theirs.sync_us, theirs.pause_us].map(Duration::from_micros);
+                self.peers.timing.record(member, sent.elapsed(), sync, pause);
             }
             let cluster = handshake::id_of(&theirs.cluster);
             if theirs.came_from.iter().any(|id| handshake::id_of(id) == Some(self.peers.cluster)) {
@@ -150,6 +152,7 @@ impl Handshaker {
             }
             // A late response does not show when the peer read its clock.
             if let Some(wall_ms) = theirs.wall_clock_ms
+                && !self.peers.timing.of_peer(member).is_starved()
                 && sent.elapsed() < self.peers.timing.of_peer(member).request()
             {
                 self.clock.record_sample(member, wall_ms, sent, Instant::now());

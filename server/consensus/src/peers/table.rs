@@ -120,7 +120,7 @@ impl PeerTable {
     }
 
     /// Returns whether this member may exchange Raft messages with `member`.
-    pub(super) fn has_accepted(&self, member: u64) -> bool {
+    pub(crate) fn has_accepted(&self, member: u64) -> bool {
         self.own.is_verified || self.of(member).has_accepted && self.peers_missing() == 0
     }
 

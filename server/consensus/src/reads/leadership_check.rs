@@ -30,6 +30,8 @@ use crate::leadership::timeouts::ROUND_TRIP_SLOW;
 use crate::membership::voters::Voters;
 use crate::peers::Peers;
 use crate::peers::messages::{PeerRequest, PeerResponse};
+use crate::proposals::Proposals;
+use crate::raft::Node;
 
 /// The capacity of the channel that carries the voters' responses to the leadership check.
 const RESPONSES_MAX: usize = 64;
@@ -38,7 +40,7 @@ const RESPONSES_MAX: usize = 64;
 pub(super) struct LeadershipCheck {
     peers: Arc<Peers>,
     elector: Arc<Elector>,
-    write_deadline: watch::Receiver<Option<Instant>>,
+    proposals: Arc<Proposals>,
     round: u64,
     requests: watch::Sender<Option<Request>>,
     responses: mpsc::Receiver<Response>,
@@ -62,13 +64,24 @@ struct Response {
 
 /// A leadership claim that a majority has yet to confirm: this member's Raft vote and the read index.
 #[derive(Clone, Debug)]
-struct Claim {
-    vote: Vote,
-    index: u64,
-    voters: Voters,
+pub(super) struct Claim {
+    pub vote: Vote,
+    pub index: u64,
+    pub voters: Voters,
 }
 
 impl Claim {
+    /// Returns `None` unless this member leads, and wants to go on leading.
+    pub async fn current(node: &Node, elector: &Elector, proposals: &Proposals) -> Option<Claim> {
+        if elector.read(Machine::has_resigned) {
+            return None;
+        }
+        let member = node.member.0;
+        let has_overdue_write =
+            proposals.earliest_deadline.borrow().is_some_and(|deadline| deadline <= Instant::now());
+        node.raft.with_raft_state(move |state| Claim::of(state, member, has_overdue_write)).await.ok()?
+    }
+
     fn of(state: &RaftState<TypeConfig>, member: u64, has_overdue_write: bool) -> Option<Claim> {
         let vote = *state.vote_ref();
         if !vote.is_committed() || *vote.leader_id().node_id() != member {
@@ -80,6 +93,10 @@ impl Claim {
         // committed. It then uses its last log index instead. So it does while a write is past its deadline but
         // may still commit, because the caller now relies on a read to show the outcome.
         let index = committed.filter(|_| !has_overdue_write).or(state.log_ids.last())?.index();
+        debug_assert!(
+            committed.is_none_or(|committed| committed.index() <= index),
+            "a read index covers all that is committed"
+        );
         Some(Claim {
             vote,
             index,
@@ -94,17 +111,13 @@ impl Claim {
 
 impl LeadershipCheck {
     /// Creates the checker. The tasks for the voters start with the first round.
-    pub fn new(
-        peers: Arc<Peers>,
-        elector: Arc<Elector>,
-        write_deadline: watch::Receiver<Option<Instant>>,
-    ) -> LeadershipCheck {
+    pub fn new(peers: Arc<Peers>, elector: Arc<Elector>, proposals: Arc<Proposals>) -> LeadershipCheck {
         let (response_sender, responses) = mpsc::channel(RESPONSES_MAX);
         let requests = watch::Sender::new(None);
         LeadershipCheck {
             peers,
             elector,
-            write_deadline,
+            proposals,
             round: 0,
             requests,
             responses,
@@ -119,19 +132,7 @@ impl LeadershipCheck {
     /// # Cancel safety
     /// Cancel safe: the next round ignores responses to a cancelled one.
     pub async fn round(&mut self) -> Option<u64> {
-        if self.elector.read(Machine::has_resigned) {
-            return None;
-        }
-        let member = self.peers.node.member.0;
-        let has_overdue_write =
-            self.write_deadline.borrow().is_some_and(|deadline| deadline <= Instant::now());
-        let claim = self
-            .peers
-            .node
-            .raft
-            .with_raft_state(move |state| Claim::of(state, member, has_overdue_write))
-            .await
-            .ok()??;
+        let claim = Claim::current(&self.peers.node, &self.elector, &self.proposals).await?;
         let voters: BTreeSet<u64> = claim.voters.0.iter().flatten().copied().collect();
         self.majority_agrees(&claim, voters).await.then_some(claim.index)
     }
@@ -146,8 +147,10 @@ impl LeadershipCheck {
                 return false;
             }
             let Some(response) = self.responses.recv().await else { return false };
+            debug_assert!(response.round <= self.round, "a response belongs to a round that has begun");
             match response.agrees {
-                _ if response.round != self.round => {}
+                // The voter may have responded before the reads of this round arrived.
+                _ if response.round != self.round && !is_injected(InjectedBug::StaleVoteConfirms) => {}
                 Some(true) => _ = agree.insert(response.voter),
                 Some(false) | None => _ = may_agree.remove(&response.voter),
             }

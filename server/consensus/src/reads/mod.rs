@@ -3,12 +3,13 @@
 //! Reads that arrive while a round is in flight wait for the next one, because a round that began before a
 //! read arrived may miss a write that the read must see. Slow rounds overlap, to shorten that wait. On the leader, a round confirms the leadership with
 //! a majority (see `leadership_check`). On a follower, a round requests the read index from the leader, which
-//! serves the requests of all members from its own shared rounds.
+//! serves the requests of all members from its own shared rounds, unless the two are a quorum (see `pair_quorum`).
 //!
 //! `rounds` runs them. [`serving`] uses them to track whether this member is current, and `session_touches` to
 //! acknowledge session heartbeats.
 
 mod leadership_check;
+pub(crate) mod pair_quorum;
 pub(crate) mod rounds;
 pub mod serving;
 pub(crate) mod session_touches;
@@ -33,8 +34,21 @@ pub(crate) struct Reads {
     local: Arc<LocalState>,
     /// Whether the leader's last response said that this member is not in the membership.
     is_removed: AtomicBool,
-    waiting: Mutex<Vec<oneshot::Sender<u64>>>,
+    waiting: Mutex<Vec<Reader>>,
     ready: Notify,
+}
+
+/// A caller that waits for a read index.
+struct Reader {
+    purpose: Purpose,
+    index: oneshot::Sender<u64>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Read,
+    /// The caller also needs to know that the leader's own requests reach a quorum.
+    Probe,
 }
 
 impl Reads {
@@ -52,7 +66,7 @@ impl Reads {
     pub async fn barrier(&self) -> Result<(), Error> {
         loop {
             let known = *self.node.leadership.borrow();
-            let index = self.index().await?;
+            let index = self.index_for(Purpose::Read).await?;
             if is_injected(InjectedBug::ReadsDoNotWait) {
                 return Ok(());
             }
@@ -72,6 +86,10 @@ impl Reads {
     /// # Cancel safety
     /// Cancel safe: other waiting reads are not affected.
     pub async fn index(&self) -> Result<u64, Error> {
+        self.index_for(Purpose::Probe).await
+    }
+
+    async fn index_for(&self, purpose: Purpose) -> Result<u64, Error> {
         let (sender, receiver) = oneshot::channel();
         {
             let mut waiting = self.waiting.lock();
@@ -84,13 +102,13 @@ impl Reads {
                     ),
                 ));
             }
-            waiting.push(sender);
+            waiting.push(Reader { purpose, index: sender });
         }
         self.ready.notify_one();
         receiver.await.map_err(|_| Error::new(ErrorKind::Unavailable, "this member is stopping"))
     }
 
-    fn take(&self) -> Vec<oneshot::Sender<u64>> {
+    fn take(&self) -> Vec<Reader> {
         std::mem::take(&mut *self.waiting.lock())
     }
 }

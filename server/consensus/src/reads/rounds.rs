@@ -12,16 +12,15 @@ use quorate_core::id::MemberId;
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_runtime::backoff::Backoff;
 use quorate_runtime::tasks::TaskGuard;
-use tokio::sync::oneshot;
+use quorate_storage::types::Vote;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::Reads;
 use super::leadership_check::LeadershipCheck;
-use crate::leadership::elector::Elector;
+use super::pair_quorum::PairQuorum;
+use super::{Purpose, Reader, Reads};
 use crate::leadership::machine::Event;
 use crate::peers::Peers;
 use crate::peers::messages::{PeerRequest, PeerResponse};
-use crate::proposals::Proposals;
 
 /// The maximum number of rounds in flight.
 const ROUNDS_MAX: u32 = 3;
@@ -39,12 +38,7 @@ struct Schedule {
 }
 
 /// Runs read index rounds on demand until the result is dropped.
-pub(crate) fn spawn(
-    reads: &Arc<Reads>,
-    peers: &Arc<Peers>,
-    elector: &Arc<Elector>,
-    proposals: &Arc<Proposals>,
-) -> Vec<TaskGuard> {
+pub(crate) fn spawn(reads: &Arc<Reads>, pair: &PairQuorum) -> Vec<TaskGuard> {
     let schedule = Schedule {
         in_flight: 0,
         last_began: Instant::now(),
@@ -52,12 +46,12 @@ pub(crate) fn spawn(
         read_only_since: None,
     };
     let schedule = Arc::new(Mutex::new(schedule));
-    let task = || run(reads.clone(), peers.clone(), elector.clone(), proposals.clone(), schedule.clone());
+    let task = || run(reads.clone(), pair.clone(), schedule.clone());
     (0..ROUNDS_MAX).map(|_| TaskGuard::spawn("read barrier", task())).collect()
 }
 
 /// Waits until there are reads and a round may begin, and takes those reads.
-async fn begin(reads: &Reads, schedule: &Mutex<Schedule>) -> Vec<oneshot::Sender<u64>> {
+async fn begin(reads: &Reads, schedule: &Mutex<Schedule>) -> Vec<Reader> {
     loop {
         if reads.waiting.lock().is_empty() {
             reads.ready.notified().await;
@@ -68,6 +62,7 @@ async fn begin(reads: &Reads, schedule: &Mutex<Schedule>) -> Vec<oneshot::Sender
             let due = schedule.last_began + INTERVAL_MIN.max(schedule.last_took / ROUNDS_MAX);
             if schedule.in_flight == 0 || due <= now {
                 (schedule.in_flight, schedule.last_began) = (schedule.in_flight + 1, now);
+                debug_assert!(schedule.in_flight <= ROUNDS_MAX, "each task runs one round");
                 return reads.take();
             }
             due
@@ -77,25 +72,26 @@ async fn begin(reads: &Reads, schedule: &Mutex<Schedule>) -> Vec<oneshot::Sender
     }
 }
 
-async fn run(
-    reads: Arc<Reads>,
-    peers: Arc<Peers>,
-    elector: Arc<Elector>,
-    proposals: Arc<Proposals>,
-    schedule: Arc<Mutex<Schedule>>,
-) {
+async fn run(reads: Arc<Reads>, pair: PairQuorum, schedule: Arc<Mutex<Schedule>>) {
+    let PairQuorum { peers, elector, proposals } = &pair;
     let mut leadership = reads.node.leadership.clone();
-    let mut confirmation =
-        LeadershipCheck::new(peers.clone(), elector.clone(), proposals.earliest_deadline.subscribe());
+    let mut confirmation = LeadershipCheck::new(peers.clone(), elector.clone(), proposals.clone());
     loop {
         let (mut waiting, mut backoff) = (begin(&reads, &schedule).await, Backoff::default());
         while !waiting.is_empty() {
             let (leader, began) = (leadership.borrow_and_update().leader, Instant::now());
+            // The vote is read anew for each attempt, because it must be younger than all of `waiting`.
+            let vote = match leader {
+                Some(leader) if waiting.iter().all(|reader| reader.purpose == Purpose::Read) => {
+                    pair.own_vote(leader).await
+                }
+                _ => None,
+            };
             let index = tokio::select! {
                 biased;
                 // A deposed leader may never respond, so retry with the new one.
                 Ok(()) = leadership.changed() => None,
-                index = round(&reads, &peers, &mut confirmation, leader) => index,
+                index = round(&reads, peers, &mut confirmation, leader, vote) => index,
             };
             // Rounds use pooled connections, which keep working if the leader accepts no new ones. A leader that
             // takes no writes must neither keep its lease nor keep this member serving. Only a connection for writes
@@ -113,10 +109,13 @@ async fn run(
             match index.zip(leader.filter(counts)) {
                 Some((index, leader)) => {
                     schedule.lock().last_took = began.elapsed();
-                    elector.report(Event::Confirmed { leader });
+                    // A leader that responds, but cannot reach its followers, must not keep its lease.
+                    if vote.is_none() {
+                        elector.report(Event::Confirmed { leader });
+                    }
                     reads.is_removed.store(false, Ordering::Relaxed);
                     for reader in waiting.drain(..) {
-                        let _ = reader.send(index);
+                        let _ = reader.index.send(index);
                     }
                 }
                 None => {
@@ -127,7 +126,7 @@ async fn run(
                             () = backoff.wait() => {}
                         }
                     }
-                    waiting.retain(|reader| !reader.is_closed());
+                    waiting.retain(|reader| !reader.index.is_closed());
                     waiting.extend(reads.take());
                 }
             }
@@ -141,6 +140,7 @@ async fn round(
     peers: &Peers,
     confirmation: &mut LeadershipCheck,
     leader: Option<MemberId>,
+    vote: Option<Vote>,
 ) -> Option<u64> {
     let leader = leader?;
     let limit = peers.timing.of_quorum().quorum_round().max(peers.timing.of_peer(leader.0).request());
@@ -150,7 +150,11 @@ async fn round(
     if is_injected(InjectedBug::FollowersSkipReadIndex) {
         return Some(reads.local.progress_now().index);
     }
-    match peers.call(leader.0, &PeerRequest::ReadIndex, limit).await {
+    match peers
+        .call_extended(leader.0, &(PeerRequest::ReadIndex, vote), limit)
+        .await
+        .map(|(response, _)| response)
+    {
         Ok(PeerResponse::ReadIndex(index)) => Some(index),
         Ok(PeerResponse::NotMember) => {
             reads.is_removed.store(true, Ordering::Relaxed);

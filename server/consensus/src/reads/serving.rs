@@ -138,6 +138,7 @@ impl Rounds {
         self.unapplied.retain(|(_, earlier)| *earlier <= index);
         self.quorum_at = Some(started);
         self.unapplied.push_back((started, index));
+        debug_assert!(self.unapplied.iter().is_sorted(), "rounds complete in the order in which they began");
     }
 
     fn apply(&mut self, applied: u64) {
@@ -145,6 +146,7 @@ impl Rounds {
             self.current_at = Some(started);
             self.has_expired = false;
         }
+        debug_assert!(self.current_at <= self.quorum_at, "only a completed round makes a member current");
     }
 
     /// Returns the serving state based on the read index rounds only, ignoring faults.

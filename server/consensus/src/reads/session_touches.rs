@@ -6,8 +6,10 @@ use std::sync::Arc;
 use quorate_core::error::Error;
 use quorate_core::id::{AttachEpoch, MemberId, SessionId};
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
+use quorate_storage::types::Vote;
 
 use super::Reads;
+use super::pair_quorum::PairQuorum;
 use crate::membership::unavailable;
 use crate::peers::Peers;
 use crate::peers::messages::{PeerRequest, PeerResponse, TouchResponse};
@@ -23,6 +25,7 @@ pub trait SessionTouches: Send + Sync + fmt::Debug + 'static {
 pub(crate) struct Touches {
     pub peers: Arc<Peers>,
     pub reads: Arc<Reads>,
+    pub pair: PairQuorum,
     pub receiver: Arc<dyn SessionTouches>,
 }
 
@@ -48,12 +51,15 @@ impl Touches {
         match leader {
             None => Err(unavailable("cannot renew sessions: no leader is known; retry")),
             Some(leader) if leader == self.peers.node.member => {
-                let touched = tokio::time::timeout(timeout, self.touch_on_leader(&sessions)).await;
+                let touched =
+                    tokio::time::timeout(timeout, self.touch_on_leader(&sessions, leader.0, None)).await;
                 touched.map_err(|_| unavailable("no quorum responded in time; retry"))?
             }
-            Some(MemberId(leader)) => {
-                let response = self.peers.call(leader, &PeerRequest::Touch(sessions), timeout).await;
-                match response.map_err(unavailable)? {
+            Some(leader) => {
+                let request = (PeerRequest::Touch(sessions), self.pair.own_vote(leader).await);
+                let (response, _) =
+                    self.peers.call_extended(leader.0, &request, timeout).await.map_err(unavailable)?;
+                match response {
                     PeerResponse::Touch(touched) => Ok(touched),
                     other => Err(unavailable(format!("unexpected response {other:?}"))),
                 }
@@ -65,6 +71,8 @@ impl Touches {
     pub(crate) async fn touch_on_leader(
         &self,
         sessions: &[(SessionId, AttachEpoch)],
+        sender: u64,
+        vote: Option<Vote>,
     ) -> Result<TouchResponse, Error> {
         let leading = *self.peers.node.leadership.borrow();
         if leading.leader != Some(self.peers.node.member) {
@@ -74,8 +82,11 @@ impl Touches {
         if is_injected(InjectedBug::HeartbeatWithoutQuorum) {
             return Ok(TouchResponse::default());
         }
-        // The heartbeats count only if this member is still the leader *after* recording them.
-        let index = self.reads.index().await?;
+        // A newer leader starts its timers when it is elected, so there must have been none when the heartbeats arrived.
+        let index = match self.pair.read_index(sender, vote).await {
+            Some(index) => index,
+            None => self.reads.index().await?,
+        };
         // If leadership changed meanwhile, the new leader may have confirmed the read index without having
         // seen these heartbeats.
         if *self.peers.node.leadership.borrow() != leading {

@@ -41,6 +41,7 @@ use crate::proposals::{Capacity, Group, Proposals};
 use crate::raft::Node;
 use crate::raft::service::RaftService;
 use crate::reads::Reads;
+use crate::reads::pair_quorum::PairQuorum;
 use crate::reads::serving::{Serving, ServingState, StaleReason};
 use crate::reads::session_touches::Touches;
 use crate::repair::identity::Identity;
@@ -66,6 +67,7 @@ struct Parts {
     clock: Arc<ClusterClock>,
     reads: Arc<Reads>,
     touches: Touches,
+    pair: PairQuorum,
     serving: ServingState,
     membership: Membership,
     snapshots: Arc<Snapshots>,

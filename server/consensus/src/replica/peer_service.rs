@@ -112,12 +112,16 @@ impl PeerService {
             {
                 return Err(rejected(format_args!("member {} is not the leader", parts.node.member)));
             }
-            PeerRequest::ReadIndex => PeerResponse::ReadIndex(parts.reads.index().await.map_err(rejected)?),
+            PeerRequest::ReadIndex => match parts.pair.read_index(from, extension.read().flatten()).await {
+                Some(index) => PeerResponse::ReadIndex(index),
+                None => PeerResponse::ReadIndex(parts.reads.index().await.map_err(rejected)?),
+            },
             PeerRequest::LogEnd => {
                 PeerResponse::ReadIndex(confirm_log_end(&parts.node, &parts.reads).await.map_err(rejected)?)
             }
             PeerRequest::Touch(sessions) => {
-                PeerResponse::Touch(parts.touches.touch_on_leader(&sessions).await.map_err(rejected)?)
+                let touched = parts.touches.touch_on_leader(&sessions, from, extension.read().flatten());
+                PeerResponse::Touch(touched.await.map_err(rejected)?)
             }
             PeerRequest::Handshake(message) => {
                 PeerResponse::Handshake(parts.handshaker.handle(from, &message)?)

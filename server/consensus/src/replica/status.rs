@@ -123,6 +123,11 @@ impl Replica {
         &self.parts.repairs
     }
 
+    /// Returns how many bytes this process has written to its log.
+    pub fn logged_bytes(&self) -> u64 {
+        self.parts.raft.log.stats().bytes_written
+    }
+
     /// Returns the budget of this member's disk. The caller keeps its measurement current.
     pub fn disk_budget(&self) -> Arc<DiskBudget> {
         self.parts.snapshots.budget.clone()

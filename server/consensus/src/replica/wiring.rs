@@ -33,6 +33,7 @@ use crate::proposals::throttle::Throttle;
 use crate::raft::Node;
 use crate::raft::network::PeerNetworkFactory;
 use crate::raft::service::RaftService;
+use crate::reads::pair_quorum::PairQuorum;
 use crate::reads::serving::{self, ServingState};
 use crate::reads::session_touches::{SessionTouches, Touches};
 use crate::reads::{Reads, rounds};
@@ -123,6 +124,8 @@ impl Wiring {
         let handoff = Arc::new(Handoff::new(workers.clone()));
         let (queue, queued) = proposal_queue(local.tenants(), handoff.clone());
         let proposals = Arc::new(Proposals::new(queue));
+        let pair =
+            PairQuorum { peers: peers.clone(), elector: elector.clone(), proposals: proposals.clone() };
 
         let parts = Parts {
             raft: Arc::new(RaftService {
@@ -148,7 +151,13 @@ impl Wiring {
                 incarnation_ids: self.incarnation_ids,
                 name_id: self.name_id,
             },
-            touches: Touches { peers: peers.clone(), reads: reads.clone(), receiver: self.touches },
+            touches: Touches {
+                peers: peers.clone(),
+                reads: reads.clone(),
+                pair: pair.clone(),
+                receiver: self.touches,
+            },
+            pair,
             routes: Routes::default(),
             serving: ServingState::default(),
             identity: Arc::new(started.identity),
@@ -207,7 +216,7 @@ fn spawn_tasks(parts: &Parts, inputs: TaskInputs) -> Vec<TaskGuard> {
         environment: inputs.environment,
         metrics: inputs.metrics,
     };
-    let rounds = rounds::spawn(reads, peers, elector, proposals);
+    let rounds = rounds::spawn(reads, &parts.pair);
     let catch_up = build_catch_up(parts, inputs.repair_wait, inputs.may_resume);
     let repair = repair::run(catch_up, build_verifier(parts), raft.entries_lost.clone());
     let freshness = serving::run(
@@ -226,6 +235,7 @@ fn spawn_tasks(parts: &Parts, inputs: TaskInputs) -> Vec<TaskGuard> {
     let mut tasks = vec![
         TaskGuard::spawn("leadership", driver.run()),
         TaskGuard::spawn("monitor", monitor.run()),
+        TaskGuard::spawn("pauses", peers.timing.clone().measure_pauses(ticker)),
         TaskGuard::spawn("proposer", proposer.run()),
         parts.workers.spawn("proposal handoff", inputs.handoff.run()),
         TaskGuard::spawn("serving state", freshness),

@@ -36,6 +36,8 @@ use crate::read::{check_paths, required_consistency};
 
 /// Maximum number of requests taken from an inbox in one batch.
 pub(super) const BATCH_MAX: usize = 512;
+/// How often in one timeout requests renew their session at most.
+const TOUCHES_PER_TIMEOUT: u32 = 20;
 /// How long a session may serve reads before it yields to the other connections on its worker thread.
 const TIME_SLICE: Duration = Duration::from_millis(1);
 /// The maximum number of a reconnecting client's watches that are restored per acquisition of the state lock.
@@ -80,15 +82,20 @@ impl SessionLoop {
     async fn serve(&mut self, mut requests: InboxReceiver) -> Result<(), Detached> {
         let (sessions, (session, epoch), touch_interval) = (self.sessions.clone(), self.id, self.timeout / 3);
         let mut taken = Vec::new();
+        let mut touch_due = Instant::now();
         while requests.recv_many(&mut taken, BATCH_MAX).await > 0 {
             // Stop serving a client that no longer receives responses.
             if self.outbox.is_closed() {
                 return Err(Detached);
             }
-            sessions.touch(session, epoch);
+            let began = Instant::now();
+            // Each renewal takes a quorum round, which costs about as much as a write.
+            if began >= touch_due {
+                sessions.touch(session, epoch);
+                touch_due = began + self.timeout / TOUCHES_PER_TIMEOUT;
+            }
             // The client's heartbeats may be stuck in the inbox behind this batch, so keep renewing the
             // session until the batch has been served.
-            let began = Instant::now();
             // Boxed, so that an idle session does not hold this future's memory.
             let mut serving = Box::pin(self.serve_batch(&mut taken));
             loop {

@@ -39,11 +39,12 @@ pub struct ActiveConfig {
     pub own: Arc<CertifiedKey>,
     /// The cryptography provider, with the enabled cipher suites.
     pub provider: Arc<CryptoProvider>,
-    /// When this member's certificate expires, in seconds since the Unix epoch.
+    /// When this member's certificate or one of its issuers expires, in seconds since the Unix epoch.
     pub ends: i64,
-    /// The earliest upcoming expiry of any CA certificate, in seconds since the Unix epoch. If all CA
-    /// certificates have expired, this is the most recent expiry.
-    pub(super) ca_expiry: Option<i64>,
+    /// When the certificate that expires then became valid.
+    pub begins: i64,
+    /// The validity periods of the CA certificates that have not expired, or else of the last one that has.
+    pub(super) ca_periods: Vec<(i64, i64)>,
 }
 
 pub(super) fn build(
@@ -72,9 +73,13 @@ pub(super) fn build(
     let members = uses.members.as_ref().map(|names| for_peers(peer_pair, names, &trust, &provider));
     // Skip expired certificates, because CA bundles often contain some that expired long ago.
     let intermediates = pair.chain[1..].iter().chain(&peer_pair.chain[1..]);
-    let ends: Vec<i64> = trust.ca_expiries().chain(intermediates.map(|ca| ca.names.valid.1)).collect();
-    let ca_expiry =
-        ends.iter().filter(|end| **end >= now.as_secs() as i64).min().or(ends.iter().max()).copied();
+    let mut ca_periods = Vec::from_iter(trust.ca_periods().chain(intermediates.map(|ca| ca.names.valid)));
+    ca_periods.sort_by_key(|(_, end)| *end);
+    let oldest = ca_periods.last().map_or(0, |(_, end)| *end).min(now.as_secs() as i64);
+    ca_periods.retain(|(_, end)| *end >= oldest);
+    let [for_clients, for_members] =
+        [pair, peer_pair].map(|pair| trust.limiting_period(pair.leaf(), &pair.chain));
+    let (begins, ends) = std::cmp::min_by_key(for_clients, for_members, |(_, end)| *end);
     Ok(ActiveConfig {
         grpc: server(pair, &provider, of_clients(true), &[b"h2"])?,
         zookeeper: server(pair, &provider, of_clients(false), &[])?,
@@ -83,8 +88,9 @@ pub(super) fn build(
         members: members.transpose()?,
         own: pair.certified.clone(),
         provider,
-        ends: pair.leaf().names.valid.1.min(peer_pair.leaf().names.valid.1),
-        ca_expiry,
+        ends,
+        begins,
+        ca_periods,
         identity,
         trust,
     })

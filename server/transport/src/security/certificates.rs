@@ -36,7 +36,7 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(3);
 /// the jump.
 const CLOCK_JUMP_MS: i64 = 2_000;
 /// A certificate that expires within this many seconds is reported as a problem, because its renewal is
-/// overdue.
+/// overdue. A short-lived one is reported only in the last tenth of its life.
 const EXPIRY_WARNING_SECONDS: i64 = 7 * 24 * 3600;
 
 /// How a member uses its TLS files.
@@ -162,15 +162,16 @@ impl Certificates {
     pub fn problems(&self) -> Vec<String> {
         let found = self.shared.problems.lock().clone();
         let (active, now) = (self.active(), self.shared.environment.wall_clock().0 / 1000);
-        let ends = [("its certificate", Some(active.ends)), ("a CA certificate", active.ca_expiry)];
-        let end = ends.into_iter().filter_map(|(certificate, end)| match end? - now {
+        let expiry = |certificate: &str, (begins, ends): (i64, i64)| match ends - now {
             ..0 => Some(format!("{certificate} has expired")),
-            left @ 0..EXPIRY_WARNING_SECONDS => {
+            left if left < EXPIRY_WARNING_SECONDS.min((ends - begins) / 10) => {
                 Some(format!("{certificate} expires in {} hours", left / 3600))
             }
             _ => None,
-        });
-        found.into_iter().chain(end).collect()
+        };
+        let own = expiry("its certificate", (active.begins, active.ends));
+        let ca = active.ca_periods.iter().find_map(|period| expiry("a CA certificate", *period));
+        found.into_iter().chain(own).chain(ca).collect()
     }
 
     /// Reloads the files periodically, and at each of the `hangups`, until shutdown.
@@ -268,7 +269,7 @@ impl Certificates {
     /// Publishes the metrics and warnings of a configuration that has just become active.
     fn announce(&self) {
         let (Shared { files, uses, metrics, .. }, active) = (&*self.shared, self.active());
-        metrics.set_expiry(active.ends, active.ca_expiry);
+        metrics.set_expiry(active.begins, active.ends, active.ca_periods.first().map(|(_, end)| *end));
         for warning in active.identity.warnings.iter().chain(&active.trust.warnings) {
             tracing::warn!("{warning}");
         }

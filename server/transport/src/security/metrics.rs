@@ -63,6 +63,7 @@ impl RejectedConnections {
 pub struct CertificateMetrics {
     /// When the member's certificate expires, in seconds since the Unix epoch.
     ends: IntGauge,
+    begins: IntGauge,
     /// The earliest upcoming expiry of any CA certificate, in seconds since the Unix epoch.
     ca_expiry: IntGauge,
     /// 1 while the certificate files cannot be reloaded.
@@ -77,6 +78,10 @@ impl CertificateMetrics {
                 "quorate_certificate_end_timestamp_seconds",
                 "Expiry time of this member's certificate.",
             )),
+            begins: metrics.add(IntGauge::new(
+                "quorate_certificate_start_timestamp_seconds",
+                "Start of the validity of this member's certificate.",
+            )),
             ca_expiry: metrics.add(IntGauge::new(
                 "quorate_authority_end_timestamp_seconds",
                 "Expiry time of the next CA certificate to expire, or of the member's certificate if there is no CA.",
@@ -89,7 +94,8 @@ impl CertificateMetrics {
     }
 
     /// Sets the expiry times of the active certificates.
-    pub fn set_expiry(&self, ends: i64, ca_expiry: Option<i64>) {
+    pub fn set_expiry(&self, begins: i64, ends: i64, ca_expiry: Option<i64>) {
+        self.begins.set(begins);
         self.ends.set(ends);
         self.ca_expiry.set(ca_expiry.unwrap_or(ends));
     }

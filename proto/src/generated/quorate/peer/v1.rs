@@ -45,6 +45,9 @@ pub struct Greeting {
     /// The usual duration of a synced write to the sender's log, in microseconds.
     #[prost(uint64, tag = "14")]
     pub sync_us: u64,
+    /// The length of the sender's recurring scheduling pauses, in microseconds.
+    #[prost(uint64, tag = "15")]
+    pub pause_us: u64,
 }
 /// A boot record: identifies one start of a member from its data directory.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -215,6 +215,8 @@ impl Machine {
             Event::Resuming => self.is_resuming = true,
             Event::Retire => self.is_retired = true,
         }
+        debug_assert!(self.ballot >= before.0, "a ballot never falls");
+        self.check_invariants();
         (self.ballot, self.suspension()) != before || !self.actions.is_empty() || self.is_campaigning()
     }
 
@@ -252,6 +254,7 @@ impl Machine {
             self.handover.take_if(|(_, deadline)| now >= *deadline);
         }
         let deadline = if self.leads() { self.lead(now, view) } else { self.follow(now, view) };
+        self.check_invariants();
         // The view changes without an event, and may shorten any timeout.
         (std::mem::take(&mut self.actions), deadline.min(now + self.floors.election_max))
     }
@@ -371,6 +374,22 @@ impl Machine {
             .or(self.is_repairing.then_some(StaleReason::Repairing))
             .or(self.is_retired.then_some(StaleReason::Stopping))
             .or(is_disk_stalled.then_some(StaleReason::DiskStalled))
+    }
+
+    fn check_invariants(&self) {
+        if self.leads() {
+            debug_assert!(
+                self.ballot.is_won && self.ballot.member == self.member,
+                "a leader has won the highest ballot"
+            );
+            debug_assert!(self.lease.is_some(), "a leader supports itself");
+            debug_assert_eq!(self.announced, self.ballot, "a leader has announced its election");
+        }
+        debug_assert!(self.announced <= self.ballot, "only an observed ballot is announced");
+        debug_assert!(
+            self.handover.is_none_or(|(transfer, _)| transfer.from == self.ballot),
+            "a hand-over ends with its ballot, or it would hold the next leader's writes"
+        );
     }
 
     fn leads(&self) -> bool {

@@ -68,7 +68,12 @@ pub enum Message {
 }
 
 fn timeouts() -> Timeouts {
-    Timeouts { floors: Timing::default(), round_trip: Duration::ZERO, sync: Duration::ZERO }
+    Timeouts {
+        floors: Timing::default(),
+        round_trip: Duration::ZERO,
+        sync: Duration::ZERO,
+        pause: Duration::ZERO,
+    }
 }
 
 impl Member {
