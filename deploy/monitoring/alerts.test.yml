@@ -257,6 +257,8 @@ tests:
     interval: 1m
     input_series:
       - {series: 'quorate_certificate_end_timestamp_seconds{job="quorate",instance="m1"}', values: '86400x9 9999999x20'}
+      - {series: 'quorate_certificate_end_timestamp_seconds{job="quorate",instance="new"}', values: '86400x29'}
+      - {series: 'quorate_certificate_start_timestamp_seconds{job="quorate",instance="new"}', values: '0x29'}
     alert_rule_test:
       - {eval_time: 5m, alertname: QuorateCertificateEnds, exp_alerts: [{exp_labels: {job: quorate, instance: m1, severity: warning}, exp_annotations: {summary: 'm1: the certificate expires in 23h 55m 0s'}}]}
       - {eval_time: 15m, alertname: QuorateCertificateEnds, exp_alerts: []}

@@ -190,7 +190,11 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: member {{ $labels.member }} cannot update the keys of a JWT issuer"
       - alert: QuorateCertificateEnds
-        expr: quorate_certificate_end_timestamp_seconds - time() < 14 * 86400
+        # A short-lived certificate is due only in the last quarter of its life.
+        expr: >-
+          quorate_certificate_end_timestamp_seconds - time() < 14 * 86400
+          unless quorate_certificate_end_timestamp_seconds - time()
+          > (quorate_certificate_end_timestamp_seconds - quorate_certificate_start_timestamp_seconds) / 4
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the certificate expires in {{ $value | humanizeDuration }}"

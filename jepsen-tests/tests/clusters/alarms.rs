@@ -106,22 +106,15 @@ async fn wait_until_healthy(cluster: &Cluster) -> Result<(), Failure> {
 
 /// Issues a certificate for the members' client listeners that is valid for `days` days, replacing the
 /// previous one.
-fn certify(quorate: &Path, directory: &Path, days: &str) -> Result<[PathBuf; 2], Failure> {
-    let run = |arguments: &[&str]| -> Result<(), Failure> {
-        let output = Command::new(quorate).arg("tls").args(arguments).arg("--dir").arg(directory).output()?;
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        Ok(())
-    };
-    if !directory.join("ca.pem").exists() {
-        run(&["create-ca"])?;
-    }
-    let name = format!("member-{days}");
-    run(&["create-cert", "member", days, "--host", "localhost", "--days", days])?;
+fn certify(directory: &Path, days: u64) -> Result<[PathBuf; 2], Failure> {
+    // The default validity began decades ago, so three days are the very end of its life.
+    let mut parameters = rcgen::CertificateParams::new(["localhost".into()]).expect("a host name");
+    let now = std::time::UNIX_EPOCH.elapsed().expect("the clock is set");
+    parameters.not_after = rcgen::date_time_ymd(1970, 1, 1) + now + Duration::from_secs(days * 86_400);
+    let key = rcgen::KeyPair::generate().expect("a key");
     let paths = ["cert.pem", "key.pem"].map(|file| directory.join(file));
-    let made = [format!("{name}.pem"), format!("{name}-key.pem")];
-    for (made, target) in made.iter().zip(&paths) {
-        std::fs::rename(directory.join(made), target)?;
-    }
+    std::fs::write(&paths[0], parameters.self_signed(&key).expect("a certificate").pem())?;
+    std::fs::write(&paths[1], key.serialize_pem())?;
     Ok(paths)
 }
 
@@ -143,8 +136,7 @@ fn fill(directory: &Path) -> Result<PathBuf, Failure> {
 fn each_fault_is_reported_and_fires_its_alert_until_healed_in_namespaces() -> Result<(), Failure> {
     run_local(async {
         let directory = tempfile::tempdir()?;
-        let quorate = jepsen_tests::cluster::Binaries::find()?.quorate;
-        let [certificate, key] = certify(&quorate, directory.path(), "3")?;
+        let [certificate, key] = certify(directory.path(), 3)?;
         let options = Options { network: true, ..Options::members(3) }.disk_mb(256);
         let options = options.flag("--client-tls", "both");
         let options =
@@ -155,7 +147,7 @@ fn each_fault_is_reported_and_fires_its_alert_until_healed_in_namespaces() -> Re
 
         wait_until_reported(&cluster, "its certificate expires").await?;
         prometheus.wait_until("QuorateCertificateEnds", true).await;
-        certify(&quorate, directory.path(), "90")?;
+        certify(directory.path(), 90)?;
         prometheus.wait_until("QuorateCertificateEnds", false).await;
         wait_until_healthy(&cluster).await?;
 

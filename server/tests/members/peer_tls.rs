@@ -190,7 +190,7 @@ async fn renewed_certificates_are_reloaded_and_invalid_ones_ignored() {
         assert!(error.contains(why), "{error}");
     }
     let problems = machine.certificates.problems().join("; ");
-    assert!(problems.contains("a CA certificate expires in 2"), "{problems}");
+    assert!(!problems.contains("expires in"), "the CA lasts only a day, but is new: {problems}");
     let friend = Machine::new(&old_own, &issue(&old, 2));
     assert!(
         call(&acceptor, friend.dialer(TlsMode::Required)).await.is_some(),

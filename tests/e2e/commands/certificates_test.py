@@ -2,6 +2,7 @@
 
 from cryptography import x509
 
+from support.cluster import Cluster
 from support.command_line import QUORATE, run
 
 
@@ -25,3 +26,13 @@ def test_revoke_includes_predecessors_but_no_successor(work):
     assert revoked() == replaced
     tls("revoke", work / "web.pem")
     assert revoked() == replaced | {serial()}
+
+
+def test_a_new_short_lived_certificate_is_no_finding_and_ends_with_its_ca(work):
+    for command in "create-ca --days 2", "create-cert member 1 --host 127.0.0.1 --days 3":
+        run(QUORATE, "tls", *command.split(), "--dir", work)
+    files = [f"--tls-certificate={work}/member-1.pem", f"--tls-key={work}/member-1-key.pem", f"--tls-peer-ca={work}/ca.pem"]
+    with Cluster(1, "--peer-tls=required", *files) as cluster:
+        assert cluster.cli.findings("certificate") + cluster.cli.findings("member_problem") == []
+        ca_end = x509.load_pem_x509_certificate((work / "ca.pem").read_bytes()).not_valid_after_utc
+        assert cluster.cli("cluster", "status")["members"][0]["certificate_end_ms"] == ca_end.timestamp() * 1000
