@@ -26,6 +26,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often free disk space and memory are checked while log entries are being applied. The interval is
 /// short because writes can use up the remaining space within a second.
 const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Fewer bytes of log since the last check cannot have used up a reserve. A check costs more than a small write.
+const BUSY_BYTES: u64 = 64 << 10;
 /// Minimum time between this member's attempts to transfer leadership. It is short, because the leader rejects
 /// writes meanwhile, and a transfer goes only to a member with more resources.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(5);
@@ -58,12 +60,13 @@ async fn measure_resources(
 ) {
     let mut before = Capacity::Sufficient;
     let [free_gauge, reserve_gauge] = &coordinator.metrics().gauges.disk;
-    let (mut live_peak, mut was_measured) = (0, true);
+    let (mut peak, mut was_measured) = (Peak::default(), true);
+    let logged_bytes = || coordinator.replica().logged_bytes();
     let mut applied = coordinator.local().progress();
     loop {
         applied.mark_unchanged();
+        let checked_bytes = logged_bytes();
         let live = coordinator.local().summary().record_bytes;
-        live_peak = live.max(live_peak);
         let budget = coordinator.replica().disk_budget();
         let (reserve, disk, memory, used) = blocking_io(move || {
             (budget.reserve(live), budget.measure(), memory::available(), memory::used())
@@ -74,18 +77,18 @@ async fn measure_resources(
         {
             tracing::error!(%error, directory = %directory.display(), "failed to read free disk space, so the disk counts as full");
         }
+        let holes = used.map_or(0, |used| peak.holes(live, used));
         let free = disk.unwrap_or(0);
         free_gauge.set(i64::try_from(free).unwrap_or(i64::MAX));
         reserve_gauge.set(i64::try_from(reserve).unwrap_or(i64::MAX));
         if let Some((memory, used)) = memory.zip(used) {
             let [headroom_gauge, usable_gauge] = &coordinator.metrics().gauges.memory;
-            let headroom = with_holes(memory, live_peak - live).headroom();
+            let headroom = with_holes(memory, holes).headroom();
             headroom_gauge.set(i64::try_from(headroom).unwrap_or(i64::MAX));
             usable_gauge.set(i64::try_from(headroom.max(used + memory.headroom())).unwrap_or(i64::MAX));
         }
         // Memory cannot be measured while no file descriptor is free.
-        let is_low_on_memory =
-            memory.map_or(before == Capacity::LowMemory, |memory| is_low(memory, live_peak - live));
+        let is_low_on_memory = memory.map_or(before == Capacity::LowMemory, |memory| is_low(memory, holes));
         let capacity = match capacity(free, reserve, reserve_bytes) {
             Capacity::Sufficient if is_low_on_memory => Capacity::LowMemory,
             capacity => capacity,
@@ -116,14 +119,41 @@ async fn measure_resources(
         }
         before = capacity;
         let ticker = coordinator.replica().ticker();
+        let busy = async {
+            loop {
+                applied.changed().await.ok()?;
+                ticker.next(BUSY_POLL_INTERVAL).await;
+                // During a shortage, one small deletion can end it.
+                if capacity != Capacity::Sufficient || logged_bytes().abs_diff(checked_bytes) >= BUSY_BYTES {
+                    return Some(());
+                }
+            }
+        };
         tokio::select! {
             () = ticker.next(POLL_INTERVAL) => {}
-            Ok(()) = applied.changed() => ticker.next(BUSY_POLL_INTERVAL).await,
+            Some(()) = busy => {}
         }
     }
 }
 
-/// Returns whether memory is low, given that the state is `deleted` bytes smaller than at its peak.
+/// The size of the state and of the process when the state was largest, in bytes.
+#[derive(Default)]
+struct Peak {
+    live: u64,
+    used: u64,
+}
+
+impl Peak {
+    /// Records a measurement, and returns the deleted bytes that the operating system does not count as free already.
+    fn holes(&mut self, live: u64, used: u64) -> u64 {
+        if live >= self.live {
+            *self = Peak { live, used };
+        }
+        (self.live - live).saturating_sub(self.used.saturating_sub(used))
+    }
+}
+
+/// Returns whether memory is low, given that the process still holds `deleted` bytes.
 fn is_low(memory: Memory, deleted: u64) -> bool {
     with_holes(memory, deleted).is_low()
 }
@@ -147,6 +177,14 @@ fn capacity(free: u64, reserve: u64, configured: u64) -> Capacity {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn memory_that_the_system_has_got_back_is_no_hole() {
+        let mut peak = Peak::default();
+        let holes =
+            [(300, 350), (100, 350), (100, 200), (100, 120)].map(|(live, used)| peak.holes(live, used));
+        assert_eq!(holes, [0, 200, 50, 0]);
+    }
 
     #[test]
     fn deleted_data_counts_as_free_memory_for_half_of_the_reserve() {
