@@ -230,6 +230,14 @@ impl Scheduler {
 
     /// Records a probe result, and queues an update if the check's health changes.
     pub(super) fn record_result(&mut self, probe: &DueProbe, result: &ProbeResult, now: Instant) {
+        let probed = self.services.get(&probe.key.0).and_then(|service| service.instances.get(&probe.key.1));
+        let others =
+            self.services.iter().filter(|(name, _)| **name != probe.key.0).map(|(_, other)| &*other.synced);
+        let is_foreign = !matches!(result, ProbeResult::Failed(_) | ProbeResult::Skipped)
+            && probed.is_some_and(|instance| instance.has_lost_address(others));
+        let failure = is_foreign
+            .then(|| ProbeResult::Failed("its address and port belong to a later registration".into()));
+        let result = failure.as_ref().unwrap_or(result);
         let Some(service) = self.services.get_mut(&probe.key.0) else { return };
         let instance = service.instances.get_mut(&probe.key.1);
         let Some(instance) = instance.filter(|instance| is_same_target(&instance.entry, &probe.entry)) else {
@@ -251,6 +259,9 @@ impl Scheduler {
         }
         check.unwritten = check.results.count(&check.stored, result).then(|| state.clone());
         check.last = Some((state, now));
+        if !instance.is_unreachable {
+            instance.confirm_address(now);
+        }
         service.recount(&probe.key.1);
         self.active.insert(probe.key.0.clone());
         self.queue_unwritten(&probe.key);
@@ -314,6 +325,13 @@ impl Scheduler {
                 stays_active |= instance.needs_attention() || instance.has_pending_update;
                 if instance.has_pending_update {
                     continue;
+                }
+                let is_absent = instance.is_unreachable || instance.is_dead(now);
+                if is_absent
+                    && instance.entry.alias().is_some()
+                    && instance.entry.instance.health == Health::Critical
+                {
+                    successors.note_vacancy(instance, now);
                 }
                 let is_replaced =
                     instance.is_dead(now) && successors.replace(instance, &mut service.replaced);

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::ProbeResult;
 use super::removal::Failures;
+use super::successors::Vacancy;
 
 /// The leader's in-memory state for a service instance that has health checks, or that is draining (shutting
 /// down) and must be removed after a deadline.
@@ -28,6 +29,8 @@ pub(super) struct TrackedInstance {
     pub(super) alive_at: Zxid,
     /// Whether a probe has gone unanswered since then, or a heartbeat has been missed.
     pub(super) is_unreachable: bool,
+    /// Set while the instance is unreachable and has a successor, and shortly afterwards.
+    pub(super) vacancy: Option<Vacancy>,
 }
 
 /// One check of an instance.
@@ -83,6 +86,7 @@ impl TrackedInstance {
         let drained = earlier.as_ref().and_then(|earlier| earlier.draining_since);
         let drained = drained.filter(|(mode, _)| *mode == instance.mode).unwrap_or((instance.mode, now));
         let earlier = earlier.filter(|earlier| is_same_target(&earlier.entry, entry));
+        let vacancy = earlier.as_ref().and_then(|earlier| earlier.vacancy);
         let mut known = earlier.map(|earlier| earlier.checks).unwrap_or_default();
         let all = entry.checks();
         // Most instances have one check, and a growing `Vec` would allocate space for four.
@@ -114,6 +118,7 @@ impl TrackedInstance {
             counted,
             alive_at,
             is_unreachable,
+            vacancy,
         })
     }
 
