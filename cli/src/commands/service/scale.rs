@@ -99,7 +99,9 @@ pub async fn run(arguments: ScaleArguments, context: &mut Context) -> Outcome {
         };
         let response = context.api.call(Call::Read, ExternalScalerClient::get_metrics, &request).await?;
         let value = response.metric_values.first().map_or(0.0, |value| value.metric_value_float);
-        let instances = (value / spec.target_size_float).ceil() as u64;
+        // The autoscaler counts in thousandths, in which a sum of eight targets does not exceed eight times the target.
+        let thousandths = |number: f64| (number * 1000.0).round() as u64;
+        let instances = thousandths(value).div_ceil(thousandths(spec.target_size_float).max(1));
         metrics.push(MetricJson {
             metric: spec.metric_name,
             value,

@@ -89,6 +89,14 @@ impl<'a> Workload<'a> {
             Phase::Failed => sum + self.reported(entry).max(self.target),
             _ => sum + self.reported(entry),
         });
+        // Without reports, the load is only a count. If it rose with a rollout's extra pods, they would stay for good.
+        let is_count = counted.iter().all(|entry| entry.instance.load.is_none());
+        if is_count && last > 0.0 && load / self.target > (last / self.target).round() + 0.5 {
+            return Err(Error::bad_arguments(
+                "no instance reports a load, and there are more of them than the scaler has asked for; let them report \
+                 their load, or set the trigger's metric to waiting",
+            ));
+        }
         Ok(load.max(last.min(self.unmeasured_load())))
     }
 
