@@ -56,9 +56,17 @@ pub async fn run(AuditArguments { path, limit }: AuditArguments, context: &mut C
 
 /// Returns what an entry has done to the node.
 fn describe(change: &Value) -> String {
-    let what = match change["created"][0].is_null() {
-        true => change["operations"][0]["what"].as_str().or(change["what"].as_str()).unwrap_or_default(),
-        false => "create",
-    };
-    if change["before_restore"].is_null() { what.into() } else { format!("{what} (before a restore)") }
+    let whole = change["what"].as_str().unwrap_or_default();
+    let parts = change["operations"].as_array().into_iter().flatten();
+    let mut steps = Vec::from_iter(parts.filter_map(|part| Some(part["what"].as_str()?.to_owned())));
+    for (list, step) in [
+        ("created", "create".into()),
+        ("changed", format!("set ({whole})")),
+        ("deleted", format!("delete ({whole})")),
+    ] {
+        steps.extend(change[list][0].is_string().then_some(step));
+    }
+    steps.dedup();
+    let what = if steps.is_empty() { whole.into() } else { steps.join(", ") };
+    if change["before_restore"].is_null() { what } else { format!("{what} (before a restore)") }
 }

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread::{self, JoinHandle};
 
+use parking_lot::Mutex;
 use prometheus::IntCounter;
 use serde::{Deserialize, Serialize};
 
@@ -54,7 +55,16 @@ impl QueueState {
 pub(super) struct Writer {
     lines: Option<Sender<Vec<u8>>>,
     waiting: Arc<QueueState>,
+    newest: Arc<Mutex<Option<Extent>>>,
     thread: Option<JoinHandle<()>>,
+}
+
+/// Identifies a file and what was written to it. Each header has that of the previous file, so that a loss shows.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Extent {
+    /// The number of files before this one.
+    pub number: u64,
+    pub bytes: u64,
 }
 
 /// The position in the Raft log that the audit files have reached.
@@ -77,6 +87,7 @@ struct Line {
     #[serde(alias = "through_zxid")]
     zxid: Option<u64>,
     cluster: Option<String>,
+    previous: Option<Extent>,
 }
 
 /// The first line of each file.
@@ -84,6 +95,8 @@ struct Line {
 struct Header {
     what: &'static str,
     cluster: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    previous: Option<Extent>,
 }
 
 #[derive(Serialize)]
@@ -104,7 +117,11 @@ impl Writer {
         let file = open(path)?;
         let cluster = format!("{cluster:032x}");
         let bytes = truncate_torn_line(&file)?;
+        let found =
+            newest_first(path).find_map(|file| Some(extents(&file).ok()?.0).filter(|own| own.bytes > 0));
+        let newest = Arc::new(Mutex::new(found));
         let mut files = Files {
+            newest: newest.clone(),
             path: path.to_owned(),
             cluster,
             bytes,
@@ -119,7 +136,12 @@ impl Writer {
         let thread = thread::Builder::new()
             .name("audit".into())
             .spawn(move || files.write_all(&lines, &thread_queue))?;
-        Ok((Writer { lines: Some(sender), waiting, thread: Some(thread) }, written))
+        Ok((Writer { lines: Some(sender), waiting, newest, thread: Some(thread) }, written))
+    }
+
+    /// Returns the file that was written last.
+    pub(super) fn newest(&self) -> Option<Extent> {
+        *self.newest.lock()
     }
 
     /// Returns the counter of all dropped entries.
@@ -169,6 +191,7 @@ struct Files {
     bytes_max: u64,
     /// Whether another program has deleted or truncated the file, and no line says so yet.
     is_removed: bool,
+    newest: Arc<Mutex<Option<Extent>>>,
 }
 
 impl Files {
@@ -242,7 +265,9 @@ impl Files {
         if self.bytes > 0 {
             return Ok(());
         }
-        let mut head = serde_json::to_vec(&Header { what: "cluster", cluster: self.cluster.clone() })?;
+        let previous = *self.newest.lock();
+        let mut head =
+            serde_json::to_vec(&Header { what: "cluster", cluster: self.cluster.clone(), previous })?;
         head.push(b'\n');
         self.append(&head)
     }
@@ -297,7 +322,10 @@ impl Files {
             let _ = self.file.set_len(length);
             return Err(error);
         }
+        let mut newest = self.newest.lock();
+        let number = newest.map_or(0, |newest| newest.number + u64::from(self.bytes == 0));
         self.bytes += lines.len() as u64;
+        *newest = Some(Extent { number, bytes: self.bytes });
         Ok(())
     }
 
@@ -353,9 +381,22 @@ fn tail(path: &Path) -> io::Result<Vec<u8>> {
 
 /// Returns the cluster id in a file's header line.
 pub(super) fn cluster_of(path: &Path) -> io::Result<Option<String>> {
+    Ok(header_of(path)?.and_then(|line| line.cluster))
+}
+
+/// Returns a file's own extent, and that of the file before it.
+pub(super) fn extents(path: &Path) -> io::Result<(Extent, Option<Extent>)> {
+    let previous = header_of(path)?.and_then(|line| line.previous);
+    Ok((
+        Extent { number: previous.map_or(0, |previous| previous.number + 1), bytes: path.metadata()?.len() },
+        previous,
+    ))
+}
+
+fn header_of(path: &Path) -> io::Result<Option<Line>> {
     let mut head = Vec::new();
     BufReader::new(File::open(path)?.take(HEADER_BYTES_MAX)).read_until(b'\n', &mut head)?;
-    Ok(serde_json::from_slice::<Line>(&head).ok().and_then(|line| line.cluster))
+    Ok(serde_json::from_slice(&head).ok())
 }
 
 fn last_entry(tail: &[u8]) -> LogPosition {
@@ -373,9 +414,23 @@ mod tests {
 
     const HEADER: &str = "{\"what\":\"cluster\",\"cluster\":\"1\"}\n";
 
+    /// Returns a file's text, without the header's reference to the previous file.
+    fn text(path: &Path) -> String {
+        let previous = serde_json::to_string(&extents(path).expect("a file").1).expect("JSON");
+        std::fs::read_to_string(path).expect("a file").replacen(&format!(r#","previous":{previous}"#), "", 1)
+    }
+
     fn files(path: &Path) -> Files {
         let file = open(path).expect("opened");
-        Files { path: path.into(), cluster: "1".into(), file, bytes: 0, bytes_max: 1000, is_removed: false }
+        Files {
+            path: path.into(),
+            cluster: "1".into(),
+            file,
+            bytes: 0,
+            bytes_max: 1000,
+            is_removed: false,
+            newest: Arc::default(),
+        }
     }
 
     #[test]
@@ -393,7 +448,7 @@ mod tests {
             files.write_batch(&batch[..1], &waiting).expect("written");
         }
         let expected = [HEADER, "a\n", r#"{"what":"lost","entries":4}"#, "\na\n"].concat();
-        assert_eq!((std::fs::read_to_string(&path).expect("a file"), waiting.lost.get()), (expected, 4));
+        assert_eq!((text(&path), waiting.lost.get()), (expected, 4));
     }
 
     #[test]
@@ -404,7 +459,7 @@ mod tests {
         files.write(&[b'\n'; 1000]).expect("written");
         std::fs::rename(&path, numbered(&path, 1)).expect("renamed");
         files.write(b"a\n").expect("written");
-        assert_eq!(std::fs::read_to_string(&path).expect("a file"), [HEADER, "a\n"].concat());
+        assert_eq!(text(&path), [HEADER, "a\n"].concat());
         assert!(numbered(&path, 1).exists() && !numbered(&path, 2).exists());
     }
 
@@ -415,7 +470,7 @@ mod tests {
         let mut files = files(&path);
         let mut check = |notice: &str, line: &str| {
             files.write(line.as_bytes()).expect("written");
-            assert_eq!(std::fs::read_to_string(&path).expect("a file"), [HEADER, notice, line].concat());
+            assert_eq!(text(&path), [HEADER, notice, line].concat());
         };
         check("", "first\n");
         std::fs::rename(&path, directory.path().join("old")).expect("renamed");

@@ -47,6 +47,8 @@ const UNCHECKED_PATH_BYTES_MAX: usize = 4096;
 /// The maximum number of operations recorded for a transaction that was rejected before it reached the Raft
 /// log.
 const REJECTED_PARTS_MAX: usize = 100;
+/// The maximum number of paths in `deleted` and in `changed`. A transaction with more is followed by a gap.
+const UNNAMED_MAX: usize = 10_000;
 
 /// One line of the audit log.
 #[derive(Debug, Default, Serialize)]
@@ -73,6 +75,12 @@ struct Entry<'a> {
     /// The created nodes whose paths the request did not give, such as sequential ones.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     created: Vec<&'a str>,
+    /// Likewise the deleted nodes, such as a session's.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    deleted: Vec<&'a str>,
+    /// Likewise the nodes that were set, such as the keys that a session had locked.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    changed: Vec<&'a str>,
     /// The ids of the members that a membership change affects.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     members: Vec<u64>,
@@ -201,7 +209,8 @@ impl Audit {
     /// A file cannot be read.
     pub async fn changes(&self, node: String, limit: usize) -> std::io::Result<Changes> {
         let (log, cluster, unreported) = (self.path.clone(), self.cluster, self.writer.unreported());
-        blocking_io(move || search::changes(&log, cluster, unreported, &node, limit)).await
+        let newest = self.writer.newest();
+        blocking_io(move || search::changes(&log, cluster, unreported, newest, &node, limit)).await
     }
 
     pub(crate) fn lost_records(&self) -> IntCounter {
@@ -251,8 +260,26 @@ impl ApplyObserver for Audit {
             && !self.is_already_written(index)
         {
             let access = AccessChanges::between(&before, state.access(), &applied.changes);
-            let created = unnamed_creations(&entry, applied);
-            self.writer.write(&Entry { zxid, index: Some(index), access, created, ..entry });
+            let [created, mut deleted, mut changed] = unnamed_changes(&entry, applied);
+            let is_truncated = deleted.len().max(changed.len()) > UNNAMED_MAX;
+            deleted.truncate(UNNAMED_MAX);
+            changed.truncate(UNNAMED_MAX);
+            self.writer.write(&Entry {
+                zxid,
+                index: Some(index),
+                access,
+                created,
+                deleted,
+                changed,
+                ..entry
+            });
+            if is_truncated {
+                self.writer.write(&Gap {
+                    what: "gap",
+                    after_zxid: applied.zxid.0 - 1,
+                    through_zxid: applied.zxid.0,
+                });
+            }
         }
     }
 
@@ -330,14 +357,23 @@ impl Auditor for Audit {
     }
 }
 
-/// Returns the nodes that a command has created, and that its `entry` does not name yet.
-fn unnamed_creations<'a>(entry: &Entry<'_>, applied: &'a Applied) -> Vec<&'a str> {
-    let parts: BTreeSet<&str> = entry.operations.iter().map(|part| part.path).collect();
-    let created = applied.changes.iter().filter(|change| change.kind == ChangeKind::Created);
-    created
-        .map(|change| &*change.path)
-        .filter(|path| entry.path != Some(*path) && !parts.contains(*path))
-        .collect()
+/// Returns the nodes that a command has created, deleted and set, and that its `entry` does not name yet.
+fn unnamed_changes<'a>(entry: &Entry<'_>, applied: &'a Applied) -> [Vec<&'a str>; 3] {
+    let parts = entry.operations.iter().map(|part| (part.what, part.path));
+    let writes = parts
+        .chain(entry.path.map(|path| (entry.what, path)))
+        .filter(|(what, path)| search::writes(what, path, path));
+    let (wide, exact): (Vec<_>, Vec<_>) = writes.partition(|(what, _)| search::WIDE_DELETIONS.contains(what));
+    let exact = BTreeSet::from_iter(exact.into_iter().map(|(_, path)| path));
+    let is_named = |node: &str, kind| {
+        exact.contains(node)
+            || kind == ChangeKind::Deleted && wide.iter().any(|(what, path)| search::writes(what, path, node))
+    };
+    [ChangeKind::Created, ChangeKind::Deleted, ChangeKind::DataChanged].map(|kind| {
+        let paths = applied.changes.iter().filter(|change| change.kind == kind).map(|change| &*change.path);
+        // A quota's statistics change with every write below it.
+        paths.filter(|path| !is_named(path, kind) && !path.starts_with("/zookeeper/quota/")).collect()
+    })
 }
 
 fn shortened(path: &str) -> &str {

@@ -9,10 +9,12 @@ use quorate_core::text::escape_json;
 use quorate_core::tree::path::is_within;
 use serde_json::Value;
 
-use super::files::{FILES, cluster_of, newest_first, numbered};
+use super::files::{Extent, FILES, cluster_of, extents, newest_first, numbered};
 
 /// The number of ranges of missing transactions that a search names.
 const RANGES_MAX: usize = 10;
+/// The operations that delete more than the node that they name.
+pub(super) const WIDE_DELETIONS: [&str; 2] = ["delete_recursive", "delete_prefix"];
 
 /// The result of a search.
 #[derive(Debug)]
@@ -94,16 +96,23 @@ pub(super) fn changes(
     log: &Path,
     cluster: u128,
     unreported: u64,
+    newest: Option<Extent>,
     node: &str,
     limit: usize,
 ) -> io::Result<Changes> {
     let quoted = escape_json(Value::from(node).to_string());
     let mut found = VecDeque::new();
     let mut gaps = Gaps { lost: unreported, ..Gaps::default() };
+    let mut expected = newest;
+    let mut lacks_file = false;
     for path in newest_first(log) {
-        if found.len() == limit || !path.exists() {
+        if found.len() == limit || !path.metadata().is_ok_and(|file| file.len() > 0) {
             continue;
         }
+        let (own, previous) = extents(&path)?;
+        lacks_file |=
+            expected.is_some_and(|expected| (own.number, own.bytes) < (expected.number, expected.bytes));
+        expected = previous;
         let is_before_restore = cluster_of(&path)?.is_some_and(|id| id != format!("{cluster:032x}"));
         let mut older = VecDeque::new();
         let mut was_damaged = false;
@@ -113,7 +122,7 @@ pub(super) fn changes(
             let line = String::from_utf8(line?).unwrap_or_default();
             gaps.read(&line);
             // Parsing takes most of the time, and few lines need it.
-            let is_relevant = line.contains(&quoted) || line.contains("delete_recursive");
+            let is_relevant = line.contains(&quoted) || WIDE_DELETIONS.iter().any(|what| line.contains(what));
             let entry = is_relevant.then(|| serde_json::from_str::<Value>(&line));
             was_damaged = matches!(entry, Some(Err(_))) || !line.starts_with('{') || !line.ends_with('}');
             if let Some(Ok(entry)) = entry
@@ -134,6 +143,8 @@ pub(super) fn changes(
     }
     gaps.is_rotated_out = found.len() < limit && numbered(log, FILES - 1).exists();
     gaps.has_other_files = found.len() < limit && has_other_files(log).unwrap_or(false);
+    let lacks_oldest = found.len() < limit && expected.is_some() && !gaps.is_rotated_out;
+    gaps.is_removed |= (lacks_file || lacks_oldest) && !gaps.has_other_files;
     Ok(Changes { entries: found.into(), gaps: gaps.describe() })
 }
 
@@ -148,20 +159,31 @@ fn has_other_files(log: &Path) -> io::Result<bool> {
     Ok(paths.any(|path| is_rotated(&path) && newest_first(&log).all(|searched| searched != path)))
 }
 
+/// Returns whether the operation `what` on `path` writes to `node`.
+pub(super) fn writes(what: &str, path: &str, node: &str) -> bool {
+    match what {
+        "check" | "guard" | "get" | "list" => false,
+        "delete_recursive" => is_within(node, path),
+        "delete_prefix" => node.starts_with(path),
+        _ => node == path,
+    }
+}
+
 fn change_of(node: &str, mut entry: Value) -> Option<Value> {
     let changes = |operation: &Value| match (operation["what"].as_str(), operation["path"].as_str()) {
-        (Some("check" | "guard"), _) => false,
-        (Some("delete_recursive"), Some(top)) => is_within(node, top),
-        (_, path) => path == Some(node),
+        (Some(what), Some(path)) => writes(what, path, node),
+        _ => false,
     };
     let mut is_change = changes(&entry);
     if let Some(Value::Array(operations)) = entry.get_mut("operations") {
         operations.retain(changes);
         is_change = !operations.is_empty();
     }
-    if let Some(Value::Array(created)) = entry.get_mut("created") {
-        created.retain(|path| path == node);
-        is_change |= !created.is_empty();
+    for list in ["created", "deleted", "changed"] {
+        if let Some(Value::Array(paths)) = entry.get_mut(list) {
+            paths.retain(|path| path == node);
+            is_change |= !paths.is_empty();
+        }
     }
     // Only writes have a position in the Raft log.
     (is_change && entry["index"].is_u64() && entry["outcome"] == "done").then_some(entry)
