@@ -215,3 +215,26 @@ def test_a_bad_key_writes_nothing_and_no_secret_is_printed(cli, work, new_key):
             assert (result.returncode, secret in result.stderr) == (2, False), result
             assert not list(work.glob("out*"))
     assert secret not in cli.attempt("snapshot", "inspect", work / "out", "--decrypt-with", secret).stderr
+
+
+def test_a_job_without_a_key_stops_once_its_bucket_is_encrypted(cli, bucket, new_key, stack):
+    key, location = new_key(), "s3://backups/shared"
+    command = [*cli.command, "backup", "run", "--every=1s", "--to", location]
+    job = stack.enter_context(subprocess.Popen(command, stderr=subprocess.PIPE, text=True))
+    stack.callback(job.kill)
+    eventually(lambda: cli("cluster", "status")["backups"])
+    write(cli, "confidential-1")
+    back_up(cli, location, key.to)
+    write(cli, "confidential-2")
+    eventually(job.poll)
+    assert "--encrypt-to" in job.stderr.read()
+    assert restored(cli, location, key.opens) == "confidential-1"
+    for report in cli.run("backup", "list", "--from", location), cli.run("backup", "verify", "--from", location, key.opens):
+        assert key.public[-10:] in report and "unencrypted files remain" in report
+
+
+@pytest.mark.parametrize("options", [[], ["--armor"]])
+def test_an_encrypted_key_file_is_named_as_such(cli, work, new_key, options):
+    key = new_key()
+    run("age", *options, "-r", key.public, "-o", work / "locked", key.file)
+    assert "passphrase" in cli.attempt("backup", "verify", "--from", work, f"--decrypt-with={work}/locked").stderr

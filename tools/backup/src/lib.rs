@@ -15,6 +15,7 @@ mod report;
 pub mod encryption;
 pub mod objects;
 mod partial_file;
+pub mod protection;
 pub mod ranges;
 pub mod snapshot_file;
 pub mod store;

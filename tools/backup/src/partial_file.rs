@@ -47,7 +47,6 @@ impl PartialFile {
     }
 
     /// Returns the path of the temporary file.
-    #[cfg(any(feature = "s3", test))]
     pub fn path(&self) -> &Path {
         &self.path
     }

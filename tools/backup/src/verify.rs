@@ -10,6 +10,7 @@ use serde::Serialize;
 
 use crate::load::{Damage, intact, load_segment, load_snapshot};
 use crate::objects::Object;
+use crate::protection::Protection;
 use crate::ranges::{Range, describe, exact_time, gap_after, gap_after_last_range, ranges};
 use crate::replay::Replay;
 use crate::restore_point::RestorePoint;
@@ -29,6 +30,8 @@ pub struct Verified {
     pub gaps: usize,
     /// The ranges that were replayed.
     pub ranges: Vec<Range>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<Protection>,
     /// A description of each gap between the ranges.
     #[serde(skip)]
     pub gap_descriptions: Vec<String>,
@@ -106,6 +109,8 @@ pub async fn verify(store: &Store, report: &dyn Report) -> Result<Verified> {
     let before_gaps = verified.ranges[..verified.gaps].iter();
     verified.gap_descriptions = before_gaps.filter_map(|range| gap_after(&stored, range.last)).collect();
     verified.last_gap = gap_after_last_range(&stored);
+    report.set_status("reading the labels");
+    verified.encryption = Protection::of(store, &stored, true).await?;
     Ok(verified)
 }
 

@@ -54,10 +54,25 @@ impl Decryption {
                     "--decrypt-with takes a file, because other users can read a command line",
                 ));
             }
-            keys.add(&read_text(&expand_home(file)?)?, &name)?;
+            let file = expand_home(file)?;
+            let added = read_text(&file).and_then(|text| Ok(keys.add(&text, &name)?));
+            if added.is_err() && is_encrypted(&file) {
+                return Err(Failure::usage(format!(
+                    "{name} is itself encrypted, as with a passphrase; pass --decrypt-with <(age --decrypt KEY_FILE)"
+                )));
+            }
+            added?;
         }
         Ok(keys)
     }
+}
+
+/// A pipe cannot be read a second time.
+fn is_encrypted(file: &Path) -> bool {
+    let starts = ["age-encryption.org/", "-----BEGIN AGE ENCRYPTED FILE-----"];
+    file.is_file()
+        && std::fs::read(file)
+            .is_ok_and(|bytes| starts.iter().any(|start| bytes.starts_with(start.as_bytes())))
 }
 
 /// An error about a missing file would repeat such an argument.

@@ -1,8 +1,9 @@
-//! `quorate backup list`: prints the time ranges that a backup can restore. Reads only file names.
+//! `quorate backup list`: prints the time ranges that a backup can restore. Reads only file names and labels.
 
 use clap::Args;
 use quorate_backup::encryption::PrivateKeys;
 use quorate_backup::objects::{ClusterIds, Object};
+use quorate_backup::protection::Protection;
 use quorate_backup::ranges::{Range, exact_time, gap_after_last_range, ranges};
 use serde::Serialize;
 
@@ -28,6 +29,8 @@ struct ListJson {
     bytes: u64,
     ranges: Vec<Range>,
     snapshots: Vec<SnapshotJson>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    encryption: Option<Protection>,
 }
 
 #[derive(Debug, Serialize)]
@@ -49,6 +52,7 @@ pub async fn run(arguments: &ListArguments, context: &mut Context) -> Outcome {
         bytes: stored.iter().map(|stored| stored.bytes).sum(),
         ranges: ranges(&stored),
         snapshots: snapshots.collect(),
+        encryption: Protection::of(&store, &stored, false).await?,
     };
     if let Some(gap) = gap_after_last_range(&stored) {
         context.output.warn(&format!("{gap}, so the backup files after the gap cannot be restored"));
@@ -67,5 +71,7 @@ fn render(style: &Style, document: &ListJson) -> String {
     }
     let snapshots = document.snapshots.len();
     let total = format!("{snapshots} snapshot(s), {} in total; times in UTC", size(document.bytes));
-    format!("{}{}", table.render(style), style.dim(&total))
+    let keys: String =
+        document.encryption.iter().flat_map(Protection::lines).map(|line| line + "\n").collect();
+    format!("{}{keys}{}", table.render(style), style.dim(&total))
 }

@@ -48,6 +48,7 @@ pub async fn run(arguments: &VerifyArguments, context: &mut Context) -> Outcome 
             ),
             format!("restorable: {}", describe(&verified.ranges)),
         ];
+        lines.extend(verified.encryption.iter().flat_map(|protection| protection.lines()));
         if *gaps > 0 {
             lines.push(style.warn(&format!("the backup has {gaps} gaps, in which no point can be restored:")));
             lines.extend(verified.gap_descriptions.iter().map(|gap| format!("  {gap}")));

@@ -5,9 +5,10 @@
 //! minutes. A longer interruption therefore leaves a gap, and the backup continues with a new snapshot.
 //!
 //! On each connection, the archiver first checks that the member's log continues the history in the backup
-//! (see [`continuity`]).
+//! (see [`continuity`]). Before each report, it checks that the store still has what it reports (see [`inventory`]).
 
 mod continuity;
+mod inventory;
 mod log_stream;
 mod snapshots;
 
@@ -32,6 +33,7 @@ use crate::ranges::{exact_time, gap_after_last_range};
 use crate::store::{Location, Store, StoredObject};
 use crate::{Error, Report, Result, now_ms};
 use continuity::{Tail, check_ids};
+use inventory::Inventory;
 use log_stream::{current_status, next_part, until_stale};
 use snapshots::has_new_keys;
 
@@ -88,6 +90,7 @@ pub struct Archiver<'a> {
     report: &'a dyn Report,
     on_event: &'a dyn Fn(Event) -> Result,
     tail: Tail,
+    inventory: Inventory,
     /// With `--once`, the command exits after it has archived the log up to this index. The value is
     /// initially the cluster's applied index. Each snapshot that this process takes raises the value to the
     /// snapshot's index.
@@ -101,6 +104,8 @@ pub struct Archiver<'a> {
     /// Whether the backup has no snapshot yet, or has a gap in its log. In both cases, newly archived entries
     /// cannot be restored until a new snapshot is taken.
     needs_snapshot: bool,
+    /// Whether the last inspection of the store has found a loss.
+    is_repairing: bool,
     /// Whether this process has deleted expired backup files (see `--keep`) at least once.
     has_pruned: bool,
     download: Option<SnapshotDownload<'a>>,
@@ -190,10 +195,17 @@ impl<'a> Archiver<'a> {
         if let Some(gap) = &gap {
             report.warn(&format!("{gap}; taking a new snapshot"));
         }
+        // A job that runs every few minutes must not download a snapshot each time.
+        let has_snapshot = match newest {
+            Some(newest) => options.once || !snapshots::is_damaged(&store, newest, report).await?,
+            None => false,
+        };
         Ok(Archiver {
+            inventory: Inventory::of(&stored),
             tail: Tail::read(&store, &stored, options.adopt).await?,
             target_index: status.applied_index,
-            needs_snapshot: newest.is_none() || gap.is_some(),
+            needs_snapshot: !has_snapshot || gap.is_some(),
+            is_repairing: false,
             has_pruned: false,
             download: None,
             next: newest.and(last).map(|last| last + 1),
@@ -287,6 +299,9 @@ impl<'a> Archiver<'a> {
             if self.options.once && self.download.is_none() && self.next > Some(self.target_index) {
                 self.reported = None;
                 self.flush_and_report().await?;
+                if self.needs_snapshot {
+                    continue;
+                }
                 return Ok(FollowEnd::Done);
             }
             let due = self.due();
@@ -381,7 +396,9 @@ impl<'a> Archiver<'a> {
         };
         let object = Object::Entries { first: *first, last: *through, time_ms };
         let commands = entries.iter().map(|entry| (entry.index, entry.commands.clone())).collect();
-        self.snapshot.log_bytes += self.store.put_segment(&object, &Entries { meta, commands }).await?;
+        let bytes = self.store.put_segment(&object, &Entries { meta, commands }).await?;
+        self.snapshot.log_bytes += bytes;
+        self.inventory.add(StoredObject { object, bytes });
         let mark = std::mem::take(&mut self.pending).mark;
         if let Some(mark) = mark {
             self.coverage = self.coverage.max(Some(Coverage { time_ms: mark.time_ms, zxid: mark.zxid }));
@@ -401,6 +418,20 @@ impl<'a> Archiver<'a> {
         if self.reported.is_some_and(|at| at.elapsed() < REPORT_INTERVAL) {
             return Ok(());
         }
+        self.store.keep_archive().await?;
+        if let Some(problem) = self.inventory.inspect(&self.store).await? {
+            // A store that loses each new snapshot must not keep the cluster busy with building them.
+            if std::mem::replace(&mut self.is_repairing, true) {
+                self.needs_snapshot = true;
+                return Err(Error::other(format!("{} keeps losing files: {problem}", self.store.location())));
+            }
+            self.report
+                .warn(&format!("the latest point cannot be restored: {problem}; taking a new snapshot"));
+            // A snapshot in progress may be from before the loss.
+            (self.needs_snapshot, self.download) = (true, None);
+            return Ok(());
+        }
+        self.is_repairing = false;
         let backup = v1::Backup {
             name: self.options.name.clone(),
             time_ms: coverage.time_ms,
@@ -458,6 +489,7 @@ impl<'a> Archiver<'a> {
         self.snapshot =
             LastSnapshot { last_ms: now_ms(), bytes, log_bytes: 0, is_own: true, has_old_keys: false };
         self.needs_snapshot = false;
+        self.inventory.add(StoredObject { object, bytes });
         // With the log up to this snapshot, the previous snapshot can replace it.
         self.target_index = self.target_index.max(index);
         self.coverage = self.coverage.max(Some(Coverage { time_ms, zxid }));
@@ -470,7 +502,7 @@ impl<'a> Archiver<'a> {
     /// nothing without `--keep`.
     async fn prune(&mut self) -> Result {
         let Some(keep) = self.options.keep else { return Ok(()) };
-        let (files, bytes) = snapshots::prune(&self.store, keep).await?;
+        let (files, bytes) = snapshots::prune(&self.store, keep, &self.inventory, self.report).await?;
         self.has_pruned = true;
         if files == 0 {
             return Ok(());

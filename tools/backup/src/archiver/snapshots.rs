@@ -1,15 +1,22 @@
 //! Adds a snapshot to a backup, and deletes the files that newer snapshots have made unnecessary.
 
+use std::fs::File;
+use std::io::{BufRead, BufReader};
 use std::time::Duration;
 
 use quorate::admin::Admin;
 
 use super::continuity::{check_ids, check_status};
+use super::inventory::Inventory;
 use super::log_stream::current_status;
 use crate::download;
 use crate::objects::{ClusterIds, Object};
 use crate::store::{Store, StoredObject};
-use crate::{Report, Result, Silent, now_ms};
+use crate::summarizer::Summarizer;
+use crate::{Error, Report, Result, Silent, now_ms};
+
+/// The sizes of two encryptions of one snapshot differ by less than this, because age pads its header at random.
+const PADDING_BYTES_MAX: u64 = 512;
 
 /// Downloads a snapshot, checks that it is intact and of the backup's cluster, and stores it.
 pub async fn take(store: &Store, cluster: &mut Admin) -> Result<StoredObject> {
@@ -22,8 +29,9 @@ pub async fn take(store: &Store, cluster: &mut Admin) -> Result<StoredObject> {
         None => check_status(&store.cluster(), &current_status(cluster).await?.1)?,
     }
     let object = Object::Snapshot { index: saved.applied_index, zxid: saved.zxid, time_ms: time.0.max(0) };
+    let bytes = partial.path().metadata().map_err(|error| Error::in_file(partial.path(), error))?.len();
     store.finish(partial, &object).await?;
-    Ok(StoredObject { object, bytes: saved.bytes })
+    Ok(StoredObject { object, bytes })
 }
 
 /// Returns whether the `newest` snapshot or segment has other keys than new files get, and then warns of that.
@@ -42,14 +50,75 @@ pub async fn has_new_keys(store: &Store, newest: Option<&StoredObject>, report: 
     Ok(true)
 }
 
+/// Returns whether a snapshot fails its checksums, and then warns of that. Those of an encrypted one need the private key.
+pub async fn is_damaged(store: &Store, snapshot: &StoredObject, report: &dyn Report) -> Result<bool> {
+    if store.label(snapshot).await?.is_some() {
+        return Ok(false);
+    }
+    let file = match store.fetch(&snapshot.object).await {
+        Ok(file) => file,
+        Err(failure) if failure.is_unavailable() => return Err(failure),
+        // An object in cold storage cannot be read, and must still expire.
+        Err(_) => return Ok(false),
+    };
+    let mut summarizer = Summarizer::default();
+    if let Ok(opened) = File::open(&file.path) {
+        let mut reader = BufReader::with_capacity(1 << 20, opened);
+        while let Ok(part @ [_, ..]) = reader.fill_buf() {
+            summarizer.push(part);
+            let length = part.len();
+            reader.consume(length);
+            // The connection to the cluster shares this thread.
+            tokio::task::yield_now().await;
+        }
+    }
+    let is_damaged = summarizer.finish().is_err();
+    if is_damaged {
+        report.warn(&format!("the backup file {} is damaged", snapshot.object.name()));
+    }
+    Ok(is_damaged)
+}
+
+/// Returns the last of the sorted `snapshots` that can replace those before it.
+async fn last_intact<'a>(
+    store: &Store,
+    mut snapshots: &'a [StoredObject],
+    inventory: &Inventory,
+    report: &dyn Report,
+) -> Result<Option<&'a StoredObject>> {
+    // Without its key, a truncated snapshot shows only by its size. If the data has shrunk instead, one more is kept.
+    if let [.., previous, last] = snapshots
+        && last.bytes + PADDING_BYTES_MAX < previous.bytes
+        && store.label(last).await?.is_some()
+    {
+        snapshots = &snapshots[..snapshots.len() - 1];
+    }
+    // Nothing is left to choose at the first.
+    for snapshot in snapshots.iter().skip(1).rev() {
+        if !inventory.has_changed(snapshot) && !is_damaged(store, snapshot, report).await? {
+            return Ok(Some(snapshot));
+        }
+    }
+    Ok(snapshots.first())
+}
+
 /// Deletes the backup files that are not needed to restore any time within the retention period `keep`.
 /// Returns the number of deleted files and their total size in bytes.
-pub async fn prune(store: &Store, keep: Duration) -> Result<(usize, u64)> {
+pub async fn prune(
+    store: &Store,
+    keep: Duration,
+    inventory: &Inventory,
+    report: &dyn Report,
+) -> Result<(usize, u64)> {
     let stored = store.list().await?;
     let oldest = now_ms().saturating_sub(i64::try_from(keep.as_millis()).unwrap_or(i64::MAX));
-    // Keep the last snapshot before the retention window, and everything after it.
-    let mut snapshots = stored.iter().map(|stored| &stored.object).filter(|object| object.is_snapshot());
-    let Some(needed) = snapshots.rfind(|object| object.time_ms() <= oldest) else { return Ok((0, 0)) };
+    // Keep the last intact snapshot before the retention window, and everything after it. Snapshots sort first.
+    let last = stored.iter().rposition(|file| file.object.is_snapshot() && file.object.time_ms() <= oldest);
+    let expired = &stored[..last.map_or(0, |last| last + 1)];
+    let Some(StoredObject { object: needed, .. }) = last_intact(store, expired, inventory, report).await?
+    else {
+        return Ok((0, 0));
+    };
     let to_delete = stored.iter().filter(|stored| match stored.object.is_snapshot() {
         true => stored.object.last() < needed.last(),
         false => stored.object.last() <= needed.last(),

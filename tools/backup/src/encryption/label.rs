@@ -79,6 +79,11 @@ impl Label {
         arguments
     }
 
+    /// Returns the end of each public key, as in `age1…qfsll7h64`.
+    pub fn key_ends(&self) -> Vec<String> {
+        self.keys.iter().map(|key| format!("age1…{}", key.escape_default())).collect()
+    }
+
     /// Adds a valid public key.
     pub(super) fn add_key(&mut self, key: &str) {
         self.keys.insert(suffix(key));
@@ -91,7 +96,7 @@ impl Label {
 
     /// Returns the keys as they follow "encrypted" in a message.
     pub(super) fn describe_keys(&self) -> String {
-        let keys = Vec::from_iter(self.keys.iter().map(|key| format!(" to age1…{}", key.escape_default())));
+        let keys = Vec::from_iter(self.key_ends().iter().map(|key| format!(" to {key}")));
         keys.join(" and")
     }
 }

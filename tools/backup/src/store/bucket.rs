@@ -156,6 +156,17 @@ impl Bucket {
         Ok(files.filter_map(|found| Some((found.location.filename()?.to_owned(), found.size))).collect())
     }
 
+    /// Like [`Bucket::names`], for the names that sort after `offset`. A listing costs one request for 1,000 objects.
+    pub async fn names_after(&self, offset: &str) -> Result<Vec<(String, u64)>> {
+        let mut listed = self.store.list_with_offset(Some(&self.prefix), &self.key(offset));
+        let mut names = Vec::new();
+        while let Some(found) = listed.try_next().await.map_err(|error| self.failed("list", &error))? {
+            let name = found.location.filename().filter(|name| self.key(name) == found.location);
+            names.extend(name.map(|name| (name.to_owned(), found.size)));
+        }
+        Ok(names)
+    }
+
     /// Creates an object unless it exists. Returns the bytes that the store has confirmed under `name`.
     pub async fn put(&self, name: &str, bytes: Bytes) -> Result<Bytes> {
         if !self.is_conditional

@@ -134,7 +134,7 @@ impl Store {
     fn lock(&mut self) -> Result {
         match &mut self.backend {
             Backend::Directory(directory) => directory.lock(),
-            // Buckets are not locked. Two writers would only store duplicate entries, which is harmless.
+            // Buckets are not locked. Two writers with the same keys only store duplicate entries, which is harmless.
             #[cfg(feature = "s3")]
             Backend::Bucket(_) => Ok(()),
         }
@@ -154,6 +154,14 @@ impl Store {
     /// # Errors
     /// A conflict if the file is encrypted and new files would not be.
     pub(crate) async fn check_label(&self, file: &StoredObject) -> Result<Option<Label>> {
+        let label = self.label(file).await?;
+        if label.is_some() {
+            self.require_public_keys()?;
+        }
+        Ok(label)
+    }
+
+    pub(crate) async fn label(&self, file: &StoredObject) -> Result<Option<Label>> {
         let name = file.object.name();
         let start = match &self.backend {
             // S3 rejects any range of an empty object.
@@ -162,11 +170,25 @@ impl Store {
             #[cfg(feature = "s3")]
             Backend::Bucket(bucket) => bucket.read_start(&name, Label::BYTES_MAX.min(file.bytes)).await?,
         };
-        let label = Label::parse(&start);
-        if label.is_some() {
-            self.require_public_keys()?;
+        Ok(Label::parse(&start))
+    }
+
+    /// Fails if another job has encrypted the backup, to which this one would add plaintext.
+    async fn check_format(&self) -> Result {
+        // A directory has a lock instead.
+        if self.public_keys.is_empty() && !matches!(self.backend, Backend::Directory(_)) {
+            self.keep_archive().await?;
         }
-        Ok(label)
+        Ok(())
+    }
+
+    /// Writes `archive.json` again if it is gone, because no restore works without it.
+    pub(crate) async fn keep_archive(&self) -> Result {
+        match self.read_archive(Archive::NAME).await? {
+            Some(archive) if archive.format == Archive::ENCRYPTED_FORMAT => self.require_public_keys(),
+            Some(_) => Ok(()),
+            None => self.write_archive(Archive::NAME, &self.cluster()).await,
+        }
     }
 
     fn require_public_keys(&self) -> Result {
@@ -289,19 +311,29 @@ impl Store {
 
     /// Lists the backup's snapshots and log segments in sorted order.
     pub async fn list(&self) -> Result<Vec<StoredObject>> {
-        let names = self.names().await?.into_iter();
-        let mut stored: Vec<StoredObject> = names
-            .filter_map(|(name, bytes)| Some(StoredObject { object: Object::parse(&name)?, bytes }))
-            .collect();
-        stored.sort();
-        Ok(stored)
+        Ok(sorted_objects(self.names().await?))
+    }
+
+    /// Like [`Store::list`], but may leave out the segments that begin before the log index `first`.
+    pub(crate) async fn list_from(&self, first: u64) -> Result<Vec<StoredObject>> {
+        // The names of snapshots sort after those of all segments.
+        let offset = Object::Entries { first, last: 0, time_ms: 0 }.name();
+        Ok(sorted_objects(match &self.backend {
+            Backend::Directory(directory) => {
+                directory.names()?.into_iter().filter(|(name, _)| *name > offset).collect()
+            }
+            #[cfg(feature = "s3")]
+            Backend::Bucket(bucket) => bucket.names_after(&offset).await?,
+        }))
     }
 
     /// Stores a log segment, and returns its size. An existing file counts only if it has the same entries.
     pub(crate) async fn put_segment(&self, object: &Object, entries: &Entries) -> Result<u64> {
         let name = object.name();
         let bytes = self.public_keys.protect(entries.encode(), entries.last_entry())?;
+        self.check_format().await?;
         let stored = self.put(&name, bytes.clone()).await?;
+        let stored_bytes = stored.len() as u64;
         // A second archiver may have stored the same entries with or without a digest.
         let is_equivalent = |Entries { meta, commands }| {
             commands == entries.commands
@@ -314,7 +346,7 @@ impl Store {
             None => stored == bytes || Entries::decode(stored).is_ok_and(is_equivalent),
         };
         if is_stored {
-            return Ok(bytes.len() as u64);
+            return Ok(stored_bytes);
         }
         Err(Error::conflict(format!("{name} already exists in {} with other contents", self.location()))
             .with_hint("check the backup with `quorate backup verify`"))
@@ -341,6 +373,7 @@ impl Store {
     /// Moves a verified snapshot into the store. It replaces a file of the same name, which has either the same
     /// state or damage.
     pub(crate) async fn finish(&self, partial: PartialFile, object: &Object) -> Result {
+        self.check_format().await?;
         self.replace(partial, &object.name()).await
     }
 
@@ -387,6 +420,13 @@ impl Store {
             Backend::Bucket(bucket) => bucket.location(),
         }
     }
+}
+
+fn sorted_objects(names: Vec<(String, u64)>) -> Vec<StoredObject> {
+    let parse = |(name, bytes): (String, u64)| Some(StoredObject { object: Object::parse(&name)?, bytes });
+    let mut stored = Vec::from_iter(names.into_iter().filter_map(parse));
+    stored.sort();
+    stored
 }
 
 /// Returns the error for a file that was listed but no longer exists.
