@@ -7,6 +7,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http_body::{Body as _, Frame, SizeHint};
+use tokio::time::Instant;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
@@ -22,6 +23,18 @@ pub(super) struct ReplayBody {
     shared: Arc<Mutex<Buffer>>,
     /// The number of frames that this copy has yielded.
     frames_read: usize,
+    pub(super) upload: Arc<Mutex<Upload>>,
+}
+
+/// How far the application's request has got.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Upload {
+    /// When the application last supplied a part of the body, or its end.
+    pub(super) supplied: Option<Instant>,
+    /// Whether the application's body has returned an error.
+    pub(super) has_failed: bool,
+    /// Whether a handler may have started.
+    pub(super) is_sent: bool,
 }
 
 #[derive(Debug)]
@@ -38,20 +51,17 @@ impl ReplayBody {
     pub(super) fn new(body: Body) -> ReplayBody {
         let is_over = body.is_end_stream();
         let buffer = Buffer { rest: body, frames: Vec::new(), bytes: 0, is_over, is_unreplayable: false };
-        ReplayBody { shared: Arc::new(Mutex::new(buffer)), frames_read: 0 }
+        ReplayBody { shared: Arc::new(Mutex::new(buffer)), frames_read: 0, upload: Arc::default() }
     }
 
     /// Returns a copy that starts at the beginning of the body, or `None` if the body cannot be replayed.
     pub(super) fn replay(&self) -> Option<ReplayBody> {
-        (!locked(&self.shared).is_unreplayable)
-            .then(|| ReplayBody { shared: self.shared.clone(), frames_read: 0 })
+        (!locked(&self.shared).is_unreplayable).then(|| ReplayBody { frames_read: 0, ..self.clone() })
     }
 
-    /// Returns whether nothing has been read from the body yet. If so, the request has not reached a server,
-    /// and it is safe to retry.
-    pub(super) fn is_unread(&self) -> bool {
-        let buffer = locked(&self.shared);
-        buffer.frames.is_empty() && !buffer.is_unreplayable
+    /// Returns whether the request has reached no server, so that it is safe to retry.
+    pub(super) fn is_unsent(&self) -> bool {
+        !locked(&self.upload).is_sent
     }
 }
 
@@ -63,6 +73,8 @@ impl http_body::Body for ReplayBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        // A connection reads the body once it has sent the headers.
+        locked(&self.upload).is_sent = true;
         let frames_read = self.frames_read;
         let mut buffer = locked(&self.shared);
         if let Some(frame) = buffer.frames.get(frames_read).cloned() {
@@ -73,7 +85,13 @@ impl http_body::Body for ReplayBody {
         if buffer.is_over {
             return Poll::Ready(None);
         }
-        let Some(frame) = ready!(Pin::new(&mut buffer.rest).poll_frame(context)) else {
+        let frame = ready!(Pin::new(&mut buffer.rest).poll_frame(context));
+        {
+            let mut upload = locked(&self.upload);
+            upload.supplied = Some(Instant::now());
+            upload.has_failed |= matches!(frame, Some(Err(_)));
+        }
+        let Some(frame) = frame else {
             buffer.is_over = true;
             return Poll::Ready(None);
         };
@@ -178,10 +196,10 @@ mod tests {
     #[tokio::test]
     async fn a_partly_sent_body_is_replayed_in_full() {
         let body = ReplayBody::new(Body::new(Frames(vec![b"a", b"b", b"c"])));
-        assert!(body.is_unread());
+        assert!(body.is_unsent());
         let mut first = body.replay().expect("the body is buffered");
         assert_eq!(frame(&mut first).await.as_deref(), Some(&b"a"[..]));
-        assert!(!body.is_unread());
+        assert!(!body.is_unsent());
         let mut second = body.replay().expect("the body is buffered");
         for expected in [&b"a"[..], b"b", b"c"] {
             assert_eq!(frame(&mut second).await.as_deref(), Some(expected));
@@ -200,6 +218,6 @@ mod tests {
             assert_eq!(frame(&mut first).await.as_deref(), Some(expected));
         }
         assert_eq!(frame(&mut first).await, None);
-        assert!(body.replay().is_none() && !body.is_unread());
+        assert!(body.replay().is_none() && !body.is_unsent());
     }
 }

@@ -17,10 +17,10 @@ use tonic::{Code, Status};
 use tower::Service;
 use tower::retry::budget::{Budget, TpsBudget};
 
-use super::body::{ReplayBody, TrackedBody, code_of};
-use super::selection::Candidate;
+use super::body::{ReplayBody, TrackedBody, Upload, code_of};
+use super::queue::Query;
 use super::target::Target;
-use super::{Balanced, Key, Shared};
+use super::{Balanced, Key, Pick, Shared};
 use crate::error::{chain, with_sources};
 use crate::failover::Backoff;
 use crate::registry::SHARD_HEADER;
@@ -136,6 +136,8 @@ pub(super) struct InFlight {
     target: Arc<Target>,
     since: Instant,
     progress: Progress,
+    /// `None` if the application sends the request itself.
+    upload: Option<Arc<Mutex<Upload>>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -143,40 +145,65 @@ enum Progress {
     /// The instance has not responded. A cancellation counts as its failure, because that is how a caller's own
     /// timeout appears here.
     Unanswered,
-    /// The instance has responded, or may have. Callers routinely cancel streams, so that is not a failure.
+    /// The instance may have responded.
     Open,
+    /// The latency has been recorded. Callers routinely cancel streams, so that is not a failure.
+    Answered,
     Finished,
 }
 
 impl InFlight {
     pub(super) fn new(target: &Arc<Target>) -> InFlight {
         target.begin();
-        InFlight { target: target.clone(), since: Instant::now(), progress: Progress::Open }
+        InFlight { target: target.clone(), since: Instant::now(), progress: Progress::Open, upload: None }
+    }
+
+    /// Records the latency, which ends with the response's headers.
+    pub(super) fn responded(&mut self) {
+        if std::mem::replace(&mut self.progress, Progress::Answered) != Progress::Answered {
+            self.target.measure(self.latency());
+        }
     }
 
     /// Records the request's latency and status code for outlier detection.
     pub(super) fn finish(mut self, code: Code) {
-        let latency = self.since.elapsed();
-        self.progress = Progress::Finished;
+        let is_answered = std::mem::replace(&mut self.progress, Progress::Finished) == Progress::Answered;
         match code {
-            // Some servers, including tonic's, report an expired deadline with this code.
-            Code::Cancelled => self.progress = Progress::Unanswered,
-            // These status codes mean that the instance is faulty, not that the request was invalid.
-            Code::Unavailable | Code::DeadlineExceeded | Code::Internal | Code::DataLoss => {
-                self.target.record_failure(latency);
+            // The caller's own error says nothing about the instance.
+            _ if self.upload().has_failed => {}
+            // A deadline is a usual way to end a stream.
+            Code::Cancelled | Code::DeadlineExceeded if is_answered => {}
+            Code::Unavailable | Code::Internal | Code::DataLoss if is_answered => self.target.count_failure(),
+            // These status codes mean that the instance is faulty, not that the request was invalid. Some servers,
+            // including tonic's, report an expired deadline as a cancellation.
+            Code::Unavailable
+            | Code::Internal
+            | Code::DataLoss
+            | Code::DeadlineExceeded
+            | Code::Cancelled => {
+                self.target.record_failure(self.latency());
             }
-            _ => self.target.record_success(latency),
+            _ if is_answered => self.target.count_success(),
+            _ => self.target.record_success(self.latency()),
         }
+    }
+
+    fn upload(&self) -> Upload {
+        self.upload.as_ref().map(|upload| *locked(upload)).unwrap_or_default()
+    }
+
+    /// Returns how long the instance has taken so far, without the time that the caller took to supply the request.
+    fn latency(&self) -> Duration {
+        self.upload().supplied.map_or(self.since, |supplied| supplied.max(self.since)).elapsed()
     }
 }
 
 impl Drop for InFlight {
     fn drop(&mut self) {
-        if self.progress != Progress::Finished {
-            self.target.record_unfinished(self.since.elapsed());
-        }
-        if self.progress == Progress::Unanswered {
-            self.target.count_failure();
+        match self.progress {
+            Progress::Unanswered => self.target.record_failure(self.latency()),
+            Progress::Open => self.target.record_unfinished(self.latency()),
+            Progress::Answered | Progress::Finished => {}
         }
         self.target.end();
     }
@@ -220,19 +247,21 @@ impl Shared {
         let retries = self.current.load().policy().retry_budget;
         let budget = self.budget.of(retries);
         budget.deposit();
-        let mut attempt = 1;
+        let mut tried = Vec::new();
         let (mut first_rejected, mut backoff) = (None, HAND_OVER);
         loop {
-            let candidate = deadline.limit(self.candidate(parts.uri.path(), &parts.headers, hash)).await??;
+            let query = Query { path: parts.uri.path(), headers: &parts.headers, hash, tried: &tried };
+            let pick = deadline.limit(self.pick(query)).await??;
+            let entry = pick.entry.clone();
             let copy = body
                 .replay()
                 .ok_or_else(|| Status::internal("cannot retry: the request body was not buffered"))?;
-            let mut request = http::Request::new(Body::new(copy));
+            let mut request = http::Request::new(copy);
             *request.method_mut() = parts.method.clone();
             *request.uri_mut() = parts.uri.clone();
             *request.headers_mut() = parts.headers.clone();
             *request.extensions_mut() = parts.extensions.clone();
-            let failure = match send(&candidate, request, deadline).await {
+            let failure = match send(pick, request, deadline).await {
                 Ok(response) if code_of(response.headers()) != Code::Unavailable => return Ok(response),
                 // The deadline covers all attempts and has passed, so do not retry.
                 Err(status) if status.code() == Code::DeadlineExceeded => return Err(status),
@@ -258,50 +287,35 @@ impl Shared {
                 // The instance responded with `UNAVAILABLE`. Retry only if the caller declared its calls
                 // idempotent.
                 Ok(_) => self.is_idempotent && body.replay().is_some(),
-                Err(_) => body.is_unread() || self.is_idempotent && body.replay().is_some(),
+                Err(_) => body.is_unsent() || self.is_idempotent && body.replay().is_some(),
             };
-            if !may_repeat || attempt >= retries.attempts_max || !budget.withdraw() {
+            tried.push(entry.instance.id.clone());
+            if !may_repeat || tried.len() >= retries.attempts_max as usize || !budget.withdraw() {
                 return failure;
             }
-            attempt += 1;
         }
     }
 
     /// Picks an instance, and waits for one if none is available.
-    pub(super) async fn candidate(
-        &self,
-        path: &str,
-        headers: &http::HeaderMap,
-        hash: Option<u64>,
-    ) -> Result<Candidate, Status> {
-        let pick = || self.current.load().for_request(path, headers).pick(hash).cloned();
-        if let Some(candidate) = pick() {
-            return Ok(candidate);
+    pub(super) async fn pick(&self, query: Query<'_>) -> Result<Pick, Status> {
+        if let Some(pick) = self.queue.try_pick(query) {
+            return Ok(pick);
         }
         if let Some(reason) = self.current.load().obstacle() {
             return Err(Status::unauthenticated(reason));
         }
         let _waiting = self.budget.wait(self.current.load().policy().circuit_breaker)?;
-        let mut ready = self.ready.clone();
+        let mut ticket = self.queue.join(query);
         let waiting = async {
             loop {
-                ready.borrow_and_update();
-                let freed = self.freed.notified();
-                tokio::pin!(freed);
-                // Register for the `freed` notification before picking. Otherwise a request that completes
-                // between the pick and the wait might not wake this task.
-                freed.as_mut().enable();
-                if let Some(candidate) = pick() {
-                    return Some(candidate);
-                }
                 tokio::select! {
-                    changed = ready.changed() => changed.ok()?,
-                    () = freed => {}
+                    pick = &mut ticket.pick => return pick.ok(),
+                    () = self.freed.notified() => self.queue.serve(),
                 }
             }
         };
         match tokio::time::timeout(self.wait, waiting).await {
-            Ok(Some(candidate)) => Ok(candidate),
+            Ok(Some(pick)) => Ok(pick),
             Ok(None) | Err(_) => {
                 self.changed.notify_one();
                 let cause = self.current.load().connect_failure().unwrap_or_default();
@@ -309,7 +323,7 @@ impl Shared {
                     Some(denial) => {
                         Status::permission_denied(format!("cannot discover the service: {denial}"))
                     }
-                    None if hash.is_some() && self.current.load().enforces_ownership => {
+                    None if query.hash.is_some() && self.current.load().enforces_ownership => {
                         Status::unavailable("the instance that owns the key is not available")
                     }
                     None => Status::unavailable(format!("no instance of the service is available{cause}")),
@@ -345,45 +359,58 @@ impl Deadline {
     }
 }
 
-/// Sends one attempt of a request to `candidate`, and records the outcome.
+/// Sends one attempt of a request, and records the outcome.
 async fn send(
-    candidate: &Candidate,
-    request: http::Request<Body>,
+    pick: Pick,
+    request: http::Request<ReplayBody>,
     deadline: Deadline,
 ) -> Result<http::Response<Body>, Status> {
-    let Some((number, mut channel)) = candidate.target.channel() else {
+    let Pick { entry, request: mut in_flight } = pick;
+    let target = in_flight.target.clone();
+    let Some((number, mut channel)) = target.channel() else {
         return Err(Status::unavailable("the connection to the instance was lost"));
     };
-    let mut in_flight = InFlight::new(&candidate.target);
+    let upload = request.body().upload.clone();
+    let is_empty = http_body::Body::is_end_stream(request.body());
+    in_flight.upload = Some(upload.clone());
     in_flight.progress = Progress::Unanswered;
     let sent = async {
         std::future::poll_fn(|context| channel.poll_ready(context)).await?;
-        channel.call(request).await
+        channel.call(request.map(Body::new)).await
     };
     match deadline.limit(sent).await {
         Ok(Ok(response)) => {
-            candidate.target.record_response();
-            in_flight.progress = Progress::Open;
+            target.record_response();
             if response.headers().contains_key("grpc-status") {
                 in_flight.finish(code_of(response.headers()));
                 return Ok(response);
             }
+            in_flight.responded();
             Ok(response.map(|body| Body::new(TrackedBody::new(body, in_flight))))
         }
         // The instance did not respond within the caller's `grpc-timeout`.
         Ok(Err(error)) if chain(&error).any(|cause| cause.is::<tonic::TimeoutExpired>()) => {
-            candidate.target.record_timeout(number, in_flight.since.elapsed());
+            target.record_timeout(number, in_flight.since.elapsed());
             in_flight.finish(Code::DeadlineExceeded);
             Err(Status::deadline_exceeded("no response within the request's deadline"))
         }
+        // Only this request's stream was reset, so the connection still works.
+        Ok(Err(error)) if in_flight.upload().has_failed => {
+            in_flight.finish(Code::Internal);
+            Err(Status::internal(format!("cannot read the request's body: {}", with_sources(&error))))
+        }
         Ok(Err(error)) => {
-            candidate.target.mark_broken(number);
+            // A connection never reads an empty body, so only a failure to connect shows that nothing was sent.
+            if is_empty && !chain(&error).any(|cause| cause.is::<tonic::ConnectError>()) {
+                locked(&upload).is_sent = true;
+            }
+            target.mark_broken(number);
             in_flight.finish(Code::Unavailable);
-            let id = &candidate.entry.instance.id;
+            let id = &entry.instance.id;
             Err(Status::unavailable(format!("request to instance {id} failed: {}", with_sources(&error))))
         }
         Err(status) => {
-            candidate.target.record_timeout(number, in_flight.since.elapsed());
+            target.record_timeout(number, in_flight.since.elapsed());
             in_flight.finish(Code::DeadlineExceeded);
             Err(status)
         }

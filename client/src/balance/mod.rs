@@ -35,7 +35,10 @@ mod body;
 mod call;
 mod dialer;
 pub mod picker;
+mod queue;
 mod resolver;
+#[cfg(test)]
+mod script_tests;
 pub mod selection;
 mod target;
 #[cfg(test)]
@@ -208,8 +211,10 @@ impl Builder {
         let freed = Arc::new(Notify::new());
         let mut targets = Targets::new(connections, changed.clone(), freed.clone());
         let view = follower.view.load_full();
-        let first = Arc::new(targets.select(&view, &self.locale, self.picker.as_ref()));
+        let first =
+            Arc::new(targets.select(&view.service, view.shards.as_ref(), &self.locale, self.picker.as_ref()));
         let current = Arc::new(ArcSwap::new(first));
+        let queue = queue::Queue::new(current.clone());
         let (sender, ready) = watch::channel(Followed { view, is_followed: true });
         let updater = SelectionTask {
             subscription,
@@ -219,11 +224,13 @@ impl Builder {
             picker: self.picker,
             current: current.clone(),
             changed: changed.clone(),
+            queue: queue.clone(),
             updated: sender,
         };
         let task = OwnedTask(tokio::spawn(updater.run()));
         let shared = Shared {
             current,
+            queue,
             ready,
             changed,
             freed,
@@ -248,8 +255,7 @@ pub struct Balanced {
 #[derive(Debug)]
 struct Shared {
     current: Arc<ArcSwap<Selection>>,
-    /// Wakes the requests that are waiting for an instance whenever the set of eligible instances is
-    /// recomputed.
+    queue: Arc<queue::Queue>,
     ready: watch::Receiver<Followed>,
     /// Wakes the background task that recomputes the set of eligible instances.
     changed: Arc<Notify>,
@@ -341,6 +347,7 @@ struct SelectionTask {
     picker: Option<Arc<dyn Picker>>,
     current: Arc<ArcSwap<Selection>>,
     changed: Arc<Notify>,
+    queue: Arc<queue::Queue>,
     updated: watch::Sender<Followed>,
 }
 
@@ -367,9 +374,11 @@ impl SelectionTask {
                 Some(()) = OptionFuture::from(wake.map(tokio::time::sleep_until)) => {}
             }
             let view = self.follower.view.load_full();
-            let selection = self.targets.select(&view, &self.locale, self.picker.as_ref());
+            let selection =
+                self.targets.select(&view.service, view.shards.as_ref(), &self.locale, self.picker.as_ref());
             self.current.store(Arc::new(selection));
             self.updated.send_replace(Followed { view, is_followed });
+            self.queue.serve();
         }
     }
 }

@@ -26,6 +26,10 @@ pub struct Choice<'a> {
     pub(super) pool: &'a Pool,
     pub(super) hash: Option<u64>,
     pub(super) limit: u64,
+    /// Whether ejected candidates are eligible, because the pool has no others.
+    pub(super) accepts_ejected: bool,
+    /// The ids of the instances that a retry avoids.
+    pub(super) tried: &'a [String],
 }
 
 impl Choice<'_> {
@@ -39,10 +43,12 @@ impl Choice<'_> {
         self.hash
     }
 
-    /// Returns whether a candidate is connected, not ejected, and below the circuit breaker's limit.
+    /// Returns whether a candidate is connected and below the circuit breaker's limit. A candidate that is
+    /// ejected, or has already failed this request, is eligible only as the last resort.
     pub fn is_eligible(&self, index: usize) -> bool {
         let candidate = &self.pool.candidates[index];
-        candidate.is_available() && candidate.in_flight() < self.limit
+        let is_usable = candidate.is_available() || self.accepts_ejected && candidate.target.is_connected();
+        is_usable && candidate.in_flight() < self.limit && !self.tried.contains(&candidate.entry.instance.id)
     }
 
     /// The former name of [`Choice::is_eligible`].
@@ -59,7 +65,8 @@ impl Choice<'_> {
     }
 
     /// Samples two candidates by weight, and returns the one with the lower cost (power of two choices).
-    fn better_of_two(&self, cost: impl Fn(&Candidate) -> f64) -> Option<usize> {
+    /// The second must be better by more than `margin`.
+    fn better_of_two(&self, margin: f64, cost: impl Fn(&Candidate) -> f64) -> Option<usize> {
         let (one, mut two) = (self.weighted()?, self.weighted()?);
         if one == two && self.pool.candidates.len() > 1 {
             two = (one + 1) % self.pool.candidates.len();
@@ -68,7 +75,7 @@ impl Choice<'_> {
             true => cost(&self.pool.candidates[index]),
             false => f64::INFINITY,
         };
-        Some(if cost(two) < cost(one) { two } else { one })
+        Some(if cost(two) + margin < cost(one) { two } else { one })
     }
 }
 
@@ -163,7 +170,7 @@ pub struct LeastRequest;
 impl Picker for LeastRequest {
     fn pick(&self, choice: &Choice<'_>) -> Option<usize> {
         // Idle instances tie, so that the weighted sample decides. Otherwise the heaviest would get every request.
-        choice.better_of_two(|candidate| candidate.in_flight() as f64 / candidate.weight as f64)
+        choice.better_of_two(0.0, |candidate| candidate.in_flight() as f64 / candidate.weight as f64)
     }
 }
 
@@ -179,7 +186,7 @@ pub struct PeakEwma;
 
 impl Picker for PeakEwma {
     fn pick(&self, choice: &Choice<'_>) -> Option<usize> {
-        choice.better_of_two(|candidate| {
+        choice.better_of_two(0.0, |candidate| {
             let in_flight = candidate.in_flight();
             let unknown = if in_flight == 0 { 0.0 } else { UNKNOWN_LATENCY };
             candidate.latency().unwrap_or(unknown) * (in_flight + 1) as f64
@@ -187,14 +194,19 @@ impl Picker for PeakEwma {
     }
 }
 
-/// Samples two random instances, and picks the one that reports the lower load. An instance that reports no
-/// load counts as half loaded.
+/// The difference between two loads, in thousandths, from which the lower one always wins.
+const DECISIVE_LOAD_GAP: f64 = 800.0;
+
+/// Samples two random instances, and prefers the one that reports the lower load, more strongly the more the loads
+/// differ. An instance that reports no load counts as half loaded.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LeastLoad;
 
 impl Picker for LeastLoad {
     fn pick(&self, choice: &Choice<'_>) -> Option<usize> {
-        choice.better_of_two(|candidate| f64::from(candidate.entry.instance.load.unwrap_or(500)))
+        // All callers see the same reports, so a small difference must move only a few requests.
+        let margin = DECISIVE_LOAD_GAP * fastrand::f64().sqrt();
+        choice.better_of_two(margin, |candidate| f64::from(candidate.entry.instance.load.unwrap_or(500)))
     }
 }
 

@@ -8,8 +8,9 @@ use quorate_core::ring::hash_key;
 use tokio_stream::wrappers::WatchStream;
 use tonic::Code;
 
+use super::Balanced;
 use super::call::InFlight;
-use super::{Balanced, Candidate};
+use super::queue::Query;
 use crate::error::{Error, Result};
 use crate::registry::{Entry, Service, ShardMap};
 
@@ -71,7 +72,8 @@ impl Resolver {
     /// `Throttled` beyond the policy's rate limit. If no instance is eligible, the denial or else `Unavailable`.
     pub fn pick(&self, key: Option<&[u8]>, path: &str, headers: &http::HeaderMap) -> Result<Pick> {
         self.admit()?;
-        let picked = self.0.selection().for_request(path, headers).pick(key.map(hash_key)).map(Pick::new);
+        let picked =
+            self.0.shared.queue.try_pick(Query { path, headers, hash: key.map(hash_key), tried: &[] });
         picked.ok_or_else(|| self.unavailable("no instance is available"))
     }
 
@@ -89,8 +91,8 @@ impl Resolver {
         headers: &http::HeaderMap,
     ) -> Result<Pick> {
         self.admit()?;
-        let candidate = self.0.shared.candidate(path, headers, key.map(hash_key)).await;
-        candidate.as_ref().map(Pick::new).map_err(|status| self.unavailable(status.message()))
+        let picked = self.0.shared.pick(Query { path, headers, hash: key.map(hash_key), tried: &[] }).await;
+        picked.map_err(|status| self.unavailable(status.message()))
     }
 
     fn admit(&self) -> Result<()> {
@@ -115,12 +117,13 @@ impl Resolver {
 pub struct Pick {
     /// The instance to call.
     pub entry: Arc<Entry>,
-    request: InFlight,
+    pub(super) request: InFlight,
 }
 
 impl Pick {
-    fn new(candidate: &Candidate) -> Pick {
-        Pick { entry: candidate.entry.clone(), request: InFlight::new(&candidate.target) }
+    /// Records the latency now, so that the time to read a long response does not count.
+    pub fn responded(&mut self) {
+        self.request.responded();
     }
 
     /// Records that the request was cancelled or timed out without a response, which counts toward ejection.

@@ -132,10 +132,11 @@ impl Selection {
         let targets: BTreeMap<&str, (&Arc<Target>, f64)> =
             known.iter().map(|(entry, target, part)| (entry.instance.id.as_str(), (target, *part))).collect();
         let enforces_ownership = service.enforces_ownership() && picker.is_none();
-        let is_reachable = |entry: &Entry| {
-            targets
-                .get(entry.instance.id.as_str())
-                .is_some_and(|(target, _)| enforces_ownership || target.is_available())
+        let select = |is_usable: fn(&Target) -> bool| {
+            service.select(&policy, locale, service.entries(), |entry| {
+                let known = targets.get(entry.instance.id.as_str());
+                known.is_some_and(|(target, _)| enforces_ownership || is_usable(target))
+            })
         };
         let candidate = |entry: &Arc<Entry>| {
             let (target, part) = *targets.get(entry.instance.id.as_str())?;
@@ -162,13 +163,18 @@ impl Selection {
                 known: Vec::new(),
             }
         };
-        let selected = service.select(&policy, locale, service.entries(), is_reachable);
+        let mut selected = select(Target::is_available);
+        // An ejected instance is better than a certain failure.
+        if selected.pools.is_empty() {
+            selected = select(Target::is_connected);
+        }
         let routes = service.routes().iter().filter_map(|route| {
             let pools = route.pools(&selected);
             (!pools.is_empty()).then(|| (route.clone(), among(&route.split, pools, Vec::new())))
         });
         let routes = routes.collect();
-        let selection = among(&policy.split, selected.pools, routes);
+        let pools = weighted_pools(&policy.split, select).unwrap_or(selected.pools);
+        let selection = among(&policy.split, pools, routes);
         Selection { known, ..selection }
     }
 
@@ -228,12 +234,25 @@ impl Selection {
 
     /// Picks an instance for a request whose key has this hash. Returns `None` if none is available.
     pub fn pick(&self, hash: Option<u64>) -> Option<&Candidate> {
+        self.pick_except(hash, &[])
+    }
+
+    /// Like [`Selection::pick`], but returns to an instance in `tried` only if there is no other.
+    pub(super) fn pick_untried(&self, hash: Option<u64>, tried: &[String]) -> Option<&Candidate> {
+        match self.pick_except(hash, tried) {
+            None if !tried.is_empty() => self.pick(hash),
+            picked => picked,
+        }
+    }
+
+    fn pick_except(&self, hash: Option<u64>, tried: &[String]) -> Option<&Candidate> {
         let limit = self.policy.circuit_breaker.map_or(u64::MAX, |breaker| breaker.requests.into());
         if let Some((holders, hash)) = self.holders.as_ref().zip(hash) {
             return holders.of(hash).filter(|holder| holder.is_available() && holder.in_flight() < limit);
         }
         let pool = self.pool(hash.filter(|_| self.policy.balancing.is_keyed()))?;
-        let choice = Choice { pool, hash, limit };
+        let accepts_ejected = !pool.candidates.iter().any(Candidate::is_available);
+        let choice = Choice { pool, hash, limit, accepts_ejected, tried };
         if let Some(owner) = hash.filter(|_| self.enforces_ownership).and_then(|hash| pool.walk(hash).next())
         {
             return choice.is_eligible(owner).then(|| &pool.candidates[owner]);
@@ -263,6 +282,24 @@ impl Selection {
             }
         })
     }
+}
+
+/// Returns the nearest pools of the releases that have a weight, even if their instances are ejected or still
+/// connecting, so that errors move no traffic to another release. Returns `None` if the split does not apply.
+fn weighted_pools<'a>(
+    split: &[Split],
+    select: impl Fn(fn(&Target) -> bool) -> selection::Selection<'a>,
+) -> Option<Vec<selection::Pool<'a>>> {
+    // The registry ignores a split that matches none of the nearest instances.
+    if split.is_empty() || select(|_| true).pools.first()?.version.is_none() {
+        return None;
+    }
+    let route = split
+        .iter()
+        .fold(Route::default(), |route, part| route.with_release(part.version.as_str(), part.weight));
+    let standards: [fn(&Target) -> bool; 3] =
+        [Target::is_available, Target::is_connected, |target| target.connect_failure().is_none()];
+    standards.into_iter().map(|is_usable| route.pools(&select(is_usable))).find(|pools| !pools.is_empty())
 }
 
 impl fmt::Debug for Selection {

@@ -7,23 +7,25 @@
 //! Invariants:
 //! - An instance without a connection receives no requests, even if the registry lists it as healthy.
 //! - The service's policy limits the fraction of instances that outlier detection may eject at the same time.
-//!   An instance that has only lost its connection does not count toward this limit.
+//!   An instance that has only lost its connection does not count toward this limit. Where the application
+//!   connects, a pool that fails as a whole may exceed it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate_core::registry::policy::Outlier;
+use quorate_core::registry::policy::{Outlier, Policy};
+use quorate_core::registry::routing::RoutingTable;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
 use super::Picker;
 use super::dialer::{ConnectFailure, DialOptions, Dialer, Security};
-use super::selection::{Holders, Locale, Selection};
+use super::selection::{Holders, Locale, Selection, WeightedTarget};
 use crate::failover::Backoff;
-use crate::registry::{Entry, Service, View};
+use crate::registry::{Entry, Service, ShardMap};
 use crate::sync::{OwnedTask, locked};
 
 /// The delays between attempts to connect to an instance.
@@ -93,16 +95,16 @@ impl Target {
     /// Records the end of a request, whatever its outcome, and wakes a request that waits for the instance.
     pub(super) fn end(&self) {
         self.in_flight.fetch_sub(1, Ordering::Relaxed);
-        match self.is_sole_owner.load(Ordering::Relaxed) {
-            // The first request in the queue may be waiting for another owner.
-            true => self.freed.notify_waiters(),
-            false => self.freed.notify_one(),
-        }
+        self.freed.notify_one();
+    }
+
+    pub(super) fn is_connected(&self) -> bool {
+        self.is_connected.load(Ordering::Acquire)
     }
 
     /// Returns whether the instance is connected and not ejected.
     pub(super) fn is_available(&self) -> bool {
-        self.is_connected.load(Ordering::Acquire) && !self.is_ejected.load(Ordering::Acquire)
+        self.is_connected() && !self.is_ejected.load(Ordering::Acquire)
     }
 
     /// Marks connection `number` as broken, unless it was already replaced. The instance is not picked until
@@ -141,13 +143,19 @@ impl Target {
 
     /// Records a successful request and its latency.
     pub(super) fn record_success(&self, latency: Duration) {
-        self.failures.store(0, Ordering::Relaxed);
+        self.count_success();
         self.measure(latency);
+    }
+
+    /// Ends a run of consecutive failures.
+    pub(super) fn count_success(&self) {
+        self.failures.store(0, Ordering::Relaxed);
     }
 
     /// Records a failure caused by the instance, and ejects the instance after too many consecutive failures.
     pub(super) fn record_failure(&self, latency: Duration) {
-        self.measure(latency);
+        // A quick failure must not attract more requests.
+        self.record_unfinished(latency);
         self.count_failure();
     }
 
@@ -162,9 +170,15 @@ impl Target {
             self.ejection_budget.fetch_update(Ordering::AcqRel, Ordering::Acquire, |ejection_budget| {
                 ejection_budget.checked_sub(1)
             });
-        if took.is_err() {
-            return;
+        if took.is_ok() {
+            self.eject(outlier);
+        } else if failures == outlier.failures {
+            // The instance's whole pool may be failing now.
+            self.changed.notify_one();
         }
+    }
+
+    fn eject(&self, outlier: Outlier) {
         let mut times = locked(&self.times);
         let (now, once) = (Instant::now(), Duration::from_millis(outlier.ejection_ms.into()));
         if times.ejections_reset_at.is_some_and(|at| now >= at) {
@@ -196,7 +210,7 @@ impl Target {
         }
     }
 
-    fn measure(&self, latency: Duration) {
+    pub(super) fn measure(&self, latency: Duration) {
         let (now, latency) = (Instant::now(), latency.as_secs_f64());
         let mut times = locked(&self.times);
         let kept = times.measured.map_or(0.0, |at| decay_factor(now.duration_since(at)));
@@ -235,7 +249,8 @@ impl Target {
         let mut number = 0;
         loop {
             let connected = dialer.connect().await;
-            *locked(&self.connect_failure) = connected.as_ref().err().cloned();
+            let previous =
+                std::mem::replace(&mut *locked(&self.connect_failure), connected.as_ref().err().cloned());
             match connected {
                 Ok(channel) => {
                     backoff.reset();
@@ -249,6 +264,9 @@ impl Target {
                     self.broken.notified().await;
                 }
                 Err(failure) => {
+                    if previous.is_none() {
+                        self.changed.notify_one();
+                    }
                     tracing::debug!(?failure, address = %dialer.uri(), "failed to connect to an instance")
                 }
             }
@@ -275,6 +293,8 @@ pub(super) enum Connections {
 #[derive(Debug)]
 pub(super) struct Targets {
     connections: Connections,
+    /// Whether an unreachable instance can be told from one that returns errors.
+    pub(super) sees_connections: bool,
     changed: Arc<Notify>,
     freed: Arc<Notify>,
     by_id: BTreeMap<String, TargetEntry>,
@@ -293,18 +313,27 @@ impl Targets {
     /// Creates an empty set of instances. `changed` is notified when an instance connects, disconnects or is
     /// ejected. `freed` is notified when a request completes.
     pub(super) fn new(connections: Connections, changed: Arc<Notify>, freed: Arc<Notify>) -> Targets {
-        Targets { connections, changed, freed, by_id: BTreeMap::new(), ejection_budget: Arc::default() }
+        let sees_connections = matches!(connections, Connections::Managed(_));
+        Targets {
+            connections,
+            sees_connections,
+            changed,
+            freed,
+            by_id: BTreeMap::new(),
+            ejection_budget: Arc::default(),
+        }
     }
 
     /// Connects to the new instances of `service`, disconnects from the removed ones, and returns the
     /// instances that are now eligible for requests.
     pub(super) fn select(
         &mut self,
-        view: &View,
+        service: &Service,
+        shards: Option<&Arc<ShardMap>>,
         locale: &Locale,
         picker: Option<&Arc<dyn Picker>>,
     ) -> Selection {
-        let (service, shards) = (&view.service, view.shards.as_ref().filter(|_| picker.is_none()));
+        let shards = shards.filter(|_| picker.is_none());
         let policy = service.policy();
         let slow_start = Duration::from_millis(policy.outlier.slow_start_ms.into());
         // Also connect to instances of linked clusters, as a fallback: the registry may list local instances
@@ -329,8 +358,11 @@ impl Targets {
             let part = target.refresh(now, slow_start);
             known.push((entry, target, part));
         }
-        let ejected = known.iter().filter(|(_, target, _)| target.is_ejected.load(Ordering::Acquire)).count();
         let permille = if enforces_ownership { 0 } else { policy.outlier.ejected_permille_max };
+        if !self.sees_connections && permille > 0 && policy.outlier.failures > 0 {
+            eject_failing_pools(service, &known, &policy, locale);
+        }
+        let ejected = known.iter().filter(|(_, target, _)| target.is_ejected.load(Ordering::Acquire)).count();
         let limit = known.len() as u64 * u64::from(permille) / 1000;
         self.ejection_budget.store((limit as u32).saturating_sub(ejected as u32), Ordering::Release);
         let holders = shards.map(|map| Holders::new(map.clone(), &known));
@@ -379,8 +411,45 @@ impl Targets {
     }
 }
 
+/// Ejects each pool whose instances all fail, if another pool works. Such a pool may be unreachable, and the limit of
+/// ejections would keep its requests from a standby.
+fn eject_failing_pools(service: &Service, known: &[WeightedTarget], policy: &Policy, locale: &Locale) {
+    let (failing, working): (Vec<_>, Vec<_>) = known
+        .iter()
+        .filter(|(_, target, _)| !target.is_ejected.load(Ordering::Acquire))
+        .partition(|(_, target, _)| target.failures.load(Ordering::Relaxed) >= policy.outlier.failures);
+    if failing.is_empty() || working.is_empty() {
+        return;
+    }
+    let table = RoutingTable::new(service, policy, &[], locale);
+    let pool_of = |entry: &Entry| {
+        let group = table.targets.get(entry.instance.id.as_str()).map(|target| target.group);
+        let is_split = !policy.split.is_empty() || !service.routes().is_empty();
+        (group, is_split.then(|| entry.instance.version.clone()))
+    };
+    let working = BTreeSet::from_iter(working.into_iter().map(|(entry, ..)| pool_of(entry)));
+    for (entry, target, _) in failing {
+        if !working.contains(&pool_of(entry)) {
+            target.eject(policy.outlier);
+        }
+    }
+}
+
+#[cfg(test)]
+impl Targets {
+    pub(super) fn get(&self, id: &str) -> &Arc<Target> {
+        &self.by_id[id].target
+    }
+}
+
 #[cfg(test)]
 impl Target {
+    /// Simulates the result of an attempt to connect.
+    pub(super) fn set_reachable(&self, is_reachable: bool) {
+        *locked(&self.connect_failure) = (!is_reachable).then(|| ConnectFailure::Attempt("refused".into()));
+        self.is_connected.store(is_reachable, Ordering::Release);
+    }
+
     /// Simulates a broken connection.
     pub(super) fn disconnect(&self) {
         self.is_connected.store(false, Ordering::Release);

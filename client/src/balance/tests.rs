@@ -16,13 +16,13 @@ use super::target::Target;
 use crate::registry::{Instance, Service};
 
 /// A test service whose instances count as connected without having real connections.
-struct Fixture {
-    service: Arc<Service>,
+pub(super) struct Fixture {
+    pub(super) service: Arc<Service>,
     targets: BTreeMap<String, Arc<Target>>,
 }
 
 impl Fixture {
-    fn new(policy: Policy, instances: Vec<Instance>) -> Fixture {
+    pub(super) fn new(policy: Policy, instances: Vec<Instance>) -> Fixture {
         Fixture::with_keys(policy, KeyOptions::default(), instances)
     }
 
@@ -69,7 +69,7 @@ fn with(balancing: Balancing) -> Policy {
     Policy { balancing, ..Policy::default() }
 }
 
-fn shares(selection: &Selection, picks: usize) -> BTreeMap<String, usize> {
+pub(super) fn shares(selection: &Selection, picks: usize) -> BTreeMap<String, usize> {
     let mut shares = BTreeMap::new();
     for _ in 0..picks {
         let picked = selection.pick(None).expect("an instance is available");

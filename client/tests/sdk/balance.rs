@@ -146,6 +146,30 @@ async fn cancelled_calls_count_toward_latency_and_ejection() {
     }
 }
 
+/// A request body that the application fails to supply.
+struct BrokenBody;
+
+impl http_body::Body for BrokenBody {
+    type Data = bytes::Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<http_body::Frame<Self::Data>, Status>>> {
+        Poll::Ready(Some(Err(Status::internal("cannot encode"))))
+    }
+}
+
+#[tokio::test]
+async fn the_callers_broken_body_counts_against_no_instance() {
+    let outlier = Outlier { failures: 1, ejection_ms: 60_000, ejected_permille_max: 1000, slow_start_ms: 0 };
+    let fixture = fixture(Policy { outlier, ..Policy::default() }).await;
+    let request = http::Request::post("http://orders/slow/60000").body(Body::new(BrokenBody));
+    assert!(fixture.channel.clone().oneshot(request.expect("the request is valid")).await.is_err());
+    assert!(fixture.channel.selection().candidates().any(|candidate| candidate.is_available()));
+}
+
 #[tokio::test]
 async fn a_route_sends_matching_requests_to_its_release() {
     let fixture = fixture(Policy::default()).await;

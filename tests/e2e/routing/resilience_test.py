@@ -112,6 +112,18 @@ def test_only_a_part_of_the_instances_is_ejected(service, callers):
     callers.each(lambda caller: caller.expect_shares(dict.fromkeys(["UNAVAILABLE", "c", "d"], 1 / 3)))
 
 
+@covers(EJECTION, "outlier.failures")
+def test_errors_move_no_call_to_a_release_without_weight(service, callers):
+    current = service.add("current", "--release=v1")
+    service.add("rolled-back", "--release=v2")
+    service.policy("--split=v1=100,v2=0", "--eject-for=5m")
+    callers.open()
+    callers.reach("current")
+    for result in ("UNAVAILABLE", "current"):
+        current.fails = result == "UNAVAILABLE"
+        assert callers.each(lambda caller: caller.count(20, concurrency=1)) == [{result: 20}] * len(callers.members)
+
+
 @covers(EJECTION, "outlier.ejection_ms")
 def test_an_ejection_lasts_as_long_as_the_policy_says(service, callers):
     instances = start_failing(service, callers, "a", "--eject-for=5m", "--slow-start=0s")
