@@ -47,7 +47,7 @@ backup:
   enabled: false
   to: /backup/main   # a directory below /backup, which is a volume, or s3://BUCKET/PREFIX
   keep: 30d          # a whole number of ms, s, m, h or d; empty: delete nothing
-  encryptTo: []      # public keys of age; see docs/operate/backup-encryption.md
+  encryptTo: []      # public keys of age; see docs/operate/backup.md
   envSecret: ""      # a Secret with environment variables, such as AWS_ACCESS_KEY_ID; a restore uses it too
   tlsSecret: ""      # a Secret from cert-manager, or with ca.pem, backup.pem and backup-key.pem
   storage:

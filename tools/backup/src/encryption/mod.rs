@@ -1,4 +1,4 @@
-//! Encrypts snapshots and log segments in the format of age (docs/operate/backup-encryption.md).
+//! Encrypts snapshots and log segments in the format of age (docs/operate/backup.md).
 //!
 //! A file is encrypted as a whole, so `age --decrypt` turns it into an ordinary one. Readers recognise it by its first
 //! bytes. The writer has no private key, and learns what it needs of its earlier files from their [`Label`].
