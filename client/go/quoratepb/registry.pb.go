@@ -219,7 +219,7 @@ const (
 	Balancing_BALANCING_LEAST_REQUEST Balancing = 4
 	// Of two random instances, the one with the lower peak-weighted moving average of latency.
 	Balancing_BALANCING_PEAK_EWMA Balancing = 5
-	// Of two random instances, the one that reports less load.
+	// Of two random instances, more often the one that reports less load.
 	Balancing_BALANCING_LEAST_LOAD Balancing = 6
 	// Consistent hashing on the ring, with bounded loads: requests for a busy owner spill over to other
 	// instances.

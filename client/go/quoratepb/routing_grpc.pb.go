@@ -5,6 +5,7 @@
 // For each request, go through the tiers of the rules that match it, in order, and take the first tier that has an
 // available target. Choose one of that tier's pools that have an available target, by weight, and then a target of
 // the pool by `Policy.balancing`. A target is unavailable once connecting to it has failed, and while it is ejected.
+// If a rule's first tier names releases, use a tier that names none only when no target of the others can be reached.
 //
 // If the policy balances by key, choose the pool by `key_ranges`. Then walk the pool's ring from the key's XXH64 hash
 // to the first target of the pool. The keys of a sharded service go to the holders that Shards.Watch names instead.

@@ -5797,7 +5797,7 @@ pub enum Balancing {
     LeastRequest = 4,
     /// Of two random instances, the one with the lower peak-weighted moving average of latency.
     PeakEwma = 5,
-    /// Of two random instances, the one that reports less load.
+    /// Of two random instances, more often the one that reports less load.
     LeastLoad = 6,
     /// Consistent hashing on the ring, with bounded loads: requests for a busy owner spill over to other
     /// instances.

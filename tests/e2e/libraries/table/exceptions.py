@@ -15,7 +15,7 @@ NOT_APPLICABLE: list[Rule] = [
 # These cells run, and fail the table once they pass.
 EXPECTED_FAILURES: list[Rule] = [
     ("at_rest", "python", "requests", "it needs six heartbeats in a TTL to report a loss a tenth of the TTL early"),
-    ("silence", "rust", "shards", "with four heartbeats and a tenth of the TTL to stop, shards outlast only 6.5 s"),
+    ("silence", "rust", "lock leader shards", "with four heartbeats and a tenth of the TTL to stop, they outlast only 6.5 s"),
     ("short_of_watches", "python rust", "shards", "an instance that cannot restore its watches gives its shards up"),
 ]
 
