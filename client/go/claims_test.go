@@ -140,3 +140,33 @@ func TestHTTPHandlerRejectsAShardThatIsNotConfirmed(t *testing.T) {
 	_, ok = registration.ShardForHTTP(httptest.NewRecorder(), "key")
 	f.equal(ok, true)
 }
+
+// congestedStream holds its frames back once congested has ended, as large writes on a slow link would.
+type congestedStream struct {
+	grpc.ClientStream
+	congested context.Context
+}
+
+func (s congestedStream) SendMsg(frame any) error {
+	if s.congested.Err() != nil {
+		<-s.Context().Done()
+	}
+	return s.ClientStream.SendMsg(frame)
+}
+
+func TestReleasePassesACongestedStream(t *testing.T) {
+	f := setUp(t)
+	congested, congest := context.WithCancel(f.ctx)
+	intercept := grpc.WithStreamInterceptor(func(
+		ctx context.Context, kind *grpc.StreamDesc, conn *grpc.ClientConn, method string,
+		open grpc.Streamer, options ...grpc.CallOption,
+	) (grpc.ClientStream, error) {
+		stream, err := open(ctx, kind, conn, method, options...)
+		return congestedStream{stream, congested}, err
+	})
+	config := quorate.Config{Endpoints: []string{setting("TEST_MEMBERS")}, DialOptions: []grpc.DialOption{intercept}}
+	lock := must(f.connect(config).Lock(f.ctx, "/"+f.name+"/lock"))
+	congest()
+	f.equal(lock.Close(), nil)
+	must(f.client.TryLock(f.ctx, "/lock"))
+}

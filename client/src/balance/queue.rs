@@ -56,7 +56,7 @@ impl Queue {
         Arc::new(Queue { current, waiters: Mutex::default() })
     }
 
-    /// Picks an instance that has room which no waiting request can use.
+    /// Picks an instance that has capacity which no waiting request can use.
     pub(super) fn try_pick(&self, query: Query<'_>) -> Option<Pick> {
         let selection = self.current.load();
         if selection.policy().circuit_breaker.is_none() {

@@ -371,6 +371,7 @@ impl Task {
             .then(|| v1::ResumeSession { session_id: self.session.0, password: self.password.clone() });
         let timeout = self.options.session_timeout.as_millis();
         v1::ClientFrame {
+            receipt: false,
             connect: Some(v1::Connect {
                 with_claims: false,
                 whole_values: false,
@@ -563,6 +564,7 @@ impl Task {
             requests,
             heartbeat,
             acknowledged: if has_changed { acknowledged } else { 0 },
+            receipt: false,
         }
     }
 

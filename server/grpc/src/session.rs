@@ -28,6 +28,7 @@ use quorate_proto::convert::results::connected;
 use quorate_proto::convert::{SessionRequest, bytes16};
 use quorate_proto::v1;
 use quorate_runtime::tasks::TaskGuard;
+use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
 
 use self::claims::claim_from_wire;
@@ -123,10 +124,9 @@ impl v1::session_server::Session for SessionService {
         let (claims, notices) =
             takes_claims.then(|| Claims::new(&self.context.discovery, &connection)).unzip();
         let identities = Arc::new(Mutex::new(identities));
-        let whole_values = connect_request.whole_values.then(|| WholeValues {
-            coordinator: self.context.coordinator.clone(),
-            identities: identities.clone(),
-        });
+        let (receipts, received) = connect_request.whole_values.then(|| watch::channel(())).unzip();
+        let whole_values = received
+            .map(|received| WholeValues::new(self.context.coordinator.clone(), identities.clone(), received));
         let reader = Reader {
             context: self.context.clone(),
             identities,
@@ -136,6 +136,7 @@ impl v1::session_server::Session for SessionService {
             inbox: connection.inbox,
             closer: connection.closer,
             claims,
+            receipts,
             is_read_only,
         };
         connection.outbox.accept_shared_reads();
@@ -174,6 +175,7 @@ struct Reader {
     inbox: InboxSender,
     closer: Outbox,
     claims: Option<Claims>,
+    receipts: Option<watch::Sender<()>>,
     is_read_only: bool,
 }
 
@@ -198,6 +200,9 @@ impl Reader {
 
     async fn take(&mut self, mut frame: SessionFrame) -> Result<(), Ended> {
         self.acknowledged = self.acknowledged.max(frame.head.acknowledged);
+        if let Some(receipts) = self.receipts.as_ref().filter(|_| frame.head.receipt) {
+            receipts.send_replace(());
+        }
         if let Some(heartbeat) = &frame.head.heartbeat {
             // The outbox is closed, so the client gets no more responses. Do not keep its session alive.
             if self.closer.is_closed() {

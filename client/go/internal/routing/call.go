@@ -33,7 +33,7 @@ type Call struct {
 	// A stream can end on another goroutine than the one that picks.
 	pendingAt atomic.Pointer[Balancer]
 	failedAt  atomic.Pointer[failedAttempt]
-	// granted is the instance on which the queue has reserved room. The queue's mutex guards it.
+	// granted is the instance on which the queue has reserved capacity. The queue's mutex guards it.
 	granted *Backend
 }
 

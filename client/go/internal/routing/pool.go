@@ -96,7 +96,7 @@ func (p *pool) choose(call *Call, worst grade) *candidate {
 	return chosen
 }
 
-// suits reports whether a candidate has room for a call, and has not failed it.
+// suits reports whether a candidate has capacity for a call, and has not failed it.
 func (p *pool) suits(c *candidate, call *Call) bool {
 	return !p.isBusy(c) && !call.hasFailedAt(c.target.Id)
 }

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 )
 
-// queue has the calls that wait for room under the circuit breaker, oldest first. The policy limits its length.
+// queue has the calls that wait for capacity under the circuit breaker, oldest first. The policy limits its length.
 type queue struct {
 	// mu also makes choosing an instance and counting the call one step. It is taken before the balancer's mutex.
 	mu    sync.Mutex
@@ -16,7 +16,7 @@ type queue struct {
 	hasCalls atomic.Bool
 }
 
-// acquire returns the instance for a call, or makes the call wait if there is no room.
+// acquire returns the instance for a call, or makes the call wait if there is no capacity.
 func (q *queue) acquire(v *view, call *Call) (*Backend, error) {
 	breaker := v.table.Plan.GetPolicy().GetCircuitBreaker()
 	if breaker == nil && call.pendingAt.Load() == nil {
@@ -43,8 +43,8 @@ func (q *queue) acquire(v *view, call *Call) (*Backend, error) {
 	return nil, ErrWait
 }
 
-// release ends a call, and reports whether others were waiting. It reserves the room for the oldest call that can use
-// it, because a new call would take the room before that one has woken up.
+// release ends a call, and reports whether others were waiting. It reserves the capacity for the oldest call that can use
+// it, because a new call would take the capacity before that one has woken up.
 func (q *queue) release(v *view, backend *Backend) bool {
 	if v.table.Plan.GetPolicy().GetCircuitBreaker() == nil {
 		backend.inFlight.Add(-1)

@@ -4,10 +4,14 @@ import (
 	"container/list"
 	"maps"
 	"slices"
+	"strings"
 
 	pb "quorate.invalid/quorate/quoratepb"
 	"quorate.invalid/quorate/quoratepb/sessionpb"
 )
+
+// releasesMax is the number of nodes that one call deletes beside the stream.
+const releasesMax = 50
 
 // claimEntry is one claim, from its submission to its last notice.
 type claimEntry struct {
@@ -75,6 +79,7 @@ func (t *claimTable) take(nextXid func() uint64) (requests []*sessionpb.Request)
 		}
 		wire := &sessionpb.Claim{
 			Intent: claim.intent, Resent: claim.isResent, Path: claim.notice.GetPath(), Token: claim.notice.GetToken(),
+			Denied: claim.notice.GetError().GetKind() == pb.ErrorKind_ERROR_KIND_NO_AUTH,
 		}
 		claim.isResent = false
 		// Protobuf appends these bytes to the message's other fields.
@@ -83,6 +88,25 @@ func (t *claimTable) take(nextXid func() uint64) (requests []*sessionpb.Request)
 		requests = append(requests, &sessionpb.Request{Xid: claim.xid, Operation: &sessionpb.Request_Claim{Claim: wire}})
 	}
 	return requests
+}
+
+// pendingReleases returns a transaction that deletes some released nodes. Its guards make it harmless to repeat.
+func (t *claimTable) pendingReleases() (operations []*pb.MultiOperation) {
+	for _, claim := range t.sent {
+		path := claim.notice.GetPath()
+		// The deletion of an instance would count as an operator's.
+		if claim.intent != sessionpb.Claim_INTENT_RELEASE || path == "" || strings.HasPrefix(path, "/quorate/registry/") {
+			continue
+		}
+		own := &pb.Guard{Condition: &pb.Guard_Created{Created: &pb.NodeAtZxid{Path: path, Zxid: claim.notice.Token}}}
+		operations = append(operations,
+			&pb.MultiOperation{Operation: &pb.MultiOperation_Guard{Guard: own}},
+			&pb.MultiOperation{Operation: &pb.MultiOperation_Delete{Delete: &pb.Delete{Path: path}}})
+		if len(operations) == 2*releasesMax {
+			break
+		}
+	}
+	return operations
 }
 
 func (t *claimTable) receive(claim *claimEntry, notice *sessionpb.Notice) {

@@ -42,6 +42,8 @@ type Machine struct {
 	stream     streamState
 	heartbeats heartbeats
 	claims     claimTable
+	// owesReceipt is set while the member waits to learn that its last frame has arrived.
+	owesReceipt bool
 
 	// queues is indexed by Kind. Each queued call has a waiting goroutine or an ended watch, which bounds them.
 	queues [Barrier + 1]list.List
@@ -153,6 +155,10 @@ func (m *Machine) NextFrame(now time.Time) *sessionpb.ClientFrame {
 	if m.stream == detached {
 		return nil
 	}
+	if m.owesReceipt {
+		m.owesReceipt = false
+		return &sessionpb.ClientFrame{Receipt: true}
+	}
 	heartbeat := m.heartbeats.take(now)
 	var requests []*sessionpb.Request
 	// If the session has expired, as after a pause of the process, a write that is sent now gets an unknown outcome.
@@ -168,10 +174,11 @@ func (m *Machine) NextFrame(now time.Time) *sessionpb.ClientFrame {
 // takeRequests puts writes before reads, which then need no round trip to a quorum. All queued calls are concurrent, so
 // any order is correct.
 func (m *Machine) takeRequests() []*sessionpb.Request {
-	var claims []*sessionpb.Request
-	if m.stream == attached {
-		claims = m.claims.take(m.nextXid)
-	} else if len(m.writes) > 0 {
+	// The member acts only on whole frames, so a release must not share one with a large write.
+	if m.stream == attached && m.claims.queue.Len() > 0 {
+		return m.claims.take(m.nextXid)
+	}
+	if m.stream != attached && len(m.writes) > 0 {
 		// An earlier stream's write may still take effect, so a read could show an outcome that is not final.
 		return nil
 	}
@@ -192,7 +199,7 @@ func (m *Machine) takeRequests() []*sessionpb.Request {
 			misses = 0
 		}
 	}
-	return slices.Concat(claims, taken[Write], taken[Read], taken[Barrier])
+	return slices.Concat(taken[Write], taken[Read], taken[Barrier])
 }
 
 func (m *Machine) send(call *Call) *sessionpb.Request {
@@ -225,6 +232,7 @@ func (m *Machine) nextXid() uint64 {
 
 // Receive takes a frame of the current stream. If it returns an error, the stream must end.
 func (m *Machine) Receive(frame *sessionpb.ServerFrame) *pb.ErrorDetail {
+	m.owesReceipt = m.owesReceipt || frame.NeedsReceipt
 	for _, message := range frame.Messages {
 		switch message := message.Message.(type) {
 		case *sessionpb.ServerMessage_Reply:
@@ -291,6 +299,7 @@ func (m *Machine) receiveReply(reply *sessionpb.Reply) *pb.ErrorDetail {
 
 // Detach records the end of the stream.
 func (m *Machine) Detach() {
+	m.owesReceipt = false
 	for _, call := range m.reads {
 		m.bytesInFlight -= len(call.Operation)
 		call.finish(nil, ErrInterrupted)

@@ -30,6 +30,8 @@ type stream struct {
 	wire sessionpb.Session_OpenClient
 	// hasSent wakes the supervisor, which sleeps while the member owes nothing.
 	hasSent async.Wakeup
+	// isLate wakes releaseBeside.
+	isLate async.Wakeup
 	// The keeper's mutex guards these counters. Events are no responses, because they also arrive if only the requests
 	// are lost.
 	frames, responses int
@@ -46,7 +48,7 @@ func serveStream(ctx context.Context, k *Keeper, timeout time.Duration) error {
 		return state.Err
 	}
 	ctx, fail := context.WithCancelCause(ctx)
-	s := &stream{Keeper: k, hasSent: async.NewWakeup()}
+	s := &stream{Keeper: k, hasSent: async.NewWakeup(), isLate: async.NewWakeup()}
 	awaitNewCredential := k.conn.WatchCredential()
 	stalled := time.AfterFunc(timeout, func() { fail(errStalled) })
 	late := time.AfterFunc(transport.ResponseDelayMax, k.conn.NoteDelay)
@@ -57,6 +59,7 @@ func serveStream(ctx context.Context, k *Keeper, timeout time.Duration) error {
 	var tasks sync.WaitGroup
 	if err == nil {
 		tasks.Go(func() { s.sendFrames(ctx) })
+		tasks.Go(func() { s.releaseBeside(ctx, channel) })
 		tasks.Go(func() { fail(s.supervise(ctx, timeout)) })
 		tasks.Go(func() {
 			// A new stream has exactly the new credential's rights. Adding it to this one could keep the old rights.
@@ -163,12 +166,30 @@ func (s *stream) receiveFrames() error {
 		if s.machine.heartbeats.renewedAt.After(renewedAt) {
 			s.extendValidity()
 		}
-		if s.machine.Queued() > 0 {
+		if s.machine.Queued() > 0 || frame.NeedsReceipt {
 			s.hasWork.Notify()
 		}
 		s.mu.Unlock()
 		if detail != nil {
 			return failure.FromDetail(detail)
+		}
+	}
+}
+
+// releaseBeside repeats releases as calls of their own, because other clients must not wait for this one's large writes.
+func (s *stream) releaseBeside(ctx context.Context, channel *transport.Channel) {
+	for {
+		select {
+		case <-s.isLate:
+		case <-ctx.Done():
+			return
+		}
+		s.mu.Lock()
+		operations := s.machine.claims.pendingReleases()
+		s.mu.Unlock()
+		if len(operations) > 0 {
+			// A notice reports the success. After a failure, the release on the stream still applies.
+			_, _ = pb.NewZnodesClient(channel).Multi(ctx, &pb.MultiRequest{Operations: operations})
 		}
 	}
 }
@@ -206,6 +227,7 @@ func (s *stream) supervise(ctx context.Context, timeout time.Duration) error {
 			}
 		case delay >= transport.ResponseDelayMax:
 			s.conn.NoteDelay()
+			s.isLate.Notify()
 		}
 		async.Sleep(ctx, tick)
 		silence += tick

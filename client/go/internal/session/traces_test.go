@@ -56,7 +56,11 @@ func (r *tracer) step(words []string) string {
 	case "read-only":
 		m.Attach(&sessionpb.Connected{ReadOnly: &pb.ErrorDetail{}, TimeoutMs: 10_000}, r.now)
 	case "frame":
-		return r.describe(m.NextFrame(r.now))
+		all := m.NextFrame(r.now)
+		for next := m.NextFrame(r.now); next != nil; next = m.NextFrame(r.now) {
+			all.Requests = append(all.Requests, next.Requests...)
+		}
+		return r.describe(all)
 	case "reply":
 		reply := &sessionpb.Reply{Xid: r.sent[name].Xid, WriteNumber: r.sent[name].WriteNumber}
 		return r.receive(&sessionpb.ServerMessage{Message: &sessionpb.ServerMessage_Reply{Reply: reply}})

@@ -161,7 +161,9 @@ type ClientFrame struct {
 	// means no change. When a session is resumed, the replies after the number in the first frame are resent.
 	// If the client keeps writing while too many replies are unacknowledged, the stream fails with
 	// ERROR_KIND_OVERLOADED: resume the session.
-	Acknowledged  uint64 `protobuf:"varint,4,opt,name=acknowledged,proto3" json:"acknowledged,omitempty"`
+	Acknowledged uint64 `protobuf:"varint,4,opt,name=acknowledged,proto3" json:"acknowledged,omitempty"`
+	// The client has received the frame with `needs_receipt`.
+	Receipt       bool `protobuf:"varint,5,opt,name=receipt,proto3" json:"receipt,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -222,6 +224,13 @@ func (x *ClientFrame) GetAcknowledged() uint64 {
 		return x.Acknowledged
 	}
 	return 0
+}
+
+func (x *ClientFrame) GetReceipt() bool {
+	if x != nil {
+		return x.Receipt
+	}
+	return false
 }
 
 // Opens or resumes a session.
@@ -926,7 +935,9 @@ type ServerFrame struct {
 	// The messages, in the order in which they happened.
 	Messages []*ServerMessage `protobuf:"bytes,3,rep,name=messages,proto3" json:"messages,omitempty"`
 	// The claims whose state has changed.
-	Notices       []*Notice `protobuf:"bytes,4,rep,name=notices,proto3" json:"notices,omitempty"`
+	Notices []*Notice `protobuf:"bytes,4,rep,name=notices,proto3" json:"notices,omitempty"`
+	// Only with `whole_values`: the member holds further messages back until it gets a `receipt`, for at most 5 s.
+	NeedsReceipt  bool `protobuf:"varint,5,opt,name=needs_receipt,json=needsReceipt,proto3" json:"needs_receipt,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -998,6 +1009,13 @@ func (x *ServerFrame) GetNotices() []*Notice {
 		return x.Notices
 	}
 	return nil
+}
+
+func (x *ServerFrame) GetNeedsReceipt() bool {
+	if x != nil {
+		return x.NeedsReceipt
+	}
+	return false
 }
 
 type isServerFrame_Greeting interface {
@@ -1463,7 +1481,9 @@ type Claim struct {
 	// The `path` of the claim's latest notice, if it has had one.
 	Path string `protobuf:"bytes,6,opt,name=path,proto3" json:"path,omitempty"`
 	// The `token` of the claim's latest notice, if it has had one.
-	Token         uint64 `protobuf:"varint,7,opt,name=token,proto3" json:"token,omitempty"`
+	Token uint64 `protobuf:"varint,7,opt,name=token,proto3" json:"token,omitempty"`
+	// The latest notice has warned of ERROR_KIND_NO_AUTH. If a resent claim is still denied, it is revoked at once.
+	Denied        bool `protobuf:"varint,8,opt,name=denied,proto3" json:"denied,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1558,6 +1578,13 @@ func (x *Claim) GetToken() uint64 {
 		return x.Token
 	}
 	return 0
+}
+
+func (x *Claim) GetDenied() bool {
+	if x != nil {
+		return x.Denied
+	}
+	return false
 }
 
 type isClaim_Subject interface {
@@ -1881,12 +1908,13 @@ var File_quorate_v1_session_proto protoreflect.FileDescriptor
 const file_quorate_v1_session_proto_rawDesc = "" +
 	"\n" +
 	"\x18quorate/v1/session.proto\x12\n" +
-	"quorate.v1\x1a\x17quorate/v1/common.proto\x1a\x1bquorate/v1/operations.proto\x1a\x19quorate/v1/registry.proto\x1a\x17quorate/v1/shards.proto\"\xc6\x01\n" +
+	"quorate.v1\x1a\x17quorate/v1/common.proto\x1a\x1bquorate/v1/operations.proto\x1a\x19quorate/v1/registry.proto\x1a\x17quorate/v1/shards.proto\"\xe0\x01\n" +
 	"\vClientFrame\x12-\n" +
 	"\aconnect\x18\x01 \x01(\v2\x13.quorate.v1.ConnectR\aconnect\x12/\n" +
 	"\brequests\x18\x02 \x03(\v2\x13.quorate.v1.RequestR\brequests\x123\n" +
 	"\theartbeat\x18\x03 \x01(\v2\x15.quorate.v1.HeartbeatR\theartbeat\x12\"\n" +
-	"\facknowledged\x18\x04 \x01(\x04R\facknowledged\"\xff\x01\n" +
+	"\facknowledged\x18\x04 \x01(\x04R\facknowledged\x12\x18\n" +
+	"\areceipt\x18\x05 \x01(\bR\areceipt\"\xff\x01\n" +
 	"\aConnect\x121\n" +
 	"\x06resume\x18\x01 \x01(\v2\x19.quorate.v1.ResumeSessionR\x06resume\x12\x1d\n" +
 	"\n" +
@@ -1935,12 +1963,13 @@ const file_quorate_v1_session_proto_rawDesc = "" +
 	"\toperation\"\x0e\n" +
 	"\fCloseSession\"'\n" +
 	"\tHeartbeat\x12\x1a\n" +
-	"\bsequence\x18\x01 \x01(\x04R\bsequence\"\xea\x01\n" +
+	"\bsequence\x18\x01 \x01(\x04R\bsequence\"\x8f\x02\n" +
 	"\vServerFrame\x125\n" +
 	"\tconnected\x18\x01 \x01(\v2\x15.quorate.v1.ConnectedH\x00R\tconnected\x123\n" +
 	"\arefused\x18\x02 \x01(\v2\x17.quorate.v1.ErrorDetailH\x00R\arefused\x125\n" +
 	"\bmessages\x18\x03 \x03(\v2\x19.quorate.v1.ServerMessageR\bmessages\x12,\n" +
-	"\anotices\x18\x04 \x03(\v2\x12.quorate.v1.NoticeR\anoticesB\n" +
+	"\anotices\x18\x04 \x03(\v2\x12.quorate.v1.NoticeR\anotices\x12#\n" +
+	"\rneeds_receipt\x18\x05 \x01(\bR\fneedsReceiptB\n" +
 	"\n" +
 	"\bgreeting\"\xb1\x02\n" +
 	"\tConnected\x12\x1d\n" +
@@ -1972,7 +2001,7 @@ const file_quorate_v1_session_proto_rawDesc = "" +
 	"\x0fHeartbeatAnswer\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12\x12\n" +
 	"\x04zxid\x18\x02 \x01(\x04R\x04zxid\x12A\n" +
-	"\x11delivered_through\x18\x03 \x01(\v2\x14.quorate.v1.PositionR\x10deliveredThrough\"\xd7\x02\n" +
+	"\x11delivered_through\x18\x03 \x01(\v2\x14.quorate.v1.PositionR\x10deliveredThrough\"\xef\x02\n" +
 	"\x05Claim\x12+\n" +
 	"\x04lock\x18\x01 \x01(\v2\x15.quorate.v1.LockClaimH\x00R\x04lock\x12(\n" +
 	"\x04node\x18\x02 \x01(\v2\x12.quorate.v1.CreateH\x00R\x04node\x127\n" +
@@ -1980,7 +2009,8 @@ const file_quorate_v1_session_proto_rawDesc = "" +
 	"\x06intent\x18\x04 \x01(\x0e2\x18.quorate.v1.Claim.IntentR\x06intent\x12\x16\n" +
 	"\x06resent\x18\x05 \x01(\bR\x06resent\x12\x12\n" +
 	"\x04path\x18\x06 \x01(\tR\x04path\x12\x14\n" +
-	"\x05token\x18\a \x01(\x04R\x05token\"?\n" +
+	"\x05token\x18\a \x01(\x04R\x05token\x12\x16\n" +
+	"\x06denied\x18\b \x01(\bR\x06denied\"?\n" +
 	"\x06Intent\x12\x0f\n" +
 	"\vINTENT_HOLD\x10\x00\x12\x10\n" +
 	"\fINTENT_LEAVE\x10\x01\x12\x12\n" +

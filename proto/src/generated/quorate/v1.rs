@@ -7655,6 +7655,9 @@ pub struct ClientFrame {
     /// ERROR_KIND_OVERLOADED: resume the session.
     #[prost(uint64, tag = "4")]
     pub acknowledged: u64,
+    /// The client has received the frame with `needs_receipt`.
+    #[prost(bool, tag = "5")]
+    pub receipt: bool,
 }
 /// Opens or resumes a session.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7805,6 +7808,9 @@ pub struct ServerFrame {
     /// The claims whose state has changed.
     #[prost(message, repeated, tag = "4")]
     pub notices: ::prost::alloc::vec::Vec<Notice>,
+    /// Only with `whole_values`: the member holds further messages back until it gets a `receipt`, for at most 5 s.
+    #[prost(bool, tag = "5")]
+    pub needs_receipt: bool,
     /// The handshake result. Set in the first frame of a stream, and in no other.
     #[prost(oneof = "server_frame::Greeting", tags = "1, 2")]
     pub greeting: ::core::option::Option<server_frame::Greeting>,
@@ -7946,6 +7952,9 @@ pub struct Claim {
     /// The `token` of the claim's latest notice, if it has had one.
     #[prost(uint64, tag = "7")]
     pub token: u64,
+    /// The latest notice has warned of ERROR_KIND_NO_AUTH. If a resent claim is still denied, it is revoked at once.
+    #[prost(bool, tag = "8")]
+    pub denied: bool,
     /// Exactly one of these fields is set.
     #[prost(oneof = "claim::Subject", tags = "1, 2, 3")]
     pub subject: ::core::option::Option<claim::Subject>,

@@ -80,7 +80,7 @@ async fn run(reads: Arc<Reads>, pair: PairQuorum, schedule: Arc<Mutex<Schedule>>
         let (mut waiting, mut backoff) = (begin(&reads, &schedule).await, Backoff::default());
         while !waiting.is_empty() {
             let (leader, began) = (leadership.borrow_and_update().leader, Instant::now());
-            // The vote is read anew for each attempt, because it must be younger than all of `waiting`.
+            // The vote is read again for each attempt, because it must be younger than all of `waiting`.
             let vote = match leader {
                 Some(leader) if waiting.iter().all(|reader| reader.purpose == Purpose::Read) => {
                     pair.own_vote(leader).await

@@ -39,7 +39,7 @@ impl Budget {
 
     /// Calls `evaluate`, and again on a thread of its own if it turns out to take long.
     pub async fn run<T>(&self, mut evaluate: impl FnMut() -> T) -> Result<T, Failure> {
-        // Filters take turns, so that they leave room for other long work, such as building rings.
+        // Filters take turns, so that they leave threads for other long work, such as building rings.
         static TURN: Semaphore = Semaphore::const_new(1);
         let mut attempt = |work| {
             self.0.store(work, Ordering::Relaxed);

@@ -36,7 +36,7 @@ pub(super) fn claim_from_wire(xid: u64, wire: v1::Claim) -> Result<Claim, Error>
         v1::claim::Subject::Instance(instance) => Subject::Instance(instance_claim(*instance, &mut update)?),
     };
     let known = (wire.token != 0).then_some(Node { path: wire.path, token: Zxid(wire.token) });
-    Ok(Claim { subject, update, is_resent: wire.resent, known, bytes })
+    Ok(Claim { subject, update, is_resent: wire.resent, was_denied: wire.denied, known, bytes })
 }
 
 fn ephemeral_node(wire: v1::Create) -> Result<Create, Error> {

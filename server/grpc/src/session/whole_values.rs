@@ -1,9 +1,11 @@
 //! Adds the values that the change log omits to a stream's events, at the moment that the events are sent.
 //!
-//! Queued events thus hold no large values, and a slow client skips those that are already outdated.
+//! Queued events thus hold no large values, and a slow client skips those that are already outdated. HTTP/2's window
+//! and the sockets' buffers would hide a slow link for megabytes, so the client confirms that it has received the values.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_coordination::Coordinator;
@@ -15,22 +17,58 @@ use quorate_core::operations::request::ReadRequest;
 use quorate_core::state::{Caller, State};
 use quorate_core::watches::change::{EventBody, EventKind, Value, WatchEvent};
 use quorate_proto::v1;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
 
 /// A frame ends with the value that reaches this size.
 const FRAME_VALUE_BYTES: usize = 8 << 20;
+/// The bytes of values after which the member asks for a receipt.
+const RECEIPT_BYTES: usize = 64 << 10;
+/// A receipt can be stuck behind the client's own large requests.
+const RECEIPT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Reads the values for one stream.
 pub(super) struct WholeValues {
-    pub coordinator: Coordinator,
+    coordinator: Coordinator,
     /// The identities that the client has authenticated as so far.
-    pub identities: Arc<Mutex<Vec<Identity>>>,
+    identities: Arc<Mutex<Vec<Identity>>>,
+    receipts: watch::Receiver<()>,
+    unconfirmed_bytes: usize,
+    receipt_deadline: Option<Instant>,
 }
 
 impl WholeValues {
+    pub fn new(
+        coordinator: Coordinator,
+        identities: Arc<Mutex<Vec<Identity>>>,
+        receipts: watch::Receiver<()>,
+    ) -> WholeValues {
+        WholeValues { coordinator, identities, receipts, unconfirmed_bytes: 0, receipt_deadline: None }
+    }
+
+    /// Returns whether the frame that is about to be sent asks for a receipt.
+    pub fn request_receipt(&mut self) -> bool {
+        if self.unconfirmed_bytes < RECEIPT_BYTES {
+            return false;
+        }
+        self.unconfirmed_bytes = 0;
+        self.receipts.mark_unchanged();
+        self.receipt_deadline = Some(Instant::now() + RECEIPT_TIMEOUT);
+        true
+    }
+
+    /// Waits for the receipt that was requested, if any. Cancel safe.
+    pub async fn await_receipt(&mut self) {
+        if let Some(deadline) = self.receipt_deadline {
+            let _ = Box::pin(timeout_at(deadline, self.receipts.changed())).await;
+            self.receipt_deadline = None;
+        }
+    }
+
     /// Returns one value for each of the `messages` that [lacks its value](lacks_value), all from the same state. Moves
     /// the messages that do not fit into the frame to `rest`.
     pub fn read(
-        &self,
+        &mut self,
         messages: &mut Vec<Outgoing>,
         rest: &mut Vec<Outgoing>,
         backlog: &Backlog,
@@ -54,6 +92,7 @@ impl WholeValues {
                 bytes >= bytes_max
             })
         });
+        self.unconfirmed_bytes += bytes;
         if let Some(last) = last {
             *rest = messages.split_off(last + 1);
         }

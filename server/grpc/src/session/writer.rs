@@ -55,9 +55,13 @@ impl Writer {
         }
         let mut taken = std::mem::take(&mut self.unsent);
         if taken.is_empty() {
+            let messages = async {
+                OptionFuture::from(self.whole_values.as_mut().map(WholeValues::await_receipt)).await;
+                self.outbox.take(FRAME_MESSAGES).await
+            };
             tokio::select! {
                 biased;
-                messages = self.outbox.take(FRAME_MESSAGES) => {
+                messages = messages => {
                     taken = messages?;
                     if taken.is_empty() {
                         return Ok(None);
@@ -69,14 +73,24 @@ impl Writer {
         let _timer = self.delivery.start_timer();
         let backlog = self.outbox.backlog();
         let values =
-            self.whole_values.as_ref().map(|values| values.read(&mut taken, &mut self.unsent, backlog));
+            self.whole_values.as_mut().map(|values| values.read(&mut taken, &mut self.unsent, backlog));
         taken.iter().for_each(|outgoing| self.responses.record(outgoing));
         let notices = self.notices.iter().flat_map(Notices::take).map(notice_to_wire).collect();
-        Ok(Some(frame_of(taken, values.unwrap_or_default(), notices, backlog)))
+        // A wait amid a backlog would outdate its remaining values, so that a cache might never get a whole state.
+        let is_drained = taken.len() < FRAME_MESSAGES && self.unsent.is_empty();
+        let needs_receipt =
+            is_drained && self.whole_values.as_mut().is_some_and(WholeValues::request_receipt);
+        let frame = v1::ServerFrame {
+            greeting: None,
+            messages: Vec::with_capacity(taken.len()),
+            notices,
+            needs_receipt,
+        };
+        Ok(Some(frame_of(taken, values.unwrap_or_default(), frame, backlog)))
     }
 }
 
-/// Builds one frame from the outgoing messages in `taken`. The events that lack their values get `values`, in order.
+/// Adds the outgoing messages in `taken` to `frame`. The events that lack their values get `values`, in order.
 ///
 /// If several sessions share a large read result, its bytes are not copied into the frame. Instead, the frame
 /// is returned as a list of encoded buffers, one of which is the shared result. The client decodes their
@@ -84,10 +98,9 @@ impl Writer {
 fn frame_of(
     taken: Vec<Outgoing>,
     mut values: VecDeque<v1::EventValue>,
-    notices: Vec<v1::Notice>,
+    mut frame: v1::ServerFrame,
     backlog: &Backlog,
 ) -> Reply<v1::ServerFrame> {
-    let mut frame = v1::ServerFrame { greeting: None, messages: Vec::with_capacity(taken.len()), notices };
     let mut parts: Vec<Bytes> = Vec::new();
     for outgoing in taken {
         frame.messages.push(match outgoing {

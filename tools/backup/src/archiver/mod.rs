@@ -24,7 +24,7 @@ use quorate_core::operations::batch::Batch;
 use quorate_core::text::human::{hex, size};
 use quorate_proto::v1;
 use serde::Serialize;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::cluster::respond;
 use crate::encryption::PublicKeys;
@@ -264,6 +264,14 @@ impl<'a> Archiver<'a> {
         let stored = self.store_pending().await;
         ended.and(stored)?;
         let Some(Coverage { time_ms, zxid }) = self.restorable() else { return Ok(()) };
+        // An unreachable store must not keep the job from stopping.
+        if !self.options.once
+            && let Ok(Ok(Some(problem))) =
+                timeout(self.cluster.timeout(), self.inventory.inspect(&self.store)).await
+        {
+            self.report.warn(&format!("the latest point cannot be restored: {problem}"));
+            return Ok(());
+        }
         (self.on_event)(Event::Reaches { time_ms, zxid })
     }
 

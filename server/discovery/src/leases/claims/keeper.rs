@@ -60,7 +60,8 @@ impl Keeper {
             predecessor,
             charge,
             posted: None,
-            revoke_at: None,
+            // A new timer on each stream would let a client that keeps reconnecting keep its claim.
+            revoke_at: claim.was_denied.then(Instant::now),
             stream,
         }
     }
@@ -167,7 +168,10 @@ impl Keeper {
 
     /// Waits for `event`, for the time `due`, or for a change of the client's update or rights.
     pub async fn wait(&mut self, event: impl Future<Output = ()>, due: Option<Instant>) {
-        let due = due.into_iter().chain(self.revoke_at.filter(|_| !self.is_revoked())).min();
+        let due = due
+            .into_iter()
+            .chain(self.revoke_at.filter(|_| self.posted.is_some() && !self.is_revoked()))
+            .min();
         tokio::select! {
             biased;
             () = event => {}

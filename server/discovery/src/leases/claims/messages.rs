@@ -20,6 +20,8 @@ pub struct Claim {
     pub update: Update,
     /// Whether the client has sent the claim on an earlier stream.
     pub is_resent: bool,
+    /// Whether an earlier stream has warned the client of a denial.
+    pub was_denied: bool,
     /// The node in the latest notice that the client has received.
     pub known: Option<Node>,
     /// The size of the request.

@@ -29,7 +29,7 @@ public final class Service implements AutoCloseable {
 
   /**
    * Picks an instance by the service's policy, whose routes match {@code path} and {@code headers}. The key may be
-   * null. Waits up to 5 s while the key's shard moves, or the circuit breaker has no room.
+   * null. Waits up to 5 s while the key's shard moves, or the circuit breaker has no capacity.
    *
    * @throws QuorateException {@code THROTTLED} beyond a limit of the policy, or {@code UNAVAILABLE} without an instance
    */

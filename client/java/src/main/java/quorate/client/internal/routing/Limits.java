@@ -30,7 +30,7 @@ final class Limits {
         + policy.getRateLimit().getPerSecond() + " requests per second was exceeded");
   }
 
-  /** Returns the error of a request for which the circuit breaker's queue has no room. */
+  /** Returns the error of a request for which the circuit breaker's queue has no capacity. */
   static Status overflow(Policy policy) {
     long limit = Integer.toUnsignedLong(policy.getCircuitBreaker().getPending());
     return Status.RESOURCE_EXHAUSTED.withDescription(

@@ -17,7 +17,7 @@ public final class Picker {
   /** A request that has its instance, and the policy that has chosen it. */
   public record Picked(InFlight request, Policy policy) {}
 
-  /** After this long without a holder or room under the circuit breaker, a pick fails. */
+  /** After this long without a holder or capacity under the circuit breaker, a pick fails. */
   private static final Duration WAIT_MAX = Duration.ofSeconds(5);
 
   /** Not a record, because the queue must tell equal requests apart. */
@@ -98,7 +98,7 @@ public final class Picker {
         }
         Waits.await(deadline, nextChange);
       }
-      throw unavailable("timed out waiting for the shard's holder, or for room under the circuit breaker");
+      throw unavailable("timed out waiting for the shard's holder, or for capacity under the circuit breaker");
     } finally {
       router.stopWaiting(request);
     }

@@ -9,12 +9,12 @@ import quorate.client.internal.routing.Selection.Request;
 import quorate.client.internal.routing.Selection.Verdict;
 
 /**
- * The requests that wait for room under the circuit breaker, oldest first. The policy limits their number. The lock
+ * The requests that wait for capacity under the circuit breaker, oldest first. The policy limits their number. The lock
  * also makes choosing an instance and counting the request one step.
  */
 final class RequestQueue {
   private final Set<Request> waiting = new LinkedHashSet<>();
-  /** The room that is reserved for requests that have not woken up yet. */
+  /** The capacity that is reserved for requests that have not woken up yet. */
   private final Map<Request, Choice> granted = new HashMap<>();
   /** Spares requests the lock until the service has had a circuit breaker. */
   private volatile boolean isUsed;
@@ -39,8 +39,8 @@ final class RequestQueue {
   }
 
   /**
-   * Ends a request, and returns whether others were waiting. Reserves the room for the oldest request that can use it,
-   * because a new request would take the room before that one has woken up.
+   * Ends a request, and returns whether others were waiting. Reserves the capacity for the oldest request that can use it,
+   * because a new request would take the capacity before that one has woken up.
    */
   boolean release(Selection selection, Target target) {
     if (!isUsed) {
@@ -61,7 +61,7 @@ final class RequestQueue {
     }
   }
 
-  /** Ends a request's wait, and returns the room that was reserved for it, or null. */
+  /** Ends a request's wait, and returns the capacity that was reserved for it, or null. */
   Choice leave(Request request) {
     if (!isUsed) {
       return null;

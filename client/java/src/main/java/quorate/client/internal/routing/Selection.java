@@ -35,7 +35,7 @@ final class Selection {
     RESERVED,
     /** The request must wait for a connection, or for its shard's next holder. */
     PENDING,
-    /** The request must queue for room under the circuit breaker. */
+    /** The request must queue for capacity under the circuit breaker. */
     BUSY,
     /** That queue is full. */
     OVERFLOWED,
@@ -84,7 +84,7 @@ final class Selection {
   /** Chooses the instance for a request, and counts the request as in flight if it can be sent. */
   Choice reserve(Request request) {
     Choice choice = tryReserve(request, target -> hasRoom(target) && !request.hasTried(target));
-    // An instance that the request has tried may be the only one with room.
+    // An instance that the request has tried may be the only one with capacity.
     return choice.verdict() == Verdict.BUSY ? tryReserve(request, this::hasRoom) : choice;
   }
 

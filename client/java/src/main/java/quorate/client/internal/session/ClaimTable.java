@@ -9,6 +9,8 @@ import java.util.Set;
 import java.util.function.LongSupplier;
 import quorate.client.v1.Claim;
 import quorate.client.v1.ClientFrame;
+import quorate.client.v1.ErrorKind;
+import quorate.client.v1.MultiRequest;
 import quorate.client.v1.Notice;
 import quorate.client.v1.Reply;
 import quorate.client.v1.Request;
@@ -19,6 +21,8 @@ import quorate.client.v1.Request;
  */
 public final class ClaimTable {
   private static final Notice RELEASED = Notice.newBuilder().setState(Notice.State.STATE_ENDED).build();
+  /** The number of nodes that one call deletes beside the stream. */
+  private static final int RELEASES_MAX = 50;
 
   /** One claim. It ends with a notice or with its session, and cannot be added again. */
   public abstract static class Entry {
@@ -90,6 +94,23 @@ public final class ClaimTable {
   /** Returns whether the session may hold anything. */
   boolean hasSent() {
     return !byXid.isEmpty();
+  }
+
+  /** Returns a transaction that deletes some released nodes. Its guards make it harmless to repeat. */
+  MultiRequest pendingReleases() {
+    var request = MultiRequest.newBuilder();
+    byXid.values().stream()
+        .filter(entry -> entry.intent == Claim.Intent.INTENT_RELEASE && entry.latest != null)
+        .map(entry -> entry.latest)
+        // The deletion of an instance would count as an operator's.
+        .filter(node -> !node.getPath().startsWith("/quorate/registry/"))
+        .limit(RELEASES_MAX)
+        .forEach(node -> {
+          var own = request.addOperationsBuilder().getGuardBuilder().getCreatedBuilder();
+          own.setPath(node.getPath()).setZxid(node.getToken());
+          request.addOperationsBuilder().getDeleteBuilder().setPath(node.getPath());
+        });
+    return request.build();
   }
 
   long waitingSince() {
@@ -174,6 +195,7 @@ public final class ClaimTable {
     entry.isResent = false;
     if (entry.latest != null) {
       claim.setPath(entry.latest.getPath()).setToken(entry.latest.getToken());
+      claim.setDenied(entry.latest.getError().getKind() == ErrorKind.ERROR_KIND_NO_AUTH);
     }
     Request request = Request.newBuilder().setXid(entry.xid).setClaim(claim).build();
     frame.addRequests(request);

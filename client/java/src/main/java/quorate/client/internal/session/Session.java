@@ -23,6 +23,7 @@ import quorate.client.v1.LocksGrpc;
 import quorate.client.v1.ReleaseRequest;
 import quorate.client.v1.ServerFrame;
 import quorate.client.v1.SessionGrpc;
+import quorate.client.v1.ZnodesGrpc;
 
 /**
  * Keeps the client's one session, from its first connection until it closes, and replaces the session when it expires.
@@ -53,6 +54,7 @@ public final class Session {
   private long bytesAtProgress;
   private int refusals;
   private CompletableFuture<?> extension = CompletableFuture.completedFuture(null);
+  private Future<?> release = extension;
   private Future<?> timer = extension;
   private long timerAt = SessionState.NEVER;
   private boolean isStepQueued;
@@ -249,6 +251,14 @@ public final class Session {
     });
   }
 
+  /** Other clients must not wait for this one's large writes. If this fails, the release on the stream still applies. */
+  private void releaseBesideStream() {
+    var request = claims.pendingReleases();
+    if (release.isDone() && state.isServing() && request.getOperationsCount() > 0) {
+      release = connection.call(ZnodesGrpc.getMultiMethod(), request, Waits.after(ttl()), null).result;
+    }
+  }
+
   private void checkMember(long now) {
     if (connection.receivedBytes() - bytesAtProgress >= BUSY_BYTES) {
       bytesAtProgress = connection.receivedBytes();
@@ -257,6 +267,7 @@ public final class Session {
     if (now >= state.stalledAt()) {
       connection.replace(new QuorateException(Kind.UNAVAILABLE, "the member did not answer a heartbeat in time"));
     } else if (now >= state.checkAt()) {
+      releaseBesideStream();
       state.onChecking();
       connection.check(ttl(), unlessDetached(() -> {
         state.onHealthy(now());

@@ -42,6 +42,8 @@ final class SessionState {
   /** 0 once the validity has lapsed. */
   private volatile long validUntil;
   private boolean isCredentialRefused;
+  /** Whether the member waits to learn that its last frame has arrived. */
+  private boolean owesReceipt;
   private long lastZxid;
 
   private long heartbeatSequence;
@@ -110,6 +112,10 @@ final class SessionState {
       return null;
     }
     var frame = ClientFrame.newBuilder().setAcknowledged(pipeline.acknowledged());
+    if (owesReceipt) {
+      owesReceipt = false;
+      return frame.setReceipt(true).build();
+    }
     if (now >= heartbeatAt()) {
       heartbeatSentAt = now;
       frame.getHeartbeatBuilder().setSequence(++heartbeatSequence);
@@ -119,13 +125,17 @@ final class SessionState {
     } else if (now < validUntil) {
       // In a session that may have expired, a write would have an unknown outcome.
       claims.fill(frame, now);
-      pipeline.fill(frame, false, now);
+      // The member acts only on whole frames, so a release must not share one with a large write.
+      if (frame.getRequestsCount() == 0) {
+        pipeline.fill(frame, false, now);
+      }
     }
     return frame.hasHeartbeat() || frame.getRequestsCount() > 0 ? frame.build() : null;
   }
 
   void onFrame(ServerFrame frame, long now) {
     onProgress(now);
+    owesReceipt |= frame.getNeedsReceipt();
     if (frame.hasConnected()) {
       onConnected(frame.getConnected(), now);
     }
@@ -155,6 +165,7 @@ final class SessionState {
     phase = Phase.DETACHED;
     heartbeatSentAt = NEVER;
     wasPrompt = false;
+    owesReceipt = false;
     isCredentialRefused |= reason.kind() == Kind.AUTH_FAILED;
     watches.onDetached(reason);
     pipeline.onDetached();

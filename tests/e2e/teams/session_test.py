@@ -1,4 +1,4 @@
-"""A session's throttled writes are rejected outside the log, and still keep their order and their numbers."""
+"""The session protocol for a team's client: throttled writes, a withdrawn right, and large values."""
 
 import queue
 
@@ -21,14 +21,15 @@ def host(stack):
 
 
 class Stream:
-    def __init__(self, host, earlier=None, acknowledged=0):
+    def __init__(self, host, earlier=None, acknowledged=0, **options):
         self.frames = queue.Queue()
         host.callback(self.frames.put, None)
         resume = earlier and {"session_id": earlier.connected.session_id, "password": earlier.connected.password}
-        connect = {"timeout_ms": 40_000, "credentials": host.credentials, "resume": resume}
+        connect = {"timeout_ms": 40_000, "credentials": host.credentials, "resume": resume, **options}
         self.send(connect=connect, acknowledged=acknowledged)
         call = session_pb2_grpc.SessionStub(host.channel).Open(iter(self.frames.get, None), timeout=2 * TIMEOUT)
         self.connected = host.first_of(call).connected
+        self.call = call
         self.replies = (message.reply for frame in call for message in frame.messages)
 
     def send(self, **fields):
@@ -86,3 +87,32 @@ def test_a_resumed_session_can_continue_after_rejections_that_the_log_has_not_se
 
     eventually(write_once)
     assert host.kazoo.exists(NODE).version == sum(outcomes)
+
+
+def test_a_new_stream_does_not_prolong_a_denied_claim(host):
+    stream = Stream(host, with_claims=True)
+    claim = {"lock": {"path": NODE}}
+    stream.send(requests=[{"xid": 1, "claim": claim}])
+    (held,) = next(stream.call).notices
+    host.user.cluster.admin.run("role", "revoke", "shop", "token:shop")
+    for denied, state in (False, held.STATE_HELD), (True, held.STATE_REVOKED):
+        resumed = Stream(host, stream, with_claims=True)
+        claim |= {"resent": True, "path": held.path, "token": held.token, "denied": denied}
+        resumed.send(requests=[{"xid": 1, "claim": claim}])
+        (notice,) = next(resumed.call).notices
+        assert (notice.state, notice.error.kind) == (state, common_pb2.ERROR_KIND_NO_AUTH)
+
+
+def test_values_that_are_outdated_by_the_time_of_the_receipt_are_not_sent(host):
+    host.user.cluster.admin.run("team", "set", "shop", "--writes", "none")
+    values = [bytes([number]) * 100_000 for number in range(4)]
+    stream = Stream(host, whole_values=True)
+    watch = {"id": 1, "path": NODE, "kind": "WATCH_KIND_PERSISTENT", "with_value": True}
+    stream.send(requests=[{"xid": 1, "add_watch": watch}])
+    next(stream.call)
+    host.kazoo.set(NODE, values[0])
+    assert next(stream.call).needs_receipt
+    for value in values[1:]:
+        host.kazoo.set(NODE, value)
+    stream.send(receipt=True)
+    assert [message.event.value.data for message in next(stream.call).messages] == [b"", b"", values[-1]]
