@@ -74,11 +74,12 @@ fn old_files_are_deleted_before_a_backup_writes_to_its_full_disk() -> Result<(),
         let (cluster, directory) = (Cluster::start(Options::members(1)).await?, tempfile::tempdir()?);
         let back_up = format!("backup run --once --to {}", directory.path().display());
         expect(&cluster, 0, &back_up).await;
-        // Pruning reads only names. The older of these two snapshots is needed for no recent point.
+        let intact = names(directory.path())?.pop_last().expect("the snapshot's name sorts last");
+        // By their names, the older of these two snapshots is needed for no recent point.
         let [obsolete, needed] =
             [0, 1].map(|index| directory.path().join(format!("snapshot-{index:020}-0-{index}.qsnap")));
         std::fs::write(&obsolete, "")?;
-        std::fs::write(&needed, "")?;
+        std::fs::copy(directory.path().join(intact), &needed)?;
         expect(&cluster, 0, &format!("create /large {}", "x".repeat(10_000))).await;
         fail_to_write(&cluster, 4, &format!("{back_up} --keep 1d"))?;
         assert!(!obsolete.exists() && needed.exists());
