@@ -36,6 +36,7 @@ pub mod locks;
 pub mod observe;
 pub mod peer_port;
 pub mod prober;
+mod reflection;
 pub mod registry;
 pub mod reject;
 pub mod request_metrics;
@@ -156,20 +157,8 @@ pub async fn serve(
     let counting = RequestMetricsLayer::new(coordinator.metrics());
     let authorize = authorization::Authorize::new(coordinator.clone(), authenticator.clone());
     let context = ServiceContext::new(backend.discovery.clone(), administration, authenticator);
-    let reflection = || {
-        tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(quorate_proto::FILE_DESCRIPTOR_SET)
-            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-    };
-    let (reflection_v1, reflection_v1alpha) = match (reflection().build_v1(), reflection().build_v1alpha()) {
-        (Ok(v1), Ok(v1alpha)) => (v1, v1alpha),
-        (Err(error), _) | (_, Err(error)) => {
-            tracing::error!(%error, "invalid service descriptors; cannot start the gRPC server");
-            return;
-        }
-    };
     let linkerd = LinkerdService { context: context.clone() };
-    let routes = hosted(context.clone())
+    let routes = reflection::add_to(hosted(context.clone()))
         .add_service(limited!(v1::session_server::SessionServer, SessionService::new(context.clone())))
         .add_service(limited!(v1::znodes_server::ZnodesServer, ZnodesService { context: context.clone() }))
         .add_service(limited!(v1::locks_server::LocksServer, LocksService { context: context.clone() }))
@@ -191,9 +180,7 @@ pub async fn serve(
             LinksService { context: context.clone(), backend: backend.clone() }
         ))
         .add_service(limited!(v1::cluster_server::ClusterServer, ClusterService { context, backend }))
-        .add_service(health_service)
-        .add_service(reflection_v1)
-        .add_service(reflection_v1alpha);
+        .add_service(health_service);
     let mut server = server()
         .layer(counting)
         .layer(tower::layer::layer_fn(link_guard::Confined))
