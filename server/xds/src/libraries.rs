@@ -1,5 +1,5 @@
 //! What each xDS client library cannot do. One table decides what a client is sent, and supplies its warnings and the
-//! table in docs/develop/mesh.md.
+//! table in docs/reference/mesh-details.md.
 
 use quorate_proto::xds;
 
@@ -123,8 +123,8 @@ mod tests {
         let rows = super::TABLE.iter().map(|row| format!("| {} | {} |\n", row.versions(), row.text));
         let table = format!("|---|---|\n{}\n", String::from_iter(rows));
         assert!(
-            include_str!("../../../docs/develop/mesh.md").contains(&table),
-            "docs/develop/mesh.md needs:\n{table}"
+            include_str!("../../../docs/reference/mesh-details.md").contains(&table),
+            "docs/reference/mesh-details.md needs:\n{table}"
         );
     }
 }
