@@ -20,7 +20,7 @@ use self::simulated::{Cluster, write_through};
 /// --ending ENDING` finds a new seed.
 const REGRESSION_SEEDS: &[(&str, Ending, u64)] = &[
     ("forgets_new_leader", Ending::Healed, 0),
-    ("no_peer_idle_timeout", Ending::Healed, 7),
+    ("no_peer_idle_timeout", Ending::Healed, 5),
     ("silence_not_withdrawn", Ending::Healed, 7),
     ("slow_leader_is_kept", Ending::Healed, 6),
     ("damaged_member_votes", Ending::Damaged, 3),
