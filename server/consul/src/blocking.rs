@@ -10,6 +10,7 @@ use quorate_coordination::access::revocation::{Dependency, Grant};
 use quorate_coordination::client_memory::{Charge, client_share};
 use quorate_coordination::serving::Serving;
 use quorate_core::error::{Error, ErrorKind};
+use quorate_core::id::Zxid;
 use quorate_core::kv::session::CLIENT_ADDRESS;
 use quorate_core::operations::request::Consistency;
 use quorate_core::registry::{Service, layout};
@@ -48,6 +49,11 @@ pub async fn respond(call: &Call<'_>, query: &Query) -> Result<Response, Failure
     let wait @ Wait { index, .. } = Wait::parse(call)?;
     let (coordinator, consistency) = (call.coordinator(), call.consistency()?);
     call.directory().wait_fresh(consistency).await?;
+    if coordinator.view().last_zxid() == Zxid(0) {
+        // The lowest index is 1, so the client would miss a registration with that zxid. A new cluster's leader soon
+        // uses it to publish the membership.
+        call.directory().wait_fresh(Consistency::AtLeast(Zxid(1))).await?;
+    }
     let path =
         || query.service().map_or_else(|| format!("{}/{}", layout::ROOT, query.namespace), |own| own.path());
     coordinator.authorizer().audit_registry_read(path, &call.identities);
