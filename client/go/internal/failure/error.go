@@ -54,6 +54,9 @@ func BadArguments(format string, args ...any) error {
 // FromDetail converts an error on a session's stream.
 func FromDetail(detail *pb.ErrorDetail) *Error {
 	name := strings.TrimPrefix(detail.GetKind().String(), "ERROR_KIND_")
+	if detail.GetKind() == pb.ErrorKind_ERROR_KIND_NO_AUTH {
+		name = "permission denied"
+	}
 	message := strings.ToLower(strings.ReplaceAll(name, "_", " ")) + ": " + detail.GetDetail()
 	return &Error{Kind: detail.GetKind(), Message: message, Detail: detail}
 }

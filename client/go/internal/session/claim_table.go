@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	pb "quorate.invalid/quorate/quoratepb"
 	"quorate.invalid/quorate/quoratepb/sessionpb"
@@ -25,11 +26,17 @@ type claimEntry struct {
 	// xid is 0 until the claim is sent.
 	xid      uint64
 	isResent bool
+	// deniedSince is when the claim was first sent during its current denial.
+	deniedSince time.Time
 	// place is set while the claim waits to be sent.
 	place *list.Element
 }
 
 func (c *claimEntry) hasEnded() bool { return c.notice.GetState() == sessionpb.Notice_STATE_ENDED }
+
+func (c *claimEntry) isDenied() bool {
+	return c.notice.GetError().GetKind() == pb.ErrorKind_ERROR_KIND_NO_AUTH
+}
 
 // claimTable has the claims that have not ended. Each belongs to a handle or a waiting caller, or is being released.
 type claimTable struct {
@@ -66,7 +73,7 @@ func (t *claimTable) resend() {
 }
 
 // take returns the requests for one frame.
-func (t *claimTable) take(nextXid func() uint64) (requests []*sessionpb.Request) {
+func (t *claimTable) take(nextXid func() uint64, now time.Time, ttl time.Duration) (requests []*sessionpb.Request) {
 	for size := 0; t.queue.Len() > 0 && size < frameBytes; {
 		claim := t.queue.Front().Value.(*claimEntry)
 		t.dequeue(claim)
@@ -77,9 +84,13 @@ func (t *claimTable) take(nextXid func() uint64) (requests []*sessionpb.Request)
 		if claim.notice == nil || claim.intent == sessionpb.Claim_INTENT_RELEASE {
 			t.unanswered[claim.xid] = true
 		}
+		if claim.isDenied() && claim.deniedSince.IsZero() {
+			claim.deniedSince = now
+		}
 		wire := &sessionpb.Claim{
 			Intent: claim.intent, Resent: claim.isResent, Path: claim.notice.GetPath(), Token: claim.notice.GetToken(),
-			Denied: claim.notice.GetError().GetKind() == pb.ErrorKind_ERROR_KIND_NO_AUTH,
+			// A denial also ends a stream that has watches, so a short one must not count.
+			Denied: claim.isDenied() && now.Sub(claim.deniedSince) >= ttl,
 		}
 		claim.isResent = false
 		// Protobuf appends these bytes to the message's other fields.
@@ -111,6 +122,9 @@ func (t *claimTable) pendingReleases() (operations []*pb.MultiOperation) {
 
 func (t *claimTable) receive(claim *claimEntry, notice *sessionpb.Notice) {
 	claim.notice = notice
+	if !claim.isDenied() {
+		claim.deniedSince = time.Time{}
+	}
 	delete(t.unanswered, claim.xid)
 	if claim.hasEnded() {
 		t.dequeue(claim)

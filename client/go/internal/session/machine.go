@@ -163,7 +163,7 @@ func (m *Machine) NextFrame(now time.Time) *sessionpb.ClientFrame {
 	var requests []*sessionpb.Request
 	// If the session has expired, as after a pause of the process, a write that is sent now gets an unknown outcome.
 	if m.stream != finishing && now.Before(m.heartbeats.validUntil()) {
-		requests = m.takeRequests()
+		requests = m.takeRequests(now)
 	}
 	if heartbeat == nil && requests == nil {
 		return nil
@@ -173,10 +173,10 @@ func (m *Machine) NextFrame(now time.Time) *sessionpb.ClientFrame {
 
 // takeRequests puts writes before reads, which then need no round trip to a quorum. All queued calls are concurrent, so
 // any order is correct.
-func (m *Machine) takeRequests() []*sessionpb.Request {
+func (m *Machine) takeRequests(now time.Time) []*sessionpb.Request {
 	// The member acts only on whole frames, so a release must not share one with a large write.
 	if m.stream == attached && m.claims.queue.Len() > 0 {
-		return m.claims.take(m.nextXid)
+		return m.claims.take(m.nextXid, now, m.heartbeats.ttl)
 	}
 	if m.stream != attached && len(m.writes) > 0 {
 		// An earlier stream's write may still take effect, so a read could show an outcome that is not final.

@@ -39,8 +39,8 @@ final class RequestQueue {
   }
 
   /**
-   * Ends a request, and returns whether others were waiting. Reserves the capacity for the oldest request that can use it,
-   * because a new request would take the capacity before that one has woken up.
+   * Ends a request, and returns whether others were waiting. Reserves the capacity for the oldest request that can use
+   * it, because a new request would take the capacity before that one has woken up.
    */
   boolean release(Selection selection, Target target) {
     if (!isUsed) {

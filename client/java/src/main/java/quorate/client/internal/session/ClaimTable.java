@@ -31,6 +31,8 @@ public final class ClaimTable {
     private long xid;
     private boolean isResent;
     private Notice latest;
+    /** When the claim was first sent during its current denial. */
+    private long deniedSince = SessionState.NEVER;
 
     /** Returns what to claim. It is called for each message, so that several changes share one. */
     protected abstract Claim.Builder subject();
@@ -118,15 +120,15 @@ public final class ClaimTable {
   }
 
   /** Adds changes before new claims, so that a claim follows the release of its predecessor. */
-  void fill(ClientFrame.Builder frame, long now) {
+  void fill(ClientFrame.Builder frame, long now, long ttlNanos) {
     for (int bytes = 0; !changed.isEmpty() && bytes < Pipeline.WINDOW_BYTES; ) {
-      bytes += send(removeFirst(changed), frame);
+      bytes += send(removeFirst(changed), frame, now, ttlNanos);
     }
     while (changed.isEmpty() && !unsent.isEmpty() && hasRoom()) {
       Entry entry = removeFirst(unsent);
       entry.xid = xids.getAsLong();
       byXid.put(entry.xid, entry);
-      int bytes = send(entry, frame);
+      int bytes = send(entry, frame, now, ttlNanos);
       inFlight.put(entry, new Sent(now, bytes));
       bytesInFlight += bytes;
     }
@@ -138,6 +140,9 @@ public final class ClaimTable {
       return;
     }
     entry.latest = notice;
+    if (!isDenial(notice)) {
+      entry.deniedSince = SessionState.NEVER;
+    }
     Sent sent = inFlight.remove(entry);
     bytesInFlight -= sent == null ? 0 : sent.bytes();
     if (notice.getState() == Notice.State.STATE_ENDED) {
@@ -190,16 +195,24 @@ public final class ClaimTable {
   }
 
   /** Returns the size of the message. */
-  private static int send(Entry entry, ClientFrame.Builder frame) {
+  private static int send(Entry entry, ClientFrame.Builder frame, long now, long ttlNanos) {
     Claim.Builder claim = entry.subject().setIntent(entry.intent).setResent(entry.isResent);
     entry.isResent = false;
     if (entry.latest != null) {
       claim.setPath(entry.latest.getPath()).setToken(entry.latest.getToken());
-      claim.setDenied(entry.latest.getError().getKind() == ErrorKind.ERROR_KIND_NO_AUTH);
+      if (isDenial(entry.latest)) {
+        // A denial also ends a stream that has watches, so a short one must not count.
+        entry.deniedSince = Math.min(entry.deniedSince, now);
+        claim.setDenied(now - entry.deniedSince >= ttlNanos);
+      }
     }
     Request request = Request.newBuilder().setXid(entry.xid).setClaim(claim).build();
     frame.addRequests(request);
     return request.getSerializedSize();
+  }
+
+  private static boolean isDenial(Notice notice) {
+    return notice.getError().getKind() == ErrorKind.ERROR_KIND_NO_AUTH;
   }
 
   private static Entry removeFirst(Set<Entry> entries) {

@@ -251,7 +251,7 @@ public final class Session {
     });
   }
 
-  /** Other clients must not wait for this one's large writes. If this fails, the release on the stream still applies. */
+  /** Other clients must not wait for this one's large writes. If this fails, the release on the stream applies. */
   private void releaseBesideStream() {
     var request = claims.pendingReleases();
     if (release.isDone() && state.isServing() && request.getOperationsCount() > 0) {

@@ -124,7 +124,7 @@ final class SessionState {
       pipeline.fill(frame, true, now);
     } else if (now < validUntil) {
       // In a session that may have expired, a write would have an unknown outcome.
-      claims.fill(frame, now);
+      claims.fill(frame, now, ttlNanos());
       // The member acts only on whole frames, so a release must not share one with a large write.
       if (frame.getRequestsCount() == 0) {
         pipeline.fill(frame, false, now);
