@@ -1482,7 +1482,7 @@ type Claim struct {
 	Path string `protobuf:"bytes,6,opt,name=path,proto3" json:"path,omitempty"`
 	// The `token` of the claim's latest notice, if it has had one.
 	Token uint64 `protobuf:"varint,7,opt,name=token,proto3" json:"token,omitempty"`
-	// The latest notice has warned of ERROR_KIND_NO_AUTH. If a resent claim is still denied, it is revoked at once.
+	// Notices have warned of ERROR_KIND_NO_AUTH for a TTL. If a resent claim is still denied, it is revoked at once.
 	Denied        bool `protobuf:"varint,8,opt,name=denied,proto3" json:"denied,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

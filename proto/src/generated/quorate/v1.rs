@@ -7952,7 +7952,7 @@ pub struct Claim {
     /// The `token` of the claim's latest notice, if it has had one.
     #[prost(uint64, tag = "7")]
     pub token: u64,
-    /// The latest notice has warned of ERROR_KIND_NO_AUTH. If a resent claim is still denied, it is revoked at once.
+    /// Notices have warned of ERROR_KIND_NO_AUTH for a TTL. If a resent claim is still denied, it is revoked at once.
     #[prost(bool, tag = "8")]
     pub denied: bool,
     /// Exactly one of these fields is set.
