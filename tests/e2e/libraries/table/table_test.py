@@ -4,7 +4,7 @@ import itertools
 import os
 import random
 import traceback
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
 
@@ -39,14 +39,19 @@ def cell(*names):
 
 @pytest.fixture(scope="module")
 def trials(request):
-    """Starts the trials of the selected cells."""
+    """Runs the trials of the selected cells."""
     cells = [item.callspec.params for item in request.session.items if getattr(item, "function", None) is test_cell]
     selected = dict.fromkeys((each["fault"], each["library"]) for each in cells)
     for _, library in selected:
         programs.driver(library)
     pool = ThreadPoolExecutor(int(os.environ.get("TABLE_JOBS", "6")))
-    yield {(fault, name): pool.submit(trial.run, name, fault, applicable(fault, name)) for fault, name in selected}
-    pool.shutdown(cancel_futures=True)
+    running = {(fault, name): pool.submit(trial.run, name, fault, applicable(fault, name)) for fault, name in selected}
+    try:
+        # pytest changes the environment for each test, and a process that starts at that moment can fail with EFAULT.
+        wait(running.values())
+    finally:
+        pool.shutdown(cancel_futures=True)
+    return running
 
 
 @pytest.mark.parametrize(
