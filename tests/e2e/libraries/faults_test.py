@@ -120,7 +120,7 @@ def test_the_end_of_a_session_ends_only_its_holdings(cluster, stack, cause):
                 eventually(lambda: [driver.held() for driver in drivers], [{}, {}])
                 caches.assert_stale(drivers)
             else:
-                # Otherwise a standby could be told of its lock just before its own session ends.
+                # Otherwise a standby could be notified of its lock just before its own session ends.
                 with proxy.cut():
                     workload.close_sessions(cluster)
             for driver in drivers:

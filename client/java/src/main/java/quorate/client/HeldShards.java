@@ -124,7 +124,7 @@ final class HeldShards {
     // The member never takes a shard from a live session, so a slow listener would keep this one from moving.
     shard.stopping.thenCompose(revoked -> loop.atMost(REVOCATION_TIMEOUT, shard.ended)).thenRun(shard::end);
     shard.ended.thenCompose(lost -> shard.end().started())
-        .thenCompose(told -> loop.atMost(session.timeToStop(), Waits.all(List.of(returned, shard.end().returned()))))
+        .thenCompose(done -> loop.atMost(session.timeToStop(), Waits.all(List.of(returned, shard.end().returned()))))
         .thenRun(() -> shard.released.complete(null));
     shard.released.thenRunAsync(onChange, loop);
   }

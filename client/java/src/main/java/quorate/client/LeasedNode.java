@@ -120,8 +120,8 @@ public abstract sealed class LeasedNode extends Holding implements AutoCloseable
       task.established.completeExceptionally(Errors.closed());
     }
     Signal.Delivery loss = end();
-    var told = CompletableFuture.anyOf(stopped, loss.within(session.timeToStop(), loop));
-    loop.after(CompletableFuture.allOf(loss.started(), told, work), this::release);
+    var notified = CompletableFuture.anyOf(stopped, loss.within(session.timeToStop(), loop));
+    loop.after(CompletableFuture.allOf(loss.started(), notified, work), this::release);
   }
 
   private void release() {

@@ -20,7 +20,7 @@ public final class Picker {
   /** After this long without a holder or capacity under the circuit breaker, a pick fails. */
   private static final Duration WAIT_MAX = Duration.ofSeconds(5);
 
-  /** Not a record, because the queue must tell equal requests apart. */
+  /** Not a record, because the queue must distinguish equal requests. */
   static class Request implements Selection.Request {
     private final String key;
     private final String path;

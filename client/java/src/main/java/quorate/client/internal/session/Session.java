@@ -101,7 +101,7 @@ public final class Session {
     return ttl().dividedBy(10);
   }
 
-  /** Returns how long the session is certain to last. All holders are told of a lapse before it is renewed again. */
+  /** Returns how long the session is certain to last. All holders learn of a lapse before it is renewed again. */
   public Duration remaining() {
     return Duration.ofNanos(state.remaining(now()));
   }
