@@ -310,6 +310,27 @@ tests:
     alert_rule_test:
       - {eval_time: 4m, alertname: QuorateCriticalFinding, exp_alerts: [{exp_labels: {job: quorate, severity: critical}, exp_annotations: {summary: 'quorate: `quorate cluster check` has a critical finding: member_problem'}}]}
       - {eval_time: 15m, alertname: QuorateCriticalFinding, exp_alerts: []}
+  - name: a finding that lasts does not hide the next one
+    interval: 1m
+    input_series:
+      - {series: 'quorate_has_leader{job="quorate",instance="m1"}', values: '1x60'}
+      - {series: 'quorate_cluster_findings{job="quorate",instance="m1",cause="certificate",member="2",severity="critical"}', values: '1x60'}
+      - {series: 'quorate_cluster_findings{job="quorate",instance="m1",cause="member_problem",member="3",severity="critical"}', values: '_x20 1x25 stale'}
+    promql_expr_test:
+      - {eval_time: 19m, expr: &findings 'count by (cause) (ALERTS{alertname="QuorateCriticalFinding",alertstate="firing"})', exp_samples: [{labels: '{}', value: 1}]}
+      - {eval_time: 23m, expr: *findings, exp_samples: &both [{labels: '{}', value: 1}, {labels: '{cause="member_problem"}', value: 1}]}
+      - {eval_time: 44m, expr: *findings, exp_samples: *both}
+      - {eval_time: 48m, expr: *findings, exp_samples: [{labels: '{}', value: 1}]}
+  - name: another rule's lasting page does not hide a member's second problem
+    interval: 1m
+    input_series:
+      - {series: 'quorate_has_leader{job="quorate",instance="m1"}', values: '1x30'}
+      - {series: 'quorate_disk_free_bytes{job="quorate",instance="m1"}', values: '50x30'}
+      - {series: 'quorate_disk_reserve_bytes{job="quorate",instance="m1"}', values: '100x30'}
+      - {series: 'quorate_cluster_findings{job="quorate",instance="m1",cause="member_problem",member="1",severity="critical"}', values: '1x19 2x10'}
+    promql_expr_test:
+      - {eval_time: 19m, expr: *findings, exp_samples: []}
+      - {eval_time: 23m, expr: *findings, exp_samples: [{labels: '{cause="member_problem"}', value: 1}]}
   - name: symptoms that take turns page, although their own rules never fire
     interval: 1m
     input_series:

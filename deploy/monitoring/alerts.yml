@@ -237,12 +237,25 @@ groups:
         # those rules' results, so keep it last. Without a member that has a quorum, QuorateNoLeader pages.
         # The cause is no label, because one fault can have several, at once or in turns. A pending alert may never
         # fire, so it counts only for the longest wait of a critical rule.
+        # A page that lasts must not hide the next fault. So a finding that appears while an older page fires gets an
+        # alert of its own, with its cause and member (second clause), and keeps that alert until it ends (third clause).
         expr: >-
           max by (job) (quorate_cluster_findings{severity="critical"} and on (job, instance) quorate_has_leader == 1)
           unless on (job)
           ALERTS{severity="critical", alertname=~"Quorate.+", alertname!="QuorateCriticalFinding", alertstate="firing"}
           unless on (job) (ALERTS{severity="critical", alertname=~"Quorate.+", alertname!="QuorateCriticalFinding"}
           unless on (job) quorate_cluster_findings{severity="critical"} offset 5m)
+          or
+          (max by (job, cause, member) (quorate_cluster_findings{severity="critical", cause!~"commit_stalled|writes_stalled"}
+          and on (job, instance) quorate_has_leader == 1)
+          > (max by (job, cause, member) (max_over_time(quorate_cluster_findings{severity="critical"}[10m] offset 5m))
+          or 0 * max by (job, cause, member) (quorate_cluster_findings{severity="critical"}))
+          and on (job) ALERTS{severity="critical", alertname=~"Quorate.+", alertstate="firing"} offset 5m
+          unless on (job) (ALERTS{severity="critical", alertname=~"Quorate.+", alertname!="QuorateCriticalFinding"}
+          unless ignoring (alertstate) ALERTS offset 5m))
+          or
+          (max by (job, cause, member) (quorate_cluster_findings{severity="critical"})
+          and on (job, cause, member) ALERTS{alertname="QuorateCriticalFinding", alertstate="firing"})
         for: 2m
         labels: {severity: critical}
         annotations:
