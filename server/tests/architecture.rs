@@ -27,9 +27,18 @@ const LAYERS: [&str; 17] = [
 ];
 /// The layers that serve clients.
 const FRONTENDS: [&str; 8] = ["frontends", "grpc", "xds", "zookeeper", "dns", "http", "console", "consul"];
-/// The copy of a subtree, which the console uses too, the SDK, and the crates of the command-line tool, from the bottom up.
-const CLIENT_LAYERS: [&str; 7] =
-    ["tools/subtree", "client", "tools/backup", "tools/migrate", "tools/kubernetes", "cli/terminal", "cli"];
+/// The crates that the console uses too, the SDK, and the crates of the command-line tool, from the bottom up.
+const CLIENT_LAYERS: [&str; 9] = [
+    "tools/decode",
+    "tools/subtree",
+    "client",
+    "tools/backup",
+    "tools/migrate",
+    "tools/sources",
+    "tools/kubernetes",
+    "cli/terminal",
+    "cli",
+];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("server/ is in the workspace").into()

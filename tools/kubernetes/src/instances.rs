@@ -2,36 +2,21 @@
 //!
 //! An invalid annotation is reported and ignored, so that a typo takes no pod out of service.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use quorate_core::registry::instance::{PORTS_MAX, TEXT_BYTES_MAX, WEIGHT_MAX};
 use quorate_core::registry::names::{check_text, scoped_label, to_label};
 use quorate_core::registry::source::SOURCE_KEY;
 use quorate_core::registry::{
     Departure, Health, Instance, InstanceState, Mode, RingKey, ServiceName, registration,
 };
+use quorate_sources::{Desired, Extent};
 
 use crate::Options;
 use crate::objects::{ANNOTATION_PREFIX, Endpoint, ObjectName, Service, Slice};
-use crate::queue::Extent;
 
 /// The reason of an instance that the syncer has drained, as opposed to an operator.
 const TERMINATING: &str = "the pod is terminating";
 /// The port that clients call, unless the service's policy names another.
 const MAIN_PORT: &str = "main";
-
-/// What one source should contribute to a service.
-#[derive(Debug, Default)]
-pub(crate) struct Desired {
-    /// The instances, by id.
-    pub instances: BTreeMap<String, Instance>,
-    /// What the ring should hash. Without an annotation, the policy stays as it is.
-    pub ring_key: Option<RingKey>,
-    /// What was renamed or left out.
-    pub notes: BTreeSet<String>,
-    /// Whether a pod that is missing may only be between two slices, and so must stay.
-    pub keeps_missing: bool,
-}
 
 /// A slice, with the instance id of each endpoint that is a pod. The ids of other endpoints depend on the main port.
 #[derive(Debug)]
@@ -83,22 +68,21 @@ pub(crate) fn registry_name(name: &ObjectName, service: &Service) -> Option<Serv
 
 /// Returns `desired` with what operators and the instance itself have set in its `stored` record.
 pub(crate) fn merge(desired: &Instance, stored: &Instance) -> Instance {
-    let mut merged = Instance { load: stored.load, ..desired.clone() };
+    let is_drained = matches!(stored.mode, Mode::Draining { .. });
+    // The syncer's own drain ends when Kubernetes says so.
+    let is_own_drain = is_drained && stored.reason == TERMINATING;
+    let mut merged = if is_own_drain {
+        Instance { load: stored.load, ..desired.clone() }
+    } else {
+        quorate_sources::merge(desired, stored)
+    };
     // An EndpointSlice does not say whether a pod has ever been ready. Only the stored record does.
     if desired.has_never_passed() && has_been_ready(desired, stored) {
         merged.reason = "the pod is not ready".into();
     }
-    match stored.mode {
-        Mode::Maintenance => merged.set_mode(Mode::Maintenance, stored.maintenance_reason()),
-        // An operator's drain lasts as long as the pod. After a window, the instance would be deleted and come back.
-        Mode::Draining { .. } if stored.reason != TERMINATING && stored.address == desired.address => {
-            merged.mode = Mode::Draining { window_ms: 0 };
-            // With this reason, the drain would count as the syncer's own.
-            if merged.reason == TERMINATING {
-                merged.reason.clear();
-            }
-        }
-        Mode::Draining { .. } | Mode::Serving => {}
+    // With this reason, an operator's drain would count as the syncer's own.
+    if is_drained && !is_own_drain && stored.address == desired.address && merged.reason == TERMINATING {
+        merged.reason.clear();
     }
     merged
 }
@@ -110,45 +94,42 @@ fn has_been_ready(desired: &Instance, stored: &Instance) -> bool {
     stored.address == desired.address && !was_terminating && !state.has_never_passed()
 }
 
-impl Desired {
-    /// Adds the endpoints of one Service within `extent`, if it is selected. `has_ready` is whether the service has a pod
-    /// that serves and is not terminating.
-    pub fn add<'a>(
-        &mut self,
-        options: &Options,
-        name: &ObjectName,
-        service: &Service,
-        slices: impl Iterator<Item = &'a IndexedSlice>,
-        extent: &Extent,
-        has_ready: bool,
-    ) {
-        let mut note =
-            |text: String| _ = self.notes.insert(format!("{}/{}: {text}", name.namespace, name.name));
-        let settings = Settings::of(service, options, &mut note);
-        if !settings.is_selected {
-            return;
-        }
-        self.ring_key = self.ring_key.or(settings.ring_key);
-        for IndexedSlice { slice, ids } in slices.filter(|indexed| !indexed.ids.is_empty()) {
-            let template = settings.template(slice, &mut note);
-            for (endpoint, id) in slice.endpoints.iter().zip(ids) {
-                if id.as_ref().is_some_and(|id| !extent.includes(id)) {
-                    continue;
-                }
-                let mut instance = instance(&options.source, endpoint, template.clone(), has_ready);
-                if !extent.includes(&instance.id) {
-                    continue;
-                }
-                if let Err(error) =
-                    instance.normalize_address().and_then(|()| registration::validate(&instance))
-                {
-                    note(format!("left out {}: {}", endpoint.address, error.detail));
-                    continue;
-                }
-                // While a pod moves between slices, or is replaced under its name, two slices have it.
-                if self.instances.get(&instance.id).is_none_or(|other| instance.status() < other.status()) {
-                    self.instances.insert(instance.id.clone(), instance);
-                }
+/// Adds the endpoints of one Service within `extent`, if it is selected. `has_ready` is whether the service has a pod
+/// that serves and is not terminating.
+pub(crate) fn add_endpoints<'a>(
+    desired: &mut Desired,
+    options: &Options,
+    name: &ObjectName,
+    service: &Service,
+    slices: impl Iterator<Item = &'a IndexedSlice>,
+    extent: &Extent,
+    has_ready: bool,
+) {
+    let mut note =
+        |text: String| _ = desired.notes.insert(format!("{}/{}: {text}", name.namespace, name.name));
+    let settings = Settings::of(service, options, &mut note);
+    if !settings.is_selected {
+        return;
+    }
+    desired.ring_key = desired.ring_key.or(settings.ring_key);
+    for IndexedSlice { slice, ids } in slices.filter(|indexed| !indexed.ids.is_empty()) {
+        let template = settings.template(slice, &mut note);
+        for (endpoint, id) in slice.endpoints.iter().zip(ids) {
+            if id.as_ref().is_some_and(|id| !extent.includes(id)) {
+                continue;
+            }
+            let mut instance = instance(&options.source, endpoint, template.clone(), has_ready);
+            if !extent.includes(&instance.id) {
+                continue;
+            }
+            if let Err(error) = instance.normalize_address().and_then(|()| registration::validate(&instance))
+            {
+                note(format!("left out {}: {}", endpoint.address, error.detail));
+                continue;
+            }
+            // While a pod moves between slices, or is replaced under its name, two slices have it.
+            if desired.instances.get(&instance.id).is_none_or(|other| instance.status() < other.status()) {
+                desired.instances.insert(instance.id.clone(), instance);
             }
         }
     }

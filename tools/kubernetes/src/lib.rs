@@ -1,26 +1,20 @@
 //! Keeps the pods of Kubernetes Services in the registry, as one [source](quorate_core::registry::source).
 //!
 //! ```text
-//!   api_server ── events ──▶ view ──▶ instances ──▶ syncer ◀──▶ registry
+//!   api_server ── events ──▶ view ──▶ instances ──▶ the syncer of quorate_sources
 //! ```
 //!
 //! - `api_server` watches Kubernetes, and reports the [`objects`] that change.
 //! - `view` holds those objects, and `instances` derives from them what a service should contain.
-//! - `registry` makes one service equal to that, and notices changes by other clients.
-//! - `replica` waits for the lock. Its holder, the `syncer`, takes what may differ from its `queue`, and retries
-//!   its `failures`.
+//! - `source` presents all this to the syncer.
 //!
 //! Nothing is written to Kubernetes.
 
 #[cfg(feature = "api-server")]
 mod api_server;
-mod failures;
 mod instances;
 pub mod objects;
-mod queue;
-mod registry;
-mod replica;
-mod syncer;
+mod source;
 mod view;
 
 use std::collections::BTreeSet;
@@ -28,7 +22,7 @@ use std::time::Duration;
 
 #[cfg(feature = "api-server")]
 pub use self::api_server::connect;
-pub use self::replica::run;
+pub use self::source::run;
 
 /// What to sync, and under which name.
 #[derive(Debug, Clone, Default)]
@@ -47,16 +41,6 @@ pub struct Options {
     pub is_opt_in: bool,
     /// How long the source may lack a syncer before it is stale.
     pub stale_after: Duration,
-}
-
-impl Options {
-    fn scopes(&self) -> Vec<objects::Scope> {
-        if self.namespaces.is_empty() {
-            vec![None]
-        } else {
-            self.namespaces.iter().cloned().map(Some).collect()
-        }
-    }
 }
 
 /// Fails, because this build has no client for Kubernetes.

@@ -3,15 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::stream::BoxStream;
+pub use quorate_sources::Scope;
 
 /// The prefix of the annotations that control the sync.
 pub const ANNOTATION_PREFIX: &str = "quorate/";
 
 /// Starts an endless watch of one scope.
 pub type Kubernetes = Box<dyn Fn(&Scope) -> BoxStream<'static, Event> + Send + Sync>;
-
-/// One namespace, or `None` for all. Each scope is listed and watched on its own.
-pub type Scope = Option<String>;
 
 /// An event of a watch. The watch reports all objects, then `Listed`, and then their changes.
 #[derive(Clone, Debug)]

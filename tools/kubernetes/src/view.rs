@@ -4,20 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_core::registry::ServiceName;
+use quorate_sources::{Desired, Extent};
 use tokio::time::Instant;
 
 use crate::Options;
-use crate::instances::{Desired, IndexedSlice, registry_name};
+use crate::instances::{IndexedSlice, add_endpoints, registry_name};
 use crate::objects::{ObjectName, Service, Slice};
-use crate::queue::Extent;
 
 /// When ports change, Kubernetes regroups the pods one slice at a time, and some are in none meanwhile.
 const REGROUPING_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub(crate) struct View {
-    /// Whether the view has all objects. Until then, the absence of one means nothing.
-    pub is_complete: bool,
     /// Grouped by their names in the registry, which several may share.
     services: Groups<ServiceName, Service>,
     /// Grouped by their Services.
@@ -99,15 +97,20 @@ impl View {
         })
     }
 
-    /// Returns what a service should contain, or `None` if that is not known.
-    pub fn desired(&self, name: &ServiceName, extent: &Extent, options: &Options) -> Option<Desired> {
-        if !self.is_complete {
-            return None;
-        }
+    /// Returns what a service should contain.
+    pub fn desired(&self, name: &ServiceName, extent: &Extent, options: &Options) -> Desired {
         let mut desired = Desired { keeps_missing: self.regrouping.contains_key(name), ..Desired::default() };
         let has_ready = self.has_ready(name, options);
         for (name, service) in self.services.members(name) {
-            desired.add(options, name, service, self.slices_of(name, service), extent, has_ready);
+            add_endpoints(
+                &mut desired,
+                options,
+                name,
+                service,
+                self.slices_of(name, service),
+                extent,
+                has_ready,
+            );
             let has_pods = |slice: &IndexedSlice| !slice.ids.is_empty();
             if !self.slices_of(name, service).any(has_pods)
                 && self.slices.members(name).any(|(_, slice)| has_pods(slice))
@@ -119,7 +122,7 @@ impl View {
                 ));
             }
         }
-        Some(desired)
+        desired
     }
 }
 
@@ -228,7 +231,7 @@ mod tests {
         let object = |name: &str| ObjectName { namespace: "shop".into(), name: name.into() };
         for seed in 0..1000 {
             let mut random = fastrand::Rng::with_seed(seed);
-            let mut view = View { is_complete: true, ..View::default() };
+            let mut view = View::default();
             view.set_service(object("web"), Some(Service { family: "IPv4".into(), ..Service::default() }));
             let mut slices = vec![None; 3];
             let mut registry = Desired::default().instances;
@@ -240,9 +243,7 @@ mod tests {
                     view.set_slice(object(&index.to_string()), slices[index].clone(), &options);
                 for name in names {
                     registry.retain(|id, _| !extent.includes(id));
-                    registry.extend(
-                        view.desired(&name, &extent, &options).expect("the view is complete").instances,
-                    );
+                    registry.extend(view.desired(&name, &extent, &options).instances);
                 }
                 let usable = registry.values().filter(|instance| instance.status().is_usable());
                 assert_eq!(
@@ -258,13 +259,13 @@ mod tests {
     fn a_service_has_no_pods_while_it_is_an_external_name() {
         let options = Options { source: "east".into(), ..Options::default() };
         let web = || ObjectName { namespace: "shop".into(), name: "web".into() };
-        let mut view = View { is_complete: true, ..View::default() };
+        let mut view = View::default();
         let endpoints = vec![Endpoint { address: "10.0.0.1".into(), ..Endpoint::default() }];
         view.set_slice(web(), Some(Slice { service: "web".into(), endpoints, ..Slice::default() }), &options);
         for is_external_name in [false, true, false] {
             let changed = view.set_service(web(), Some(Service { is_external_name, ..Service::default() }));
             let desired = view.desired(changed.first().expect("a change"), &Extent::All, &options);
-            assert_eq!(desired.expect("the view is complete").instances.is_empty(), is_external_name);
+            assert_eq!(desired.instances.is_empty(), is_external_name);
         }
     }
 }

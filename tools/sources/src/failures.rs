@@ -9,7 +9,7 @@ use quorate_backup::Report;
 use quorate_core::registry::ServiceName;
 use tokio::time::Instant;
 
-use crate::objects::Scope;
+use crate::Scope;
 
 pub(crate) const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 /// A failure is reported once it has occurred this often in a row. Conflicts and expired watches are normal.
@@ -20,7 +20,8 @@ const FAILING_MIN: Duration = Duration::from_secs(10);
 /// Something that can fail on its own.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Subject {
-    Kubernetes(Scope),
+    /// Watching the other system.
+    Source(Scope),
     Registry(Scope),
     Record,
     /// Keeping the stored instances of a service current.
@@ -32,10 +33,7 @@ pub(crate) enum Subject {
 impl Subject {
     pub fn describe(&self, reason: &str) -> String {
         match self {
-            Subject::Kubernetes(None) => format!("cannot read Kubernetes: {reason}"),
-            Subject::Kubernetes(Some(namespace)) => {
-                format!("cannot read the namespace {namespace} of Kubernetes: {reason}")
-            }
+            Subject::Source(_) => reason.into(),
             Subject::Registry(_) => format!("cannot watch the registry: {reason}"),
             Subject::Record => format!("cannot store the source's status: {reason}"),
             Subject::Service(name) | Subject::Additions(name) => format!("cannot update {name}: {reason}"),

@@ -1,9 +1,9 @@
 //! Elects the one replica of a source that syncs.
 //!
 //! Invariants:
-//! - A replica holds the lock only while it can read Kubernetes and write the source's record. So another replica takes
+//! - A replica holds the lock only while it can read the other system and write the source's record. So another replica takes
 //!   over from one that is cut off, and the members need only the lock to know whether a source is up to date.
-//! - A holder lists Kubernetes after it has acquired the lock, so it never undoes its predecessor's newer writes.
+//! - A holder lists that system after it has acquired the lock, so it never undoes its predecessor's newer writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,26 +14,20 @@ use quorate::{Client, Error, ErrorKind, Result};
 use quorate_backup::Report;
 use quorate_core::registry::source::{self, SourceRecord};
 
-use crate::Options;
-use crate::failures::{RETRY_BACKOFF, Subject};
-use crate::objects::{Event, Kubernetes};
+use crate::failures::RETRY_BACKOFF;
 use crate::registry::Registry;
 use crate::syncer::{Syncer, bind, watch};
+use crate::{Event, Options, Source};
 
 /// Syncs whenever this replica holds the source's lock, and replaces `client` when its session expires. Returns only
 /// if the client is closed, or is denied from the start.
-pub async fn run(
-    client: &mut Client,
-    kubernetes: &Kubernetes,
-    options: &Options,
-    report: &dyn Report,
-) -> Error {
-    let mut replica = Replica { kubernetes, options, report, backoff: RETRY_BACKOFF, has_queued: false };
+pub async fn run(client: &mut Client, system: &impl Source, options: &Options, report: &dyn Report) -> Error {
+    let mut replica = Replica { system, options, report, backoff: RETRY_BACKOFF, has_queued: false };
     loop {
-        let cluster = wait_until_readable(kubernetes, options, report).await;
-        match replica.contend(client, &cluster).await {
+        let identity = wait_until_readable(client, system, options, report).await;
+        match replica.contend(client, &identity).await {
             Ok(()) => report
-                .warn("released the lock, because Kubernetes cannot be read or the source cannot be written"),
+                .warn("released the lock, because the source cannot be read or its status cannot be written"),
             Err(error)
                 if error == Error::Closed || error.kind() == ErrorKind::NoAuth && !replica.has_queued =>
             {
@@ -45,31 +39,32 @@ pub async fn run(
     }
 }
 
-/// Waits until a scope can be listed, and returns the cluster's identity.
+/// Waits until a scope can be listed, and returns the system's identity.
 async fn wait_until_readable(
-    kubernetes: &Kubernetes,
+    client: &Client,
+    system: &impl Source,
     options: &Options,
     report: &dyn Report,
 ) -> BTreeSet<String> {
-    let mut cluster = BTreeSet::new();
-    let mut events = watch(kubernetes, options);
+    let mut identity = BTreeSet::new();
+    let mut events = watch(client, system, options);
     let mut reported = BTreeMap::new();
     while let Some((scope, event)) = events.next().await {
         match event {
-            Event::Cluster(uids) => cluster = uids,
+            Event::Identity(given) => identity = given,
             Event::Listed => break,
             Event::Failed(reason) if reported.get(&scope) != Some(&reason) => {
-                report.warn(&format!("{}; retrying", Subject::Kubernetes(scope.clone()).describe(&reason)));
+                report.warn(&format!("{reason}; retrying"));
                 reported.insert(scope, reason);
             }
             _ => {}
         }
     }
-    cluster
+    identity
 }
 
-struct Replica<'a> {
-    kubernetes: &'a Kubernetes,
+struct Replica<'a, S> {
+    system: &'a S,
     options: &'a Options,
     report: &'a dyn Report,
     backoff: Backoff,
@@ -77,14 +72,14 @@ struct Replica<'a> {
     has_queued: bool,
 }
 
-impl Replica<'_> {
+impl<S: Source> Replica<'_, S> {
     /// Waits for the lock, and syncs until it is lost or the syncer is cut off.
-    async fn contend(&mut self, client: &mut Client, cluster: &BTreeSet<String>) -> Result<()> {
+    async fn contend(&mut self, client: &mut Client, identity: &BTreeSet<String>) -> Result<()> {
         *client = client.ensure_session().await?;
         let source = self.options.source.as_str();
         client.ensure_path(&source::path(source)).await?;
-        // A replica in another cluster must not even queue: its contender would keep the source from becoming stale.
-        bind(&mut read_record(client, source).await?, source, cluster)?;
+        // A replica of another system must not even queue: its contender would keep the source from becoming stale.
+        bind(&mut read_record(client, source).await?, self.system, identity)?;
         // The same holds for one that may not write. The cluster checks the right before this impossible version.
         if let Err(error) = client.set(&source::path(source), "").version(i32::MIN).await
             && error.kind() != ErrorKind::BadVersion
@@ -101,11 +96,12 @@ impl Replica<'_> {
         };
         self.backoff.reset();
         self.report.note(&format!("syncing the source {source}"));
-        let registry = Registry { client, source, token: guard.token() };
-        let syncer = Syncer::new(self.options, self.report, registry, read_record(client, source).await?);
+        let registry = Registry { client, source, token: guard.token(), merge: S::merge };
+        let syncer =
+            Syncer::new(self.system, self.options, self.report, registry, read_record(client, source).await?);
         tokio::select! {
             error = guard.lost() => Err(error),
-            outcome = syncer.run(self.kubernetes) => outcome,
+            outcome = syncer.run() => outcome,
         }
     }
 }

@@ -1,25 +1,22 @@
 //! Reconciles each service that changes on either side, while this replica holds the source's lock.
 //!
-//! A service is written only while its scope is completely listed, from the cluster that the source is bound to.
+//! A service is written only while its scope is completely listed, from the system that the source is bound to.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures_util::stream::{FuturesUnordered, select_all};
-use futures_util::{Stream, StreamExt};
-use quorate::{Error, Result};
+use futures_util::StreamExt;
+use futures_util::stream::{BoxStream, FuturesUnordered, select_all};
+use quorate::{Client, Error, Result};
 use quorate_backup::Report;
 use quorate_core::registry::ServiceName;
 use quorate_core::registry::source::SourceRecord;
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::Options;
 use crate::failures::{Failures, Subject};
-use crate::instances::Desired;
-use crate::objects::{Event, Kubernetes, Scope};
-use crate::queue::{Extent, Queue};
+use crate::queue::Queue;
 use crate::registry::{Reconciled, Registry};
-use crate::view::View;
+use crate::{Desired, Event, Extent, Options, Scope, Source};
 
 /// The number of services that are reconciled at once.
 const CONCURRENCY: usize = 32;
@@ -28,33 +25,37 @@ const TICK: Duration = Duration::from_millis(200);
 /// The number of failures, and of notes, in the source's record. The log has all of them.
 const REPORTS_MAX: usize = 50;
 
-/// Binds a source to the cluster with these UIDs, unless it is bound to another.
-pub(crate) fn bind(record: &mut SourceRecord, source: &str, cluster: &BTreeSet<String>) -> Result<()> {
-    if !record.cluster.is_empty() && record.cluster.is_disjoint(cluster) {
-        return Err(Error::BadArguments(format!(
-            "the source {source} is bound to another Kubernetes cluster: give this one its own --source, or if it \
-             replaces the other or all --namespaces have changed, run `quorate kubernetes rebind {source}`"
-        )));
+/// Binds a source to the system with this identity, unless it is bound to another.
+pub(crate) fn bind(
+    record: &mut SourceRecord,
+    system: &impl Source,
+    identity: &BTreeSet<String>,
+) -> Result<()> {
+    if !record.cluster.is_empty() && record.cluster.is_disjoint(identity) {
+        return Err(Error::BadArguments(system.explain_binding()));
     }
-    record.cluster.extend(cluster.iter().cloned());
+    record.cluster.extend(identity.iter().cloned());
     Ok(())
 }
 
-pub(crate) fn watch(
-    kubernetes: &Kubernetes,
+pub(crate) fn watch<S: Source>(
+    client: &Client,
+    system: &S,
     options: &Options,
-) -> impl Stream<Item = (Scope, Event)> + Unpin + use<> {
-    select_all(
-        options.scopes().into_iter().map(|scope| kubernetes(&scope).map(move |event| (scope.clone(), event))),
-    )
+) -> BoxStream<'static, (Scope, Event<S::Change>)> {
+    let watch = |scope: Scope| system.watch(client, &scope).map(move |event| (scope.clone(), event)).boxed();
+    select_all(options.scopes().into_iter().map(watch)).boxed()
 }
 
 /// The state of the replica that holds the lock.
-pub(crate) struct Syncer<'a> {
+pub(crate) struct Syncer<'a, S: Source> {
+    system: &'a S,
     options: &'a Options,
     report: &'a dyn Report,
     registry: Registry<'a>,
-    views: BTreeMap<Scope, View>,
+    views: BTreeMap<Scope, S::View>,
+    /// The scopes whose views are complete. In the others, the absence of an instance means nothing.
+    listed: BTreeSet<Scope>,
     queue: Queue,
     /// The services to reconcile after the next list, because they may have or need instances.
     known: BTreeSet<ServiceName>,
@@ -66,18 +67,21 @@ pub(crate) struct Syncer<'a> {
     stored: Option<SourceRecord>,
 }
 
-impl<'a> Syncer<'a> {
+impl<'a, S: Source> Syncer<'a, S> {
     pub fn new(
+        system: &'a S,
         options: &'a Options,
         report: &'a dyn Report,
         registry: Registry<'a>,
         inherited: SourceRecord,
-    ) -> Syncer<'a> {
+    ) -> Syncer<'a, S> {
         Syncer {
+            system,
             options,
             report,
             registry,
-            views: options.scopes().into_iter().map(|scope| (scope, View::default())).collect(),
+            views: options.scopes().into_iter().map(|scope| (scope, S::View::default())).collect(),
+            listed: BTreeSet::new(),
             queue: Queue::default(),
             known: BTreeSet::new(),
             notes: BTreeMap::new(),
@@ -87,11 +91,11 @@ impl<'a> Syncer<'a> {
         }
     }
 
-    pub async fn run(mut self, kubernetes: &Kubernetes) -> Result<()> {
+    pub async fn run(mut self) -> Result<()> {
         let registry = self.registry;
         // Namespaces that an earlier syncer had selected may still have its instances.
         self.known.extend(registry.services(&None).await?);
-        let mut events = watch(kubernetes, self.options);
+        let mut events = watch(registry.client, self.system, self.options);
         let mut changes =
             select_all(self.options.scopes().into_iter().map(|scope| Box::pin(registry.changes(scope))));
         let mut running = FuturesUnordered::new();
@@ -114,7 +118,7 @@ impl<'a> Syncer<'a> {
                 Some((outcome, name, extent, desired)) = running.next() => self.finish(name, &extent, desired, outcome),
                 _ = tick.tick() => {
                     self.queue.add(self.failures.take_due(), &Extent::All);
-                    self.queue.add(self.views.values_mut().flat_map(View::take_regrouped), &Extent::All);
+                    self.queue.add(self.views.values_mut().flat_map(S::take_due), &Extent::All);
                     self.publish().await;
                 }
             }
@@ -125,42 +129,36 @@ impl<'a> Syncer<'a> {
     fn is_cut_off(&self) -> bool {
         // Without its record, a syncer cannot report what is stale.
         self.failures.is_reported(&Subject::Record)
-            || self.views.keys().all(|scope| self.failures.is_reported(&Subject::Kubernetes(scope.clone())))
+            || self.views.keys().all(|scope| self.failures.is_reported(&Subject::Source(scope.clone())))
     }
 
-    fn observe(&mut self, scope: Scope, event: Event) -> Result<()> {
+    fn observe(&mut self, scope: Scope, event: Event<S::Change>) -> Result<()> {
         let view = self.views.entry(scope.clone()).or_default();
         match event {
-            Event::Cluster(uids) => {
-                if uids.is_empty() {
-                    self.report.warn(
-                        "cannot identify the Kubernetes cluster: allow the syncer to get its namespaces",
-                    );
-                }
-                bind(&mut self.inherited, &self.options.source, &uids)?;
-            }
-            Event::Service(name, service) => self.queue.add(view.set_service(name, service), &Extent::All),
-            Event::Slice(name, slice) => {
-                let (names, extent) = view.set_slice(name, slice, self.options);
+            Event::Identity(identity) => bind(&mut self.inherited, self.system, &identity)?,
+            Event::Warning(text) => self.report.warn(&text),
+            Event::Changed(change) => {
+                let (names, extent) = self.system.apply(view, change);
                 self.queue.add(names, &extent);
             }
             Event::Listed => {
-                view.is_complete = true;
+                self.listed.insert(scope.clone());
                 // An operator who starts a source chooses the namespaces that it has then.
                 self.inherited
                     .admitted_namespaces
-                    .get_or_insert_with(|| view.namespaces())
+                    .get_or_insert_with(|| S::namespaces(view))
                     .extend(scope.clone());
                 let is_affected = |name: &&ServiceName| {
                     scope.as_deref() == Some(name.namespace())
                         || !self.options.namespaces.contains(name.namespace())
                 };
                 self.queue.add(self.known.iter().filter(is_affected).cloned(), &Extent::All);
-                self.failures.record(Subject::Kubernetes(scope), Ok::<_, Error>(()));
+                self.failures.record(Subject::Source(scope), Ok::<_, Error>(()));
             }
             Event::Failed(reason) => {
-                *view = View::default();
-                self.failures.record(Subject::Kubernetes(scope), Err(reason));
+                *view = S::View::default();
+                self.listed.remove(&scope);
+                self.failures.record(Subject::Source(scope), Err(reason));
             }
         }
         Ok(())
@@ -175,26 +173,33 @@ impl<'a> Syncer<'a> {
                 extent = Extent::All;
             }
             self.known.insert(name.clone());
-            if let Some(desired) = self.desired(&name, &extent) {
-                let admitted = if desired.instances.is_empty() && desired.ring_key.is_none() {
-                    Ok(())
-                } else {
-                    self.admit(name.namespace()).await
-                };
-                if admitted.is_ok() {
+            let problem = match self.desired(&name, &extent) {
+                None => None,
+                Some(Err(reason)) => Some(reason),
+                Some(Ok(desired)) if desired.instances.is_empty() && desired.ring_key.is_none() => {
                     return Some((name, extent, desired));
                 }
-                self.failures.record(Subject::Service(name.clone()), admitted);
+                Some(Ok(desired)) => match self.admit(name.namespace()).await {
+                    Ok(()) => return Some((name, extent, desired)),
+                    Err(error) => Some(error.to_string()),
+                },
+            };
+            if let Some(problem) = problem {
+                self.failures.record(Subject::Service(name.clone()), Err(problem));
             }
             self.queue.finish(&name);
         }
     }
 
-    fn desired(&self, name: &ServiceName, extent: &Extent) -> Option<Desired> {
-        match self.views.get(&None).or(self.views.get(&Some(name.namespace().into()))) {
-            Some(view) => view.desired(name, extent, self.options),
+    /// Returns `None` until the service's scope is listed.
+    fn desired(&self, name: &ServiceName, extent: &Extent) -> Option<Result<Desired, String>> {
+        let own = Some(name.namespace().into());
+        match self.views.get_key_value(&None).or(self.views.get_key_value(&own)) {
+            Some((scope, view)) => {
+                self.listed.contains(scope).then(|| self.system.desired(view, name, extent))
+            }
             // The namespace is not selected. But a selected one that cannot be listed may be its misspelled name.
-            None => self.views.values().all(|view| view.is_complete).then(Desired::default),
+            None => (self.listed.len() == self.views.len()).then(|| Ok(Desired::default())),
         }
     }
 
@@ -227,7 +232,7 @@ impl<'a> Syncer<'a> {
         if *extent != Extent::All {
             desired.notes.extend(before);
         }
-        let is_empty = *extent == Extent::All && desired.instances.is_empty() && !desired.keeps_missing;
+        let is_empty = *extent == Extent::All && desired.is_empty();
         if !desired.notes.is_empty() {
             self.notes.insert(name.clone(), desired.notes);
         } else if is_empty && outcome.is_ok() {
@@ -238,7 +243,7 @@ impl<'a> Syncer<'a> {
         // Replicas with different options would otherwise go unnoticed.
         if deleted > 0 && is_empty {
             self.report.note(&format!(
-                "deleted all {deleted} instances of {name}: it has no pods, or is no longer selected"
+                "deleted all {deleted} instances of {name}: the source has none, or it is no longer selected"
             ));
         }
         self.failures.record(Subject::Additions(name), additions);
@@ -262,7 +267,7 @@ impl<'a> Syncer<'a> {
         };
         for (subject, _) in self.failures.reported(self.options.stale_after) {
             match subject {
-                Subject::Kubernetes(namespace) => record.stale_namespaces.extend(namespace.clone()),
+                Subject::Source(namespace) => record.stale_namespaces.extend(namespace.clone()),
                 Subject::Service(name) => _ = record.stale_services.insert(name.to_string()),
                 Subject::Registry(_) | Subject::Record | Subject::Additions(_) => {}
             }

@@ -18,9 +18,7 @@ use quorate_core::registry::plan::with_modes;
 use quorate_core::registry::source::{self, SourceRecord};
 use quorate_core::registry::{Entry, Instance, KeyOptions, RingKey, ServiceName};
 
-use crate::instances::{Desired, merge};
-use crate::objects::Scope;
-use crate::queue::Extent;
+use crate::{Desired, Extent, Scope};
 
 /// The number of instances that one transaction changes.
 const BATCH_MAX: usize = 100;
@@ -35,6 +33,8 @@ pub(crate) struct Registry<'a> {
     pub source: &'a str,
     /// The lock's fencing token.
     pub token: Zxid,
+    /// The source's [merge](crate::Source::merge).
+    pub merge: fn(&Instance, &Instance) -> Instance,
 }
 
 /// The outcome of a reconciliation after which the source's stored instances are current.
@@ -55,7 +55,7 @@ impl<'a> Registry<'a> {
         extent: &Extent,
         desired: &Desired,
     ) -> Result<Reconciled> {
-        // The policy comes first, so that a new service's keys never move. Its failure must not hold the pods back.
+        // The policy comes first, so that a new service's keys never move. Its failure must not hold the instances back.
         let mut additions = match desired.ring_key {
             Some(ring_key) => self.set_ring_key(name, ring_key).await,
             None => Ok(()),
@@ -76,7 +76,7 @@ impl<'a> Registry<'a> {
                 Err(Error::BadArguments(format!("an instance of another origin has the id {}", instance.id)));
         }
         // New instances come first, so that a service is never empty in between. Each kind of change has its own
-        // transactions, so that a full quota keeps no dead pod in service.
+        // transactions, so that a full quota keeps no dead instance in service.
         added.sort_by_key(|instance| instance.status());
         for batch in added.chunks(BATCH_MAX) {
             additions = additions.and(match self.create(name, batch, None).await {
@@ -89,7 +89,7 @@ impl<'a> Registry<'a> {
         Ok(Reconciled { deleted: self.update(name, &own, desired).await?, additions })
     }
 
-    /// Creates as many instances as fit. A ready pod takes the place of one that gets no traffic.
+    /// Creates as many instances as fit. A usable one takes the place of one that gets no traffic.
     async fn create_within_quota(
         self,
         name: &ServiceName,
@@ -103,6 +103,7 @@ impl<'a> Registry<'a> {
             let is_spare = |id: &String, entry: &mut Entry| {
                 instance.status().is_usable()
                     && entry.instance.mode != Mode::Maintenance
+                    && !desired.undetermined.contains(id)
                     && desired.instances.get(id).is_none_or(|other| !other.status().is_usable())
             };
             let Some((id, spare)) = own.extract_if(.., is_spare).next() else { return Err(full) };
@@ -128,7 +129,7 @@ impl<'a> Registry<'a> {
 
     /// Returns the stored instances of any origin within `extent`, in the order of their ids.
     async fn instances(self, name: &ServiceName, extent: &Extent) -> Result<Vec<Child>> {
-        let Extent::Only(ids) = extent else { return self.children(&name.instances_path()).await };
+        let Extent::Only(ids) = extent else { return children(self.client, &name.instances_path()).await };
         let read = |id: String| async move {
             match self.client.get(&name.instance_path(&id)).consistency(Consistency::Session).await {
                 Err(error) if error.kind() == ErrorKind::NoNode => Ok(None),
@@ -148,14 +149,14 @@ impl<'a> Registry<'a> {
         let mut changed = Vec::new();
         let mut removed = Vec::new();
         for (id, entry) in own {
-            match desired.instances.get(id).map(|instance| merge(instance, &entry.instance)) {
+            match desired.instances.get(id).map(|instance| (self.merge)(instance, &entry.instance)) {
                 Some(instance) if instance == entry.instance => {}
                 Some(instance) => changed.push((name.instance_path(id), entry, Some(instance))),
-                None if desired.keeps_missing => {}
+                None if desired.keeps_missing || desired.undetermined.contains(id) => {}
                 None => removed.push((name.instance_path(id), entry, None)),
             }
         }
-        // Changes come first, because they may put the last pods into service. But they also clear the marks of stale
+        // Changes come first, because they may put the last instances into service. But they also clear the marks of stale
         // instances, which must stay for as long as deletions fail.
         let is_stale = own.values().any(|entry| source::is_stale(&entry.instance));
         let order = if is_stale { [&removed, &changed] } else { [&changed, &removed] };
@@ -284,7 +285,7 @@ impl<'a> Registry<'a> {
     }
 
     async fn readable_names(self, path: &str) -> Result<Vec<String>> {
-        match self.children(path).await {
+        match children(self.client, path).await {
             Err(error) if error.kind() == ErrorKind::NoAuth => Ok(Vec::new()),
             children => Ok(children?
                 .into_iter()
@@ -293,21 +294,21 @@ impl<'a> Registry<'a> {
                 .collect()),
         }
     }
+}
 
-    /// Returns a node's children in the order of their names. A missing node has none.
-    async fn children(self, path: &str) -> Result<Vec<Child>> {
-        let mut children: Vec<Child> = Vec::new();
-        loop {
-            let after = children.last().map(|last| last.name.clone()).unwrap_or_default();
-            let list = self.client.list(path).after(after).limit(PAGE_SIZE).with_stat().with_data();
-            let page = match list.consistency(Consistency::Session).await {
-                Err(error) if error.kind() == ErrorKind::NoNode => return Ok(Vec::new()),
-                page => page?,
-            };
-            children.extend(page.children);
-            if !page.more {
-                return Ok(children);
-            }
+/// Returns a node's children in the order of their names. A missing node has none.
+pub(crate) async fn children(client: &Client, path: &str) -> Result<Vec<Child>> {
+    let mut children: Vec<Child> = Vec::new();
+    loop {
+        let after = children.last().map(|last| last.name.clone()).unwrap_or_default();
+        let list = client.list(path).after(after).limit(PAGE_SIZE).with_stat().with_data();
+        let page = match list.consistency(Consistency::Session).await {
+            Err(error) if error.kind() == ErrorKind::NoNode => return Ok(Vec::new()),
+            page => page?,
+        };
+        children.extend(page.children);
+        if !page.more {
+            return Ok(children);
         }
     }
 }

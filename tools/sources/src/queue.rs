@@ -9,9 +9,9 @@ use quorate_core::registry::ServiceName;
 /// More changed instances than this are quicker to read by listing their service.
 const INSTANCES_MAX: usize = 100;
 
-/// The part of a service that may differ between Kubernetes and the registry.
+/// The part of a service that may differ between the source and the registry.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Extent {
+pub enum Extent {
     All,
     /// The instances with these ids.
     Only(BTreeSet<String>),
@@ -51,6 +51,10 @@ impl Queue {
             }
             self.waiting.entry(name).or_insert(Extent::Only(BTreeSet::new())).widen(extent.clone());
         }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.order.is_empty()
     }
 
     /// Returns the next service, for which the caller must call [`Queue::finish`].

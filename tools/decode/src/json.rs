@@ -1,0 +1,168 @@
+//! JSON that is kept as text. A parsed tree would round long numbers, reorder keys, and take 16 times the memory.
+
+use std::borrow::Cow;
+use std::fmt;
+
+use quorate_core::text::escape_json;
+use serde::de::{Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::{Serialize, Serializer};
+use serde_json::value::RawValue;
+
+use crate::{BYTES_MAX, DEPTH_MAX, Error, Format};
+
+/// Valid JSON without whitespace between tokens, and without raw control characters.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Json(String);
+
+impl Json {
+    /// Returns `None` unless `text` is an object or an array.
+    pub(crate) fn parse(text: &str) -> Result<Option<Json>, Error> {
+        if !text.trim_start().starts_with(['{', '[']) {
+            return Ok(None);
+        }
+        // serde_json does not limit the depth of what it only validates.
+        let mut depth = 0_usize;
+        for token in tokens(text) {
+            match token {
+                "{" | "[" if depth == DEPTH_MAX => return Err(Error::TooDeep(Format::Json)),
+                "{" | "[" => depth += 1,
+                "}" | "]" => depth = depth.saturating_sub(1),
+                _ => {}
+            }
+        }
+        let is_valid = serde_json::from_str::<IgnoredAny>(text).is_ok();
+        Ok(is_valid.then(|| Json(escape_json(tokens(text).map(without_needless_escapes).collect()))))
+    }
+
+    pub(crate) fn of(value: &impl Serialize) -> Json {
+        Json(escape_json(serde_json::to_string(value).expect("all keys are numbers")))
+    }
+
+    /// Returns the JSON on one line.
+    pub fn compact(&self) -> &str {
+        &self.0
+    }
+
+    /// Returns the content of a string, or `None` for any other value.
+    pub fn string(&self) -> Option<String> {
+        serde_json::from_str(&self.0).ok()
+    }
+
+    /// Returns the JSON with one field on each line, or on one line if the indentation would make it too long.
+    pub fn indented(&self) -> Cow<'_, str> {
+        let mut text = String::new();
+        let mut depth = 0;
+        let mut previous = "";
+        for token in tokens(&self.0) {
+            let follows_opening = matches!(previous, "{" | "[");
+            let is_closing = matches!(token, "}" | "]");
+            depth = depth + usize::from(follows_opening) - usize::from(is_closing);
+            // An empty object or array stays on its line.
+            if follows_opening != is_closing || previous == "," {
+                text.push('\n');
+                text.push_str(&"  ".repeat(depth));
+            } else if previous == ":" {
+                text.push(' ');
+            }
+            text.push_str(token);
+            previous = token;
+            if text.len() > BYTES_MAX {
+                return Cow::Borrowed(&self.0);
+            }
+        }
+        Cow::Owned(text)
+    }
+
+    /// Returns the field at a path of keys and array indexes, such as `hosts.0.port`. A key may itself have dots, and
+    /// the path may start with one, as in jq.
+    pub fn field(&self, path: &str) -> Option<Json> {
+        select(&self.0, path.strip_prefix('.').unwrap_or(path)).map(|field| Json(field.into()))
+    }
+}
+
+impl Serialize for Json {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serde_json::from_str::<&RawValue>(&self.0).map_err(serde::ser::Error::custom)?.serialize(serializer)
+    }
+}
+
+/// Splits text into strings, punctuation and other words, without validating it.
+fn tokens(mut text: &str) -> impl Iterator<Item = &str> {
+    let is_punctuation = |byte: u8| matches!(byte, b'{' | b'}' | b'[' | b']' | b',' | b':');
+    std::iter::from_fn(move || {
+        text = text.trim_ascii_start();
+        let mut bytes = text.bytes();
+        let length = match bytes.next()? {
+            b'"' => {
+                let mut is_escaped = false;
+                let end = bytes.position(|byte| {
+                    let is_end = byte == b'"' && !is_escaped;
+                    is_escaped = byte == b'\\' && !is_escaped;
+                    is_end
+                });
+                end.map(|end| end + 2)
+            }
+            first if is_punctuation(first) => Some(1),
+            _ => bytes.position(|byte| is_punctuation(byte) || byte.is_ascii_whitespace()).map(|end| end + 1),
+        };
+        let (token, rest) = text.split_at(length.unwrap_or(text.len()));
+        text = rest;
+        Some(token)
+    })
+}
+
+/// Some libraries escape `/`, `=` or all letters outside ASCII, which a search would then miss.
+fn without_needless_escapes(token: &str) -> Cow<'_, str> {
+    if !token.contains('\\') {
+        return token.into();
+    }
+    let rewritten = serde_json::from_str::<String>(token).and_then(|text| serde_json::to_string(&text));
+    rewritten.map_or(token.into(), Cow::Owned)
+}
+
+fn select<'a>(json: &'a str, path: &str) -> Option<&'a str> {
+    if path.is_empty() {
+        return Some(json);
+    }
+    serde_json::Deserializer::from_str(json).deserialize_any(Selector { path }).ok()?
+}
+
+/// Finds `path` in one object or array. Of duplicate keys, the last counts.
+struct Selector<'a> {
+    path: &'a str,
+}
+
+impl Selector<'_> {
+    fn within<'de>(&self, key: &str, value: &'de RawValue) -> Option<&'de str> {
+        match self.path.strip_prefix(key)? {
+            "" => Some(value.get()),
+            rest => select(value.get(), rest.strip_prefix('.')?),
+        }
+    }
+}
+
+impl<'de> Visitor<'de> for Selector<'_> {
+    type Value = Option<&'de str>;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("an object or an array")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Self::Value, A::Error> {
+        let mut found = None;
+        while let Some((key, value)) = entries.next_entry::<String, _>()? {
+            found = self.within(&key, value).or(found);
+        }
+        Ok(found)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Self::Value, A::Error> {
+        let mut found = None;
+        let mut index = 0_usize;
+        while let Some(value) = elements.next_element()? {
+            found = found.or_else(|| self.within(&index.to_string(), value));
+            index += 1;
+        }
+        Ok(found)
+    }
+}

@@ -1,0 +1,171 @@
+//! Decodes the names and values that programs store, for the CLI and the console.
+//!
+//! ```text
+//!   stored bytes ──▶ gzip, zstd, HBase's header ──▶ payload ──▶ JSON, text, protobuf or binary
+//! ```
+//!
+//! Protobuf is shown as [`Json`] whose keys are field numbers, so both are printed and queried alike.
+//!
+//! Any client may have written a value, so its size and depth are limited. Decoded text can have control characters,
+//! which the caller must escape.
+
+mod json;
+mod protobuf;
+mod wrappers;
+
+use std::borrow::Cow;
+use std::fmt;
+
+use percent_encoding::percent_decode_str;
+use thiserror::Error;
+
+pub use self::json::Json;
+
+/// The limit on decompressed bytes for a caller that has the machine to itself.
+pub const BYTES_MAX: usize = 16 << 20;
+/// The limit on nested objects, arrays and messages.
+pub const DEPTH_MAX: usize = 64;
+/// The limit on compressions and headers around one payload.
+const WRAPPERS_MAX: usize = 4;
+/// The limit on protobuf fields, each of which takes far more memory than its two bytes in the value.
+const FIELDS_MAX: usize = 100_000;
+
+/// An encoding that was recognized.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    Gzip,
+    Zstd,
+    HBase,
+    Json,
+    Protobuf,
+}
+
+impl fmt::Display for Format {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Format::Gzip => "gzip",
+            Format::Zstd => "zstd",
+            Format::HBase => "HBase",
+            Format::Json => "JSON",
+            Format::Protobuf => "protobuf",
+        })
+    }
+}
+
+/// Why a value is not decoded.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum Error {
+    #[error("its {0} data expands to more than the limit of {mib} MiB", mib = .1 >> 20)]
+    TooLarge(Format, usize),
+    #[error("its {0} data is nested deeper than the limit of {DEPTH_MAX} levels")]
+    TooDeep(Format),
+    #[error("it has more than the limit of {WRAPPERS_MAX} layers of compression")]
+    TooManyWrappers,
+    #[error("its protobuf data has more than the limit of {FIELDS_MAX} fields")]
+    TooManyFields,
+    #[error("its {0} data is damaged: {1}")]
+    Damaged(Format, String),
+}
+
+/// What a payload contains.
+#[derive(Debug)]
+pub enum Content {
+    /// JSON, or protobuf that was converted to it.
+    Json(Json),
+    Text,
+    Binary,
+}
+
+/// A decoded value.
+#[derive(Debug)]
+pub struct Decoded<'a> {
+    /// The encodings, outermost first.
+    pub formats: Vec<Format>,
+    /// The value without its compression and headers.
+    pub payload: Cow<'a, [u8]>,
+    pub content: Content,
+}
+
+impl Decoded<'_> {
+    /// Returns the encodings as a list, such as "gzip, JSON".
+    pub fn format_names(&self) -> String {
+        Vec::from_iter(self.formats.iter().map(Format::to_string)).join(", ")
+    }
+
+    /// Returns the content as text for people, unless it is binary.
+    pub fn text(&self) -> Option<Cow<'_, str>> {
+        match &self.content {
+            Content::Json(json) => Some(json.indented()),
+            Content::Text => Some(String::from_utf8_lossy(&self.payload)),
+            Content::Binary => None,
+        }
+    }
+
+    /// Returns the field at `path`, as [`Json::field`] does. Text and binary data have none.
+    pub fn field(&self, path: &str) -> Option<Json> {
+        match &self.content {
+            Content::Json(json) => json.field(path),
+            Content::Text | Content::Binary => None,
+        }
+    }
+}
+
+/// Decodes a value, of which at most `bytes_max` are decompressed.
+///
+/// # Errors
+/// If the value exceeds a limit, or its compressed data is damaged. An unknown format is [`Content::Binary`].
+pub fn value(data: &[u8], bytes_max: usize) -> Result<Decoded<'_>, Error> {
+    let (mut formats, payload) = wrappers::remove(data, bytes_max)?;
+    let text = str::from_utf8(&payload).ok();
+    // A message can also be valid text, which is the better guess unless a header announces protobuf.
+    let plain = text.filter(|text| formats.last() != Some(&Format::HBase) && count_controls(text) == 0);
+    let parsed = match plain {
+        Some(text) => Json::parse(text)?.map(|json| (Format::Json, json)),
+        None => protobuf::to_json(&payload)?.map(|json| (Format::Protobuf, json)),
+    };
+    let content = match parsed {
+        Some((format, json)) => {
+            formats.push(format);
+            Content::Json(json)
+        }
+        None if text.is_some_and(is_readable) => Content::Text,
+        None => Content::Binary,
+    };
+    Ok(Decoded { formats, payload, content })
+}
+
+/// Decodes a percent-encoded name or path. It stays as it is if the result would not be UTF-8.
+pub fn name(name: &str) -> Cow<'_, str> {
+    percent_decode_str(name).decode_utf8().unwrap_or(Cow::Borrowed(name))
+}
+
+/// Formats 16 bytes to a line: their offset, their hexadecimal digits, and those that are printable.
+pub fn hex_dump(data: &[u8]) -> String {
+    let mut dump = String::new();
+    for (number, line) in data.chunks(16).enumerate() {
+        let digits =
+            String::from_iter(line.iter().flat_map(|byte| hex_digits(*byte).into_iter().chain([' '])));
+        let printable = |byte: &u8| if (b' '..=b'~').contains(byte) { char::from(*byte) } else { '.' };
+        let letters = String::from_iter(line.iter().map(printable));
+        dump += &format!("{:06x}  {digits:<48} {letters}\n", number * 16);
+    }
+    dump
+}
+
+/// Formats bytes as hexadecimal digits without spaces.
+pub fn hex(data: &[u8]) -> String {
+    data.iter().copied().flat_map(hex_digits).collect()
+}
+
+fn hex_digits(byte: u8) -> [char; 2] {
+    [byte >> 4, byte & 15].map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)]))
+}
+
+fn count_controls(text: &str) -> usize {
+    text.bytes().filter(|byte| *byte < b' ' && !matches!(byte, b'\t' | b'\n' | b'\r')).count()
+}
+
+/// Returns whether text has so few control characters, such as colour codes, that it is readable with them escaped.
+fn is_readable(text: &str) -> bool {
+    !text.contains('\0') && count_controls(text) <= (text.len() / 8).max(8)
+}

@@ -1,0 +1,100 @@
+//! What a kind of source must provide to the syncer.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::stream::BoxStream;
+use quorate::Client;
+use quorate_core::registry::{Instance, Mode, RingKey, ServiceName};
+
+use crate::Extent;
+
+/// One namespace, or `None` for all. Each scope is listed and watched on its own.
+pub type Scope = Option<String>;
+
+/// An event of a watch. The watch reports everything as changes, then `Listed`, and then further changes.
+#[derive(Clone, Debug)]
+pub enum Event<C> {
+    /// What identifies the watched system. A source is bound to it, so that a misconfigured replica deletes nothing.
+    /// This comes before the changes.
+    Identity(BTreeSet<String>),
+    Changed(C),
+    /// Everything has been reported, so an absent instance is gone.
+    Listed,
+    /// The watch has failed, and starts over. It will not report what is deleted meanwhile.
+    Failed(String),
+    /// Something that the operator should know, although the watch works.
+    Warning(String),
+}
+
+/// A system that has instances.
+pub trait Source: Sync {
+    /// A change in that system.
+    type Change: Send + 'static;
+    /// The syncer's copy of one scope.
+    type View: Default + Send;
+
+    /// Starts an endless watch of one scope.
+    fn watch(&self, client: &Client, scope: &Scope) -> BoxStream<'static, Event<Self::Change>>;
+
+    /// Applies a change to the view, and returns what it affects.
+    fn apply(&self, view: &mut Self::View, change: Self::Change) -> (BTreeSet<ServiceName>, Extent);
+
+    /// Returns what a service should contain within `extent`. The view is complete.
+    ///
+    /// # Errors
+    /// Why that is not known. The stored instances then stay, and become stale if the error lasts.
+    fn desired(&self, view: &Self::View, name: &ServiceName, extent: &Extent) -> Result<Desired, String>;
+
+    /// Says what to do if the source's name is bound to another system.
+    fn explain_binding(&self) -> String;
+
+    /// Returns the instance to store in place of `stored`.
+    fn merge(desired: &Instance, stored: &Instance) -> Instance {
+        merge(desired, stored)
+    }
+
+    /// Returns the services that have changed only because time has passed.
+    fn take_due(_view: &mut Self::View) -> Vec<ServiceName> {
+        Vec::new()
+    }
+
+    /// Returns the namespaces that a view of all namespaces has.
+    fn namespaces(_view: &Self::View) -> BTreeSet<String> {
+        BTreeSet::new()
+    }
+}
+
+/// What one source should contribute to a service.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Desired {
+    /// The instances, by id.
+    pub instances: BTreeMap<String, Instance>,
+    /// The ids of instances that exist, but cannot be described now. Their stored records stay.
+    pub undetermined: BTreeSet<String>,
+    /// Whether any missing instance may only be missing for a moment, and so must stay.
+    pub keeps_missing: bool,
+    /// What the ring should hash. `None` leaves the policy as it is.
+    pub ring_key: Option<RingKey>,
+    /// What was renamed or left out.
+    pub notes: BTreeSet<String>,
+}
+
+impl Desired {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.instances.is_empty() && self.undetermined.is_empty() && !self.keeps_missing
+    }
+}
+
+/// Returns `desired` with what operators and the instance itself have set in its `stored` record.
+pub fn merge(desired: &Instance, stored: &Instance) -> Instance {
+    let mut merged = Instance { load: stored.load, ..desired.clone() };
+    match stored.mode {
+        Mode::Maintenance => merged.set_mode(Mode::Maintenance, stored.maintenance_reason()),
+        // A drain lasts as long as the instance. After a window, the instance would be deleted and come back.
+        Mode::Draining { .. } if stored.address == desired.address => {
+            merged.mode = Mode::Draining { window_ms: 0 }
+        }
+        Mode::Draining { .. } | Mode::Serving => {}
+    }
+    merged
+}

@@ -1,0 +1,274 @@
+//! Watches the path, and reads a service's nodes whenever one of them changes.
+//!
+//! An event only says which service to read. So an old event cannot bring a removed instance back, and many events
+//! cost one read.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::stream::{self, Stream};
+use quorate::failover::Backoff;
+use quorate::{Child, Client, Consistency, Error, ErrorKind, Permissions, Result, Stat, Watch, WatchEvent};
+use quorate_core::registry::names::to_label;
+use quorate_core::registry::{Alias, ServiceName, registration};
+use quorate_core::tree::path::join;
+use tokio::time::{Instant, sleep_until};
+
+use super::hosts::Hosts;
+use super::{Listing, Registration, ZooKeeper};
+use crate::failures::RETRY_BACKOFF;
+use crate::queue::Queue;
+use crate::registry::children;
+use crate::{Desired, Extent};
+
+/// The length of a note, which may quote a node's name and data. The source's record must hold many notes.
+const NOTE_CHARS_MAX: usize = 400;
+
+type Event = crate::Event<(ServiceName, Listing)>;
+
+/// Follows the path, and starts over after each failure.
+pub(super) fn events(client: Client, settings: ZooKeeper) -> impl Stream<Item = Event> {
+    let state = Retrying { client, settings, follower: None, backoff: RETRY_BACKOFF, has_failed: false };
+    stream::unfold(state, |mut state| async move { Some((state.next().await, state)) })
+}
+
+struct Retrying {
+    client: Client,
+    settings: ZooKeeper,
+    follower: Option<Follower>,
+    backoff: Backoff,
+    has_failed: bool,
+}
+
+impl Retrying {
+    async fn next(&mut self) -> Event {
+        if std::mem::take(&mut self.has_failed) {
+            self.backoff.wait().await;
+        }
+        match self.try_next().await {
+            Ok(Event::Listed) => {
+                self.backoff.reset();
+                Event::Listed
+            }
+            Ok(event) => event,
+            Err(error) => {
+                self.follower = None;
+                self.has_failed = true;
+                Event::Failed(format!("cannot read {}: {error}", self.settings.path))
+            }
+        }
+    }
+
+    async fn try_next(&mut self) -> Result<Event> {
+        if let Some(follower) = &mut self.follower {
+            return follower.next().await;
+        }
+        self.client = self.client.ensure_session().await?;
+        self.follower = Some(Follower::start(self.client.clone(), self.settings.clone()).await?);
+        let ZooKeeper { path, namespace, .. } = &self.settings;
+        Ok(Event::Identity([format!("zookeeper:{namespace}:{path}")].into()))
+    }
+}
+
+struct Follower {
+    client: Client,
+    settings: ZooKeeper,
+    watch: Watch,
+    hosts: Hosts,
+    /// The names of each service's nodes. Several names may have the same label.
+    directories: BTreeMap<ServiceName, BTreeSet<String>>,
+    /// The services that have changed.
+    changed: Queue,
+    /// The services that the current scan has yet to read.
+    unscanned: BTreeSet<ServiceName>,
+    is_turn_of_scan: bool,
+    scan_at: Instant,
+    is_listed: bool,
+    warning: Option<String>,
+}
+
+impl Follower {
+    async fn start(client: Client, settings: ZooKeeper) -> Result<Follower> {
+        let mut follower = Follower {
+            watch: client.watch(&settings.path).recursive().await?,
+            warning: warning(&client, &settings).await?,
+            client,
+            settings,
+            hosts: Hosts::default(),
+            directories: BTreeMap::new(),
+            changed: Queue::default(),
+            unscanned: BTreeSet::new(),
+            is_turn_of_scan: false,
+            scan_at: Instant::now(),
+            is_listed: false,
+        };
+        follower.begin_scan().await?;
+        Ok(follower)
+    }
+
+    async fn next(&mut self) -> Result<Event> {
+        if let Some(warning) = self.warning.take() {
+            return Ok(Event::Warning(warning));
+        }
+        if self.unscanned.is_empty() && !std::mem::replace(&mut self.is_listed, true) {
+            return Ok(Event::Listed);
+        }
+        loop {
+            let has_work = !self.unscanned.is_empty() || !self.changed.is_empty();
+            tokio::select! {
+                biased;
+                event = self.watch.next() => self.observe(event.unwrap_or(Err(Error::Closed))?),
+                services = self.hosts.changed() => self.changed.add(services, &Extent::All),
+                () = sleep_until(self.scan_at), if self.unscanned.is_empty() => self.begin_scan().await?,
+                () = std::future::ready(()), if has_work => {
+                    if let Some(name) = self.next_service() {
+                        let listing = self.read_service(&name).await?;
+                        return Ok(Event::Changed((name, listing)));
+                    }
+                }
+            }
+        }
+    }
+
+    fn observe(&mut self, event: WatchEvent) {
+        let WatchEvent::Node(event) = event else {
+            self.scan_at = Instant::now();
+            return;
+        };
+        let mut names = event.path[self.settings.path.len()..].split('/').filter(|name| !name.is_empty());
+        // A node below an instance does not change it.
+        if let Some(directory) = names.next().filter(|_| names.count() <= 1) {
+            let name = self.add_directory(directory);
+            self.changed.add(name, &Extent::All);
+        }
+    }
+
+    fn add_directory(&mut self, directory: &str) -> Option<ServiceName> {
+        let name = ServiceName::new(&self.settings.namespace, &to_label(directory)).ok()?;
+        self.directories.entry(name.clone()).or_default().insert(directory.into());
+        Some(name)
+    }
+
+    async fn begin_scan(&mut self) -> Result<()> {
+        for child in list(&self.client, &self.settings.path).await?.unwrap_or_default() {
+            self.add_directory(&child.name);
+        }
+        self.unscanned = self.directories.keys().cloned().collect();
+        self.hosts.refresh();
+        self.scan_at = Instant::now() + self.settings.rescan_interval;
+        Ok(())
+    }
+
+    /// Changes and the scan take turns, so that neither waits for the other to end.
+    fn next_service(&mut self) -> Option<ServiceName> {
+        self.is_turn_of_scan = !self.is_turn_of_scan;
+        if self.is_turn_of_scan {
+            return self.unscanned.pop_first();
+        }
+        let (name, _) = self.changed.start()?;
+        self.changed.finish(&name);
+        Some(name)
+    }
+
+    async fn read_service(&mut self, name: &ServiceName) -> Result<Listing> {
+        let mut nodes = Vec::new();
+        let mut denial = None;
+        for directory in self.directories.remove(name).unwrap_or_default() {
+            let path = join(&self.settings.path, &directory);
+            match list(&self.client, &path).await {
+                Ok(None) => continue,
+                // One unreadable node is skipped. If all are, it is the syncer that lacks a right.
+                Ok(Some(children))
+                    if children.is_empty() || children.iter().any(|child| child.stat.is_some()) =>
+                {
+                    nodes.extend(children.into_iter().map(|child| (directory.clone(), child)));
+                }
+                Err(error) if error.kind() != ErrorKind::NoAuth => return Err(error),
+                Ok(Some(_)) | Err(_) => {
+                    denial = Some(format!("cannot read the nodes of {path}: permission denied"))
+                }
+            }
+            self.add_directory(&directory);
+        }
+        if let Some(denial) = denial {
+            return Ok(Err(denial));
+        }
+        // A restarted process has two nodes until its old session expires. The newer one must come last, and count.
+        nodes.sort_by_key(|(_, node)| node.stat.map(|stat| stat.czxid));
+        let mut desired = Desired::default();
+        for (directory, node) in nodes {
+            let outcome = match node.stat {
+                Some(stat) => {
+                    self.add_instance(&mut desired, name, &directory, &stat, &node.data.unwrap_or_default())
+                }
+                None => Err("left out: permission denied".into()),
+            };
+            if let Err(problem) = outcome {
+                let path = join(&join(&self.settings.path, &directory), &node.name);
+                desired.notes.insert(format!("{path}: {problem}").chars().take(NOTE_CHARS_MAX).collect());
+            }
+        }
+        Ok(Ok(desired))
+    }
+
+    /// Adds a node's instance to `desired`. The error says what is missing of it.
+    fn add_instance(
+        &mut self,
+        desired: &mut Desired,
+        name: &ServiceName,
+        directory: &str,
+        stat: &Stat,
+        data: &[u8],
+    ) -> Result<(), String> {
+        let Registration { mut instance, dropped_entries } = Registration::parse(&self.settings.source, data)
+            .map_err(|problem| format!("left out: {problem}"))?;
+        let host = instance.address.clone();
+        desired.instances.remove(&instance.id);
+        desired.undetermined.remove(&instance.id);
+        let address = self.hosts.address(&host, name, stat.czxid);
+        let Some(Ok(ip)) = address else {
+            // An earlier syncer may have resolved the name. But an instance that is out of service must not stay.
+            desired.undetermined.extend(instance.status().is_usable().then_some(instance.id));
+            return address.transpose().map(drop).map_err(|error| format!("cannot resolve {host}: {error}"));
+        };
+        instance.address = ip.to_string();
+        if directory != name.service() {
+            let mut alias = Alias::new(directory, &instance.id, host);
+            alias.node_address.clone_from(&instance.address);
+            instance.set_alias(Some(&alias));
+        }
+        let checked = instance.normalize_address().and_then(|()| registration::validate(&instance));
+        checked.map_err(|error| format!("left out: {}", error.detail))?;
+        desired.instances.insert(instance.id.clone(), instance);
+        match dropped_entries {
+            0 => Ok(()),
+            _ => Err(format!(
+                "left out {dropped_entries} of its metadata entries, which are reserved, invalid or too large"
+            )),
+        }
+    }
+}
+
+/// Returns a node's children, or `None` if it does not exist.
+async fn list(client: &Client, path: &str) -> Result<Option<Vec<Child>>> {
+    // A client that may read only some descendants can list the node too, but the other children are then missing.
+    match client.get(path).consistency(Consistency::Session).await {
+        Err(error) if error.kind() == ErrorKind::NoNode => Ok(None),
+        Err(error) => Err(error),
+        Ok(_) => children(client, path).await.map(Some),
+    }
+}
+
+/// Returns what is likely a mistake about the path.
+async fn warning(client: &Client, ZooKeeper { path, namespace, .. }: &ZooKeeper) -> Result<Option<String>> {
+    let acl = match client.acl(path).await {
+        Err(error) if error.kind() == ErrorKind::NoNode => {
+            return Ok(Some(format!("{path} does not exist yet, so there are no instances")));
+        }
+        read => read?.0,
+    };
+    let is_open =
+        acl.iter().any(|entry| entry.scheme == "world" && entry.permissions.intersects(Permissions::CREATE));
+    Ok(is_open.then(|| {
+        format!("{path} has an open ACL: unless a role's rule protects it, any client can attract the traffic of the namespace {namespace}")
+    }))
+}
