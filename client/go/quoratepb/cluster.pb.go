@@ -4508,7 +4508,7 @@ const file_quorate_v1_cluster_proto_rawDesc = "" +
 	"MemberRole\x12\x1b\n" +
 	"\x17MEMBER_ROLE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11MEMBER_ROLE_VOTER\x10\x01\x12\x17\n" +
-	"\x13MEMBER_ROLE_LEARNER\x10\x022\x90\x10\n" +
+	"\x13MEMBER_ROLE_LEARNER\x10\x022\xe3\x10\n" +
 	"\aCluster\x12?\n" +
 	"\x06Status\x12\x19.quorate.v1.StatusRequest\x1a\x1a.quorate.v1.StatusResponse\x12?\n" +
 	"\x06Health\x12\x19.quorate.v1.HealthRequest\x1a\x1a.quorate.v1.HealthResponse\x129\n" +
@@ -4539,7 +4539,8 @@ const file_quorate_v1_cluster_proto_rawDesc = "" +
 	"\tListLocks\x12\x1c.quorate.v1.ListLocksRequest\x1a\x1d.quorate.v1.ListLocksResponse\x12K\n" +
 	"\n" +
 	"ListEvents\x12\x1d.quorate.v1.ListEventsRequest\x1a\x1e.quorate.v1.ListEventsResponse\x12N\n" +
-	"\vListChanges\x12\x1e.quorate.v1.ListChangesRequest\x1a\x1f.quorate.v1.ListChangesResponse\x126\n" +
+	"\vListChanges\x12\x1e.quorate.v1.ListChangesRequest\x1a\x1f.quorate.v1.ListChangesResponse\x12Q\n" +
+	"\fListWatchers\x12\x1f.quorate.v1.ListWatchersRequest\x1a .quorate.v1.ListWatchersResponse\x126\n" +
 	"\x03Top\x12\x16.quorate.v1.TopRequest\x1a\x17.quorate.v1.TopResponseB\x16Z\x14quorate/v1;quoratev1b\x06proto3"
 
 var (
@@ -4628,14 +4629,16 @@ var file_quorate_v1_cluster_proto_goTypes = []any{
 	(*ListLocksRequest)(nil),         // 68: quorate.v1.ListLocksRequest
 	(*ListEventsRequest)(nil),        // 69: quorate.v1.ListEventsRequest
 	(*ListChangesRequest)(nil),       // 70: quorate.v1.ListChangesRequest
-	(*TopRequest)(nil),               // 71: quorate.v1.TopRequest
-	(*CloseSessionsResponse)(nil),    // 72: quorate.v1.CloseSessionsResponse
-	(*GetSessionResponse)(nil),       // 73: quorate.v1.GetSessionResponse
-	(*DescribeSessionsResponse)(nil), // 74: quorate.v1.DescribeSessionsResponse
-	(*ListLocksResponse)(nil),        // 75: quorate.v1.ListLocksResponse
-	(*ListEventsResponse)(nil),       // 76: quorate.v1.ListEventsResponse
-	(*ListChangesResponse)(nil),      // 77: quorate.v1.ListChangesResponse
-	(*TopResponse)(nil),              // 78: quorate.v1.TopResponse
+	(*ListWatchersRequest)(nil),      // 71: quorate.v1.ListWatchersRequest
+	(*TopRequest)(nil),               // 72: quorate.v1.TopRequest
+	(*CloseSessionsResponse)(nil),    // 73: quorate.v1.CloseSessionsResponse
+	(*GetSessionResponse)(nil),       // 74: quorate.v1.GetSessionResponse
+	(*DescribeSessionsResponse)(nil), // 75: quorate.v1.DescribeSessionsResponse
+	(*ListLocksResponse)(nil),        // 76: quorate.v1.ListLocksResponse
+	(*ListEventsResponse)(nil),       // 77: quorate.v1.ListEventsResponse
+	(*ListChangesResponse)(nil),      // 78: quorate.v1.ListChangesResponse
+	(*ListWatchersResponse)(nil),     // 79: quorate.v1.ListWatchersResponse
+	(*TopResponse)(nil),              // 80: quorate.v1.TopResponse
 }
 var file_quorate_v1_cluster_proto_depIdxs = []int32{
 	21, // 0: quorate.v1.StatusResponse.members:type_name -> quorate.v1.Member
@@ -4699,36 +4702,38 @@ var file_quorate_v1_cluster_proto_depIdxs = []int32{
 	68, // 58: quorate.v1.Cluster.ListLocks:input_type -> quorate.v1.ListLocksRequest
 	69, // 59: quorate.v1.Cluster.ListEvents:input_type -> quorate.v1.ListEventsRequest
 	70, // 60: quorate.v1.Cluster.ListChanges:input_type -> quorate.v1.ListChangesRequest
-	71, // 61: quorate.v1.Cluster.Top:input_type -> quorate.v1.TopRequest
-	7,  // 62: quorate.v1.Cluster.Status:output_type -> quorate.v1.StatusResponse
-	13, // 63: quorate.v1.Cluster.Health:output_type -> quorate.v1.HealthResponse
-	5,  // 64: quorate.v1.Cluster.Time:output_type -> quorate.v1.TimeResponse
-	32, // 65: quorate.v1.Cluster.AddLearner:output_type -> quorate.v1.MembershipResponse
-	32, // 66: quorate.v1.Cluster.Promote:output_type -> quorate.v1.MembershipResponse
-	32, // 67: quorate.v1.Cluster.RemoveMember:output_type -> quorate.v1.MembershipResponse
-	32, // 68: quorate.v1.Cluster.ReplaceMember:output_type -> quorate.v1.MembershipResponse
-	27, // 69: quorate.v1.Cluster.Reconcile:output_type -> quorate.v1.ReconcileResponse
-	30, // 70: quorate.v1.Cluster.Upgrade:output_type -> quorate.v1.UpgradeResponse
-	34, // 71: quorate.v1.Cluster.TransferLeader:output_type -> quorate.v1.TransferLeaderResponse
-	36, // 72: quorate.v1.Cluster.Snapshot:output_type -> quorate.v1.SnapshotChunk
-	38, // 73: quorate.v1.Cluster.Log:output_type -> quorate.v1.LogPart
-	42, // 74: quorate.v1.Cluster.ReportBackup:output_type -> quorate.v1.ReportBackupResponse
-	44, // 75: quorate.v1.Cluster.RetireBackup:output_type -> quorate.v1.RetireBackupResponse
-	46, // 76: quorate.v1.Cluster.Digest:output_type -> quorate.v1.DigestResponse
-	49, // 77: quorate.v1.Cluster.ListSessions:output_type -> quorate.v1.ListSessionsResponse
-	51, // 78: quorate.v1.Cluster.CloseSession:output_type -> quorate.v1.CloseSessionResponse
-	72, // 79: quorate.v1.Cluster.CloseSessions:output_type -> quorate.v1.CloseSessionsResponse
-	73, // 80: quorate.v1.Cluster.GetSession:output_type -> quorate.v1.GetSessionResponse
-	54, // 81: quorate.v1.Cluster.ListQuotas:output_type -> quorate.v1.ListQuotasResponse
-	54, // 82: quorate.v1.Cluster.ListSubtreeQuotas:output_type -> quorate.v1.ListQuotasResponse
-	57, // 83: quorate.v1.Cluster.ListXdsClients:output_type -> quorate.v1.ListXdsClientsResponse
-	74, // 84: quorate.v1.Cluster.DescribeSessions:output_type -> quorate.v1.DescribeSessionsResponse
-	75, // 85: quorate.v1.Cluster.ListLocks:output_type -> quorate.v1.ListLocksResponse
-	76, // 86: quorate.v1.Cluster.ListEvents:output_type -> quorate.v1.ListEventsResponse
-	77, // 87: quorate.v1.Cluster.ListChanges:output_type -> quorate.v1.ListChangesResponse
-	78, // 88: quorate.v1.Cluster.Top:output_type -> quorate.v1.TopResponse
-	62, // [62:89] is the sub-list for method output_type
-	35, // [35:62] is the sub-list for method input_type
+	71, // 61: quorate.v1.Cluster.ListWatchers:input_type -> quorate.v1.ListWatchersRequest
+	72, // 62: quorate.v1.Cluster.Top:input_type -> quorate.v1.TopRequest
+	7,  // 63: quorate.v1.Cluster.Status:output_type -> quorate.v1.StatusResponse
+	13, // 64: quorate.v1.Cluster.Health:output_type -> quorate.v1.HealthResponse
+	5,  // 65: quorate.v1.Cluster.Time:output_type -> quorate.v1.TimeResponse
+	32, // 66: quorate.v1.Cluster.AddLearner:output_type -> quorate.v1.MembershipResponse
+	32, // 67: quorate.v1.Cluster.Promote:output_type -> quorate.v1.MembershipResponse
+	32, // 68: quorate.v1.Cluster.RemoveMember:output_type -> quorate.v1.MembershipResponse
+	32, // 69: quorate.v1.Cluster.ReplaceMember:output_type -> quorate.v1.MembershipResponse
+	27, // 70: quorate.v1.Cluster.Reconcile:output_type -> quorate.v1.ReconcileResponse
+	30, // 71: quorate.v1.Cluster.Upgrade:output_type -> quorate.v1.UpgradeResponse
+	34, // 72: quorate.v1.Cluster.TransferLeader:output_type -> quorate.v1.TransferLeaderResponse
+	36, // 73: quorate.v1.Cluster.Snapshot:output_type -> quorate.v1.SnapshotChunk
+	38, // 74: quorate.v1.Cluster.Log:output_type -> quorate.v1.LogPart
+	42, // 75: quorate.v1.Cluster.ReportBackup:output_type -> quorate.v1.ReportBackupResponse
+	44, // 76: quorate.v1.Cluster.RetireBackup:output_type -> quorate.v1.RetireBackupResponse
+	46, // 77: quorate.v1.Cluster.Digest:output_type -> quorate.v1.DigestResponse
+	49, // 78: quorate.v1.Cluster.ListSessions:output_type -> quorate.v1.ListSessionsResponse
+	51, // 79: quorate.v1.Cluster.CloseSession:output_type -> quorate.v1.CloseSessionResponse
+	73, // 80: quorate.v1.Cluster.CloseSessions:output_type -> quorate.v1.CloseSessionsResponse
+	74, // 81: quorate.v1.Cluster.GetSession:output_type -> quorate.v1.GetSessionResponse
+	54, // 82: quorate.v1.Cluster.ListQuotas:output_type -> quorate.v1.ListQuotasResponse
+	54, // 83: quorate.v1.Cluster.ListSubtreeQuotas:output_type -> quorate.v1.ListQuotasResponse
+	57, // 84: quorate.v1.Cluster.ListXdsClients:output_type -> quorate.v1.ListXdsClientsResponse
+	75, // 85: quorate.v1.Cluster.DescribeSessions:output_type -> quorate.v1.DescribeSessionsResponse
+	76, // 86: quorate.v1.Cluster.ListLocks:output_type -> quorate.v1.ListLocksResponse
+	77, // 87: quorate.v1.Cluster.ListEvents:output_type -> quorate.v1.ListEventsResponse
+	78, // 88: quorate.v1.Cluster.ListChanges:output_type -> quorate.v1.ListChangesResponse
+	79, // 89: quorate.v1.Cluster.ListWatchers:output_type -> quorate.v1.ListWatchersResponse
+	80, // 90: quorate.v1.Cluster.Top:output_type -> quorate.v1.TopResponse
+	63, // [63:91] is the sub-list for method output_type
+	35, // [35:63] is the sub-list for method input_type
 	35, // [35:35] is the sub-list for extension type_name
 	35, // [35:35] is the sub-list for extension extendee
 	0,  // [0:35] is the sub-list for field type_name

@@ -55,6 +55,7 @@ const (
 	Cluster_ListLocks_FullMethodName         = "/quorate.v1.Cluster/ListLocks"
 	Cluster_ListEvents_FullMethodName        = "/quorate.v1.Cluster/ListEvents"
 	Cluster_ListChanges_FullMethodName       = "/quorate.v1.Cluster/ListChanges"
+	Cluster_ListWatchers_FullMethodName      = "/quorate.v1.Cluster/ListWatchers"
 	Cluster_Top_FullMethodName               = "/quorate.v1.Cluster/Top"
 )
 
@@ -123,6 +124,8 @@ type ClusterClient interface {
 	ListEvents(ctx context.Context, in *ListEventsRequest, opts ...grpc.CallOption) (*ListEventsResponse, error)
 	// Returns the latest changes of a node from this member's audit log. Needs the role admin.
 	ListChanges(ctx context.Context, in *ListChangesRequest, opts ...grpc.CallOption) (*ListChangesResponse, error)
+	// Lists this member's clients that watch a node, directly or recursively. Since release 0.9.0.
+	ListWatchers(ctx context.Context, in *ListWatchersRequest, opts ...grpc.CallOption) (*ListWatchersResponse, error)
 	// Counts the requests on all members for a while, and returns the busiest clients and paths.
 	Top(ctx context.Context, in *TopRequest, opts ...grpc.CallOption) (*TopResponse, error)
 }
@@ -413,6 +416,16 @@ func (c *clusterClient) ListChanges(ctx context.Context, in *ListChangesRequest,
 	return out, nil
 }
 
+func (c *clusterClient) ListWatchers(ctx context.Context, in *ListWatchersRequest, opts ...grpc.CallOption) (*ListWatchersResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListWatchersResponse)
+	err := c.cc.Invoke(ctx, Cluster_ListWatchers_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *clusterClient) Top(ctx context.Context, in *TopRequest, opts ...grpc.CallOption) (*TopResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(TopResponse)
@@ -488,6 +501,8 @@ type ClusterServer interface {
 	ListEvents(context.Context, *ListEventsRequest) (*ListEventsResponse, error)
 	// Returns the latest changes of a node from this member's audit log. Needs the role admin.
 	ListChanges(context.Context, *ListChangesRequest) (*ListChangesResponse, error)
+	// Lists this member's clients that watch a node, directly or recursively. Since release 0.9.0.
+	ListWatchers(context.Context, *ListWatchersRequest) (*ListWatchersResponse, error)
 	// Counts the requests on all members for a while, and returns the busiest clients and paths.
 	Top(context.Context, *TopRequest) (*TopResponse, error)
 	mustEmbedUnimplementedClusterServer()
@@ -577,6 +592,9 @@ func (UnimplementedClusterServer) ListEvents(context.Context, *ListEventsRequest
 }
 func (UnimplementedClusterServer) ListChanges(context.Context, *ListChangesRequest) (*ListChangesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListChanges not implemented")
+}
+func (UnimplementedClusterServer) ListWatchers(context.Context, *ListWatchersRequest) (*ListWatchersResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListWatchers not implemented")
 }
 func (UnimplementedClusterServer) Top(context.Context, *TopRequest) (*TopResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Top not implemented")
@@ -1056,6 +1074,24 @@ func _Cluster_ListChanges_Handler(srv interface{}, ctx context.Context, dec func
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Cluster_ListWatchers_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListWatchersRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServer).ListWatchers(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Cluster_ListWatchers_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServer).ListWatchers(ctx, req.(*ListWatchersRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Cluster_Top_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(TopRequest)
 	if err := dec(in); err != nil {
@@ -1176,6 +1212,10 @@ var Cluster_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListChanges",
 			Handler:    _Cluster_ListChanges_Handler,
+		},
+		{
+			MethodName: "ListWatchers",
+			Handler:    _Cluster_ListWatchers_Handler,
 		},
 		{
 			MethodName: "Top",

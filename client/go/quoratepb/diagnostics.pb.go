@@ -1395,6 +1395,116 @@ func (x *ListChangesResponse) GetGaps() []string {
 	return nil
 }
 
+// The request of Cluster.ListWatchers.
+type ListWatchersRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The node, which need not exist.
+	Path          string `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListWatchersRequest) Reset() {
+	*x = ListWatchersRequest{}
+	mi := &file_quorate_v1_diagnostics_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListWatchersRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListWatchersRequest) ProtoMessage() {}
+
+func (x *ListWatchersRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_diagnostics_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListWatchersRequest.ProtoReflect.Descriptor instead.
+func (*ListWatchersRequest) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_diagnostics_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *ListWatchersRequest) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+// The response of Cluster.ListWatchers.
+type ListWatchersResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The member that has responded.
+	MemberId uint64 `protobuf:"varint,1,opt,name=member_id,json=memberId,proto3" json:"member_id,omitempty"`
+	// The number of watchers, with or without a session.
+	Count uint64 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
+	// The sessions of up to 10,000 of them.
+	SessionIds    []uint64 `protobuf:"varint,3,rep,packed,name=session_ids,json=sessionIds,proto3" json:"session_ids,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListWatchersResponse) Reset() {
+	*x = ListWatchersResponse{}
+	mi := &file_quorate_v1_diagnostics_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListWatchersResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListWatchersResponse) ProtoMessage() {}
+
+func (x *ListWatchersResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_diagnostics_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListWatchersResponse.ProtoReflect.Descriptor instead.
+func (*ListWatchersResponse) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_diagnostics_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *ListWatchersResponse) GetMemberId() uint64 {
+	if x != nil {
+		return x.MemberId
+	}
+	return 0
+}
+
+func (x *ListWatchersResponse) GetCount() uint64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *ListWatchersResponse) GetSessionIds() []uint64 {
+	if x != nil {
+		return x.SessionIds
+	}
+	return nil
+}
+
 var File_quorate_v1_diagnostics_proto protoreflect.FileDescriptor
 
 const file_quorate_v1_diagnostics_proto_rawDesc = "" +
@@ -1512,7 +1622,14 @@ const file_quorate_v1_diagnostics_proto_rawDesc = "" +
 	"\x05limit\x18\x02 \x01(\rR\x05limit\"C\n" +
 	"\x13ListChangesResponse\x12\x18\n" +
 	"\aentries\x18\x01 \x03(\tR\aentries\x12\x12\n" +
-	"\x04gaps\x18\x02 \x03(\tR\x04gapsB\x16Z\x14quorate/v1;quoratev1b\x06proto3"
+	"\x04gaps\x18\x02 \x03(\tR\x04gaps\")\n" +
+	"\x13ListWatchersRequest\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\tR\x04path\"j\n" +
+	"\x14ListWatchersResponse\x12\x1b\n" +
+	"\tmember_id\x18\x01 \x01(\x04R\bmemberId\x12\x14\n" +
+	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x1f\n" +
+	"\vsession_ids\x18\x03 \x03(\x04R\n" +
+	"sessionIdsB\x16Z\x14quorate/v1;quoratev1b\x06proto3"
 
 var (
 	file_quorate_v1_diagnostics_proto_rawDescOnce sync.Once
@@ -1526,7 +1643,7 @@ func file_quorate_v1_diagnostics_proto_rawDescGZIP() []byte {
 	return file_quorate_v1_diagnostics_proto_rawDescData
 }
 
-var file_quorate_v1_diagnostics_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
+var file_quorate_v1_diagnostics_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_quorate_v1_diagnostics_proto_goTypes = []any{
 	(*TopRequest)(nil),               // 0: quorate.v1.TopRequest
 	(*TopResponse)(nil),              // 1: quorate.v1.TopResponse
@@ -1548,7 +1665,9 @@ var file_quorate_v1_diagnostics_proto_goTypes = []any{
 	(*LockContender)(nil),            // 17: quorate.v1.LockContender
 	(*ListChangesRequest)(nil),       // 18: quorate.v1.ListChangesRequest
 	(*ListChangesResponse)(nil),      // 19: quorate.v1.ListChangesResponse
-	(*Consistency)(nil),              // 20: quorate.v1.Consistency
+	(*ListWatchersRequest)(nil),      // 20: quorate.v1.ListWatchersRequest
+	(*ListWatchersResponse)(nil),     // 21: quorate.v1.ListWatchersResponse
+	(*Consistency)(nil),              // 22: quorate.v1.Consistency
 }
 var file_quorate_v1_diagnostics_proto_depIdxs = []int32{
 	2,  // 0: quorate.v1.TopResponse.clients:type_name -> quorate.v1.LoadEntry
@@ -1558,7 +1677,7 @@ var file_quorate_v1_diagnostics_proto_depIdxs = []int32{
 	8,  // 4: quorate.v1.DescribeSessionsResponse.clients:type_name -> quorate.v1.SessionClient
 	8,  // 5: quorate.v1.GetSessionResponse.client:type_name -> quorate.v1.SessionClient
 	2,  // 6: quorate.v1.GetSessionResponse.load:type_name -> quorate.v1.LoadEntry
-	20, // 7: quorate.v1.ListLocksRequest.consistency:type_name -> quorate.v1.Consistency
+	22, // 7: quorate.v1.ListLocksRequest.consistency:type_name -> quorate.v1.Consistency
 	16, // 8: quorate.v1.ListLocksResponse.locks:type_name -> quorate.v1.LockInfo
 	17, // 9: quorate.v1.LockInfo.queue:type_name -> quorate.v1.LockContender
 	10, // [10:10] is the sub-list for method output_type
@@ -1584,7 +1703,7 @@ func file_quorate_v1_diagnostics_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quorate_v1_diagnostics_proto_rawDesc), len(file_quorate_v1_diagnostics_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   20,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1830,6 +1830,171 @@ func (*WatchResponse_Event) isWatchResponse_News() {}
 
 func (*WatchResponse_DeliveredThrough) isWatchResponse_News() {}
 
+// The request for Znodes.History.
+type HistoryRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The node, which need not exist any more.
+	Path string `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	// Include the changes of its descendants.
+	Recursive bool `protobuf:"varint,2,opt,name=recursive,proto3" json:"recursive,omitempty"`
+	// The `next` of the previous page; absent for the first page.
+	Before *Position `protobuf:"bytes,3,opt,name=before,proto3" json:"before,omitempty"`
+	// The consistency level. Defaults to linearizable.
+	Consistency *Consistency `protobuf:"bytes,13,opt,name=consistency,proto3" json:"consistency,omitempty"`
+	// Credentials of the caller.
+	Credentials   []*Credential `protobuf:"bytes,15,rep,name=credentials,proto3" json:"credentials,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HistoryRequest) Reset() {
+	*x = HistoryRequest{}
+	mi := &file_quorate_v1_znodes_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HistoryRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HistoryRequest) ProtoMessage() {}
+
+func (x *HistoryRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_znodes_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HistoryRequest.ProtoReflect.Descriptor instead.
+func (*HistoryRequest) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_znodes_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *HistoryRequest) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *HistoryRequest) GetRecursive() bool {
+	if x != nil {
+		return x.Recursive
+	}
+	return false
+}
+
+func (x *HistoryRequest) GetBefore() *Position {
+	if x != nil {
+		return x.Before
+	}
+	return nil
+}
+
+func (x *HistoryRequest) GetConsistency() *Consistency {
+	if x != nil {
+		return x.Consistency
+	}
+	return nil
+}
+
+func (x *HistoryRequest) GetCredentials() []*Credential {
+	if x != nil {
+		return x.Credentials
+	}
+	return nil
+}
+
+// One page of changes.
+type HistoryResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The changes, newest first, with their values if the cluster has retained those. May be empty even if more pages
+	// follow.
+	Changes []*WatchEvent `protobuf:"bytes,1,rep,name=changes,proto3" json:"changes,omitempty"`
+	// Where the next page starts; absent on the last page.
+	Next *Position `protobuf:"bytes,2,opt,name=next,proto3" json:"next,omitempty"`
+	// Whether the page omits changes that the caller may not read.
+	HasDenied bool `protobuf:"varint,3,opt,name=has_denied,json=hasDenied,proto3" json:"has_denied,omitempty"`
+	// The change log has all changes after this transaction. 0 if it has dropped none.
+	RetainedAfter uint64 `protobuf:"varint,4,opt,name=retained_after,json=retainedAfter,proto3" json:"retained_after,omitempty"`
+	// The time of one of the oldest changes that it has, in milliseconds since the Unix epoch. Absent if unknown.
+	OldestTimeMs  *int64 `protobuf:"varint,5,opt,name=oldest_time_ms,json=oldestTimeMs,proto3,oneof" json:"oldest_time_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HistoryResponse) Reset() {
+	*x = HistoryResponse{}
+	mi := &file_quorate_v1_znodes_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HistoryResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HistoryResponse) ProtoMessage() {}
+
+func (x *HistoryResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_v1_znodes_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HistoryResponse.ProtoReflect.Descriptor instead.
+func (*HistoryResponse) Descriptor() ([]byte, []int) {
+	return file_quorate_v1_znodes_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *HistoryResponse) GetChanges() []*WatchEvent {
+	if x != nil {
+		return x.Changes
+	}
+	return nil
+}
+
+func (x *HistoryResponse) GetNext() *Position {
+	if x != nil {
+		return x.Next
+	}
+	return nil
+}
+
+func (x *HistoryResponse) GetHasDenied() bool {
+	if x != nil {
+		return x.HasDenied
+	}
+	return false
+}
+
+func (x *HistoryResponse) GetRetainedAfter() uint64 {
+	if x != nil {
+		return x.RetainedAfter
+	}
+	return 0
+}
+
+func (x *HistoryResponse) GetOldestTimeMs() int64 {
+	if x != nil && x.OldestTimeMs != nil {
+		return *x.OldestTimeMs
+	}
+	return 0
+}
+
 var File_quorate_v1_znodes_proto protoreflect.FileDescriptor
 
 const file_quorate_v1_znodes_proto_rawDesc = "" +
@@ -1975,7 +2140,21 @@ const file_quorate_v1_znodes_proto_rawDesc = "" +
 	"\astarted\x18\x01 \x01(\v2\x14.quorate.v1.PositionH\x00R\astarted\x12.\n" +
 	"\x05event\x18\x02 \x01(\v2\x16.quorate.v1.WatchEventH\x00R\x05event\x12C\n" +
 	"\x11delivered_through\x18\x03 \x01(\v2\x14.quorate.v1.PositionH\x00R\x10deliveredThroughB\x06\n" +
-	"\x04news2\xee\x05\n" +
+	"\x04news\"\xe5\x01\n" +
+	"\x0eHistoryRequest\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\tR\x04path\x12\x1c\n" +
+	"\trecursive\x18\x02 \x01(\bR\trecursive\x12,\n" +
+	"\x06before\x18\x03 \x01(\v2\x14.quorate.v1.PositionR\x06before\x129\n" +
+	"\vconsistency\x18\r \x01(\v2\x17.quorate.v1.ConsistencyR\vconsistency\x128\n" +
+	"\vcredentials\x18\x0f \x03(\v2\x16.quorate.v1.CredentialR\vcredentials\"\xf1\x01\n" +
+	"\x0fHistoryResponse\x120\n" +
+	"\achanges\x18\x01 \x03(\v2\x16.quorate.v1.WatchEventR\achanges\x12(\n" +
+	"\x04next\x18\x02 \x01(\v2\x14.quorate.v1.PositionR\x04next\x12\x1d\n" +
+	"\n" +
+	"has_denied\x18\x03 \x01(\bR\thasDenied\x12%\n" +
+	"\x0eretained_after\x18\x04 \x01(\x04R\rretainedAfter\x12)\n" +
+	"\x0eoldest_time_ms\x18\x05 \x01(\x03H\x00R\foldestTimeMs\x88\x01\x01B\x11\n" +
+	"\x0f_oldest_time_ms2\xb2\x06\n" +
 	"\x06Znodes\x12?\n" +
 	"\x06Create\x12\x19.quorate.v1.CreateRequest\x1a\x1a.quorate.v1.CreateResponse\x12?\n" +
 	"\x06Delete\x12\x19.quorate.v1.DeleteRequest\x1a\x1a.quorate.v1.DeleteResponse\x126\n" +
@@ -1983,7 +2162,8 @@ const file_quorate_v1_znodes_proto_rawDesc = "" +
 	"\x06Exists\x12\x19.quorate.v1.ExistsRequest\x1a\x1a.quorate.v1.ExistsResponse\x126\n" +
 	"\x03Set\x12\x16.quorate.v1.SetRequest\x1a\x17.quorate.v1.SetResponse\x12;\n" +
 	"\x04List\x12\x17.quorate.v1.ListRequest\x1a\x18.quorate.v1.ListResponse0\x01\x129\n" +
-	"\x04Scan\x12\x17.quorate.v1.ScanRequest\x1a\x18.quorate.v1.ScanResponse\x12?\n" +
+	"\x04Scan\x12\x17.quorate.v1.ScanRequest\x1a\x18.quorate.v1.ScanResponse\x12B\n" +
+	"\aHistory\x12\x1a.quorate.v1.HistoryRequest\x1a\x1b.quorate.v1.HistoryResponse\x12?\n" +
 	"\x06GetAcl\x12\x19.quorate.v1.GetAclRequest\x1a\x1a.quorate.v1.GetAclResponse\x12?\n" +
 	"\x06SetAcl\x12\x19.quorate.v1.SetAclRequest\x1a\x1a.quorate.v1.SetAclResponse\x12<\n" +
 	"\x05Multi\x12\x18.quorate.v1.MultiRequest\x1a\x19.quorate.v1.MultiResponse\x129\n" +
@@ -2002,121 +2182,130 @@ func file_quorate_v1_znodes_proto_rawDescGZIP() []byte {
 	return file_quorate_v1_znodes_proto_rawDescData
 }
 
-var file_quorate_v1_znodes_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
+var file_quorate_v1_znodes_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_quorate_v1_znodes_proto_goTypes = []any{
-	(*CreateRequest)(nil),  // 0: quorate.v1.CreateRequest
-	(*CreateResponse)(nil), // 1: quorate.v1.CreateResponse
-	(*DeleteRequest)(nil),  // 2: quorate.v1.DeleteRequest
-	(*DeleteResponse)(nil), // 3: quorate.v1.DeleteResponse
-	(*GetRequest)(nil),     // 4: quorate.v1.GetRequest
-	(*GetResponse)(nil),    // 5: quorate.v1.GetResponse
-	(*ExistsRequest)(nil),  // 6: quorate.v1.ExistsRequest
-	(*ExistsResponse)(nil), // 7: quorate.v1.ExistsResponse
-	(*SetRequest)(nil),     // 8: quorate.v1.SetRequest
-	(*SetResponse)(nil),    // 9: quorate.v1.SetResponse
-	(*ListRequest)(nil),    // 10: quorate.v1.ListRequest
-	(*ListResponse)(nil),   // 11: quorate.v1.ListResponse
-	(*ScanRequest)(nil),    // 12: quorate.v1.ScanRequest
-	(*ScanResponse)(nil),   // 13: quorate.v1.ScanResponse
-	(*ScannedNode)(nil),    // 14: quorate.v1.ScannedNode
-	(*GetAclRequest)(nil),  // 15: quorate.v1.GetAclRequest
-	(*GetAclResponse)(nil), // 16: quorate.v1.GetAclResponse
-	(*SetAclRequest)(nil),  // 17: quorate.v1.SetAclRequest
-	(*SetAclResponse)(nil), // 18: quorate.v1.SetAclResponse
-	(*MultiRequest)(nil),   // 19: quorate.v1.MultiRequest
-	(*MultiResponse)(nil),  // 20: quorate.v1.MultiResponse
-	(*SyncRequest)(nil),    // 21: quorate.v1.SyncRequest
-	(*SyncResponse)(nil),   // 22: quorate.v1.SyncResponse
-	(*WatchRequest)(nil),   // 23: quorate.v1.WatchRequest
-	(*WatchResponse)(nil),  // 24: quorate.v1.WatchResponse
-	(*Acl)(nil),            // 25: quorate.v1.Acl
-	(CreateMode)(0),        // 26: quorate.v1.CreateMode
-	(*RequestId)(nil),      // 27: quorate.v1.RequestId
-	(*Credential)(nil),     // 28: quorate.v1.Credential
-	(*Stat)(nil),           // 29: quorate.v1.Stat
-	(*Lease)(nil),          // 30: quorate.v1.Lease
-	(*Consistency)(nil),    // 31: quorate.v1.Consistency
-	(*Child)(nil),          // 32: quorate.v1.Child
-	(*MultiOperation)(nil), // 33: quorate.v1.MultiOperation
-	(*WriteResult)(nil),    // 34: quorate.v1.WriteResult
-	(WatchKind)(0),         // 35: quorate.v1.WatchKind
-	(*Position)(nil),       // 36: quorate.v1.Position
-	(*WatchEvent)(nil),     // 37: quorate.v1.WatchEvent
+	(*CreateRequest)(nil),   // 0: quorate.v1.CreateRequest
+	(*CreateResponse)(nil),  // 1: quorate.v1.CreateResponse
+	(*DeleteRequest)(nil),   // 2: quorate.v1.DeleteRequest
+	(*DeleteResponse)(nil),  // 3: quorate.v1.DeleteResponse
+	(*GetRequest)(nil),      // 4: quorate.v1.GetRequest
+	(*GetResponse)(nil),     // 5: quorate.v1.GetResponse
+	(*ExistsRequest)(nil),   // 6: quorate.v1.ExistsRequest
+	(*ExistsResponse)(nil),  // 7: quorate.v1.ExistsResponse
+	(*SetRequest)(nil),      // 8: quorate.v1.SetRequest
+	(*SetResponse)(nil),     // 9: quorate.v1.SetResponse
+	(*ListRequest)(nil),     // 10: quorate.v1.ListRequest
+	(*ListResponse)(nil),    // 11: quorate.v1.ListResponse
+	(*ScanRequest)(nil),     // 12: quorate.v1.ScanRequest
+	(*ScanResponse)(nil),    // 13: quorate.v1.ScanResponse
+	(*ScannedNode)(nil),     // 14: quorate.v1.ScannedNode
+	(*GetAclRequest)(nil),   // 15: quorate.v1.GetAclRequest
+	(*GetAclResponse)(nil),  // 16: quorate.v1.GetAclResponse
+	(*SetAclRequest)(nil),   // 17: quorate.v1.SetAclRequest
+	(*SetAclResponse)(nil),  // 18: quorate.v1.SetAclResponse
+	(*MultiRequest)(nil),    // 19: quorate.v1.MultiRequest
+	(*MultiResponse)(nil),   // 20: quorate.v1.MultiResponse
+	(*SyncRequest)(nil),     // 21: quorate.v1.SyncRequest
+	(*SyncResponse)(nil),    // 22: quorate.v1.SyncResponse
+	(*WatchRequest)(nil),    // 23: quorate.v1.WatchRequest
+	(*WatchResponse)(nil),   // 24: quorate.v1.WatchResponse
+	(*HistoryRequest)(nil),  // 25: quorate.v1.HistoryRequest
+	(*HistoryResponse)(nil), // 26: quorate.v1.HistoryResponse
+	(*Acl)(nil),             // 27: quorate.v1.Acl
+	(CreateMode)(0),         // 28: quorate.v1.CreateMode
+	(*RequestId)(nil),       // 29: quorate.v1.RequestId
+	(*Credential)(nil),      // 30: quorate.v1.Credential
+	(*Stat)(nil),            // 31: quorate.v1.Stat
+	(*Lease)(nil),           // 32: quorate.v1.Lease
+	(*Consistency)(nil),     // 33: quorate.v1.Consistency
+	(*Child)(nil),           // 34: quorate.v1.Child
+	(*MultiOperation)(nil),  // 35: quorate.v1.MultiOperation
+	(*WriteResult)(nil),     // 36: quorate.v1.WriteResult
+	(WatchKind)(0),          // 37: quorate.v1.WatchKind
+	(*Position)(nil),        // 38: quorate.v1.Position
+	(*WatchEvent)(nil),      // 39: quorate.v1.WatchEvent
 }
 var file_quorate_v1_znodes_proto_depIdxs = []int32{
-	25, // 0: quorate.v1.CreateRequest.acl:type_name -> quorate.v1.Acl
-	26, // 1: quorate.v1.CreateRequest.mode:type_name -> quorate.v1.CreateMode
-	27, // 2: quorate.v1.CreateRequest.request_id:type_name -> quorate.v1.RequestId
-	28, // 3: quorate.v1.CreateRequest.credentials:type_name -> quorate.v1.Credential
-	29, // 4: quorate.v1.CreateResponse.stat:type_name -> quorate.v1.Stat
-	30, // 5: quorate.v1.CreateResponse.lease:type_name -> quorate.v1.Lease
-	27, // 6: quorate.v1.DeleteRequest.request_id:type_name -> quorate.v1.RequestId
-	28, // 7: quorate.v1.DeleteRequest.credentials:type_name -> quorate.v1.Credential
-	31, // 8: quorate.v1.GetRequest.consistency:type_name -> quorate.v1.Consistency
-	28, // 9: quorate.v1.GetRequest.credentials:type_name -> quorate.v1.Credential
-	29, // 10: quorate.v1.GetResponse.stat:type_name -> quorate.v1.Stat
-	31, // 11: quorate.v1.ExistsRequest.consistency:type_name -> quorate.v1.Consistency
-	28, // 12: quorate.v1.ExistsRequest.credentials:type_name -> quorate.v1.Credential
-	29, // 13: quorate.v1.ExistsResponse.stat:type_name -> quorate.v1.Stat
-	27, // 14: quorate.v1.SetRequest.request_id:type_name -> quorate.v1.RequestId
-	28, // 15: quorate.v1.SetRequest.credentials:type_name -> quorate.v1.Credential
-	29, // 16: quorate.v1.SetResponse.stat:type_name -> quorate.v1.Stat
-	31, // 17: quorate.v1.ListRequest.consistency:type_name -> quorate.v1.Consistency
-	28, // 18: quorate.v1.ListRequest.credentials:type_name -> quorate.v1.Credential
-	32, // 19: quorate.v1.ListResponse.children:type_name -> quorate.v1.Child
-	29, // 20: quorate.v1.ListResponse.stat:type_name -> quorate.v1.Stat
-	31, // 21: quorate.v1.ScanRequest.consistency:type_name -> quorate.v1.Consistency
-	28, // 22: quorate.v1.ScanRequest.credentials:type_name -> quorate.v1.Credential
+	27, // 0: quorate.v1.CreateRequest.acl:type_name -> quorate.v1.Acl
+	28, // 1: quorate.v1.CreateRequest.mode:type_name -> quorate.v1.CreateMode
+	29, // 2: quorate.v1.CreateRequest.request_id:type_name -> quorate.v1.RequestId
+	30, // 3: quorate.v1.CreateRequest.credentials:type_name -> quorate.v1.Credential
+	31, // 4: quorate.v1.CreateResponse.stat:type_name -> quorate.v1.Stat
+	32, // 5: quorate.v1.CreateResponse.lease:type_name -> quorate.v1.Lease
+	29, // 6: quorate.v1.DeleteRequest.request_id:type_name -> quorate.v1.RequestId
+	30, // 7: quorate.v1.DeleteRequest.credentials:type_name -> quorate.v1.Credential
+	33, // 8: quorate.v1.GetRequest.consistency:type_name -> quorate.v1.Consistency
+	30, // 9: quorate.v1.GetRequest.credentials:type_name -> quorate.v1.Credential
+	31, // 10: quorate.v1.GetResponse.stat:type_name -> quorate.v1.Stat
+	33, // 11: quorate.v1.ExistsRequest.consistency:type_name -> quorate.v1.Consistency
+	30, // 12: quorate.v1.ExistsRequest.credentials:type_name -> quorate.v1.Credential
+	31, // 13: quorate.v1.ExistsResponse.stat:type_name -> quorate.v1.Stat
+	29, // 14: quorate.v1.SetRequest.request_id:type_name -> quorate.v1.RequestId
+	30, // 15: quorate.v1.SetRequest.credentials:type_name -> quorate.v1.Credential
+	31, // 16: quorate.v1.SetResponse.stat:type_name -> quorate.v1.Stat
+	33, // 17: quorate.v1.ListRequest.consistency:type_name -> quorate.v1.Consistency
+	30, // 18: quorate.v1.ListRequest.credentials:type_name -> quorate.v1.Credential
+	34, // 19: quorate.v1.ListResponse.children:type_name -> quorate.v1.Child
+	31, // 20: quorate.v1.ListResponse.stat:type_name -> quorate.v1.Stat
+	33, // 21: quorate.v1.ScanRequest.consistency:type_name -> quorate.v1.Consistency
+	30, // 22: quorate.v1.ScanRequest.credentials:type_name -> quorate.v1.Credential
 	14, // 23: quorate.v1.ScanResponse.nodes:type_name -> quorate.v1.ScannedNode
-	29, // 24: quorate.v1.ScanResponse.stat:type_name -> quorate.v1.Stat
-	29, // 25: quorate.v1.ScannedNode.stat:type_name -> quorate.v1.Stat
-	31, // 26: quorate.v1.GetAclRequest.consistency:type_name -> quorate.v1.Consistency
-	28, // 27: quorate.v1.GetAclRequest.credentials:type_name -> quorate.v1.Credential
-	25, // 28: quorate.v1.GetAclResponse.acl:type_name -> quorate.v1.Acl
-	29, // 29: quorate.v1.GetAclResponse.stat:type_name -> quorate.v1.Stat
-	25, // 30: quorate.v1.SetAclRequest.acl:type_name -> quorate.v1.Acl
-	27, // 31: quorate.v1.SetAclRequest.request_id:type_name -> quorate.v1.RequestId
-	28, // 32: quorate.v1.SetAclRequest.credentials:type_name -> quorate.v1.Credential
-	29, // 33: quorate.v1.SetAclResponse.stat:type_name -> quorate.v1.Stat
-	33, // 34: quorate.v1.MultiRequest.operations:type_name -> quorate.v1.MultiOperation
-	27, // 35: quorate.v1.MultiRequest.request_id:type_name -> quorate.v1.RequestId
-	28, // 36: quorate.v1.MultiRequest.credentials:type_name -> quorate.v1.Credential
-	34, // 37: quorate.v1.MultiResponse.results:type_name -> quorate.v1.WriteResult
-	35, // 38: quorate.v1.WatchRequest.kind:type_name -> quorate.v1.WatchKind
-	36, // 39: quorate.v1.WatchRequest.since:type_name -> quorate.v1.Position
-	28, // 40: quorate.v1.WatchRequest.credentials:type_name -> quorate.v1.Credential
-	36, // 41: quorate.v1.WatchResponse.started:type_name -> quorate.v1.Position
-	37, // 42: quorate.v1.WatchResponse.event:type_name -> quorate.v1.WatchEvent
-	36, // 43: quorate.v1.WatchResponse.delivered_through:type_name -> quorate.v1.Position
-	0,  // 44: quorate.v1.Znodes.Create:input_type -> quorate.v1.CreateRequest
-	2,  // 45: quorate.v1.Znodes.Delete:input_type -> quorate.v1.DeleteRequest
-	4,  // 46: quorate.v1.Znodes.Get:input_type -> quorate.v1.GetRequest
-	6,  // 47: quorate.v1.Znodes.Exists:input_type -> quorate.v1.ExistsRequest
-	8,  // 48: quorate.v1.Znodes.Set:input_type -> quorate.v1.SetRequest
-	10, // 49: quorate.v1.Znodes.List:input_type -> quorate.v1.ListRequest
-	12, // 50: quorate.v1.Znodes.Scan:input_type -> quorate.v1.ScanRequest
-	15, // 51: quorate.v1.Znodes.GetAcl:input_type -> quorate.v1.GetAclRequest
-	17, // 52: quorate.v1.Znodes.SetAcl:input_type -> quorate.v1.SetAclRequest
-	19, // 53: quorate.v1.Znodes.Multi:input_type -> quorate.v1.MultiRequest
-	21, // 54: quorate.v1.Znodes.Sync:input_type -> quorate.v1.SyncRequest
-	23, // 55: quorate.v1.Znodes.Watch:input_type -> quorate.v1.WatchRequest
-	1,  // 56: quorate.v1.Znodes.Create:output_type -> quorate.v1.CreateResponse
-	3,  // 57: quorate.v1.Znodes.Delete:output_type -> quorate.v1.DeleteResponse
-	5,  // 58: quorate.v1.Znodes.Get:output_type -> quorate.v1.GetResponse
-	7,  // 59: quorate.v1.Znodes.Exists:output_type -> quorate.v1.ExistsResponse
-	9,  // 60: quorate.v1.Znodes.Set:output_type -> quorate.v1.SetResponse
-	11, // 61: quorate.v1.Znodes.List:output_type -> quorate.v1.ListResponse
-	13, // 62: quorate.v1.Znodes.Scan:output_type -> quorate.v1.ScanResponse
-	16, // 63: quorate.v1.Znodes.GetAcl:output_type -> quorate.v1.GetAclResponse
-	18, // 64: quorate.v1.Znodes.SetAcl:output_type -> quorate.v1.SetAclResponse
-	20, // 65: quorate.v1.Znodes.Multi:output_type -> quorate.v1.MultiResponse
-	22, // 66: quorate.v1.Znodes.Sync:output_type -> quorate.v1.SyncResponse
-	24, // 67: quorate.v1.Znodes.Watch:output_type -> quorate.v1.WatchResponse
-	56, // [56:68] is the sub-list for method output_type
-	44, // [44:56] is the sub-list for method input_type
-	44, // [44:44] is the sub-list for extension type_name
-	44, // [44:44] is the sub-list for extension extendee
-	0,  // [0:44] is the sub-list for field type_name
+	31, // 24: quorate.v1.ScanResponse.stat:type_name -> quorate.v1.Stat
+	31, // 25: quorate.v1.ScannedNode.stat:type_name -> quorate.v1.Stat
+	33, // 26: quorate.v1.GetAclRequest.consistency:type_name -> quorate.v1.Consistency
+	30, // 27: quorate.v1.GetAclRequest.credentials:type_name -> quorate.v1.Credential
+	27, // 28: quorate.v1.GetAclResponse.acl:type_name -> quorate.v1.Acl
+	31, // 29: quorate.v1.GetAclResponse.stat:type_name -> quorate.v1.Stat
+	27, // 30: quorate.v1.SetAclRequest.acl:type_name -> quorate.v1.Acl
+	29, // 31: quorate.v1.SetAclRequest.request_id:type_name -> quorate.v1.RequestId
+	30, // 32: quorate.v1.SetAclRequest.credentials:type_name -> quorate.v1.Credential
+	31, // 33: quorate.v1.SetAclResponse.stat:type_name -> quorate.v1.Stat
+	35, // 34: quorate.v1.MultiRequest.operations:type_name -> quorate.v1.MultiOperation
+	29, // 35: quorate.v1.MultiRequest.request_id:type_name -> quorate.v1.RequestId
+	30, // 36: quorate.v1.MultiRequest.credentials:type_name -> quorate.v1.Credential
+	36, // 37: quorate.v1.MultiResponse.results:type_name -> quorate.v1.WriteResult
+	37, // 38: quorate.v1.WatchRequest.kind:type_name -> quorate.v1.WatchKind
+	38, // 39: quorate.v1.WatchRequest.since:type_name -> quorate.v1.Position
+	30, // 40: quorate.v1.WatchRequest.credentials:type_name -> quorate.v1.Credential
+	38, // 41: quorate.v1.WatchResponse.started:type_name -> quorate.v1.Position
+	39, // 42: quorate.v1.WatchResponse.event:type_name -> quorate.v1.WatchEvent
+	38, // 43: quorate.v1.WatchResponse.delivered_through:type_name -> quorate.v1.Position
+	38, // 44: quorate.v1.HistoryRequest.before:type_name -> quorate.v1.Position
+	33, // 45: quorate.v1.HistoryRequest.consistency:type_name -> quorate.v1.Consistency
+	30, // 46: quorate.v1.HistoryRequest.credentials:type_name -> quorate.v1.Credential
+	39, // 47: quorate.v1.HistoryResponse.changes:type_name -> quorate.v1.WatchEvent
+	38, // 48: quorate.v1.HistoryResponse.next:type_name -> quorate.v1.Position
+	0,  // 49: quorate.v1.Znodes.Create:input_type -> quorate.v1.CreateRequest
+	2,  // 50: quorate.v1.Znodes.Delete:input_type -> quorate.v1.DeleteRequest
+	4,  // 51: quorate.v1.Znodes.Get:input_type -> quorate.v1.GetRequest
+	6,  // 52: quorate.v1.Znodes.Exists:input_type -> quorate.v1.ExistsRequest
+	8,  // 53: quorate.v1.Znodes.Set:input_type -> quorate.v1.SetRequest
+	10, // 54: quorate.v1.Znodes.List:input_type -> quorate.v1.ListRequest
+	12, // 55: quorate.v1.Znodes.Scan:input_type -> quorate.v1.ScanRequest
+	25, // 56: quorate.v1.Znodes.History:input_type -> quorate.v1.HistoryRequest
+	15, // 57: quorate.v1.Znodes.GetAcl:input_type -> quorate.v1.GetAclRequest
+	17, // 58: quorate.v1.Znodes.SetAcl:input_type -> quorate.v1.SetAclRequest
+	19, // 59: quorate.v1.Znodes.Multi:input_type -> quorate.v1.MultiRequest
+	21, // 60: quorate.v1.Znodes.Sync:input_type -> quorate.v1.SyncRequest
+	23, // 61: quorate.v1.Znodes.Watch:input_type -> quorate.v1.WatchRequest
+	1,  // 62: quorate.v1.Znodes.Create:output_type -> quorate.v1.CreateResponse
+	3,  // 63: quorate.v1.Znodes.Delete:output_type -> quorate.v1.DeleteResponse
+	5,  // 64: quorate.v1.Znodes.Get:output_type -> quorate.v1.GetResponse
+	7,  // 65: quorate.v1.Znodes.Exists:output_type -> quorate.v1.ExistsResponse
+	9,  // 66: quorate.v1.Znodes.Set:output_type -> quorate.v1.SetResponse
+	11, // 67: quorate.v1.Znodes.List:output_type -> quorate.v1.ListResponse
+	13, // 68: quorate.v1.Znodes.Scan:output_type -> quorate.v1.ScanResponse
+	26, // 69: quorate.v1.Znodes.History:output_type -> quorate.v1.HistoryResponse
+	16, // 70: quorate.v1.Znodes.GetAcl:output_type -> quorate.v1.GetAclResponse
+	18, // 71: quorate.v1.Znodes.SetAcl:output_type -> quorate.v1.SetAclResponse
+	20, // 72: quorate.v1.Znodes.Multi:output_type -> quorate.v1.MultiResponse
+	22, // 73: quorate.v1.Znodes.Sync:output_type -> quorate.v1.SyncResponse
+	24, // 74: quorate.v1.Znodes.Watch:output_type -> quorate.v1.WatchResponse
+	62, // [62:75] is the sub-list for method output_type
+	49, // [49:62] is the sub-list for method input_type
+	49, // [49:49] is the sub-list for extension type_name
+	49, // [49:49] is the sub-list for extension extendee
+	0,  // [0:49] is the sub-list for field type_name
 }
 
 func init() { file_quorate_v1_znodes_proto_init() }
@@ -2140,13 +2329,14 @@ func file_quorate_v1_znodes_proto_init() {
 		(*WatchResponse_Event)(nil),
 		(*WatchResponse_DeliveredThrough)(nil),
 	}
+	file_quorate_v1_znodes_proto_msgTypes[26].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quorate_v1_znodes_proto_rawDesc), len(file_quorate_v1_znodes_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   25,
+			NumMessages:   27,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

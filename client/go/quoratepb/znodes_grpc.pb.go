@@ -29,18 +29,19 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Znodes_Create_FullMethodName = "/quorate.v1.Znodes/Create"
-	Znodes_Delete_FullMethodName = "/quorate.v1.Znodes/Delete"
-	Znodes_Get_FullMethodName    = "/quorate.v1.Znodes/Get"
-	Znodes_Exists_FullMethodName = "/quorate.v1.Znodes/Exists"
-	Znodes_Set_FullMethodName    = "/quorate.v1.Znodes/Set"
-	Znodes_List_FullMethodName   = "/quorate.v1.Znodes/List"
-	Znodes_Scan_FullMethodName   = "/quorate.v1.Znodes/Scan"
-	Znodes_GetAcl_FullMethodName = "/quorate.v1.Znodes/GetAcl"
-	Znodes_SetAcl_FullMethodName = "/quorate.v1.Znodes/SetAcl"
-	Znodes_Multi_FullMethodName  = "/quorate.v1.Znodes/Multi"
-	Znodes_Sync_FullMethodName   = "/quorate.v1.Znodes/Sync"
-	Znodes_Watch_FullMethodName  = "/quorate.v1.Znodes/Watch"
+	Znodes_Create_FullMethodName  = "/quorate.v1.Znodes/Create"
+	Znodes_Delete_FullMethodName  = "/quorate.v1.Znodes/Delete"
+	Znodes_Get_FullMethodName     = "/quorate.v1.Znodes/Get"
+	Znodes_Exists_FullMethodName  = "/quorate.v1.Znodes/Exists"
+	Znodes_Set_FullMethodName     = "/quorate.v1.Znodes/Set"
+	Znodes_List_FullMethodName    = "/quorate.v1.Znodes/List"
+	Znodes_Scan_FullMethodName    = "/quorate.v1.Znodes/Scan"
+	Znodes_History_FullMethodName = "/quorate.v1.Znodes/History"
+	Znodes_GetAcl_FullMethodName  = "/quorate.v1.Znodes/GetAcl"
+	Znodes_SetAcl_FullMethodName  = "/quorate.v1.Znodes/SetAcl"
+	Znodes_Multi_FullMethodName   = "/quorate.v1.Znodes/Multi"
+	Znodes_Sync_FullMethodName    = "/quorate.v1.Znodes/Sync"
+	Znodes_Watch_FullMethodName   = "/quorate.v1.Znodes/Watch"
 )
 
 // ZnodesClient is the client API for Znodes service.
@@ -65,6 +66,8 @@ type ZnodesClient interface {
 	// Reads one page of a node's descendants, as `List` of each parent would show them. A page is not atomic. Since
 	// release 0.6.0.
 	Scan(ctx context.Context, in *ScanRequest, opts ...grpc.CallOption) (*ScanResponse, error)
+	// Reads one page of a node's recent changes from the change log, newest first. Since release 0.9.0.
+	History(ctx context.Context, in *HistoryRequest, opts ...grpc.CallOption) (*HistoryResponse, error)
 	// Reads the ACL.
 	GetAcl(ctx context.Context, in *GetAclRequest, opts ...grpc.CallOption) (*GetAclResponse, error)
 	// Sets the ACL.
@@ -165,6 +168,16 @@ func (c *znodesClient) Scan(ctx context.Context, in *ScanRequest, opts ...grpc.C
 	return out, nil
 }
 
+func (c *znodesClient) History(ctx context.Context, in *HistoryRequest, opts ...grpc.CallOption) (*HistoryResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(HistoryResponse)
+	err := c.cc.Invoke(ctx, Znodes_History_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *znodesClient) GetAcl(ctx context.Context, in *GetAclRequest, opts ...grpc.CallOption) (*GetAclResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(GetAclResponse)
@@ -246,6 +259,8 @@ type ZnodesServer interface {
 	// Reads one page of a node's descendants, as `List` of each parent would show them. A page is not atomic. Since
 	// release 0.6.0.
 	Scan(context.Context, *ScanRequest) (*ScanResponse, error)
+	// Reads one page of a node's recent changes from the change log, newest first. Since release 0.9.0.
+	History(context.Context, *HistoryRequest) (*HistoryResponse, error)
 	// Reads the ACL.
 	GetAcl(context.Context, *GetAclRequest) (*GetAclResponse, error)
 	// Sets the ACL.
@@ -287,6 +302,9 @@ func (UnimplementedZnodesServer) List(*ListRequest, grpc.ServerStreamingServer[L
 }
 func (UnimplementedZnodesServer) Scan(context.Context, *ScanRequest) (*ScanResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Scan not implemented")
+}
+func (UnimplementedZnodesServer) History(context.Context, *HistoryRequest) (*HistoryResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method History not implemented")
 }
 func (UnimplementedZnodesServer) GetAcl(context.Context, *GetAclRequest) (*GetAclResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetAcl not implemented")
@@ -443,6 +461,24 @@ func _Znodes_Scan_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Znodes_History_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(HistoryRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ZnodesServer).History(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Znodes_History_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ZnodesServer).History(ctx, req.(*HistoryRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Znodes_GetAcl_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(GetAclRequest)
 	if err := dec(in); err != nil {
@@ -556,6 +592,10 @@ var Znodes_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Scan",
 			Handler:    _Znodes_Scan_Handler,
+		},
+		{
+			MethodName: "History",
+			Handler:    _Znodes_History_Handler,
 		},
 		{
 			MethodName: "GetAcl",

@@ -263,6 +263,11 @@ impl State {
         self.cluster.cluster_version
     }
 
+    /// Returns the position after which the change log has all changes.
+    pub fn change_log_floor(&self) -> Position {
+        self.changes.floor
+    }
+
     /// Returns the changes strictly after `position`, oldest first.
     ///
     /// # Errors

@@ -5,7 +5,7 @@
 //! - [`assets`]: the embedded HTML, CSS and JavaScript;
 //! - [`request`]: the caller's identity, query parsing and error responses; [`logins`]: password logins;
 //! - [`cluster`] and [`samples`]: the Cluster page and its charts;
-//! - [`tree`], [`writes`] and [`history`]: a node's contents, writes and recent changes;
+//! - [`tree`], [`decoded`], [`writes`] and [`history`]: a node's contents, writes and recent changes;
 //! - [`search`], [`sizes`] and [`subtree`]: what reads or writes a whole subtree;
 //! - [`services`] with [`rings`], [`locks`], [`sessions`], [`activity`] and [`configuration`]: the other pages.
 //!
@@ -17,6 +17,7 @@ pub mod activity;
 pub mod assets;
 pub mod cluster;
 pub mod configuration;
+pub mod decoded;
 pub mod guard;
 pub mod history;
 pub mod live;
@@ -141,6 +142,7 @@ async fn route(State(frontend): State<ConsoleFrontend>, request: Request) -> Res
         ("DELETE", "/api/node") => call.handle(writes::delete),
         ("GET", "/api/value") => call.handle(tree::value),
         ("PUT", "/api/value") => call.handle_with_body(writes::set),
+        ("GET", "/api/decoded") => call.handle(decoded::decoded),
         ("GET", "/api/watchers") => call.handle(tree::watchers),
         ("GET", "/api/history") => call.handle(history::history),
         ("GET", "/api/search") => call.handle(search::search),

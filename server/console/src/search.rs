@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
+use crate::decoded::decode;
 use crate::request::{JsonResult, Principal};
 
 /// The maximum time that one request spends scanning. The scan ends earlier if it finds [`FOUND_MAX`]
@@ -38,8 +39,15 @@ pub struct FoundJson {
     found: Vec<HitJson>,
     /// The number of nodes scanned.
     seen: u64,
+    /// The number of values that are damaged, or beyond the limits of decoding.
+    #[serde(skip_serializing_if = "is_zero")]
+    undecoded: u64,
     /// The cursor for the next request, or `None` when the search is complete.
     after: Option<String>,
+}
+
+fn is_zero(count: &u64) -> bool {
+    *count == 0
 }
 
 #[derive(Debug, Serialize)]
@@ -61,11 +69,17 @@ pub async fn search(principal: Principal, query: SearchQuery) -> JsonResult<Foun
     principal.read(&ReadRequest::Exists { path: query.path.clone(), watch: None }).await?;
     let began = Instant::now();
     let mut cursor = Cursor::new(&query.path, query.after.as_deref(), usize::MAX);
-    let mut response = FoundJson { found: Vec::new(), seen: 0, after: None };
+    let mut response = FoundJson { found: Vec::new(), seen: 0, undecoded: 0, after: None };
     while let Some(Visit { path, node, .. }) = cursor.next(&mut principal.lister(true)).await? {
         response.seen += 1;
-        let value = node.data.and_then(|data| excerpt(&str::from_utf8(&data).ok()?.to_lowercase(), &text));
-        if value.is_some() || node.name.to_lowercase().contains(&text) {
+        let data = node.data.unwrap_or_default();
+        let find = |value: &str| excerpt(&value.to_lowercase(), &text);
+        let value = str::from_utf8(&data).ok().and_then(find).or_else(|| {
+            let decoded = decode(&data).inspect_err(|_| response.undecoded += 1).ok()?;
+            find(&decoded.text().filter(|_| !decoded.formats.is_empty())?)
+        });
+        let is_in = |name: &str| name.to_lowercase().contains(&text);
+        if value.is_some() || is_in(&node.name) || is_in(&quorate_decode::name(&node.name)) {
             response.found.push(HitJson { path: path.clone(), value });
         }
         if response.found.len() == FOUND_MAX || began.elapsed() > SCAN_TIME_MAX {

@@ -8,6 +8,7 @@ use quorate_core::error::ErrorKind;
 use quorate_core::id::SessionId;
 use quorate_core::operations::reply::ReadResult;
 use quorate_core::operations::request::ReadRequest;
+use quorate_core::text::escape;
 use quorate_core::tree::znode::Stat;
 use serde::{Deserialize, Serialize};
 
@@ -35,6 +36,9 @@ pub struct ChildrenJson {
 #[derive(Debug, Serialize)]
 struct ChildJson {
     name: String,
+    /// The name for people, if it is percent-encoded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    decoded_name: Option<String>,
     /// The child's metadata, or `None` if the caller may not read the child.
     stat: Option<StatJson>,
 }
@@ -100,8 +104,12 @@ pub fn owner(session: SessionId) -> Option<String> {
 /// Returns one page of a node's children.
 pub async fn children(principal: Principal, query: NodeQuery) -> JsonResult<ChildrenJson> {
     let (children, more) = principal.list(&query.path, query.after, PAGE_SIZE, false).await?;
-    let children =
-        children.into_iter().map(|child| ChildJson { name: child.name, stat: child.stat.map(Into::into) });
+    let children = children.into_iter().map(|child| ChildJson {
+        decoded_name: Some(escape(&quorate_decode::name(&child.name)).into_owned())
+            .filter(|decoded| child.name.contains('%') && *decoded != child.name),
+        name: child.name,
+        stat: child.stat.map(Into::into),
+    });
     Ok(Json(ChildrenJson { children: children.collect(), more }))
 }
 

@@ -3,12 +3,14 @@
 //!
 //! - [`credentials`] turns a request's connection and headers into identities;
 //! - [`administration`] authorises operators, and [`xds_clients`] lists the connected xDS clients for them;
+//! - [`listing`] and [`history`] read a subtree and its recent changes with a caller's rights;
 //! - [`hosts`] checks HTTP host names, and [`requests`] counts requests.
 //!
 //! Frontends do not depend directly on consensus, storage or this member's copy of the replicated state.
 
 pub mod administration;
 pub mod credentials;
+pub mod history;
 pub mod hosts;
 pub mod listing;
 pub mod requests;

@@ -357,6 +357,20 @@ impl v1::cluster_server::Cluster for ClusterService {
         Ok(Response::new(v1::ListChangesResponse { entries: changes.entries, gaps: changes.gaps }))
     }
 
+    async fn list_watchers(
+        &self,
+        request: Request<v1::ListWatchersRequest>,
+    ) -> Result<Response<v1::ListWatchersResponse>, Status> {
+        let (message, _) = self.context.authorise("list_watches", request, Role::Operator).await?;
+        quorate_core::tree::path::validate(&message.path).map_err(to_status)?;
+        let watchers = self.context.coordinator.view().watchers_of(&message.path);
+        Ok(Response::new(v1::ListWatchersResponse {
+            member_id: self.context.coordinator.member().0,
+            count: watchers.len() as u64,
+            session_ids: watchers.iter().flatten().take(DESCRIBED_SESSIONS_MAX).map(|id| id.0).collect(),
+        }))
+    }
+
     async fn list_events(
         &self,
         request: Request<v1::ListEventsRequest>,

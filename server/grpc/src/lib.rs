@@ -27,6 +27,7 @@ pub mod cluster;
 mod compression;
 mod decoding;
 pub mod elections;
+mod history;
 pub mod large_responses;
 pub mod leases;
 mod link_guard;

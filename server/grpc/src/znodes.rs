@@ -12,6 +12,7 @@ use quorate_core::operations::command::{Create, Operation, RequestId};
 use quorate_core::operations::reply::{ReadResult, WriteResult};
 use quorate_core::operations::request::{ChildFields, Consistency, ReadRequest, WatchId};
 use quorate_core::tree::path::is_within;
+use quorate_frontends::history;
 use quorate_frontends::listing::{Cursor, LocalLister, Visit};
 use quorate_proto::convert::consistency_or_default;
 use quorate_proto::convert::values::{acl_or_open, create_mode, expected_version, watch_kind};
@@ -283,6 +284,31 @@ impl v1::znodes_server::Znodes for ZnodesService {
             Response::new(v1::ScanResponse { nodes, stat: Some(stat.into()), zxid: zxid.0, more }),
             charge,
         ))
+    }
+
+    async fn history(
+        &self,
+        request: Request<v1::HistoryRequest>,
+    ) -> Result<Response<v1::HistoryResponse>, Status> {
+        let caller = caller_of(&request);
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
+        let v1::HistoryRequest { path, recursive, before, consistency, .. } = message;
+        let coordinator = &self.context.coordinator;
+        // This read rejects an unreadable node. A deleted one still has a history.
+        let consistency = consistency_or_default(consistency).map_err(to_status)?;
+        let node = ReadRequest::Get { path: path.clone(), watch: None };
+        let reply = coordinator.reads().read(&identities, &node, consistency).await.map_err(to_status)?;
+        if let Err(error) = reply.result
+            && error.kind != ErrorKind::NoNode
+        {
+            return Err(to_status(error));
+        }
+        let charge =
+            ResponseCharge::new(coordinator.request_budget(), &caller, SCAN_BYTES).map_err(to_status)?;
+        let query = history::Query { path: &path, is_recursive: recursive, before: before.map(Into::into) };
+        let page = history::read(coordinator, &identities, query).await;
+        let response = coordinator.view().with_state(|state| super::history::response(state, page));
+        Ok(with_charge(Response::new(response), charge))
     }
 
     async fn get_acl(

@@ -116,6 +116,7 @@ fn administration() -> Vec<Row> {
         row("Cluster/GetSession", Role("operator"), message!(GetSessionRequest, session_id: 1_u64)),
         row("Cluster/ListLocks", Role("operator"), ()),
         row("Cluster/ListChanges", Role("admin"), ()),
+        row("Cluster/ListWatchers", Role("operator"), message!(ListWatchersRequest, path: "/closed")),
         row("Cluster/ListEvents", Role("operator"), ()),
         row("Cluster/Top", Role("operator"), message!(TopRequest, duration_ms: 100_u32)),
         row("Cluster/Log", Role("operator"), ()),
@@ -166,6 +167,7 @@ fn znodes() -> Vec<Row> {
         row("Znodes/Set", PathRole, message!(SetRequest, path: "/closed")),
         row("Znodes/List", PathRole, message!(ListRequest, path: "/closed")),
         row("Znodes/Scan", PathRole, message!(ScanRequest, path: "/closed")),
+        row("Znodes/History", PathRole, message!(HistoryRequest, path: "/closed")),
         row("Znodes/GetAcl", PathRole, message!(GetAclRequest, path: "/closed")),
         row("Znodes/SetAcl", PathRole, message!(SetAclRequest, path: "/closed", acl: open)),
         row(

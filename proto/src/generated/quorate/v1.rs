@@ -1707,6 +1707,26 @@ pub struct ListChangesResponse {
     #[prost(string, repeated, tag = "2")]
     pub gaps: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+/// The request of Cluster.ListWatchers.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListWatchersRequest {
+    /// The node, which need not exist.
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+}
+/// The response of Cluster.ListWatchers.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListWatchersResponse {
+    /// The member that has responded.
+    #[prost(uint64, tag = "1")]
+    pub member_id: u64,
+    /// The number of watchers, with or without a session.
+    #[prost(uint64, tag = "2")]
+    pub count: u64,
+    /// The sessions of up to 10,000 of them.
+    #[prost(uint64, repeated, tag = "3")]
+    pub session_ids: ::prost::alloc::vec::Vec<u64>,
+}
 /// Creates a node.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Create {
@@ -3579,6 +3599,18 @@ pub mod cluster_client {
             };
             self.unary(AT, request).await
         }
+        ///Lists this member's clients that watch a node, directly or recursively. Since release 0.9.0.
+        pub async fn list_watchers(
+            &mut self,
+            request: impl IntoRequest<super::ListWatchersRequest>,
+        ) -> Result<Response<super::ListWatchersResponse>, Status> {
+            const AT: Path = Path {
+                service: "quorate.v1.Cluster",
+                method: "ListWatchers",
+                path: "/quorate.v1.Cluster/ListWatchers",
+            };
+            self.unary(AT, request).await
+        }
         ///Counts the requests on all members for a while, and returns the busiest clients and paths.
         pub async fn top(
             &mut self,
@@ -3744,6 +3776,11 @@ pub mod cluster_server {
             &self,
             request: Request<super::ListChangesRequest>,
         ) -> Result<Response<super::ListChangesResponse>, Status>;
+        ///Lists this member's clients that watch a node, directly or recursively. Since release 0.9.0.
+        async fn list_watchers(
+            &self,
+            request: Request<super::ListWatchersRequest>,
+        ) -> Result<Response<super::ListWatchersResponse>, Status>;
         ///Counts the requests on all members for a while, and returns the busiest clients and paths.
         async fn top(
             &self,
@@ -3995,6 +4032,16 @@ pub mod cluster_server {
                             Ok(
                                 service
                                     .list_changes(decode(request)?)
+                                    .await?
+                                    .map(Outgoing::new),
+                            )
+                        }))
+                    }
+                    "/quorate.v1.Cluster/ListWatchers" => {
+                        Method::Unary(|service, request| Box::pin(async move {
+                            Ok(
+                                service
+                                    .list_watchers(decode(request)?)
                                     .await?
                                     .map(Outgoing::new),
                             )
@@ -5939,7 +5986,8 @@ pub mod registry_client {
             };
             self.unary(AT, request).await
         }
-        ///Drains an instance, puts it into maintenance, or returns it to service.
+        ///Drains an instance, puts it into maintenance, or returns it to service. Maintenance also applies to an instance
+        ///whose registration has ended, for as long as the change log has it. Any other unknown id fails with NOT_FOUND.
         pub async fn set_mode(
             &mut self,
             request: impl IntoRequest<super::SetModeRequest>,
@@ -6108,7 +6156,8 @@ pub mod registry_server {
             &self,
             request: Request<super::DeregisterRequest>,
         ) -> Result<Response<super::DeregisterResponse>, Status>;
-        ///Drains an instance, puts it into maintenance, or returns it to service.
+        ///Drains an instance, puts it into maintenance, or returns it to service. Maintenance also applies to an instance
+        ///whose registration has ended, for as long as the change log has it. Any other unknown id fails with NOT_FOUND.
         async fn set_mode(
             &self,
             request: Request<super::SetModeRequest>,
@@ -7423,6 +7472,10 @@ pub struct WatchRoutingRequest {
     /// first response waits until the instances have had time to register again.
     #[prost(uint64, optional, tag = "4")]
     pub known_version: ::core::option::Option<u64>,
+    /// The `digest` that came with `known_version`, from any member. If this member still has that table, the first
+    /// response is no snapshot: it has only the changes since, and may be empty. Members before 0.9.0 ignore this.
+    #[prost(fixed64, optional, tag = "5")]
+    pub known_digest: ::core::option::Option<u64>,
     /// Credentials of the caller.
     #[prost(message, repeated, tag = "15")]
     pub credentials: ::prost::alloc::vec::Vec<Credential>,
@@ -7433,7 +7486,7 @@ pub struct WatchRoutingResponse {
     /// The service's version after this update.
     #[prost(uint64, tag = "1")]
     pub version: u64,
-    /// True for a stream's first response, which replaces everything received earlier.
+    /// True if this response replaces everything received earlier. Only a stream's first response can.
     #[prost(bool, tag = "2")]
     pub snapshot: bool,
     /// New or changed targets, sorted by id.
@@ -7445,6 +7498,9 @@ pub struct WatchRoutingResponse {
     /// The plan, in a snapshot or when it has changed.
     #[prost(message, optional, tag = "5")]
     pub plan: ::core::option::Option<RoutingPlan>,
+    /// An opaque hash of the whole table after this update.
+    #[prost(fixed64, tag = "6")]
+    pub digest: u64,
 }
 /// An instance, as a caller needs it. Every instance of the service is a target, because one that gets no new
 /// requests may still hold shards.
@@ -7577,8 +7633,8 @@ pub mod routing_client {
         T::ResponseBody: HttpBody<Data = Bytes> + Send + 'static,
         <T::ResponseBody as HttpBody>::Error: Into<StdError> + Send,
     {
-        ///Streams a service's routing table: first all of it, then the changes. The caller must be allowed to read all
-        ///instances. Members before 0.8.0 fail with UNIMPLEMENTED.
+        ///Streams a service's routing table: first all of it, or what a resuming caller lacks, and then the changes. The
+        ///caller must be allowed to read all instances. Members before 0.8.0 fail with UNIMPLEMENTED.
         pub async fn watch(
             &mut self,
             request: impl IntoRequest<super::WatchRoutingRequest>,
@@ -7604,8 +7660,8 @@ pub mod routing_server {
         type WatchStream: Stream<Item = Result<super::WatchRoutingResponse, Status>>
             + Send
             + 'static;
-        ///Streams a service's routing table: first all of it, then the changes. The caller must be allowed to read all
-        ///instances. Members before 0.8.0 fail with UNIMPLEMENTED.
+        ///Streams a service's routing table: first all of it, or what a resuming caller lacks, and then the changes. The
+        ///caller must be allowed to read all instances. Members before 0.8.0 fail with UNIMPLEMENTED.
         async fn watch(
             &self,
             request: Request<super::WatchRoutingRequest>,
@@ -8622,6 +8678,45 @@ pub mod watch_response {
         DeliveredThrough(super::Position),
     }
 }
+/// The request for Znodes.History.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HistoryRequest {
+    /// The node, which need not exist any more.
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    /// Include the changes of its descendants.
+    #[prost(bool, tag = "2")]
+    pub recursive: bool,
+    /// The `next` of the previous page; absent for the first page.
+    #[prost(message, optional, tag = "3")]
+    pub before: ::core::option::Option<Position>,
+    /// The consistency level. Defaults to linearizable.
+    #[prost(message, optional, tag = "13")]
+    pub consistency: ::core::option::Option<Consistency>,
+    /// Credentials of the caller.
+    #[prost(message, repeated, tag = "15")]
+    pub credentials: ::prost::alloc::vec::Vec<Credential>,
+}
+/// One page of changes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HistoryResponse {
+    /// The changes, newest first, with their values if the cluster has retained those. May be empty even if more pages
+    /// follow.
+    #[prost(message, repeated, tag = "1")]
+    pub changes: ::prost::alloc::vec::Vec<WatchEvent>,
+    /// Where the next page starts; absent on the last page.
+    #[prost(message, optional, tag = "2")]
+    pub next: ::core::option::Option<Position>,
+    /// Whether the page omits changes that the caller may not read.
+    #[prost(bool, tag = "3")]
+    pub has_denied: bool,
+    /// The change log has all changes after this transaction. 0 if it has dropped none.
+    #[prost(uint64, tag = "4")]
+    pub retained_after: u64,
+    /// The time of one of the oldest changes that it has, in milliseconds since the Unix epoch. Absent if unknown.
+    #[prost(int64, optional, tag = "5")]
+    pub oldest_time_ms: ::core::option::Option<i64>,
+}
 /// The client of Znodes.
 pub mod znodes_client {
     use crate::rpc::prelude::*;
@@ -8720,6 +8815,18 @@ pub mod znodes_client {
                 service: "quorate.v1.Znodes",
                 method: "Scan",
                 path: "/quorate.v1.Znodes/Scan",
+            };
+            self.unary(AT, request).await
+        }
+        ///Reads one page of a node's recent changes from the change log, newest first. Since release 0.9.0.
+        pub async fn history(
+            &mut self,
+            request: impl IntoRequest<super::HistoryRequest>,
+        ) -> Result<Response<super::HistoryResponse>, Status> {
+            const AT: Path = Path {
+                service: "quorate.v1.Znodes",
+                method: "History",
+                path: "/quorate.v1.Znodes/History",
             };
             self.unary(AT, request).await
         }
@@ -8835,6 +8942,11 @@ pub mod znodes_server {
             &self,
             request: Request<super::ScanRequest>,
         ) -> Result<Response<super::ScanResponse>, Status>;
+        ///Reads one page of a node's recent changes from the change log, newest first. Since release 0.9.0.
+        async fn history(
+            &self,
+            request: Request<super::HistoryRequest>,
+        ) -> Result<Response<super::HistoryResponse>, Status>;
         ///Reads the ACL.
         async fn get_acl(
             &self,
@@ -8920,6 +9032,13 @@ pub mod znodes_server {
                     "/quorate.v1.Znodes/Scan" => {
                         Method::Unary(|service, request| Box::pin(async move {
                             Ok(service.scan(decode(request)?).await?.map(Outgoing::new))
+                        }))
+                    }
+                    "/quorate.v1.Znodes/History" => {
+                        Method::Unary(|service, request| Box::pin(async move {
+                            Ok(
+                                service.history(decode(request)?).await?.map(Outgoing::new),
+                            )
                         }))
                     }
                     "/quorate.v1.Znodes/GetAcl" => {

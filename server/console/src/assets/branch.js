@@ -16,7 +16,7 @@ import { get, isRejection } from "./common.js";
  * @property {number} bytes
  * @property {number} children
  */
-/** @typedef {{name: string, stat: Stat | null}} Child `stat` is null if the user may not read the child. */
+/** @typedef {{name: string, decoded_name?: string, stat: Stat | null}} Child `stat` is null if the user may not read the child. */
 
 export class Branch {
   /** @type {Child[]} */

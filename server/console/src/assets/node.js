@@ -50,7 +50,9 @@ async function load(path, previous, signal) {
   const node = await get("node", { path }, signal);
   if (node.denied || node.stat.bytes === 0) return { ...node, value: { bytes: new Uint8Array(), text: "" } };
   if (previous?.stat.changed_zxid === node.stat.changed_zxid && !previous.denied) return { ...node, value: previous.value };
-  return { ...node, value: await read(address("value", { path }), signal) };
+  const value = await read(address("value", { path }), signal);
+  if (value.text === null) value.decoded = await get("decoded", { path }, signal);
+  return { ...node, value };
 }
 
 /**

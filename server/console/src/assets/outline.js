@@ -169,10 +169,10 @@ export class Outline {
    * @param {number} index
    * @param {number} level
    */
-  #addNode(path, { name, stat }, parent, index, level) {
+  #addNode(path, { name, decoded_name, stat }, parent, index, level) {
     const branch = this.#branches.get(path);
     const isLeaf = stat?.children === 0;
-    this.rows.push({ kind: "node", key: path, text: name, level, parent, index, stat, isExpanded: isLeaf ? null : branch !== undefined });
+    this.rows.push({ kind: "node", key: path, text: decoded_name ?? name, level, parent, index, stat, isExpanded: isLeaf ? null : branch !== undefined });
     if (isLeaf || branch === undefined) return;
 
     /** @type {(kind: Row["kind"], text: string, index: number) => void} */

@@ -21,16 +21,19 @@ async function scan(path, text, part, signal) {
   const rows = table(columns, []);
   const progress = make("p");
   let [seen, hits, after, isOn] = [0, 0, null, true];
+  let undecoded = 0;
   const stop = button("Stop", () => { isOn = false; });
   part.replaceChildren(make("section", null, progress, rows), stop);
   try {
     do {
       const next = await get("search", { path, text, after }, signal);
       seen += next.seen;
+      undecoded += next.undecoded ?? 0;
       hits += next.found.length;
       after = next.after;
       if (next.found.length > 0) rows.append(tableBody(columns, next.found));
       progress.textContent = `${count(hits)} found in ${count(seen)} nodes${after === null ? "." : " so far …"}`;
+      if (undecoded > 0) progress.append(` Values that could not be decoded: ${count(undecoded)}.`);
     } while (after !== null && isOn && hits < 500);
   } catch (error) {
     if (!signal.aborted) progress.textContent = error.message;

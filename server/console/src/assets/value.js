@@ -1,10 +1,11 @@
-// Shows a node's value as text, formatted JSON, YAML or a hex dump. The value is never interpreted as HTML.
+// Shows a node's value as text, formatted JSON, YAML, a hex dump, or as the member has decoded it. The value is never interpreted as HTML.
 
 import { button, fetchFrom, make, size } from "./common.js";
 import { formatJson, jsonTokens } from "./json.js";
 import { yaml } from "./yaml.js";
 
-/** @typedef {{bytes: Uint8Array, text: string | null}} Value */
+/** @typedef {{note: string, text: string | null, is_truncated: boolean}} Decoded */
+/** @typedef {{bytes: Uint8Array, text: string | null, decoded?: Decoded}} Value */
 /** @typedef {() => {content: Node | string, isTruncated: boolean}} View */
 
 /** The maximum numbers of characters and bytes displayed. A link opens the full value. */
@@ -32,14 +33,15 @@ export function valueViewer(url) {
   /** @type {Map<string, View>} */
   let views = new Map();
   let chosen = "";
-  const buttons = ["JSON", "YAML", "Text", "Hex"].map((name) => button(name, () => {
+  const buttons = ["Decoded", "JSON", "YAML", "Text", "Hex"].map((name) => button(name, () => {
     chosen = name;
     render();
   }, null));
   const link = make("a", { href: url, target: "_blank", rel: "noopener" });
   const output = make("pre", { tabindex: "0", "aria-label": "Value" });
   const truncated = make("p", { class: "dim" }, "The value is truncated.");
-  const body = make("div", null, make("div", { class: "views" }, buttons, link), output, truncated);
+  const note = make("p", { class: "dim" });
+  const body = make("div", null, make("div", { class: "views" }, buttons, link), output, truncated, note);
   const empty = make("div", { class: "dim" });
 
   const render = () => {
@@ -64,6 +66,8 @@ export function valueViewer(url) {
     if (selection?.isCollapsed === false && output.contains(selection.anchorNode)) return;
     shown = value;
     views = viewsOf(value);
+    note.textContent = value.decoded?.note ?? "";
+    note.hidden = note.textContent === "";
     link.textContent = `Full value (${size(value.bytes.length)})`;
     render();
   };
@@ -74,9 +78,13 @@ export function valueViewer(url) {
  * Returns the views that suit a value, with the default first.
  * @param {Value} value
  */
-function viewsOf({ bytes, text }) {
+function viewsOf({ bytes, text, decoded }) {
   /** @type {Map<string, View>} */
   const views = new Map();
+  if (decoded?.text) {
+    const view = { content: decoded.text, isTruncated: decoded.is_truncated };
+    views.set("Decoded", () => view);
+  }
   if (text !== null) {
     const tokens = jsonTokens(text);
     if (tokens !== null) views.set("JSON", () => formatJson(tokens));
