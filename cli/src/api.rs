@@ -3,7 +3,11 @@
 //! The SDK's [`Admin`] chooses the member, authenticates and retries. This module builds it from the global
 //! options, and tracks the consistency of reads.
 
+use std::time::Duration;
+
+use futures_util::future::join_all;
 use quorate::Chroot;
+pub use quorate::admin::MemberClient;
 use quorate::admin::{self, Admin, Authorized, Headers};
 pub use quorate::failover::Retry as Call;
 use quorate::failover::{Connection, classify};
@@ -93,6 +97,25 @@ impl Api {
     /// Returns an endpoint for the single member at the client address `address`.
     pub fn endpoint_of(&self, address: &str) -> Outcome<Endpoint> {
         endpoint(address, self.tls.as_ref())
+    }
+
+    /// Sends a request to each of `members` at once. Returns their ids, with the responses that came within `timeout`.
+    pub async fn ask_each<T>(
+        &self,
+        members: &[v1::Member],
+        timeout: Duration,
+        send: impl AsyncFn(MemberClient) -> Result<Response<T>, Status>,
+    ) -> Vec<(u64, Option<T>)> {
+        let ask = async |member: &v1::Member| {
+            let request = async {
+                let channel = self.endpoint_of(&member.client_address).ok()?.connect().await.ok()?;
+                send(v1::cluster_client::ClusterClient::with_interceptor(channel, self.admin.authorization()))
+                    .await
+                    .ok()
+            };
+            (member.id, tokio::time::timeout(timeout, request).await.ok().flatten().map(Response::into_inner))
+        };
+        join_all(members.iter().map(ask)).await
     }
 
     /// Returns an SDK client builder with the configured endpoints and TLS files.

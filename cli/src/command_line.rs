@@ -47,6 +47,8 @@ pub enum Command {
     Cp(commands::mirror::cp::CpArguments),
     Diff(commands::mirror::diff::DiffArguments),
     Watch(commands::watch::WatchArguments),
+    Watchers(commands::watchers::WatchersArguments),
+    History(commands::history::HistoryArguments),
     Txn(commands::txn::TxnArguments),
     Sync(commands::sync::SyncArguments),
     Audit(commands::audit::AuditArguments),
@@ -62,6 +64,8 @@ pub enum Command {
     Link(commands::link::LinkCommand),
     #[command(subcommand)]
     Kubernetes(commands::kubernetes::KubernetesCommand),
+    #[command(subcommand)]
+    Zookeeper(commands::zookeeper::ZookeeperCommand),
     #[command(subcommand)]
     Ring(commands::ring::RingCommand),
     #[command(subcommand)]
@@ -119,9 +123,15 @@ impl Command {
         use Command::*;
         match self {
             Create(_) | Get(_) | Set(_) | Put(_) | Edit(_) | Delete(_) | Rm(_) | Ls(_) | Tree(_)
-            | Find(_) | Du(_) | Stat(_) | Watch(_) | Txn(_) | Sync(_) | Audit(_) | Acl(_) | Lock(_)
-            | Elect(_) | Locks(_) | Completions(_) => Ok(given.clone()),
-            Import(_) | Export(_) | Team(_) | Role(_) | Quota(_) | Bench(_)
+            | Find(_) | Du(_) | Stat(_) | Watch(_) | Watchers(_) | History(_) | Txn(_) | Sync(_)
+            | Audit(_) | Acl(_) | Lock(_) | Elect(_) | Locks(_) | Completions(_) => Ok(given.clone()),
+            Import(_)
+            | Export(_)
+            | Team(_)
+            | Role(_)
+            | Quota(_)
+            | Bench(_)
+            | Zookeeper(commands::zookeeper::ZookeeperCommand::Sync(_))
                 if *given != Chroot::default() =>
             {
                 Err(Failure::usage(format!(
@@ -153,6 +163,8 @@ async fn dispatch(command: Command, context: &mut Context) -> Outcome {
         Command::Cp(arguments) => commands::mirror::cp::run(arguments, context).await,
         Command::Diff(arguments) => commands::mirror::diff::run(arguments, context).await,
         Command::Watch(arguments) => commands::watch::run(arguments, context).await,
+        Command::Watchers(arguments) => commands::watchers::run(arguments, context).await,
+        Command::History(arguments) => commands::history::run(arguments, context).await,
         Command::Txn(arguments) => commands::txn::run(arguments, context).await,
         Command::Sync(arguments) => commands::sync::run(arguments, context).await,
         Command::Audit(arguments) => commands::audit::run(arguments, context).await,
@@ -164,6 +176,7 @@ async fn dispatch(command: Command, context: &mut Context) -> Outcome {
         Command::Service(arguments) => commands::service::run(arguments, context).await,
         Command::Link(arguments) => commands::link::run(arguments, context).await,
         Command::Kubernetes(arguments) => commands::kubernetes::run(arguments, context).await,
+        Command::Zookeeper(arguments) => commands::zookeeper::run(arguments, context).await,
         Command::Ring(arguments) => commands::ring::run(arguments, context).await,
         Command::Xds(arguments) => commands::xds::run(arguments, context).await,
         Command::Config(arguments) => commands::config::run(arguments, context).await,

@@ -4,9 +4,12 @@ use clap::{Arg, Command};
 
 /// The headings, each with its commands. Scripts find the commands by the word "commands:".
 const GROUPS: [(&str, &str); 6] = [
-    ("Node commands:", "create get set put edit delete rm ls tree find du stat cp diff watch txn sync audit"),
+    (
+        "Node commands:",
+        "create get set put edit delete rm ls tree find du stat cp diff watch watchers history txn sync audit",
+    ),
     ("Lock and session commands:", "lock elect locks session"),
-    ("Service commands:", "service ring config xds kubernetes link"),
+    ("Service commands:", "service ring config xds kubernetes zookeeper link"),
     ("Access commands:", "team role policy user token tls acl auth quota"),
     ("Cluster commands:", "members cluster top backup snapshot import export migrate bench"),
     ("Shell commands:", "shell completions"),

@@ -15,11 +15,13 @@ mod clusters;
 mod command_line;
 mod commands;
 mod context;
+mod decoding;
 mod denial;
 mod equivalents;
 mod help;
 mod home;
 pub mod parsers;
+mod ranking;
 mod shell;
 mod walk;
 

@@ -12,9 +12,9 @@ use crate::walk::Page;
 const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// The commands whose operands are nodes.
-pub const NODE_COMMANDS: [&str; 20] = [
+pub const NODE_COMMANDS: [&str; 22] = [
     "put", "rm", "audit", "create", "get", "set", "edit", "delete", "ls", "tree", "find", "du", "stat",
-    "watch", "sync", "acl", "lock", "elect", "cp", "diff",
+    "watch", "watchers", "history", "sync", "acl", "lock", "elect", "cp", "diff",
 ];
 
 /// Generate a shell completion script: source <(quorate completions bash).

@@ -1,17 +1,20 @@
 //! `quorate ls`: lists a node's children, or all nodes below it.
 
+use bytes::Bytes;
 use clap::Args;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::operations::reply::Child;
 use serde::Serialize;
 
 use crate::context::Context;
+use crate::decoding::{DecodedJson, Decoding, DecodingArguments};
 use crate::failure::{Failure, NOT_FOUND, Outcome};
-use crate::output::human::{excerpt, size};
+use crate::output::human::size;
 use crate::output::json::{DataJson, StatJson};
 use crate::output::listing::Listing;
 use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
+use crate::ranking::{Ranking, RankingArguments};
 use crate::values::parse_node_path;
 use crate::walk::Walk;
 
@@ -20,7 +23,8 @@ const ROWS_MAX: usize = 10_000;
 
 /// List a node's children.
 ///
-/// Up to 10,000 children, or 1 MiB of data, are read atomically. A longer list is read in pages.
+/// Up to 10,000 children, or 1 MiB of data, are read atomically. A longer list is read in pages. A
+/// terminal gets names and data decoded.
 #[derive(Args, Debug)]
 pub struct LsArguments {
     /// Path of the parent node.
@@ -35,6 +39,10 @@ pub struct LsArguments {
     /// Show the beginning of each node's data. JSON output includes all of it.
     #[arg(long)]
     data: bool,
+    #[command(flatten)]
+    ranking: RankingArguments,
+    #[command(flatten)]
+    decoding: DecodingArguments,
 }
 
 /// A child node. In a recursive list, `name` is the path relative to the parent.
@@ -45,28 +53,52 @@ pub(super) struct ChildJson {
     data: DataJson,
     #[serde(skip_serializing_if = "Option::is_none")]
     stat: Option<StatJson>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    decoded_name: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    decoded: Option<DecodedJson>,
+}
+
+/// Prints nodes in the selected form.
+struct Printer {
+    listing: Listing,
+    style: Style,
+    decoding: Decoding,
+    with_stat: bool,
+    with_data: bool,
+    /// The rows that are not printed yet, each with the beginning of its data.
+    rows: Vec<(Child, String)>,
+    is_first: bool,
 }
 
 /// The JSON document has `path`, `children`, and the `zxid` of the first read.
 pub async fn run(arguments: LsArguments, context: &mut Context) -> Outcome {
-    let LsArguments { path, recursive, stat: with_stat, data: with_data } = arguments;
+    let LsArguments { path, recursive, stat: with_stat, data: with_data, ranking, decoding } = arguments;
     let mut walk = Walk::start(context, &path, if recursive { usize::MAX } else { 1 }, with_data).await?;
-    let (style, mut listing) = (context.output.style, Listing::new(context.output));
-    let (mut rows, mut is_first, mut denied, mut failure) = (Vec::new(), true, Vec::new(), None);
-    if listing.is_json() {
-        listing.push_open(
-            "",
-            &serde_json::json!({ "path": path, "zxid": walk.start.1 }),
-            ",\"children\":[",
-        )?;
+    let mut ranking = Ranking::new(ranking);
+    let mut printer = Printer {
+        listing: Listing::new(context.output),
+        style: context.output.style,
+        decoding: Decoding::new(decoding, &context.output),
+        with_stat,
+        with_data,
+        rows: Vec::new(),
+        is_first: true,
+    };
+    let (mut denied, mut failure) = (Vec::new(), None);
+    if printer.listing.is_json() {
+        let head = serde_json::json!({ "path": path, "zxid": walk.start.1 });
+        printer.listing.push_open("", &head, ",\"children\":[")?;
     }
-    while let Some(visit) = walk.next(context).await? {
-        listing.advance();
+    while !ranking.is_full()
+        && let Some(visit) = walk.next(context).await?
+    {
+        printer.listing.advance();
         if recursive && visit.is_denied {
             if visit.children() > 0 {
                 let error = Failure::from_cluster(&Error::new(ErrorKind::NoAuth, ""), &visit.path);
                 // A script gets the whole document, or the error.
-                if listing.is_json() {
+                if printer.listing.is_json() {
                     return Err(error);
                 }
                 failure.get_or_insert(error);
@@ -74,29 +106,51 @@ pub async fn run(arguments: LsArguments, context: &mut Context) -> Outcome {
             denied.extend((denied.len() < ROWS_MAX).then(|| visit.path.clone()));
         }
         let name = visit.path[path.trim_end_matches('/').len() + 1..].to_owned();
-        let node = Child { name, ..visit.node };
-        if listing.is_json() {
-            let separator = if std::mem::take(&mut is_first) { "" } else { "," };
-            listing.push_open(separator, &child_json(&node, with_stat, with_data), "}")?;
-        } else if with_stat || with_data {
-            // A table shows only the beginning of the data.
-            let data = node.data.as_ref().map(|data| data[..data.len().min(256)].to_vec().into());
-            rows.push(Child { data, ..node });
-        } else {
-            listing.push(&format!("{}\n", painted(&style, &node)))?;
-        }
-        if rows.len() == ROWS_MAX {
-            listing.push(&table(&style, &std::mem::take(&mut rows), with_stat, with_data, &mut is_first))?;
+        // A node that waits for its rank must not keep the buffer of its whole page.
+        let data = visit.node.data.as_deref().map(Bytes::copy_from_slice);
+        let stat = visit.node.stat;
+        if let Some(node) = ranking.offer(stat.as_ref(), Child { name, data, stat }) {
+            printer.print(node)?;
         }
     }
-    if listing.is_json() {
-        listing.push("]}\n")?;
-    } else if with_stat || with_data {
-        listing.push(&table(&style, &rows, with_stat, with_data, &mut is_first))?;
-    }
-    listing.flush()?;
-    denied.iter().for_each(|path| listing.warn_denied(path));
+    ranking.finish().try_for_each(|node| printer.print(node))?;
+    printer.finish()?;
+    denied.iter().for_each(|path| printer.listing.warn_denied(path));
+    drop(printer.listing);
+    printer.decoding.note_names(&context.output);
+    ranking.note_omitted(&context.output);
     failure.map_or(Ok(()), Err)
+}
+
+impl Printer {
+    fn print(&mut self, node: Child) -> Outcome {
+        if self.listing.is_json() {
+            let separator = if std::mem::take(&mut self.is_first) { "" } else { "," };
+            let json = child_json(&node, self.with_stat, self.with_data, &self.decoding);
+            return self.listing.push_open(separator, &json, "}");
+        }
+        if !self.with_stat && !self.with_data {
+            return self.listing.push(&format!("{}\n", painted(&self.style, &node, &self.decoding)));
+        }
+        let preview = node.data.as_deref().map(|data| self.decoding.preview(data, 60)).unwrap_or_default();
+        self.rows
+            .push((Child { name: self.decoding.name(&node.name), data: None, stat: node.stat }, preview));
+        if self.rows.len() == ROWS_MAX { self.print_rows() } else { Ok(()) }
+    }
+
+    fn print_rows(&mut self) -> Outcome {
+        let rows = std::mem::take(&mut self.rows);
+        self.listing.push(&table(&self.style, &rows, self.with_stat, self.with_data, &mut self.is_first))
+    }
+
+    fn finish(&mut self) -> Outcome {
+        if self.listing.is_json() {
+            self.listing.push("]}\n")?;
+        } else if self.with_stat || self.with_data {
+            self.print_rows()?;
+        }
+        self.listing.flush()
+    }
 }
 
 /// Lists all children of a node with their metadata.
@@ -117,8 +171,8 @@ pub async fn below(context: &mut Context, path: &str, with_data: bool) -> Outcom
 }
 
 /// Returns the node's name, coloured by its kind.
-pub fn painted(style: &Style, node: &Child) -> String {
-    colour(node)(style, &node.name)
+pub fn painted(style: &Style, node: &Child, decoding: &Decoding) -> String {
+    colour(node)(style, &decoding.name(&node.name))
 }
 
 /// Returns the style for an unreadable, ephemeral, parent or leaf node.
@@ -131,16 +185,25 @@ fn colour(node: &Child) -> fn(&Style, &str) -> String {
     }
 }
 
-pub(super) fn child_json(node: &Child, with_stat: bool, with_data: bool) -> ChildJson {
+pub(super) fn child_json(node: &Child, with_stat: bool, with_data: bool, decoding: &Decoding) -> ChildJson {
+    let data = node.data.as_deref().filter(|_| with_data);
     ChildJson {
         name: node.name.clone(),
-        data: DataJson::new(node.data.as_deref().filter(|_| with_data)),
+        data: DataJson::new(data),
         stat: node.stat.as_ref().filter(|_| with_stat).map(Into::into),
+        decoded_name: decoding.decoded_name(&node.name),
+        decoded: decoding.json(data),
     }
 }
 
 /// Renders rows, with a header if they are the first.
-fn table(style: &Style, nodes: &[Child], with_stat: bool, with_data: bool, is_first: &mut bool) -> String {
+fn table(
+    style: &Style,
+    nodes: &[(Child, String)],
+    with_stat: bool,
+    with_data: bool,
+    is_first: &mut bool,
+) -> String {
     let mut header = vec!["NAME"];
     if with_stat {
         header.extend(["KIND", "SIZE", "CHILDREN", "VERSION", "MODIFIED (UTC)", "ZXID"]);
@@ -149,7 +212,7 @@ fn table(style: &Style, nodes: &[Child], with_stat: bool, with_data: bool, is_fi
         header.push("DATA");
     }
     let mut table = Table::new(&header);
-    for node in nodes {
+    for (node, preview) in nodes {
         let mut row = vec![Cell::text(&node.name).painted(colour(node))];
         match &node.stat {
             _ if !with_stat => {}
@@ -170,7 +233,7 @@ fn table(style: &Style, nodes: &[Child], with_stat: bool, with_data: bool, is_fi
             }
         }
         if with_data {
-            row.push(Cell::text(node.data.as_deref().map(|data| excerpt(data, 60)).unwrap_or_default()));
+            row.push(Cell::text(preview));
         }
         table.row(row);
     }
@@ -185,13 +248,11 @@ mod tests {
 
     #[test]
     fn list_json_is_stable() {
-        let node = Child {
-            name: "b".into(),
-            stat: Some(Stat::default()),
-            data: Some(bytes::Bytes::from_static(b"x")),
-        };
+        let node =
+            Child { name: "b".into(), stat: Some(Stat::default()), data: Some(Bytes::from_static(b"x")) };
         let child = |with_stat, with_data| {
-            serde_json::to_string(&child_json(&node, with_stat, with_data)).expect("serializes")
+            serde_json::to_string(&child_json(&node, with_stat, with_data, &Decoding::default()))
+                .expect("serializes")
         };
         assert_eq!(child(false, false), r#"{"name":"b"}"#);
         assert_eq!(child(false, true), r#"{"name":"b","data":"x"}"#);

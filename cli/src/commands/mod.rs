@@ -15,6 +15,7 @@ pub mod edit;
 pub mod elect;
 pub mod find;
 pub mod get;
+pub mod history;
 pub mod kubernetes;
 pub mod link;
 pub mod lock;
@@ -33,6 +34,7 @@ pub mod service;
 pub mod session;
 pub mod set;
 pub mod snapshot;
+pub mod sources;
 pub mod stat;
 pub mod sync;
 pub mod team;
@@ -44,7 +46,9 @@ pub mod tree;
 pub mod txn;
 pub mod user;
 pub mod watch;
+pub mod watchers;
 pub mod xds;
+pub mod zookeeper;
 
 /// The maximum number of attempts for a change that conflicts with concurrent writers.
 const ATTEMPTS_MAX: usize = 8;

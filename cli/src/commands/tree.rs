@@ -5,8 +5,9 @@ use quorate_subtree::Visit;
 
 use super::ls::{child_json, painted};
 use crate::context::Context;
+use crate::decoding::{Decoding, DecodingArguments};
 use crate::failure::Outcome;
-use crate::output::human::{excerpt, line};
+use crate::output::human::line;
 use crate::output::listing::Listing;
 use crate::output::style::Style;
 use crate::values::parse_node_path;
@@ -26,10 +27,14 @@ pub struct TreeArguments {
     /// Show the beginning of each node's data. JSON output includes all of it.
     #[arg(long)]
     data: bool,
+    #[command(flatten)]
+    decoding: DecodingArguments,
 }
 
 /// The JSON document has `path`, the `zxid` of the first read, nested `children`, and the number of `nodes`.
-pub async fn run(TreeArguments { path, depth, data }: TreeArguments, context: &mut Context) -> Outcome {
+pub async fn run(arguments: TreeArguments, context: &mut Context) -> Outcome {
+    let TreeArguments { path, depth, data, decoding } = arguments;
+    let decoding = Decoding::new(decoding, &context.output);
     let depth_max = depth.map_or(usize::MAX, |depth| depth as usize);
     let mut walk = Walk::start(context, &path, depth_max, data).await?;
     let (style, mut listing) = (context.output.style, Listing::new(context.output));
@@ -47,7 +52,7 @@ pub async fn run(TreeArguments { path, depth, data }: TreeArguments, context: &m
         let ended = are_last.drain(visit.depth - 1..).len();
         if listing.is_json() {
             let before = "]}".repeat(ended) + if ended > 0 { "," } else { "" };
-            listing.push_open(&before, &child_json(&visit.node, true, data), CHILDREN)?;
+            listing.push_open(&before, &child_json(&visit.node, true, data, &decoding), CHILDREN)?;
             if visit.is_denied {
                 listing.warn_denied(&visit.path);
             }
@@ -55,7 +60,7 @@ pub async fn run(TreeArguments { path, depth, data }: TreeArguments, context: &m
             let indent =
                 String::from_iter(are_last.iter().map(|is_last| if *is_last { "    " } else { "│   " }));
             let branch = if visit.is_last { "└── " } else { "├── " };
-            listing.push(&format!("{indent}{branch}{}\n", label(&style, &visit, depth_max)))?;
+            listing.push(&format!("{indent}{branch}{}\n", label(&style, &visit, depth_max, &decoding)))?;
         }
         are_last.push(visit.is_last);
     }
@@ -63,15 +68,18 @@ pub async fn run(TreeArguments { path, depth, data }: TreeArguments, context: &m
         true => format!("{}],\"nodes\":{nodes}}}\n", "]}".repeat(are_last.len())),
         false => style.dim(&format!("{nodes} {}", if nodes == 1 { "node" } else { "nodes" })),
     })?;
-    listing.flush()
+    listing.flush()?;
+    drop(listing);
+    decoding.note_names(&context.output);
+    Ok(())
 }
 
 /// Starts the list of a node's children in JSON.
 const CHILDREN: &str = ",\"children\":[";
 
-fn label(style: &Style, visit: &Visit, depth_max: usize) -> String {
+fn label(style: &Style, visit: &Visit, depth_max: usize, decoding: &Decoding) -> String {
     let Visit { node, depth, is_denied, .. } = visit;
-    let mut label = painted(style, node);
+    let mut label = painted(style, node, decoding);
     if visit.children() > 0 && *depth == depth_max {
         label.push_str(&style.dim(&format!(" … {} children", visit.children())));
     }
@@ -79,7 +87,7 @@ fn label(style: &Style, visit: &Visit, depth_max: usize) -> String {
         label.push_str(&style.dim(" (not readable)"));
     }
     if let Some(data) = node.data.as_deref().filter(|data| !data.is_empty()) {
-        label.push_str(&style.dim(&format!("  {}", excerpt(data, 50))));
+        label.push_str(&style.dim(&format!("  {}", decoding.preview(data, 50))));
     }
     label
 }

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::future::join_all;
 use quorate_core::id::Timestamp;
 use quorate_core::text::escape;
 use quorate_proto::v1;
-use quorate_proto::v1::cluster_client::ClusterClient;
 use serde::Serialize;
 
+use crate::api::MemberClient;
+use crate::commands::cluster::health::STATUS_TIMEOUT;
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::table::{Cell, Table};
@@ -51,19 +51,11 @@ pub async fn list(context: &mut Context) -> Outcome<ClientsJson> {
     if matches!(&context.api.names()[..], [only] if only.starts_with("unix:")) {
         own = Some(context.api.admin.list_xds_clients().await?.clients);
     }
-    let api = &context.api;
-    let responses = join_all(members.iter().map(|member| async move {
-        let request = async {
-            let channel = api.endpoint_of(&member.client_address).ok()?.connect().await.ok()?;
-            let mut client = ClusterClient::with_interceptor(channel, api.admin.authorization());
-            client.list_xds_clients(v1::ListXdsClientsRequest {}).await.ok()
-        };
-        let response = tokio::time::timeout(super::super::cluster::health::STATUS_TIMEOUT, request).await;
-        (member.id, response.ok().flatten().map(|response| response.into_inner().clients))
-    }))
-    .await;
+    let list = async |mut client: MemberClient| client.list_xds_clients(v1::ListXdsClientsRequest {}).await;
+    let responses = context.api.ask_each(&members, STATUS_TIMEOUT, list).await;
     let mut document = ClientsJson { clients: Vec::new(), silent: Vec::new() };
-    for (member, clients) in responses {
+    for (member, response) in responses {
+        let clients = response.map(|response| response.clients);
         let Some(clients) = own.take_if(|_| member == member_id).or(clients) else {
             document.silent.push(member);
             continue;

@@ -32,7 +32,12 @@ impl Listing {
 
     /// Names a subtree that the result lacks.
     pub fn warn_denied(&self, path: &str) {
-        self.bar.suspend(|| self.output.warn(&format!("cannot read the subtree {path}: permission denied")));
+        self.warn(&format!("cannot read the subtree {path}: permission denied"));
+    }
+
+    /// Prints a warning above the progress bar.
+    pub fn warn(&self, text: &str) {
+        self.bar.suspend(|| self.output.warn(text));
     }
 
     /// Adds whole lines of a table, or any part of a JSON document.
@@ -43,9 +48,14 @@ impl Listing {
 
     /// Adds `before`, a JSON object without its closing brace, and `after`.
     pub fn push_open(&mut self, before: &str, object: &impl Serialize, after: &str) -> Outcome {
+        self.push(&Listing::open(before, object, after))
+    }
+
+    /// Returns what [`Listing::push_open`] adds.
+    pub fn open(before: &str, object: &impl Serialize, after: &str) -> String {
         let json =
             quorate_core::text::escape_json(serde_json::to_string(object).expect("all keys are strings"));
-        self.push(&[before, &json[..json.len() - 1], after].concat())
+        [before, &json[..json.len() - 1], after].concat()
     }
 
     pub fn flush(&mut self) -> Outcome {

@@ -1,0 +1,295 @@
+//! `quorate find`: lists the descendants of a node that match all given conditions.
+
+mod content;
+
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use futures_util::TryStreamExt;
+use quorate_core::id::SessionId;
+use quorate_core::operations::bulk::NodeKind;
+use quorate_core::tree::path::last_name;
+use quorate_core::tree::znode::Stat;
+use quorate_decode::Json;
+use quorate_migrate::mirror::Connection;
+use serde::Serialize;
+
+use self::content::{ContentArguments, Gap, Value};
+use crate::context::Context;
+use crate::decoding::{DecodedJson, Decoding, DecodingArguments};
+use crate::failure::{Failure, Outcome};
+use crate::output::human::{line, now_ms};
+use crate::output::json::DataJson;
+use crate::output::listing::Listing;
+use crate::ranking::{Order, Ranking, RankingArguments};
+use crate::values::{parse_duration, parse_node_path, parse_session_id};
+use crate::walk::Walk;
+
+/// The number of undecodable values that are named. Further ones are counted.
+const WARNINGS_MAX: u64 = 20;
+/// The number of characters that `--data` prints of a value.
+const DATA_WIDTH: usize = 1000;
+
+/// Find the descendants of a node that match all given conditions.
+///
+/// Names are also searched percent-decoded, and values decoded as by `quorate get`. JSON output has one line for each
+/// node. Subtrees that you may not read, and values that cannot be decoded, are reported on standard error.
+#[derive(Args, Debug)]
+pub struct FindArguments {
+    /// Path of the subtree's root.
+    #[arg(default_value = "/", value_parser = parse_node_path)]
+    path: String,
+    #[command(flatten)]
+    content: ContentArguments,
+    /// The data was last set longer ago than this, such as 30d.
+    #[arg(long, value_name = "AGE", value_parser = parse_duration)]
+    older: Option<Duration>,
+    /// The data was set within this time.
+    #[arg(long, value_name = "AGE", value_parser = parse_duration)]
+    newer: Option<Duration>,
+    /// The node is of this kind. Only an admin can tell containers and TTL nodes from persistent ones.
+    #[arg(long)]
+    kind: Option<Kind>,
+    /// The node is an ephemeral node of this session.
+    #[arg(long, value_name = "SESSION", value_parser = parse_session_id)]
+    owner: Option<SessionId>,
+    /// The data has more bytes than this, such as 100, 64KiB or 1MiB.
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    larger: Option<u64>,
+    /// The data has fewer bytes than this.
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    smaller: Option<u64>,
+    /// Print the beginning of each node's data after a tab. JSON output includes all of it.
+    #[arg(long)]
+    data: bool,
+    /// Print this field of JSON or protobuf after a tab, and omit the nodes that lack it.
+    #[arg(long, value_name = "FIELD", conflicts_with = "data")]
+    field: Option<String>,
+    #[command(flatten)]
+    ranking: RankingArguments,
+    #[command(flatten)]
+    decoding: DecodingArguments,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Kind {
+    Persistent,
+    Ephemeral,
+    Container,
+    Ttl,
+}
+
+struct Candidate<'a> {
+    path: &'a str,
+    stat: Stat,
+    kind: NodeKind,
+    data: Option<&'a [u8]>,
+}
+
+#[derive(Serialize)]
+struct MatchJson<'a> {
+    path: &'a str,
+    data_length: i32,
+    mtime_ms: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    decoded_path: Option<String>,
+    #[serde(flatten)]
+    data: DataJson,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    decoded: Option<DecodedJson>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    field: Option<Json>,
+}
+
+/// A search in progress.
+struct Search<'a> {
+    arguments: &'a FindArguments,
+    now_ms: i64,
+    decoding: Decoding,
+    /// Formats values. In a table, `--data` asks for them decoded even in a pipe.
+    values: Decoding,
+    listing: Listing,
+    ranking: Ranking<String>,
+    undecoded: u64,
+    binary: u64,
+}
+
+pub async fn run(arguments: FindArguments, context: &mut Context) -> Outcome {
+    let top = &arguments.path;
+    let with_data = arguments.content.needs_data() || arguments.data || arguments.field.is_some();
+    let mut walk = Walk::start(context, top, usize::MAX, with_data).await?;
+    let mut search = Search::new(&arguments, context);
+    let admin = match arguments.kind {
+        None | Some(Kind::Ephemeral) => None,
+        // Bulk reads do not count children.
+        Some(_) if arguments.ranking.sort == Order::Children => {
+            return Err(Failure::usage("--sort children cannot be used with this --kind"));
+        }
+        Some(Kind::Persistent) => Connection::exact(context.api.admin.duplicate()).await?.ok(),
+        Some(_) => Some(Connection::exact(context.api.admin.duplicate()).await?.map_err(|_| {
+            let detail = "finding containers and TTL nodes needs the role admin and cluster version 3";
+            quorate_migrate::Error::rejected(quorate::ErrorKind::NoAuth, detail)
+        })?),
+    };
+    if let Some(admin) = admin {
+        let scanned = context.api.path(top);
+        let mut nodes = admin.tree().scan(&scanned);
+        while !search.ranking.is_full()
+            && let Some(node) = nodes.try_next().await?
+        {
+            let path = &context.api.chroot.to_client_path(node.path().into());
+            let image = &node.image;
+            let data = image.data.as_deref();
+            let stat = Stat {
+                czxid: image.czxid,
+                mzxid: image.mzxid,
+                ctime: image.ctime,
+                mtime: image.mtime,
+                version: image.version,
+                data_length: data.map_or(0, <[u8]>::len).try_into().unwrap_or(i32::MAX),
+                ..Stat::default()
+            };
+            if path != top {
+                search.offer(Candidate { path, stat, kind: image.kind, data })?;
+            }
+        }
+        return search.finish(context);
+    }
+    while !search.ranking.is_full()
+        && let Some(visit) = walk.next(context).await?
+    {
+        if visit.is_denied {
+            search.listing.warn_denied(&visit.path);
+        }
+        let Some(stat) = visit.node.stat else { continue };
+        let kind = if stat.ephemeral_owner.0 == 0 {
+            NodeKind::Persistent
+        } else {
+            NodeKind::Ephemeral(stat.ephemeral_owner)
+        };
+        search.offer(Candidate { path: &visit.path, stat, kind, data: visit.node.data.as_deref() })?;
+    }
+    search.finish(context)
+}
+
+impl<'a> Search<'a> {
+    fn new(arguments: &'a FindArguments, context: &Context) -> Search<'a> {
+        let for_values = DecodingArguments { decode: !arguments.decoding.raw, ..arguments.decoding };
+        Search {
+            arguments,
+            now_ms: now_ms(),
+            decoding: Decoding::new(arguments.decoding, &context.output),
+            values: Decoding::new(for_values, &context.output),
+            listing: Listing::new(context.output),
+            ranking: Ranking::new(arguments.ranking),
+            undecoded: 0,
+            binary: 0,
+        }
+    }
+
+    fn offer(&mut self, node: Candidate<'_>) -> Outcome {
+        self.listing.advance();
+        if !self.arguments.matches_metadata(&node, self.now_ms) {
+            return Ok(());
+        }
+        let value = Value::new(node.data.unwrap_or_default());
+        let is_match = self.arguments.content.matches(last_name(node.path), &value);
+        let field =
+            self.arguments.field.as_ref().filter(|_| is_match).and_then(|name| value.decoded()?.field(name));
+        if !is_match || self.arguments.field.is_some() && field.is_none() {
+            self.record_gap(node.path, &value);
+            return Ok(());
+        }
+        let text = self.format(&node, field);
+        self.ranking.offer(Some(&node.stat), text).map_or(Ok(()), |text| self.listing.push(&text))
+    }
+
+    fn record_gap(&mut self, path: &str, value: &Value<'_>) {
+        match value.gap() {
+            Some(Gap::Undecoded(error)) => {
+                self.undecoded += 1;
+                if self.undecoded <= WARNINGS_MAX {
+                    self.listing.warn(&format!("cannot search {}: {error}", line(path)));
+                }
+            }
+            Some(Gap::Binary) => self.binary += 1,
+            None => {}
+        }
+    }
+
+    fn format(&self, node: &Candidate<'_>, field: Option<Json>) -> String {
+        let data = node.data.filter(|_| self.arguments.data);
+        if self.listing.is_json() {
+            let document = MatchJson {
+                path: node.path,
+                data_length: node.stat.data_length,
+                mtime_ms: node.stat.mtime.0,
+                decoded_path: self.decoding.decoded_name(node.path),
+                data: DataJson::new(data),
+                decoded: self.decoding.json(data),
+                field,
+            };
+            return Listing::open("", &document, "}\n");
+        }
+        let value = match field {
+            Some(field) => Some(line(field.string().as_deref().unwrap_or(field.compact()))),
+            None => data.map(|data| self.values.preview(data, DATA_WIDTH)),
+        };
+        let path = self.decoding.name(node.path);
+        value.map_or_else(|| format!("{path}\n"), |value| format!("{path}\t{value}\n"))
+    }
+
+    fn finish(mut self, context: &Context) -> Outcome {
+        self.ranking.finish().try_for_each(|text| self.listing.push(&text))?;
+        self.listing.flush()?;
+        drop(self.listing);
+        let output = &context.output;
+        if self.undecoded > WARNINGS_MAX {
+            output.warn(&format!(
+                "further values that could not be searched: {}",
+                self.undecoded - WARNINGS_MAX
+            ));
+        }
+        if self.binary > 0 {
+            output.warn(&format!(
+                "binary values of an unknown format, searched only as raw bytes: {}",
+                self.binary
+            ));
+        }
+        self.decoding.note_names(output);
+        self.ranking.note_omitted(output);
+        Ok(())
+    }
+}
+
+impl FindArguments {
+    fn matches_metadata(&self, node: &Candidate<'_>, now_ms: i64) -> bool {
+        let age = Duration::from_millis(now_ms.saturating_sub(node.stat.mtime.0).max(0).unsigned_abs());
+        let data_length = u64::from(node.stat.data_length.unsigned_abs());
+        let kind = match node.kind {
+            NodeKind::Persistent => Kind::Persistent,
+            NodeKind::Ephemeral(_) => Kind::Ephemeral,
+            NodeKind::Container => Kind::Container,
+            NodeKind::Ttl(_) => Kind::Ttl,
+        };
+        self.older.is_none_or(|limit| age > limit)
+            && self.newer.is_none_or(|limit| age <= limit)
+            && self.kind.is_none_or(|wanted| wanted == kind)
+            && self.owner.is_none_or(|owner| node.kind == NodeKind::Ephemeral(owner))
+            && self.larger.is_none_or(|limit| data_length > limit)
+            && self.smaller.is_none_or(|limit| data_length < limit)
+    }
+}
+
+fn parse_size(text: &str) -> Result<u64, &'static str> {
+    let number = text.trim_end_matches(char::is_alphabetic);
+    let unit = match text[number.len()..].to_ascii_lowercase().as_str() {
+        "" | "b" => Some(1),
+        "k" | "kib" => Some(1 << 10),
+        "m" | "mib" => Some(1 << 20),
+        _ => None,
+    };
+    let bytes =
+        number.trim().parse::<u64>().ok().zip(unit).and_then(|(number, unit)| number.checked_mul(unit));
+    bytes.ok_or("expected a size, such as 100, 64KiB or 1MiB")
+}
