@@ -70,7 +70,9 @@ func applyStream[M any](
 func (r *routes) watchRouting(ctx context.Context, hasCopy bool) (pb.Routing_WatchClient, error) {
 	request := &pb.WatchRoutingRequest{Namespace: r.key.name.namespace, Service: r.key.name.service, Zone: r.key.zone}
 	if hasCopy {
-		request.KnownVersion = new(r.latest.Load().Version)
+		known := r.latest.Load()
+		request.KnownVersion = new(known.Version)
+		request.KnownDigest = new(known.Digest)
 	}
 	return pb.NewRoutingClient(r.client.conn).Watch(ctx, request)
 }
@@ -92,7 +94,9 @@ func applyShards(table *routing.Table, updates []*pb.WatchShardsResponse) *routi
 }
 
 func (r *routes) watchShards(ctx context.Context, hasCopy bool) (pb.Shards_WatchClient, error) {
-	if err := r.client.awaitReturningInstances(ctx, hasCopy); err != nil {
+	// A service without shards has no holders to keep.
+	hasHolders := hasCopy && r.latest.Load().ShardCount() > 0
+	if err := r.client.awaitReturningInstances(ctx, hasHolders); err != nil {
 		return nil, err
 	}
 	request := &pb.WatchShardsRequest{Namespace: r.key.name.namespace, Service: r.key.name.service}

@@ -565,8 +565,12 @@ fn the_ring_and_the_routing_table_fail_over_together_and_only_for_failed_pods() 
         let policy = Policy { balancing: Balancing::RingHash, ..Policy::default() };
         let table = RoutingTable::new(&service, &policy, &[], &Default::default());
         let tier = &table.rules[0].tiers[0];
-        let called = table.targets.iter().filter(|(_, target)| tier.groups.contains(&target.group));
-        let called = Vec::from_iter(called.map(|(id, target)| (*id, target.rings[&tier.pools[0].ring])));
+        let points = &table.rings[&tier.pools[0].ring];
+        let called = service.entries().iter().enumerate();
+        let called = called.filter(|(index, _)| tier.groups.contains(&table.groups[*index]));
+        let called = Vec::from_iter(
+            called.map(|(index, entry)| (&*entry.instance.id, points[index].expect("a member of the ring"))),
+        );
         let ring = &service.ring().ring;
         let owners =
             ring.members().iter().enumerate().map(|(index, member)| (&*member.id, ring.points_of(index)));

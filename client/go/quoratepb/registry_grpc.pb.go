@@ -68,7 +68,8 @@ type RegistryClient interface {
 	// Removes an instance, or all instances of a lease. Idempotent. Changing or removing an instance by name
 	// also requires READ on the instance's node, because the write is conditional on the current registration.
 	Deregister(ctx context.Context, in *DeregisterRequest, opts ...grpc.CallOption) (*DeregisterResponse, error)
-	// Drains an instance, puts it into maintenance, or returns it to service.
+	// Drains an instance, puts it into maintenance, or returns it to service. Maintenance also applies to an instance
+	// whose registration has ended, for as long as the change log has it. Any other unknown id fails with NOT_FOUND.
 	SetMode(ctx context.Context, in *SetModeRequest, opts ...grpc.CallOption) (*SetModeResponse, error)
 	// Lists the services of a namespace, or all services.
 	ListServices(ctx context.Context, in *ListServicesRequest, opts ...grpc.CallOption) (*ListServicesResponse, error)
@@ -285,7 +286,8 @@ type RegistryServer interface {
 	// Removes an instance, or all instances of a lease. Idempotent. Changing or removing an instance by name
 	// also requires READ on the instance's node, because the write is conditional on the current registration.
 	Deregister(context.Context, *DeregisterRequest) (*DeregisterResponse, error)
-	// Drains an instance, puts it into maintenance, or returns it to service.
+	// Drains an instance, puts it into maintenance, or returns it to service. Maintenance also applies to an instance
+	// whose registration has ended, for as long as the change log has it. Any other unknown id fails with NOT_FOUND.
 	SetMode(context.Context, *SetModeRequest) (*SetModeResponse, error)
 	// Lists the services of a namespace, or all services.
 	ListServices(context.Context, *ListServicesRequest) (*ListServicesResponse, error)

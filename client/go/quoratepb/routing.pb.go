@@ -45,6 +45,9 @@ type WatchRoutingRequest struct {
 	// The last version that the caller received on an earlier stream. If the cluster has been restored since, the
 	// first response waits until the instances have had time to register again.
 	KnownVersion *uint64 `protobuf:"varint,4,opt,name=known_version,json=knownVersion,proto3,oneof" json:"known_version,omitempty"`
+	// The `digest` that came with `known_version`, from any member. If this member still has that table, the first
+	// response is no snapshot: it has only the changes since, and may be empty. Members before 0.9.0 ignore this.
+	KnownDigest *uint64 `protobuf:"fixed64,5,opt,name=known_digest,json=knownDigest,proto3,oneof" json:"known_digest,omitempty"`
 	// Credentials of the caller.
 	Credentials   []*Credential `protobuf:"bytes,15,rep,name=credentials,proto3" json:"credentials,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -109,6 +112,13 @@ func (x *WatchRoutingRequest) GetKnownVersion() uint64 {
 	return 0
 }
 
+func (x *WatchRoutingRequest) GetKnownDigest() uint64 {
+	if x != nil && x.KnownDigest != nil {
+		return *x.KnownDigest
+	}
+	return 0
+}
+
 func (x *WatchRoutingRequest) GetCredentials() []*Credential {
 	if x != nil {
 		return x.Credentials
@@ -121,14 +131,16 @@ type WatchRoutingResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The service's version after this update.
 	Version uint64 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
-	// True for a stream's first response, which replaces everything received earlier.
+	// True if this response replaces everything received earlier. Only a stream's first response can.
 	Snapshot bool `protobuf:"varint,2,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	// New or changed targets, sorted by id.
 	Put []*RoutingTarget `protobuf:"bytes,3,rep,name=put,proto3" json:"put,omitempty"`
 	// The ids of removed targets.
 	Removed []string `protobuf:"bytes,4,rep,name=removed,proto3" json:"removed,omitempty"`
 	// The plan, in a snapshot or when it has changed.
-	Plan          *RoutingPlan `protobuf:"bytes,5,opt,name=plan,proto3" json:"plan,omitempty"`
+	Plan *RoutingPlan `protobuf:"bytes,5,opt,name=plan,proto3" json:"plan,omitempty"`
+	// An opaque hash of the whole table after this update.
+	Digest        uint64 `protobuf:"fixed64,6,opt,name=digest,proto3" json:"digest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -196,6 +208,13 @@ func (x *WatchRoutingResponse) GetPlan() *RoutingPlan {
 		return x.Plan
 	}
 	return nil
+}
+
+func (x *WatchRoutingResponse) GetDigest() uint64 {
+	if x != nil {
+		return x.Digest
+	}
+	return 0
 }
 
 // An instance, as a caller needs it. Every instance of the service is a target, because one that gets no new
@@ -718,20 +737,23 @@ var File_quorate_v1_routing_proto protoreflect.FileDescriptor
 const file_quorate_v1_routing_proto_rawDesc = "" +
 	"\n" +
 	"\x18quorate/v1/routing.proto\x12\n" +
-	"quorate.v1\x1a\x17quorate/v1/common.proto\x1a\x19quorate/v1/registry.proto\"\xd7\x01\n" +
+	"quorate.v1\x1a\x17quorate/v1/common.proto\x1a\x19quorate/v1/registry.proto\"\x90\x02\n" +
 	"\x13WatchRoutingRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12\x12\n" +
 	"\x04zone\x18\x03 \x01(\tR\x04zone\x12(\n" +
-	"\rknown_version\x18\x04 \x01(\x04H\x00R\fknownVersion\x88\x01\x01\x128\n" +
+	"\rknown_version\x18\x04 \x01(\x04H\x00R\fknownVersion\x88\x01\x01\x12&\n" +
+	"\fknown_digest\x18\x05 \x01(\x06H\x01R\vknownDigest\x88\x01\x01\x128\n" +
 	"\vcredentials\x18\x0f \x03(\v2\x16.quorate.v1.CredentialR\vcredentialsB\x10\n" +
-	"\x0e_known_version\"\xc0\x01\n" +
+	"\x0e_known_versionB\x0f\n" +
+	"\r_known_digest\"\xd8\x01\n" +
 	"\x14WatchRoutingResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\bR\bsnapshot\x12+\n" +
 	"\x03put\x18\x03 \x03(\v2\x19.quorate.v1.RoutingTargetR\x03put\x12\x18\n" +
 	"\aremoved\x18\x04 \x03(\tR\aremoved\x12+\n" +
-	"\x04plan\x18\x05 \x01(\v2\x17.quorate.v1.RoutingPlanR\x04plan\"\x9c\x02\n" +
+	"\x04plan\x18\x05 \x01(\v2\x17.quorate.v1.RoutingPlanR\x04plan\x12\x16\n" +
+	"\x06digest\x18\x06 \x01(\x06R\x06digest\"\x9c\x02\n" +
 	"\rRoutingTarget\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\bendpoint\x18\x02 \x01(\tR\bendpoint\x12\x10\n" +

@@ -74,8 +74,8 @@ fn service_of(setup: &str) -> Arc<Service> {
     let service = Fixture::new(policy.clone(), instances).service;
     let table = RoutingTable::new(&service, &policy, &[], &Locale::default());
     let describe = |tier: &Tier| {
-        let member = table.targets.values().find(|target| tier.groups.contains(&target.group));
-        let priority = member.expect("no tier is empty").entry.instance.priority;
+        let member = table.groups.iter().position(|group| tier.groups.contains(group));
+        let priority = service.entries()[member.expect("no tier is empty")].instance.priority;
         let pool = |pool: &Pool| {
             pool.release.as_ref().map_or("all".into(), |name| format!("{name}={}", pool.weight))
         };

@@ -423,7 +423,8 @@ fn eject_failing_pools(service: &Service, known: &[WeightedTarget], policy: &Pol
     }
     let table = RoutingTable::new(service, policy, &[], locale);
     let pool_of = |entry: &Entry| {
-        let group = table.targets.get(entry.instance.id.as_str()).map(|target| target.group);
+        let index = service.entries().binary_search_by(|other| other.instance.id.cmp(&entry.instance.id));
+        let group = index.ok().map(|index| table.groups[index]);
         let is_split = !policy.split.is_empty() || !service.routes().is_empty();
         (group, is_split.then(|| entry.instance.version.clone()))
     };

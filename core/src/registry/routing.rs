@@ -5,6 +5,7 @@
 //! target, even if it makes a tier appear or vanish.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use super::locality::{Locale, rank};
 use super::policy::Split;
@@ -17,23 +18,16 @@ use crate::ring::hash_key;
 const OWN_RING: u64 = 0;
 
 /// Where the requests of the callers in one zone go.
+///
+/// Instances are identified by their index in [`Service::entries`], so that a table allocates nothing for each.
 #[derive(Debug)]
 pub struct RoutingTable<'a> {
-    /// All instances, by id.
-    pub targets: BTreeMap<&'a str, Target<'a>>,
+    /// For each instance, the id that equally near instances share, or 0 if it is in no tier.
+    pub groups: Vec<u64>,
+    /// For each ring's id, the number of points of each instance that is a member.
+    pub rings: BTreeMap<u64, Vec<Option<u32>>>,
     /// The routes, followed by a rule for all requests.
     pub rules: Vec<Rule<'a>>,
-}
-
-/// An instance's place in a table.
-#[derive(Debug)]
-pub struct Target<'a> {
-    /// The instance.
-    pub entry: &'a Entry,
-    /// The id that equally near instances share, or 0 if the instance is in no tier.
-    pub group: u64,
-    /// The instance's number of points on each of its rings, by the ring's id.
-    pub rings: BTreeMap<u64, u32>,
 }
 
 /// Where some requests go.
@@ -73,7 +67,7 @@ impl<'a> RoutingTable<'a> {
         let selection = service.select(policy, locale, service.entries(), |_| true);
         let mut builder = Builder::new(service, policy);
         for entry in selection.tiers.iter().flatten() {
-            builder.target(entry).group = group_id(entry, policy, locale);
+            builder.groups[index_of(service, entry)] = group_id(entry, policy, locale);
         }
 
         let mut rules = Vec::new();
@@ -96,30 +90,37 @@ impl<'a> RoutingTable<'a> {
         }
         tiers.extend(last_resort);
         rules.push(Rule { route: None, tiers });
-        RoutingTable { targets: builder.targets, rules }
+        RoutingTable { groups: builder.groups, rings: builder.rings, rules }
     }
 }
 
 struct Builder<'a> {
     service: &'a Service,
     is_keyed: bool,
-    targets: BTreeMap<&'a str, Target<'a>>,
+    groups: Vec<u64>,
+    rings: BTreeMap<u64, Vec<Option<u32>>>,
 }
 
 impl<'a> Builder<'a> {
     fn new(service: &'a Service, policy: &Policy) -> Self {
-        let target = |entry: &'a Entry| Target { entry, group: 0, rings: BTreeMap::new() };
-        let targets = service.entries().iter().map(|entry| (entry.instance.id.as_str(), target(entry)));
-        let mut builder =
-            Builder { service, is_keyed: policy.balancing.is_keyed(), targets: targets.collect() };
+        let entries = service.entries();
+        let mut builder = Builder {
+            service,
+            is_keyed: policy.balancing.is_keyed(),
+            groups: vec![0; entries.len()],
+            rings: BTreeMap::new(),
+        };
         let (serving, _) = service.serving();
-        builder.add_ring(OWN_RING, &serving);
+        let mut serving = serving.iter().peekable();
+        let members =
+            entries.iter().filter(|entry| serving.next_if(|next| Arc::ptr_eq(next, entry)).is_some());
+        builder.add_ring(OWN_RING, &Vec::from_iter(members));
         builder
     }
 
     fn tier(&mut self, split: &[Split], pools: &[selection::Pool<'_>]) -> Tier {
         let entries = pools.iter().flat_map(|pool| &pool.entries);
-        let groups = entries.map(|entry| self.target(entry).group).collect();
+        let groups = entries.map(|entry| self.groups[index_of(self.service, entry)]).collect();
         let convert = |pool: &selection::Pool<'_>| Pool {
             release: pool.version.clone(),
             weight: pool.weight,
@@ -134,8 +135,8 @@ impl<'a> Builder<'a> {
 
     /// Returns the ring that [`Service::ring_among`] would return for a pool.
     fn ring_of(&mut self, pool: &selection::Pool<'_>, groups: &BTreeSet<u64>) -> u64 {
-        if !self.is_keyed || pool.entries.iter().all(|entry| self.target(entry).rings.contains_key(&OWN_RING))
-        {
+        let own = &self.rings[&OWN_RING];
+        if !self.is_keyed || pool.entries.iter().all(|entry| own[index_of(self.service, entry)].is_some()) {
             return OWN_RING;
         }
         // The id does not depend on the pool's instances, so that callers can update the ring.
@@ -144,17 +145,18 @@ impl<'a> Builder<'a> {
         ring
     }
 
-    fn add_ring(&mut self, ring: u64, members: &[impl AsRef<Entry>]) {
-        let weights = Vec::from_iter(members.iter().map(|entry| entry.as_ref().instance.weight.max(1)));
+    fn add_ring(&mut self, ring: u64, members: &[&Arc<Entry>]) {
+        let weights = Vec::from_iter(members.iter().map(|entry| entry.instance.weight.max(1)));
         let (_, points) = self.service.policy().sizing().allocate(&weights, self.service.points_per_weight());
+        let by_index = self.rings.entry(ring).or_insert_with(|| vec![None; self.groups.len()]);
         for (entry, points) in members.iter().zip(points) {
-            self.target(entry.as_ref()).rings.insert(ring, points);
+            by_index[index_of(self.service, entry)] = Some(points);
         }
     }
+}
 
-    fn target(&mut self, entry: &Entry) -> &mut Target<'a> {
-        self.targets.get_mut(entry.instance.id.as_str()).expect("every instance is a target")
-    }
+fn index_of(service: &Service, entry: &Arc<Entry>) -> usize {
+    service.entries().element_offset(entry).expect("the selection refers to the service's own list")
 }
 
 /// Packs an instance's rank into a number other than 0. Each part has far fewer than 16 bits.

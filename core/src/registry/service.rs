@@ -395,7 +395,8 @@ impl Service {
     }
 
     /// Returns a copy that holds no ring.
-    pub(super) fn without_rings(&self) -> Service {
+    #[doc(hidden)]
+    pub fn without_rings(&self) -> Service {
         let bare = Service::new(
             self.name.clone(),
             self.version,

@@ -32,7 +32,7 @@ pub type Streamed<M> = Pin<Box<dyn Stream<Item = Result<M, Status>> + Send>>;
 #[derive(Clone, Debug)]
 pub(super) enum Reply<M> {
     Message(M),
-    /// A result of [`framed_if_large`], which other streams may share.
+    /// A result of [`framed`], which other streams may share.
     Framed(Bytes),
     /// An already encoded message, given as buffers to send in order. Other streams may share the buffers.
     Parts(Vec<Bytes>),
@@ -103,11 +103,16 @@ pub(super) fn streaming_replies<M: Message + 'static>(
 
 /// Encodes a large message with its prefix.
 pub(super) fn framed_if_large(message: &impl Message) -> Option<Bytes> {
-    let length = Some(message.encoded_len()).filter(|length| *length > LARGE_MESSAGE_BYTES)?;
+    (message.encoded_len() > LARGE_MESSAGE_BYTES).then(|| framed(message))
+}
+
+/// Encodes a message with its prefix.
+pub(super) fn framed(message: &impl Message) -> Bytes {
+    let length = message.encoded_len();
     let mut framed = Vec::with_capacity(PREFIX_BYTES + length);
     framed.extend(prefix(false, length));
-    message.encode(&mut framed).ok()?;
-    Some(framed.into())
+    message.encode(&mut framed).expect("a vector grows");
+    framed.into()
 }
 
 /// Wraps the body of a response built by [`streaming`], so that it also sends the large messages that bypass
@@ -138,12 +143,15 @@ impl Large {
         backlog: &Backlog,
     ) -> BoxStream<'static, Result<Bytes, Status>> {
         let (compression, parts) = match (compression.filter(|_| !client.is_full()), self) {
-            (None, Large::Framed(framed)) => return stream::iter([Ok(framed)]).boxed(),
+            // A small message is not worth a move to another thread.
+            (Some(compression), Large::Framed(framed)) if framed.len() > LARGE_MESSAGE_BYTES => {
+                (compression, vec![framed.slice(PREFIX_BYTES..)])
+            }
+            (_, Large::Framed(framed)) => return stream::iter([Ok(framed)]).boxed(),
             (None, Large::Parts(parts)) => {
                 let head = Bytes::copy_from_slice(&prefix(false, parts.iter().map(Bytes::len).sum()));
                 return stream::iter([head].into_iter().chain(parts).map(Ok)).boxed();
             }
-            (Some(compression), Large::Framed(framed)) => (compression, vec![framed.slice(PREFIX_BYTES..)]),
             (Some(compression), Large::Parts(parts)) => (compression, parts),
         };
         let (reserved, backlog) = (client.share(parts.iter().map(Bytes::len).sum()), backlog.clone());

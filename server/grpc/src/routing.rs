@@ -1,42 +1,45 @@
-//! The `Routing` service. A table and its updates are computed once for all streams that need the same one.
+//! The `Routing` service. A table and its updates are computed and encoded once for all streams that need the same one.
+//!
+//! A caller resumes by its table's digest. The version only says where to look for that table: a rebuilt cluster reuses
+//! versions, and a table also depends on the caller's rights and on the member's release.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_coordination::client_memory::Backlog;
 use quorate_core::access::acl::Identity;
 use quorate_core::error::Error;
+use quorate_core::id::Zxid;
 use quorate_core::operations::request::Consistency;
 use quorate_core::registry::locality::Locale;
 use quorate_core::registry::names::check_label;
 use quorate_core::registry::{Policy, Service, ServiceName};
 use quorate_discovery::Directory;
 use quorate_discovery::directory::pacing::Api;
-use quorate_proto::convert::routing::{changes, snapshot};
+use quorate_proto::convert::routing::Table;
 use quorate_proto::v1;
 use quorate_runtime::weak_table::WeakTable;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
 use super::caller::{ServiceContext, to_status};
-use super::large_responses::{Reply, Streamed, framed_if_large, streaming_replies};
+use super::large_responses::{Reply, Streamed, framed, streaming_replies};
 
 /// The updates that a table caches. Streams that come from yet another version compute their own.
 const UPDATES_MAX: usize = 8;
 /// Stands for every zone that has no instance. It is no DNS label, so no instance has it.
 const OTHER_ZONE: &str = "-";
-/// What the pacer charges for each instance of a table that a stream had to compute, in bytes.
-const TARGET_COST: usize = 2048;
-
-type Update = Reply<v1::WatchRoutingResponse>;
+/// What the pacer charges for each instance that a stream had to select or authorize, in bytes.
+const INSTANCE_BYTES: usize = 256;
 
 /// The `Routing` service.
 #[derive(Debug)]
 pub struct RoutingService {
     context: ServiceContext,
-    tables: Arc<WeakTable<TableKey, Table>>,
+    tables: Arc<WeakTable<TableKey, SharedTable>>,
 }
 
 impl RoutingService {
@@ -67,6 +70,7 @@ impl RoutingService {
             identities,
             versions,
             tables: self.tables.clone(),
+            known: request.known_version.map(Zxid).zip(request.known_digest),
             sent: None,
             cost: 0,
             grace: grace.map(|grace| grace.left),
@@ -85,7 +89,7 @@ impl v1::routing_server::Routing for RoutingService {
         let (message, identities) = self.context.open(request, |message| &message.credentials)?;
         let watch = self.start(message, identities).await.map_err(to_status)?;
         let updates = futures_util::stream::try_unfold(watch, |mut watch| async move {
-            Ok(watch.next().await.map_err(to_status)?.map(|update| (update, watch)))
+            Ok(watch.next().await.map_err(to_status)?.map(|update| (Reply::Framed(update), watch)))
         });
         Ok(streaming_replies(updates, Backlog::default()))
     }
@@ -98,9 +102,11 @@ struct RoutingWatch {
     zone: String,
     identities: Vec<Identity>,
     versions: watch::Receiver<Arc<Service>>,
-    tables: Arc<WeakTable<TableKey, Table>>,
-    /// The table that the caller has.
-    sent: Option<Arc<Table>>,
+    tables: Arc<WeakTable<TableKey, SharedTable>>,
+    /// The version and digest of the caller's table from an earlier stream.
+    known: Option<(Zxid, u64)>,
+    /// The table that this stream has sent last.
+    sent: Option<Arc<SharedTable>>,
     /// The work that the pacer has yet to charge.
     cost: usize,
     /// How long the caller keeps the instances that it knew before a restore.
@@ -108,42 +114,74 @@ struct RoutingWatch {
 }
 
 impl RoutingWatch {
-    /// Waits for the next update. Returns `None` when the member shuts down.
-    async fn next(&mut self) -> Result<Option<Update>, Error> {
-        let RoutingWatch { directory, identities, .. } = self;
+    /// Waits for the next update, and returns it framed. Returns `None` when the member shuts down.
+    async fn next(&mut self) -> Result<Option<Bytes>, Error> {
         if let Some(grace) = self.grace.take() {
             tokio::time::sleep(grace).await;
         }
         loop {
             if self.sent.is_some() {
-                directory.pacer().wait(Api::Routing, &self.name, std::mem::take(&mut self.cost)).await;
+                self.directory.pacer().wait(Api::Routing, &self.name, std::mem::take(&mut self.cost)).await;
                 if self.versions.changed().await.is_err() {
                     return Ok(None);
                 }
             }
             let service = self.versions.borrow_and_update().clone();
-            if !directory.may_read_all(&service, identities)
-                && !directory.confirm_visible(&service, service.entries(), identities)?
-            {
-                continue;
+            if !self.directory.may_read_all(&service, &self.identities) {
+                self.cost += INSTANCE_BYTES * service.entries().len();
+                if !self.directory.confirm_visible(&service, service.entries(), &self.identities)? {
+                    continue;
+                }
             }
-            let policy = directory.visible_policy(&service, identities).map(|entry| &entry.policy);
-            let key = TableKey::new(&service, policy, &self.zone);
-            let table = self.tables.get_or_create(key.clone(), || Table::new(key, &service));
-            table.snapshot.get_or_init(|| {
-                self.cost = TARGET_COST * service.entries().len();
-                snapshot(&service, policy, &table.key.locale)
-            });
-            let earlier = self.sent.replace(table.clone());
-            if let Some(update) = table.update_from(earlier.as_deref()) {
-                return Ok(Some(update));
-            }
+            let earlier = self.sent.take();
+            let shared = self.table_of(&service, earlier.as_ref().map(|earlier| earlier.table()));
+            self.sent = Some(shared.clone());
+            let update = match earlier {
+                None => self.first_update(&shared),
+                Some(earlier) if earlier.table().digest() == shared.table().digest() => continue,
+                Some(earlier) => shared.update_from(Some(earlier.table())),
+            };
+            self.cost += update.len();
+            return Ok(Some(update));
         }
+    }
+
+    /// Returns what a resuming caller lacks of `current`, or else a snapshot.
+    fn first_update(&mut self, current: &SharedTable) -> Bytes {
+        let Some((version, digest)) = self.known else { return current.update_from(None) };
+        // This needs no history, so it also serves after a member's restart.
+        if digest == current.table().digest() {
+            return current.update_from(Some(current.table()));
+        }
+        if let Some(update) = current.updates.lock().get(&Some(digest)) {
+            return update.clone();
+        }
+        let service = self.directory.service_at(&self.name, version).ok();
+        let earlier = service.map(|service| self.table_of(&service, Some(current.table())));
+        let earlier = earlier.as_ref().map(|earlier| earlier.table());
+        current.update_from(earlier.filter(|earlier| earlier.digest() == digest))
+    }
+
+    /// Returns this caller's table for a version of the service. If no stream has it yet, builds it from `base`.
+    fn table_of(&mut self, service: &Arc<Service>, base: Option<&Table>) -> Arc<SharedTable> {
+        let policy = self.directory.visible_policy(service, &self.identities).map(|entry| &entry.policy);
+        let key = TableKey::new(service, policy, &self.zone);
+        let locale = key.locale.clone();
+        let shared = self.tables.get_or_create(key, || SharedTable {
+            _service: Arc::downgrade(service),
+            table: OnceLock::new(),
+            updates: Mutex::default(),
+        });
+        shared.table.get_or_init(|| {
+            self.cost += INSTANCE_BYTES * service.entries().len();
+            Table::new(service, policy, &locale, base)
+        });
+        shared
     }
 }
 
 /// Everything on which a table depends.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Debug, PartialEq, Eq, Hash)]
 struct TableKey {
     /// The address of the service's version in memory.
     service: usize,
@@ -172,35 +210,32 @@ impl TableKey {
     }
 }
 
+/// A table with its encoded updates.
 #[derive(Debug)]
-struct Table {
-    key: TableKey,
+struct SharedTable {
     /// Keeps the address from being reused.
     _service: Weak<Service>,
     /// Computed by the first stream, outside the lock of all tables.
-    snapshot: OnceLock<v1::WatchRoutingResponse>,
-    /// The update from each earlier table, or from none.
-    updates: Mutex<BTreeMap<Option<TableKey>, Option<Update>>>,
+    table: OnceLock<Table>,
+    /// The update from each earlier table, by that table's digest, and the snapshot.
+    updates: Mutex<BTreeMap<Option<u64>, Bytes>>,
 }
 
-impl Table {
-    fn new(key: TableKey, service: &Arc<Service>) -> Table {
-        Table { key, _service: Arc::downgrade(service), snapshot: OnceLock::new(), updates: Mutex::default() }
+impl SharedTable {
+    fn table(&self) -> &Table {
+        self.table.get().expect("a stream computes a table before it uses it")
     }
 
-    /// Returns what a caller with the `earlier` table needs, if anything.
-    fn update_from(&self, earlier: Option<&Table>) -> Option<Update> {
-        let key = earlier.map(|earlier| earlier.key.clone());
+    /// Returns the update for a caller that has the `earlier` table, or none.
+    fn update_from(&self, earlier: Option<&Table>) -> Bytes {
+        let key = earlier.map(Table::digest);
         let mut updates = self.updates.lock();
         if let Some(update) = updates.get(&key) {
             return update.clone();
         }
-        let message = match earlier {
-            Some(earlier) => changes(earlier.snapshot.get()?, self.snapshot.get()?),
-            None => self.snapshot.get().cloned(),
-        };
+        let table = self.table();
         let update =
-            message.map(|message| framed_if_large(&message).map_or(Reply::Message(message), Reply::Framed));
+            framed(&earlier.map_or_else(|| table.snapshot(), |earlier| table.changes_since(earlier)));
         if updates.len() < UPDATES_MAX || key.is_none() {
             updates.insert(key, update.clone());
         }

@@ -3,7 +3,7 @@
 
 use quorate_core::access::acl::digest_id;
 use quorate_core::error::ErrorKind;
-use quorate_core::registry::ServiceName;
+use quorate_core::registry::{Instance, ServiceName};
 use quorate_proto::convert::error_from_status;
 use quorate_proto::v1::registry_client::RegistryClient;
 use quorate_proto::v1::ring_client::RingClient;
@@ -84,6 +84,21 @@ impl Fixture {
     async fn follow_as(&self, request: v1::WatchServiceRequest) -> Streaming<Update> {
         let request = v1::WatchServiceRequest { service: SERVICE.into(), ..request };
         self.registry().watch_service(request).await.expect("the watch starts").into_inner()
+    }
+
+    /// Follows the routing table, as a caller whose last update was `known`.
+    async fn follow_routing(
+        &self,
+        known: Option<&v1::WatchRoutingResponse>,
+    ) -> Streaming<v1::WatchRoutingResponse> {
+        let request = v1::WatchRoutingRequest {
+            service: SERVICE.into(),
+            known_version: known.map(|known| known.version),
+            known_digest: known.map(|known| known.digest),
+            ..Default::default()
+        };
+        let mut routing = v1::routing_client::RoutingClient::new(self.channel.clone());
+        routing.watch(request).await.expect("the watch starts").into_inner()
     }
 
     async fn follow_ring(&self) -> Streaming<v1::GetRingResponse> {
@@ -298,6 +313,70 @@ async fn a_ring_watch_fires_only_when_the_ring_changes() {
     assert_eq!(members(&next(&mut stream).await), [("b".to_string(), 1)]);
 }
 
+fn describe_routing(update: v1::WatchRoutingResponse) -> String {
+    let put = String::from_iter(update.put.into_iter().map(|target| target.id));
+    format!("+{put} -{} {}", update.removed.concat(), if update.plan.is_some() { "plan" } else { "" })
+}
+
+#[tokio::test]
+async fn a_routing_table_resumes_only_from_the_table_that_the_caller_has() {
+    let fixture = Fixture::start().await;
+    fixture.register("a", 1).await;
+    fixture.register("b", 1).await;
+    let known = next(&mut fixture.follow_routing(None).await).await;
+    let resume = async |known: &v1::WatchRoutingResponse| {
+        let update = next(&mut fixture.follow_routing(Some(known)).await).await;
+        assert_eq!(update.digest, next(&mut fixture.follow_routing(None).await).await.digest);
+        (update.snapshot, describe_routing(update))
+    };
+    assert_eq!(resume(&known).await, (false, "+ - ".into()));
+    fixture.register("c", 1).await;
+    fixture.deregister("a").await;
+    assert_eq!(resume(&known).await, (false, "+c -a ".into()));
+
+    // A rebuilt cluster has another table under the same version.
+    let other = v1::WatchRoutingResponse { digest: known.digest ^ 1, ..known.clone() };
+    assert_eq!(resume(&other).await, (true, "+bc - plan".into()));
+
+    // The member forgets old versions, but still recognises a table that is current.
+    let later = next(&mut fixture.follow_routing(None).await).await;
+    for _ in 0..10 {
+        fixture.register("d", 1).await;
+        fixture.deregister("d").await;
+    }
+    assert_eq!(resume(&known).await, (true, "+bc - plan".into()));
+    assert_eq!(resume(&later).await, (false, "+ - ".into()));
+}
+
+#[tokio::test]
+async fn a_routing_stream_ends_when_any_new_instance_is_hidden() {
+    // The member checks each caller against samples, which it carries over from version to version.
+    for replaced in ["a", "b", "c", "d"] {
+        let fixture = Fixture::start().await;
+        fixture.register("a", 1).await;
+        fixture.register("b", 1).await;
+        let mut updates = fixture.follow_routing(None).await;
+        next(&mut updates).await;
+        fixture.register("c", 1).await;
+        next(&mut updates).await;
+        if replaced != "d" {
+            fixture.deregister(replaced).await;
+            next(&mut updates).await;
+        }
+        let user = digest_id(OWNER).expect("user:password");
+        let entries = vec![v1::AclEntry { permissions: 31, scheme: "digest".into(), id: user }];
+        let create = v1::CreateRequest {
+            path: name().instance_path(replaced),
+            data: Some(Instance::new(replaced, "10.0.0.2", 80).encode().into()),
+            acl: Some(v1::Acl { entries }),
+            ..Default::default()
+        };
+        fixture.nodes().create(create).await.expect("created");
+        let ended = timeout(WAIT_TIMEOUT, updates.message()).await.expect("an end in time");
+        assert_eq!(ended.expect_err(replaced).code(), Code::PermissionDenied);
+    }
+}
+
 #[tokio::test]
 async fn a_routing_table_sends_only_changes_and_ends_with_a_denial() {
     let fixture = Fixture::start().await;
@@ -305,10 +384,7 @@ async fn a_routing_table_sends_only_changes_and_ends_with_a_denial() {
     let mut routing = v1::routing_client::RoutingClient::new(fixture.channel.clone());
     let request = v1::WatchRoutingRequest { service: SERVICE.into(), ..Default::default() };
     let mut updates = routing.watch(request.clone()).await.expect("the watch starts").into_inner();
-    let shown = |update: v1::WatchRoutingResponse| {
-        let put = String::from_iter(update.put.into_iter().map(|target| target.id));
-        format!("+{put} -{} {}", update.removed.concat(), if update.plan.is_some() { "plan" } else { "" })
-    };
+    let shown = describe_routing;
     assert_eq!(shown(next(&mut updates).await), "+a - plan");
     fixture.register("b", 1).await;
     assert_eq!(shown(next(&mut updates).await), "+b - ");

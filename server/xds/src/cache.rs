@@ -7,6 +7,7 @@
 //! references, so resources are freed when no stream uses them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
@@ -23,7 +24,7 @@ use quorate_discovery::directory::readers::Readers;
 use quorate_proto::xds;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::names::{AssignmentName, ClusterName, Settings};
+use super::names::{AssignmentName, ClusterName, Settings, twin};
 use super::resources::{ClientInfo, ServiceView};
 use super::routes::Routing;
 use super::security::ClientTls;
@@ -48,6 +49,9 @@ const NAMESPACES_CHECKED_MAX: usize = 64;
 
 /// How many other names of an assignment are cached, for each cluster. Clients can make up any number of names.
 const OTHER_NAMES_MAX: usize = 4;
+
+/// What the pacer charges for each instance of a version whose resources are built, in bytes.
+const BUILD_BYTES: usize = 256;
 
 /// An encoded resource.
 #[derive(Debug)]
@@ -77,8 +81,12 @@ pub struct ServiceResources {
     pub view: ServiceView,
     readers: Readers,
     routing: OnceLock<Arc<Routing>>,
+    twin_routing: OnceLock<Arc<Routing>>,
     warnings: OnceLock<Arc<[String]>>,
-    /// The CDS and EDS resources of each of the service's xDS clusters, by cluster name.
+    is_charged: AtomicBool,
+    /// The names of the service's xDS clusters, without their twins.
+    names: BTreeSet<String>,
+    /// The CDS and EDS resources of each cluster and each twin, by name.
     clusters: BTreeMap<String, ClusterResources>,
     /// The assignments that clients request under other names than the current ones, as users' own clusters do.
     other_assignments: Mutex<BTreeMap<String, Arc<Resource>>>,
@@ -93,12 +101,17 @@ struct ClusterResources {
 
 impl ServiceResources {
     fn new(view: ServiceView) -> Arc<ServiceResources> {
-        let clusters = view.cluster_names().map(|name| (name, ClusterResources::default())).collect();
+        let names = BTreeSet::from_iter(view.cluster_names());
+        let twins = names.iter().filter(|_| view.has_twin_clusters()).map(|name| twin(name));
+        let clusters = names.iter().cloned().chain(twins).map(|name| (name, Default::default())).collect();
         Arc::new(ServiceResources {
-            readers: Readers::of(view.service.clone()),
+            readers: Readers::default(),
             view,
             routing: OnceLock::new(),
+            twin_routing: OnceLock::new(),
             warnings: OnceLock::new(),
+            is_charged: AtomicBool::new(false),
+            names,
             clusters,
             other_assignments: Mutex::default(),
         })
@@ -106,7 +119,12 @@ impl ServiceResources {
 
     /// Returns the names of the service's clusters.
     pub fn cluster_names(&self) -> impl Iterator<Item = &String> {
-        self.clusters.keys()
+        self.names.iter()
+    }
+
+    /// Returns the cost of building these resources to the first caller, and 0 to the clients that share them.
+    pub fn take_build_cost(&self) -> usize {
+        if self.is_charged.swap(true, Ordering::Relaxed) { 0 } else { BUILD_BYTES * self.view.entries.len() }
     }
 
     /// Returns [`ServiceView::warnings`].
@@ -119,8 +137,14 @@ impl ServiceResources {
         self.routing.get_or_init(|| Arc::new(routes::routing(&self.view))).clone()
     }
 
+    /// Returns the service's routes to the [twins](twin) of its clusters.
+    pub fn twin_routing(&self) -> Arc<Routing> {
+        let build = || self.routing().to_twins().map_or_else(|| self.routing(), Arc::new);
+        self.twin_routing.get_or_init(build).clone()
+    }
+
     /// Returns the encoded CDS resource `name`, or `None` if the name is malformed. The result is cached only if `name`
-    /// is one of [`Self::cluster_names`].
+    /// is one of [`Self::cluster_names`], or a twin that the client needs.
     pub fn cluster(&self, name: &str) -> Option<Arc<Resource>> {
         let parsed = ClusterName::parse(name)?;
         let build = || {
@@ -363,7 +387,7 @@ impl ClientCache {
         // For all but the first client that reads a version, this avoids any work for each instance.
         if let Some(resources) = self.shared.find(&service, &self.client)
             && !is_policy_hidden
-            && resources.readers.include(&self.directory, &self.identities)
+            && resources.readers.include(&self.directory, &service, &self.identities)
         {
             return Snapshot { resources, is_listed: may_list };
         }
@@ -400,7 +424,7 @@ impl ClientCache {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::registry::Service;
+    use quorate_core::registry::Balancing;
 
     use super::*;
 
@@ -430,5 +454,29 @@ mod tests {
         assert!(is_shared(resources(&old, true)));
         assert!(!is_shared(resources(&old, false)));
         assert!(!is_shared(resources(&new, true)));
+    }
+
+    #[test]
+    fn clients_with_twin_clusters_share_both() {
+        let node = xds::Node {
+            user_agent_name: "gRPC Go".into(),
+            user_agent_version: "1.79.0".into(),
+            ..Default::default()
+        };
+        let resources = ServiceResources::new(ServiceView {
+            service: Arc::new(Service::empty("orders".parse().expect("a valid name"), Zxid(1))),
+            entries: Vec::new(),
+            policy: Policy { balancing: Balancing::RingHash, ..Policy::default() },
+            routes: Vec::new(),
+            is_denied: false,
+            cluster_version: Default::default(),
+            registry_version: Zxid(0),
+            client: ClientInfo { limitations: libraries::limitations(&node), ..ClientInfo::default() },
+        });
+        assert_eq!(Vec::from_iter(resources.cluster_names()), ["orders"]);
+        for name in ["orders".to_owned(), twin("orders")] {
+            let cluster = || resources.cluster(&name).expect("a valid name");
+            assert!(Arc::ptr_eq(&cluster(), &cluster()), "{name}");
+        }
     }
 }

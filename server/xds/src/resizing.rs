@@ -77,12 +77,7 @@ impl Resizes {
         if !resources.view.has_twin_clusters() {
             self.on_fallback.remove(service);
         }
-        let routing = resources.routing();
-        if self.on_fallback.contains(service) {
-            routing.to_twins().map_or(routing, Arc::new)
-        } else {
-            routing
-        }
+        if self.on_fallback.contains(service) { resources.twin_routing() } else { resources.routing() }
     }
 
     /// Forgets a service that the client no longer calls.

@@ -19,8 +19,9 @@ const serviceRing = 0
 
 // Table is one immutable version of a service's routing table. The zero value is empty and incomplete.
 type Table struct {
-	Version uint64
-	Plan    *pb.RoutingPlan
+	// Version and Digest let a new stream resume from this table.
+	Version, Digest uint64
+	Plan            *pb.RoutingPlan
 
 	// targets is sorted by id.
 	targets    []*Target
@@ -46,6 +47,7 @@ func (t *Table) Apply(updates ...*pb.WatchRoutingResponse) *Table {
 
 func (t *Table) merge(update *pb.WatchRoutingResponse) {
 	t.Version = update.Version
+	t.Digest = update.Digest
 	if update.Plan != nil {
 		t.Plan = update.Plan
 	}

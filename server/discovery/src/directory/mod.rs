@@ -110,8 +110,7 @@ struct Subscription {
     /// Caches the last result of `Directory::delta` for this service: the old version, the new version and
     /// the changes between them.
     compared: Option<(Arc<Service>, Arc<Service>, Arc<Delta>)>,
-    /// The readers of the current version.
-    readers: Option<Arc<Readers>>,
+    readers: Arc<Readers>,
 }
 
 impl Default for Inner {
@@ -233,7 +232,7 @@ impl Directory {
             .or_insert_with(|| Subscription {
                 now: watch::Sender::new(current),
                 compared: None,
-                readers: None,
+                readers: Arc::default(),
             })
             .now
             .subscribe()
@@ -452,7 +451,6 @@ impl Inner {
             }
             self.followers.lock().notify(service.name());
             if let Some(subscription) = self.subscriptions.get_mut(service.name()) {
-                subscription.readers = None;
                 // Without subscribers, it would only keep old versions and their rings in memory.
                 if subscription.now.send(service.clone()).is_err() {
                     self.subscriptions.remove(service.name());

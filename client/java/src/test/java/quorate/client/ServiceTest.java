@@ -1,12 +1,23 @@
 package quorate.client;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertNotSame;
 import static org.junit.jupiter.api.Assertions.assertSame;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import io.grpc.CallOptions;
+import io.grpc.Channel;
+import io.grpc.ClientCall;
+import io.grpc.ClientInterceptor;
+import io.grpc.ForwardingClientCall.SimpleForwardingClientCall;
+import io.grpc.ForwardingClientCallListener.SimpleForwardingClientCallListener;
+import io.grpc.Metadata;
+import io.grpc.MethodDescriptor;
 import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
+import java.util.Queue;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
 import org.junit.jupiter.api.Test;
@@ -14,6 +25,7 @@ import quorate.client.QuorateException.Kind;
 import quorate.client.internal.routing.RouteFeed;
 import quorate.client.v1.Instance;
 import quorate.client.v1.Locality;
+import quorate.client.v1.WatchRoutingResponse;
 
 class ServiceTest extends RoutingFixture {
   @Test
@@ -45,6 +57,45 @@ class ServiceTest extends RoutingFixture {
       assertFails(Kind.THROTTLED, service::pick);
     }
     assertEquals("a", succeed(service.pick()));
+  }
+
+  @Test
+  void aCopyResumesAfterAnOutage() throws Exception {
+    var leaving = client.register("web", instance("leaving", 1));
+    var updates = new LinkedBlockingQueue<WatchRoutingResponse>();
+    var service = connect(relayed().intercept(recording(updates))).follow("web");
+    assertTrue(updates.take().getSnapshot());
+
+    relay.cut();
+    client.register("web", instance("joining", 2));
+    leaving.close();
+    relay.heal();
+    WatchRoutingResponse resumed = updates.take();
+    assertFalse(resumed.getSnapshot());
+    assertEquals(List.of("leaving"), resumed.getRemovedList());
+    eventually(() -> service.instances().stream().map(Owner::id).toList().equals(List.of("joining")));
+  }
+
+  private static ClientInterceptor recording(Queue<WatchRoutingResponse> updates) {
+    return new ClientInterceptor() {
+      @Override
+      public <Q, R> ClientCall<Q, R> interceptCall(MethodDescriptor<Q, R> method, CallOptions options, Channel next) {
+        return new SimpleForwardingClientCall<>(next.newCall(method, options)) {
+          @Override
+          public void start(Listener<R> listener, Metadata headers) {
+            super.start(new SimpleForwardingClientCallListener<>(listener) {
+              @Override
+              public void onMessage(R message) {
+                if (message instanceof WatchRoutingResponse update) {
+                  updates.add(update);
+                }
+                super.onMessage(message);
+              }
+            }, headers);
+          }
+        };
+      }
+    };
   }
 
   @Test

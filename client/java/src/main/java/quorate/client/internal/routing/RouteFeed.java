@@ -37,7 +37,8 @@ public final class RouteFeed {
   private volatile CompletableFuture<Void> loading = new CompletableFuture<>();
   private volatile boolean isLoaded;
   private volatile Routes routes = Routes.EMPTY;
-  private volatile long version;
+  /** The version and digest of {@code routes}, from which a new stream resumes. */
+  private volatile WatchRoutingRequest known = WatchRoutingRequest.getDefaultInstance();
   private volatile QuorateException fault;
 
   RouteFeed(Calls calls, Key key, Consumer<String> warnOnce) {
@@ -113,10 +114,11 @@ public final class RouteFeed {
     var request = WatchRoutingRequest.newBuilder().setZone(key.zone());
     request.setNamespace(key.name().namespace()).setService(key.name().service());
     Supplier<CompletableFuture<WatchRoutingRequest>> requests =
-        () -> CompletableFuture.completedFuture((isLoaded ? request.setKnownVersion(version) : request).build());
+        () -> CompletableFuture.completedFuture((isLoaded ? request.mergeFrom(known) : request).build());
     watch(RoutingGrpc.getWatchMethod(), requests, ended, response -> {
       routes = routes.withRouting(response);
-      version = response.getVersion();
+      known = WatchRoutingRequest.newBuilder()
+          .setKnownVersion(response.getVersion()).setKnownDigest(response.getDigest()).build();
       if (hasUnknownSettings(response.getPlan())) {
         warnOnce.accept("the policy of " + key.name() + " has settings that this library ignores; upgrade it");
       }
@@ -148,7 +150,8 @@ public final class RouteFeed {
   }
 
   private <Q> CompletableFuture<Q> afterRestore(Q request) {
-    return Instances.afterRestore(calls, isLoaded, request);
+    // A service without shards has no holders to keep.
+    return Instances.afterRestore(calls, isLoaded && routes.shardCount() > 0, request);
   }
 
   private void failed(QuorateException error) {
