@@ -1,5 +1,5 @@
 //! Registry calls that are sent as unary RPCs outside the client's session: heartbeats of TTL health checks,
-//! and the query for the registry features that the cluster supports.
+//! maintenance of an instance that has left, and the query for the registry features that the cluster supports.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use quorate_core::access::accounts::USER;
@@ -63,6 +63,28 @@ impl Registry {
         }
     }
 
+    /// Puts an instance that is not registered into maintenance. Only a member knows whether the id has been in use.
+    pub(super) async fn keep_in_maintenance(&self, service: &ServiceName, id: &str) -> Result<()> {
+        let request = v1::SetModeRequest {
+            namespace: service.namespace().into(),
+            service: service.service().into(),
+            instance_id: id.into(),
+            mode: v1::Mode::Maintenance.into(),
+            credentials: self.credentials(),
+            ..Default::default()
+        };
+        let send = move |member: Connection| {
+            let request = with_passwords(request.clone(), &request.credentials);
+            async move { RegistryClient::new(member.channel()).set_mode(request).await }
+        };
+        let response = self.client.handle.failover().call(Retry::MultiStepWrite, self.timeouts(), send).await;
+        response.map(drop).map_err(|error| self.rejected(rejection(error)))
+    }
+
+    fn credentials(&self) -> Vec<v1::Credential> {
+        self.client.handle.credentials().iter().map(|credential| (&credential.reloaded()).into()).collect()
+    }
+
     fn timeouts(&self) -> Timeouts {
         Timeouts::new(self.client.session_timeout())
     }
@@ -79,7 +101,6 @@ impl TtlCheck {
     /// # Cancel safety
     /// If the future is dropped, the heartbeat may or may not be recorded.
     pub async fn report(&mut self, health: Health, output: &str) -> Result<()> {
-        let credentials = self.registry.client.handle.credentials();
         let request = v1::ReportCheckRequest {
             namespace: self.service.namespace().into(),
             service: self.service.service().into(),
@@ -87,10 +108,10 @@ impl TtlCheck {
             check_id: self.check.clone(),
             health: v1::Health::from(health).into(),
             output: output.into(),
-            credentials: credentials.iter().map(|credential| (&credential.reloaded()).into()).collect(),
+            credentials: self.registry.credentials(),
         };
         let send = move |member: Connection| {
-            let request = with_passwords(request.clone());
+            let request = with_passwords(request.clone(), &request.credentials);
             async move { RegistryClient::new(member.channel()).report_check(request).await }
         };
         let response = self.failover.call(Retry::IdempotentWrite, self.registry.timeouts(), send).await;
@@ -100,8 +121,8 @@ impl TtlCheck {
 
 /// Wraps `message` in a gRPC request, and adds an `authorization` header for each user password among the
 /// message's credentials. In a unary call, the server verifies passwords only if they are in such headers.
-fn with_passwords(message: v1::ReportCheckRequest) -> tonic::Request<v1::ReportCheckRequest> {
-    let passwords = message.credentials.iter().filter(|credential| credential.scheme == USER);
+fn with_passwords<M>(message: M, credentials: &[v1::Credential]) -> tonic::Request<M> {
+    let passwords = credentials.iter().filter(|credential| credential.scheme == USER);
     let headers =
         passwords.map(|password| format!("Password {}", BASE64_STANDARD.encode(&password.credential)));
     let headers: Vec<String> = headers.collect();

@@ -155,7 +155,7 @@ impl Registry {
     }
 
     /// Sets an instance's mode: draining, in maintenance, or serving. Maintenance lasts until the mode is
-    /// set to serving, even if the instance registers again.
+    /// set to serving, even if the instance registers again. It can also begin shortly after a registration has ended.
     ///
     /// # Errors
     /// Same as [`Registry::update`].
@@ -166,6 +166,9 @@ impl Registry {
         match self.update(service, id, |instance| instance.mode = mode).await {
             Err(error) if error.kind() == ErrorKind::NoNode && mode == Mode::Serving => {
                 self.end_maintenance(&self.name(service)?, id).await?.then_some(()).ok_or(error)
+            }
+            Err(error) if error.kind() == ErrorKind::NoNode && mode == Mode::Maintenance => {
+                self.keep_in_maintenance(&self.name(service)?, id).await
             }
             outcome => outcome,
         }

@@ -144,17 +144,30 @@ pub fn change_mode(
     instance: &Instance,
     has_marker: bool,
 ) -> Result<Operation, Error> {
-    let path = service.maintenance_path(&instance.id);
-    let data = Some(instance.maintenance_reason().to_owned().into());
-    let marker = match (instance.mode, has_marker) {
-        (Mode::Maintenance, true) => Some(MultiOperation::SetData { path, data, version: -1 }),
-        (Mode::Maintenance, false) if existing.owner != SessionId(0) => {
-            Some(MultiOperation::create(path, data, CreateMode::Persistent))
+    let marker = match instance.mode {
+        Mode::Maintenance if has_marker || existing.owner != SessionId(0) => {
+            Some(write_maintenance(service, instance, has_marker))
         }
-        (Mode::Serving, true) => Some(MultiOperation::Delete { path, version: -1 }),
+        Mode::Serving if has_marker => {
+            Some(MultiOperation::Delete { path: service.maintenance_path(&instance.id), version: -1 })
+        }
         _ => None,
     };
     change_with(service, existing, instance, marker)
+}
+
+/// Builds the write that stores an instance's reason in its [maintenance node](ServiceName::maintenance_path).
+pub(super) fn write_maintenance(
+    service: &ServiceName,
+    instance: &Instance,
+    has_marker: bool,
+) -> MultiOperation {
+    let path = service.maintenance_path(&instance.id);
+    let data = Some(instance.maintenance_reason().to_owned().into());
+    match has_marker {
+        true => MultiOperation::SetData { path, data, version: -1 },
+        false => MultiOperation::create(path, data, CreateMode::Persistent),
+    }
 }
 
 fn change_with(

@@ -205,8 +205,16 @@ fn maintenance_survives_registrations_until_it_is_ended() -> Result<(), Failure>
         registry.set_mode("web", "a", Mode::Serving).await?;
         registration.deregister().await?;
         cli(&cluster, "service resume web b").await;
-        let _registration = registry.register("web", ephemeral).await?;
+        let registration = registry.register("web", ephemeral.clone()).await?;
         expect(&cluster, "/status", json!(["passing", "passing"])).await;
+
+        // Maintenance can begin between two registrations, but not for an id that was never in use.
+        registration.deregister().await?;
+        registry.set_mode("web", "b", Mode::Maintenance).await?;
+        let mistyped = registry.set_mode("web", "c", Mode::Maintenance).await;
+        assert_eq!(mistyped.map_err(|error| error.kind()), Err(quorate::ErrorKind::NoNode));
+        let _registration = registry.register("web", ephemeral).await?;
+        expect(&cluster, "/status", json!(["passing", "maintenance"])).await;
         Ok(())
     })
 }

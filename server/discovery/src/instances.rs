@@ -11,6 +11,7 @@ use quorate_core::operations::request::Consistency;
 use quorate_core::registry::{HealthCheck, Instance, Mode, ParsedEntry, ServiceName, plan, registration};
 
 use crate::admission::check_acceptable;
+use crate::resumption::has_history;
 use crate::writer::Writer;
 
 /// Changes registered instances with a caller's rights.
@@ -84,10 +85,11 @@ impl Instances {
     /// Changes an instance's mode. `reason` is stored if the mode is [`Mode::Maintenance`].
     ///
     /// An ephemeral instance remains in maintenance after its registration has ended. Setting
-    /// [`Mode::Serving`] ends the maintenance even in that case. A retry with the same `request` changes nothing.
+    /// [`Mode::Serving`] ends the maintenance even in that case. Maintenance can also begin then, while the change log
+    /// shows that the id is no mistake. A retry with the same `request` changes nothing.
     ///
     /// # Errors
-    /// Returns `NoNode` if the instance is not registered, except in the case described above. Returns
+    /// Returns `NoNode` if the instance is not registered, except in the cases described above. Returns
     /// `BadArguments` or `TooLarge` if `reason` is invalid.
     pub async fn set_mode(
         &self,
@@ -114,6 +116,20 @@ impl Instances {
         match self.writer.change_current_entry(service, id, identities, request, change).await {
             Err(error) if error.kind == ErrorKind::NoNode && mode == Mode::Serving => {
                 self.delete_maintenance_marker(service, id, request, identities).await?.ok_or(error)
+            }
+            Err(error) if error.kind == ErrorKind::NoNode && mode == Mode::Maintenance => {
+                let has_marker = || self.writer.directory.maintenance_marker(service, id).is_some();
+                if !has_marker() && !has_history(&self.writer, service, id) {
+                    return Err(error);
+                }
+                let plan = || plan::keep_in_maintenance(service, id, reason, has_marker()).map(Some);
+                let zxid = self.writer.commit_once(identities, None, request, plan).await?;
+                // An instance that has returned meanwhile did not find the node.
+                let catch_up = |entry: &ParsedEntry| if has_marker() { change(entry) } else { Ok(None) };
+                match self.writer.change_current_entry(service, id, identities, None, catch_up).await {
+                    Err(error) if error.kind == ErrorKind::NoNode => Ok(zxid),
+                    outcome => Ok(outcome?.max(zxid)),
+                }
             }
             outcome => outcome,
         }

@@ -64,7 +64,7 @@ pub enum ServiceCommand {
         #[arg(long, value_parser = parse_duration)]
         window: Option<Duration>,
     },
-    /// Put an instance into maintenance until `resume`, even if it registers again.
+    /// Put an instance into maintenance until `resume`, even if it registers again or has just expired.
     Maintenance {
         /// Service, as NAME or NAMESPACE/NAME.
         #[arg(value_parser = parse_service)]

@@ -3,7 +3,8 @@
 use super::{CONFLICTS, Plan};
 use crate::error::{Error, ErrorKind};
 use crate::id::SessionId;
-use crate::registry::{Entry, Instance, ServiceName, registration};
+use crate::operations::command::Operation;
+use crate::registry::{Entry, Instance, Mode, ServiceName, registration};
 
 /// Selects what an instance keeps from its previous registration when it registers again. The states of its
 /// health checks are always kept.
@@ -117,6 +118,27 @@ pub fn change_mode(
     let record_only = registration::change(service, entry, instance)?;
     let fallback = (record_only != operation).then_some(record_only);
     Ok(Plan { fallback, ..Plan::new(operation, CONFLICTS) })
+}
+
+/// Plans to write the [maintenance node](ServiceName::maintenance_path) of an instance that is not registered, so that
+/// it returns in maintenance. `has_marker` is whether that node exists.
+///
+/// # Errors
+/// `BadArguments` or `TooLarge` if a registration could not have this id or reason.
+pub fn keep_in_maintenance(
+    service: &ServiceName,
+    id: &str,
+    reason: &str,
+    has_marker: bool,
+) -> Result<Plan, Error> {
+    let mut instance = Instance::new(id, "127.0.0.1", 1);
+    instance.set_mode(Mode::Maintenance, reason);
+    registration::validate(&instance)?;
+    let write = registration::write_maintenance(service, &instance, has_marker);
+    // The service's node may have ended with its last instance. The last parent is only that of the instances.
+    let mut parents = service.parents();
+    parents.pop();
+    Ok(Plan { parents, ..Plan::new(Operation::Multi(vec![write]), CONFLICTS) })
 }
 
 /// Plans to remove `entry`.

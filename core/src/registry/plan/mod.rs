@@ -9,7 +9,9 @@ mod instances;
 mod policies;
 
 pub use self::checks::{find_check, is_state_change, with_check, with_check_states, without_check};
-pub use self::instances::{Inheritance, Register, change_mode, deregister, no_instance, take_over, update};
+pub use self::instances::{
+    Inheritance, Register, change_mode, deregister, keep_in_maintenance, no_instance, take_over, update,
+};
 pub use self::policies::{Expected, PolicyParts, remove_policy, set_policy, set_policy_parts};
 
 use crate::error::ErrorKind;
