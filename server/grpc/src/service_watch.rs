@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use prost::Message;
 use quorate_core::access::acl::Identity;
 use quorate_core::error::Error;
 use quorate_core::id::Zxid;
@@ -17,6 +18,9 @@ use tokio::sync::watch;
 
 use super::large_responses::{Reply, framed_if_large};
 use super::registry::policy;
+
+/// The pacer charges each byte of a change this many times, because every stream authorizes and converts its own copy.
+const CONVERSION_WEIGHT: usize = 8;
 
 /// The latest large snapshot of a service, which all its watches share. After a member's restart, thousands of clients
 /// request the same one.
@@ -45,6 +49,8 @@ pub(super) struct ServiceWatch {
     /// Ids of the instances in `last` that were not sent, because the client may not read them.
     hidden: BTreeSet<String>,
     is_first: bool,
+    /// The size of the change that the pacer has yet to charge.
+    sent_bytes: usize,
     /// How long the client keeps the instances that it knew before a restore.
     grace: Option<Duration>,
 }
@@ -72,6 +78,7 @@ impl ServiceWatch {
             last: None,
             hidden: BTreeSet::new(),
             is_first: true,
+            sent_bytes: 0,
             grace: grace.map(|grace| grace.left),
         };
         service_watch.last = since.and_then(|since| service_watch.known_since(since));
@@ -107,7 +114,10 @@ impl ServiceWatch {
         loop {
             let is_first = std::mem::take(&mut self.is_first);
             if !is_first {
-                self.directory.pacer().wait(Api::Watch, &self.name, 0).await;
+                self.directory
+                    .pacer()
+                    .wait(Api::Watch, &self.name, std::mem::take(&mut self.sent_bytes))
+                    .await;
                 self.updates.changed().await.ok()?;
             }
             let now = self.updates.borrow_and_update().clone();
@@ -123,6 +133,7 @@ impl ServiceWatch {
             }
             self.last = Some(now.clone());
             if is_first || !is_empty(&update) {
+                self.sent_bytes = if update.snapshot { 0 } else { CONVERSION_WEIGHT * update.encoded_len() };
                 return Some(Ok(self.share_snapshot(now, update)));
             }
         }

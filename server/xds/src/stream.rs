@@ -520,10 +520,13 @@ impl<V: Variant> XdsStream<V> {
 
     /// Charges an update of the assignment `name` to its service, and pauses this stream if that service is busy.
     fn charge_pacer(&mut self, name: &str, bytes: usize) {
-        if let Some(service) = service_of(name)
-            && !self.cache.snapshot(&service).resources.view.is_denied
-            && let Some(turn) = self.cache.directory.pacer().reserve(Api::Xds, &service, bytes)
-        {
+        let Some(service) = service_of(name) else { return };
+        let resources = self.cache.snapshot(&service).resources;
+        if resources.view.is_denied {
+            return;
+        }
+        let bytes = bytes + resources.take_build_cost();
+        if let Some(turn) = self.cache.directory.pacer().reserve(Api::Xds, &service, bytes) {
             self.paused_until.get_or_insert(turn);
         }
     }
