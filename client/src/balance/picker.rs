@@ -65,8 +65,8 @@ impl Choice<'_> {
     }
 
     /// Samples two candidates by weight, and returns the one with the lower cost (power of two choices).
-    /// The second must be better by more than `margin`.
-    fn better_of_two(&self, margin: f64, cost: impl Fn(&Candidate) -> f64) -> Option<usize> {
+    /// The second must be better by more than the `margin` for the first's cost.
+    fn better_of_two(&self, margin: impl Fn(f64) -> f64, cost: impl Fn(&Candidate) -> f64) -> Option<usize> {
         let (one, mut two) = (self.weighted()?, self.weighted()?);
         if one == two && self.pool.candidates.len() > 1 {
             two = (one + 1) % self.pool.candidates.len();
@@ -75,7 +75,9 @@ impl Choice<'_> {
             true => cost(&self.pool.candidates[index]),
             false => f64::INFINITY,
         };
-        Some(if cost(two) + margin < cost(one) { two } else { one })
+        let (first, second) = (cost(one), cost(two));
+        let margin = if first.is_finite() { margin(first) } else { 0.0 };
+        Some(if second + margin < first { two } else { one })
     }
 }
 
@@ -170,7 +172,7 @@ pub struct LeastRequest;
 impl Picker for LeastRequest {
     fn pick(&self, choice: &Choice<'_>) -> Option<usize> {
         // Idle instances tie, so that the weighted sample decides. Otherwise the heaviest would get every request.
-        choice.better_of_two(0.0, |candidate| candidate.in_flight() as f64 / candidate.weight as f64)
+        choice.better_of_two(|_| 0.0, |candidate| candidate.in_flight() as f64 / candidate.weight as f64)
     }
 }
 
@@ -186,16 +188,22 @@ pub struct PeakEwma;
 
 impl Picker for PeakEwma {
     fn pick(&self, choice: &Choice<'_>) -> Option<usize> {
-        choice.better_of_two(0.0, |candidate| {
-            let in_flight = candidate.in_flight();
-            let unknown = if in_flight == 0 { 0.0 } else { UNKNOWN_LATENCY };
-            candidate.latency().unwrap_or(unknown) * (in_flight + 1) as f64
-        })
+        choice.better_of_two(
+            |_| 0.0,
+            |candidate| {
+                let in_flight = candidate.in_flight();
+                let unknown = if in_flight == 0 { 0.0 } else { UNKNOWN_LATENCY };
+                candidate.latency().unwrap_or(unknown) * (in_flight + 1) as f64
+            },
+        )
     }
 }
 
-/// The difference between two loads, in thousandths, from which the lower one always wins.
-const DECISIVE_LOAD_GAP: f64 = 800.0;
+/// The load of an instance at its capacity. Loads can be higher.
+const FULL_LOAD: f64 = 1000.0;
+/// The largest margin between two loads, relative to the full or the higher load. With 1 or less, an idle instance
+/// would take all requests from a full one, and the two would swap their loads with every report.
+const LOAD_MARGIN_MAX: f64 = 1.1;
 
 /// Samples two random instances, and prefers the one that reports the lower load, more strongly the more the loads
 /// differ. An instance that reports no load counts as half loaded.
@@ -205,7 +213,7 @@ pub struct LeastLoad;
 impl Picker for LeastLoad {
     fn pick(&self, choice: &Choice<'_>) -> Option<usize> {
         // All callers see the same reports, so a small difference must move only a few requests.
-        let margin = DECISIVE_LOAD_GAP * fastrand::f64().sqrt();
+        let margin = |load: f64| LOAD_MARGIN_MAX * load.max(FULL_LOAD) * fastrand::f64().sqrt();
         choice.better_of_two(margin, |candidate| f64::from(candidate.entry.instance.load.unwrap_or(500)))
     }
 }

@@ -127,7 +127,7 @@ fn the_better_of_two_is_picked() {
         fixture.targets["i01"].record_success(std::time::Duration::from_millis(500));
     };
     assert_eq!(loaded(Balancing::PeakEwma, hanging)["i01"], 200, "i00 has never responded");
-    assert_eq!(loaded(Balancing::LeastLoad, |_| {})["i01"], 200);
+    assert!((110..200).contains(&loaded(Balancing::LeastLoad, |_| {})["i01"]), "three quarters, on average");
 }
 
 #[test]

@@ -26,7 +26,7 @@ func TestIdleInstancesGetTheSharesOfTheirAlgorithm(t *testing.T) {
 
 func TestAdaptiveAlgorithmsAvoidTheWorseInstance(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		newBench(t, oneTier+"policy {balancing: BALANCING_LEAST_LOAD}", "load: 900", "").hasShares(plain, 37.5, 62.5)
+		newBench(t, oneTier+"policy {balancing: BALANCING_LEAST_LOAD}", "load: 900", "").hasShares(plain, 43.4, 56.6)
 
 		b := newBench(t, oneTier+"policy {balancing: BALANCING_LEAST_REQUEST}", "", "")
 		b.startAt("a")

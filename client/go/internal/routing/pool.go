@@ -21,8 +21,11 @@ const (
 	unknownLatency = 1000
 	// streamLatency is assumed instead if all those calls are streams, so that their number breaks ties.
 	streamLatency = 1e-9
-	// decisiveLoadGap is the difference between two loads from which the lower one always wins.
-	decisiveLoadGap = 800
+	// fullLoad is the load of an instance at its capacity. Loads can be higher.
+	fullLoad = 1000
+	// loadMarginMax is the largest margin between two loads, relative to the full or the higher load. With 1 or less, an
+	// idle instance would take all calls from a full one, and the two would swap their loads with every report.
+	loadMarginMax = 1.1
 )
 
 // pool applies the policy's algorithm to the instances of one release in one tier.
@@ -150,12 +153,11 @@ func (p *pool) byAlgorithm() int {
 	case pb.Balancing_BALANCING_WEIGHTED_RANDOM:
 		return p.sample()
 	case pb.Balancing_BALANCING_LEAST_REQUEST:
-		return p.betterOfTwo(requestCost, 0)
+		return p.betterOfTwo(requestCost, noMargin)
 	case pb.Balancing_BALANCING_PEAK_EWMA:
-		return p.betterOfTwo(latencyCost, 0)
+		return p.betterOfTwo(latencyCost, noMargin)
 	case pb.Balancing_BALANCING_LEAST_LOAD:
-		// All callers see the same reports, so a small difference must move only a few calls.
-		return p.betterOfTwo(loadCost, decisiveLoadGap*math.Sqrt(rand.Float64()))
+		return p.betterOfTwo(loadCost, loadMargin)
 	default:
 		return p.inTurn()
 	}
@@ -172,17 +174,24 @@ func (p *pool) at(point uint64) int {
 
 func (p *pool) sample() int { return p.at(rand.N(p.totalWeight())) }
 
-// betterOfTwo samples two candidates, and takes the second if it is better by more than margin.
-func (p *pool) betterOfTwo(cost func(*candidate) float64, margin float64) int {
+// betterOfTwo samples two candidates, and takes the second if it is better by more than the margin for the first's cost.
+func (p *pool) betterOfTwo(cost func(*candidate) float64, margin func(float64) float64) int {
 	first := p.sample()
 	second := p.sample()
 	if first == second {
 		second = (first + 1) % len(p.best)
 	}
-	if cost(p.best[second])+margin < cost(p.best[first]) {
+	if own := cost(p.best[first]); cost(p.best[second])+margin(own) < own {
 		return second
 	}
 	return first
+}
+
+func noMargin(float64) float64 { return 0 }
+
+// loadMargin is random, so that a small difference moves only a few calls, although all callers see the same reports.
+func loadMargin(load float64) float64 {
+	return loadMarginMax * max(load, fullLoad) * math.Sqrt(rand.Float64())
 }
 
 // requestCost is 0 for all idle instances, so that they get calls in proportion to their weights.

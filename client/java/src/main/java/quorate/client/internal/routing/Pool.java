@@ -7,6 +7,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.atomic.AtomicLong;
+import java.util.function.DoubleUnaryOperator;
 import java.util.function.IntToDoubleFunction;
 import java.util.function.Predicate;
 import quorate.client.v1.RoutingPool;
@@ -16,8 +17,13 @@ import quorate.client.v1.RoutingTarget;
 final class Pool {
   /** The load of an instance that reports none, in thousandths. */
   private static final int UNKNOWN_LOAD = 500;
-  /** The difference between two loads from which the lower one always wins. */
-  private static final int DECISIVE_LOAD_GAP = 800;
+  /** The load of an instance at its capacity. Loads can be higher. */
+  private static final int FULL_LOAD = 1000;
+  /**
+   * The largest margin between two loads, relative to the full or the higher load. With 1 or less, an idle instance
+   * would take all requests from a full one, and the two would swap their loads with every report.
+   */
+  private static final double LOAD_MARGIN_MAX = 1.1;
   /** With key failover, a key passes over an instance that has this multiple of its share of the requests in flight. */
   private static final double LOAD_FACTOR = 1.25;
 
@@ -120,22 +126,26 @@ final class Pool {
       case BALANCING_WEIGHTED_RANDOM -> weights.random();
       // Idle instances tie, so that the weighted sample decides between them.
       case BALANCING_LEAST_REQUEST ->
-          betterOfTwo(0, index -> (double) target(index).inFlight.get() / weights.of(index));
-      case BALANCING_PEAK_EWMA -> betterOfTwo(0, this::expectedLatency);
-      // All callers see the same reports, so a small difference must move only a few requests.
-      case BALANCING_LEAST_LOAD ->
-          betterOfTwo(DECISIVE_LOAD_GAP * Math.sqrt(ThreadLocalRandom.current().nextDouble()), this::load);
+          betterOfTwo(cost -> 0, index -> (double) target(index).inFlight.get() / weights.of(index));
+      case BALANCING_PEAK_EWMA -> betterOfTwo(cost -> 0, this::expectedLatency);
+      case BALANCING_LEAST_LOAD -> betterOfTwo(Pool::loadMargin, this::load);
     };
   }
 
-  /** Samples two instances, and takes the second if it is better by more than the margin. */
-  private int betterOfTwo(double margin, IntToDoubleFunction cost) {
+  /** Samples two instances, and takes the second if it is better by more than the margin for the first's cost. */
+  private int betterOfTwo(DoubleUnaryOperator margin, IntToDoubleFunction cost) {
     int first = weights.random();
     int second = weights.random();
     if (first == second) {
       second = (first + 1) % ready.size();
     }
-    return cost.applyAsDouble(second) + margin < cost.applyAsDouble(first) ? second : first;
+    double own = cost.applyAsDouble(first);
+    return cost.applyAsDouble(second) + margin.applyAsDouble(own) < own ? second : first;
+  }
+
+  /** Is random, so that a small difference moves only a few requests, although all callers see the same reports. */
+  private static double loadMargin(double load) {
+    return LOAD_MARGIN_MAX * Math.max(load, FULL_LOAD) * Math.sqrt(ThreadLocalRandom.current().nextDouble());
   }
 
   private double expectedLatency(int index) {
