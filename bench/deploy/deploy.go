@@ -13,6 +13,8 @@ const (
 	// which a busy Quorate member delays blocking queries.
 	quietPeriod  = 1500 * time.Millisecond
 	pollInterval = 10 * time.Millisecond
+	// outage is how long the followers stay away, so that closing their connections is not measured as reconnecting.
+	outage = time.Second
 )
 
 // deploy replaces the instances of one service, oldest first.
@@ -27,7 +29,7 @@ type deploy struct {
 //   - connect: all followers connect at once, each on its own connection, until each has the service.
 //   - deploy: instances are replaced at a fixed rate. The phase ends with the last update to any follower.
 //   - reconnect: the followers have disconnected and missed one replacement. They all resume at once, as far as their
-//     protocol can, until each has an update.
+//     library would, until each has an update.
 func (r *run) measureDeploy(ctx context.Context) error {
 	writers, err := r.connect(ctx)
 	if err != nil {
@@ -44,9 +46,23 @@ func (r *run) measureDeploy(ctx context.Context) error {
 	}
 	r.result.BaseMiB = r.memoryMiB("VmRSS:", r.cluster.pids...)
 
+	// A client of the library outlasts the outage, and resumes by itself when its link returns.
+	var libraries sync.WaitGroup
+	lifetime, closeLibraries := context.WithCancel(ctx)
+	defer libraries.Wait()
+	defer closeLibraries()
+	startLibraries := sync.OnceFunc(func() {
+		for _, f := range d.followers {
+			if f.link != nil {
+				libraries.Go(func() { r.retry(lifetime, func() error { return f.follow(lifetime) }) })
+			}
+		}
+	})
+
 	var disconnect func()
 	connect := func(p *phase) usage {
 		stop := bystander.start(ctx)
+		startLibraries()
 		disconnect, p.Staleness = d.connectFollowers(ctx)
 		p.Bystander = stop()
 		return r.usage()
@@ -71,6 +87,7 @@ func (r *run) measureDeploy(ctx context.Context) error {
 
 	disconnect()
 	missed := d.replace(ctx, 1)
+	sleep(ctx, outage)
 	if err := r.measure(ctx, "reconnect", connect); err != nil {
 		return err
 	}
@@ -106,7 +123,11 @@ func (d *deploy) connectFollowers(ctx context.Context) (disconnect func(), waits
 		})
 		running.Go(func() {
 			defer f.ready()
-			d.retry(ctx, func() error { return f.follow(ctx) })
+			if f.link != nil {
+				f.link.keepUp(ctx)
+			} else {
+				d.retry(ctx, func() error { return f.follow(ctx) })
+			}
 		})
 	}
 	waiting.Wait()

@@ -18,9 +18,15 @@ type deployFollower struct {
 
 func newDeployFollower(r *run, id int) *deployFollower {
 	f := &deployFollower{run: r, arrivals: map[int]time.Time{}}
+	// A member may serve its followers in the order of their arrival, so the samples come from all positions.
+	isSampled := id*r.options.Samples%r.result.Followers < r.options.Samples
 	f.follower = follower{
-		dialer: dialer{&r.bytes}, id: id, member: r.cluster.members[id%memberCount], protocol: r.result.Workload,
-		service: serviceName, consulMode: r.options.ConsulMode, isSampled: id < r.options.Samples, record: f.count,
+		dialer: dialer{received: &r.bytes}, id: id, member: r.cluster.members[id%memberCount],
+		protocol: r.result.Workload, service: serviceName, consulMode: r.options.ConsulMode,
+		isSampled: isSampled, record: f.count,
+	}
+	if f.protocol == "library" {
+		f.link = newLink()
 	}
 	return f
 }

@@ -12,6 +12,7 @@ const readBufferSize = 64 << 10
 // protocols has a function for each API, which follows the service on one connection until that fails or ctx ends.
 var protocols = map[string]func(context.Context, *follower) error{
 	"library":   followLibrary,
+	"routing":   followRouting,
 	"watch":     followWatch,
 	"ring":      followRing,
 	"xds":       followXDS,
@@ -35,6 +36,7 @@ type follower struct {
 
 	// A reconnection resumes from these. The version is also Consul's index and etcd's revision.
 	version    uint64
+	digest     uint64
 	xdsVersion string
 	session    zookeeperSession
 }
@@ -46,10 +48,18 @@ func (f *follower) follow(ctx context.Context) error {
 }
 
 // dialer opens connections that count the bytes they receive.
-type dialer struct{ received *atomic.Int64 }
+type dialer struct {
+	received *atomic.Int64
+	// link is nil if the network never fails.
+	link *link
+}
 
 func (d dialer) dial(ctx context.Context, address string) (net.Conn, error) {
-	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+	open := new(net.Dialer).DialContext
+	if d.link != nil {
+		open = d.link.dial
+	}
+	conn, err := open(ctx, "tcp", address)
 	if err != nil {
 		return nil, err
 	}

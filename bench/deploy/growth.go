@@ -83,7 +83,7 @@ func (g *growth) compareAll(ctx context.Context) error {
 		return err
 	}
 	// The other followers' pings must not count as the size of a response.
-	crowd := &user{dialer: dialer{new(atomic.Int64)}, bed: g.aged, member: aged.member, loaded: aged.loaded}
+	crowd := &user{dialer: dialer{received: new(atomic.Int64)}, bed: g.aged, member: aged.member, loaded: aged.loaded}
 	crowd.lifetime, crowd.stop = context.WithCancel(ctx)
 	defer crowd.close()
 	if g.hasFollowers {

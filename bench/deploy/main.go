@@ -1,9 +1,9 @@
 // Deploy measures what it costs a registry to deploy a large service while many clients follow it. Start it with
 // run.sh. It needs Linux.
 //
-// Each workload gets a new cluster of three members on loopback. The workloads library, watch, ring, xds, consul,
-// zookeeper and etcd are named after the followers' API, and deploy.go describes them. The workloads idle and leases
-// are in idle.go, and shards is in shards.go. A target skips the workloads whose API it lacks.
+// Each workload gets a new cluster of three members on loopback. The workloads library, routing, watch, ring, xds,
+// consul, zookeeper and etcd are named after the followers' API, and deploy.go describes them. The workloads idle and
+// leases are in idle.go, and shards is in shards.go. A target skips the workloads whose API it lacks.
 //
 // The subcommands age, growth, soak and fleet measure old and large clusters. Each is in the file of its name.
 package main
@@ -67,7 +67,9 @@ type target struct {
 
 func parseTarget(argument string) (target, error) {
 	if name, program, ok := strings.Cut(argument, "="); ok {
-		workloads := []string{"library", "watch", "ring", "xds", "consul", "zookeeper", "idle", "leases", "shards"}
+		workloads := []string{
+			"library", "routing", "watch", "ring", "xds", "consul", "zookeeper", "idle", "leases", "shards",
+		}
 		return target{name, workloads, quorateProduct{program: program}}, nil
 	}
 	peers := map[string]product{"consul": consulProduct{}, "zookeeper": zookeeperProduct{}, "etcd": etcdProduct{}}

@@ -10,7 +10,10 @@ import (
 	"syscall"
 )
 
-const allWorkloads = "library,watch,ring,xds,consul,zookeeper,etcd,idle,leases,shards"
+const allWorkloads = "library,routing,watch,ring,xds,consul,zookeeper,etcd,idle,leases,shards"
+
+// instanceSecondsMin is how long an instance of a deploy must last.
+const instanceSecondsMin = 10
 
 // spareDescriptors is the allowance for everything but the followers' connections.
 const spareDescriptors = 256
@@ -39,7 +42,7 @@ func parseOptions() (options, error) {
 	var o options
 	workloads := flag.String("workloads", allWorkloads, "comma-separated APIs of the followers, and other workloads")
 	followers := flag.String("followers", "100,1000", "comma-separated numbers of followers; 0 gives a baseline")
-	flag.IntVar(&o.Samples, "samples", memberCount, "followers that measure staleness")
+	flag.IntVar(&o.Samples, "samples", 50, "followers that measure staleness")
 	flag.IntVar(&o.Instances, "instances", 2000, "instances of the service")
 	flag.IntVar(&o.Rate, "rate", 10, "instances replaced each second")
 	flag.IntVar(&o.Seconds, "seconds", 20, "seconds to measure")
@@ -87,8 +90,11 @@ func (o options) validate() error {
 		return errors.New("counts and times must be positive; only -followers and -warm-up may be 0")
 	}
 	// A follower could miss a new instance that is itself replaced.
-	if replaced := o.Rate * (o.WarmUp + o.Seconds); o.Instances <= replaced || o.Instances > addressCount/2 {
-		return fmt.Errorf("-instances must exceed the %d replacements, and be at most %d", replaced, addressCount/2)
+	if least := o.Rate * instanceSecondsMin; o.Instances < least {
+		return fmt.Errorf("-instances must be at least %d, so that each lasts %d s", least, instanceSecondsMin)
+	}
+	if o.Instances+o.Rate*(o.WarmUp+o.Seconds) >= addressCount {
+		return fmt.Errorf("-instances and their replacements must be fewer than %d", addressCount)
 	}
 	connections := max(slices.Max(o.Followers), o.LeaseClients)
 	for _, size := range o.Fleets {

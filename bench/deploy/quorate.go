@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
 	"quorate.invalid/quorate"
@@ -138,6 +139,28 @@ func ignoreCode(err error, code codes.Code) error {
 		return nil
 	}
 	return err
+}
+
+// followRouting has only the library's stream of routing tables, as followEtcd has only a watch.
+func followRouting(ctx context.Context, f *follower) error {
+	conn, err := dialGRPC(ctx, f.member, grpc.WithContextDialer(f.dial))
+	if err != nil {
+		return err
+	}
+	request := &pb.WatchRoutingRequest{Service: f.service}
+	if f.version != 0 {
+		request.KnownVersion = &f.version
+		request.KnownDigest = &f.digest
+	}
+	encoded, err := proto.Marshal(request)
+	if err != nil {
+		return err
+	}
+	return receiveAll(ctx, conn, pb.Routing_Watch_FullMethodName, encoded, func(response message) {
+		f.version = response.uint(1)
+		f.digest, _ = protowire.ConsumeFixed64(response.seek(6))
+		f.record(response)
+	})
 }
 
 func followWatch(ctx context.Context, f *follower) error {

@@ -6,12 +6,17 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
+	"runtime/debug"
 	"strconv"
 	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
 )
+
+// phaseGCPercent lets the benchmark's heap grow to five times its size during a phase.
+const phaseGCPercent = 400
 
 // usage is a reading of a run's counters.
 type usage struct {
@@ -35,6 +40,9 @@ func (r *run) measure(ctx context.Context, name string, work func(*phase) usage)
 			return err
 		}
 	}
+	// All followers share one heap, whose collection would stall them together, unlike in processes of their own.
+	runtime.GC()
+	defer debug.SetGCPercent(debug.SetGCPercent(phaseGCPercent))
 	term := r.term(ctx)
 	p := phase{Name: name}
 	start := r.usage()

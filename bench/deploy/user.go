@@ -76,7 +76,7 @@ type user struct {
 func newUser(ctx context.Context, bed *testbed, m member, queueLength int) (*user, error) {
 	name := newName()
 	u := &user{
-		dialer: dialer{new(atomic.Int64)}, bed: bed, member: m,
+		dialer: dialer{received: new(atomic.Int64)}, bed: bed, member: m,
 		path: "/" + name, service: name, queuePath: "/" + name + "-queue",
 	}
 	u.lifetime, u.stop = context.WithCancel(ctx)
