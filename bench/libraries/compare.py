@@ -6,8 +6,9 @@ import time
 from contextlib import ExitStack
 from statistics import median
 
+import latency
 from peers import Etcd, ZooKeeper
-from worker import HERE, Round, Worker
+from worker import HERE, Round, Worker, idle_cpu
 
 from support.cluster import Cluster
 
@@ -37,7 +38,14 @@ def main() -> None:
     parser.add_argument("--sustained", type=int, default=2_000_000, help="Go's sets without a pause; 0 skips them")
     parser.add_argument("--idle-clients", type=int, default=1000, help="clients that hold something; 0 skips them")
     parser.add_argument("--idle-seconds", type=float, default=20, help="how long to measure them")
+    parser.add_argument("--latency", action="store_true", help="instead, measure Go's single operations on all systems")
+    parser.add_argument("--followers", type=int, default=1000, help="watchers and followers, for --latency")
     options = parser.parse_args()
+    if options.latency:
+        if "go" not in options.languages:
+            parser.error("--latency needs go among LANGUAGES")
+        latency.compare(options)
+        return
 
     with ExitStack() as stack:
         zookeeper = None
@@ -95,15 +103,6 @@ def sustain(ours: Worker, theirs: Worker, writes: int) -> None:
     peer.append(theirs.run("set", 256, SLICE_SECONDS))
     peer_rate = median(each.rate for each in peer)
     print_row(f"set × 256, {done:,} in a row", slices, peer, [each.rate / peer_rate for each in slices])
-
-
-def idle_cpu(workers: list[Worker], seconds: float) -> list[float]:
-    """Returns the cores that each system's members use."""
-    # Let the members finish the previous step's work.
-    time.sleep(2)
-    before = [worker.members_cpu() for worker in workers]
-    time.sleep(seconds)
-    return [(worker.members_cpu() - start) / seconds for worker, start in zip(workers, before)]
 
 
 def idle(workers: list[Worker], holding: tuple[str, int, int], empty: list[float], seconds: float) -> None:

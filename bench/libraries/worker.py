@@ -7,6 +7,11 @@ operation fails.
 - `OPERATION CALLERS MILLISECONDS` repeats an operation through one client.
 - `register CLIENTS COUNT` opens further clients, each with that many registrations and a TTL of 10 s.
 - `hold CLIENTS COUNT` does the same with locks.
+
+Go's worker has further commands. Its reply to the second kind adds the median latency in µs.
+
+- `watch CLIENTS 0` opens further clients that watch one node.
+- `STEP RATE MILLISECONDS` runs up to RATE steps a second: `lone-set`, `lone-get`, `hand-over` or `notify`.
 """
 
 import os
@@ -40,6 +45,7 @@ class Round:
     client_cpu: float
     # The whole machine's, which reveals a run that other programs have disturbed.
     machine_cpu: float
+    median_latency: float | None
 
     @property
     def rate(self) -> float:
@@ -68,13 +74,24 @@ class Worker:
         reply = self.process.stdout.readline() if self.process.stdout else ""
         if not reply:
             raise RuntimeError(f"{self.process.args!r} has exited during {operation}")
-        return Round(int(reply), *(end - start for start, end in zip(before, self._clocks())))
+        elapsed, members, client, machine = (end - start for start, end in zip(before, self._clocks()))
+        count, *latency = map(int, reply.split())
+        return Round(count, elapsed, members, client, machine, latency[0] / 1e6 if latency else None)
 
     def members_cpu(self) -> float:
         return sum(process_cpu(process.pid) for process in self.servers.processes)
 
     def _clocks(self) -> list[float]:
         return [time.monotonic(), self.members_cpu(), process_cpu(self.process.pid), machine_cpu()]
+
+
+def idle_cpu(workers: list[Worker], seconds: float) -> list[float]:
+    """Returns the cores that each system's members use."""
+    # Let the members finish the previous step's work.
+    time.sleep(2)
+    before = [worker.members_cpu() for worker in workers]
+    time.sleep(seconds)
+    return [(worker.members_cpu() - start) / seconds for worker, start in zip(workers, before)]
 
 
 def process_cpu(pid: int) -> float:

@@ -33,16 +33,23 @@ func (t etcdTarget) get(ctx context.Context, path string) error {
 	return err
 }
 
-func (t etcdTarget) lock(ctx context.Context, path string) error {
+func (t etcdTarget) lock(ctx context.Context, path string) (func() error, error) {
 	mutex := concurrency.NewMutex(t.session, path)
-	if err := mutex.Lock(ctx); err != nil {
-		return err
-	}
-	return mutex.Unlock(ctx)
+	return func() error { return mutex.Unlock(ctx) }, mutex.Lock(ctx)
 }
 
-func (t etcdTarget) hold(ctx context.Context, path string) error {
-	return concurrency.NewMutex(t.session, path).Lock(ctx)
+func (t etcdTarget) watch(ctx context.Context, path string, changed func()) error {
+	responses := t.client.Watch(ctx, path, clientv3.WithCreatedNotify())
+	created := <-responses
+	go func() {
+		for response := range responses {
+			check(response.Err())
+			for range response.Events {
+				changed()
+			}
+		}
+	}()
+	return created.Err()
 }
 
 func (t etcdTarget) register(ctx context.Context, id string) error {

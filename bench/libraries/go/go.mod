@@ -5,6 +5,7 @@ go 1.26.0
 replace quorate.invalid/quorate => ../../../client/go
 
 require (
+	github.com/go-zookeeper/zk v1.0.4
 	go.etcd.io/etcd/client/v3 v3.7.4
 	quorate.invalid/quorate v0.0.0
 )

@@ -1,4 +1,4 @@
-// Command worker puts load on Quorate or etcd. ../worker.py describes the protocol.
+// Command worker puts load on Quorate, etcd or ZooKeeper. ../worker.py describes the protocol.
 package main
 
 import (
@@ -21,10 +21,9 @@ type target interface {
 	create(ctx context.Context, path string) error
 	set(ctx context.Context, path string) error
 	get(ctx context.Context, path string) error
-	// lock takes a free lock, and releases it.
-	lock(ctx context.Context, path string) error
-	// hold takes a free lock, and keeps it.
-	hold(ctx context.Context, path string) error
+	lock(ctx context.Context, path string) (unlock func() error, err error)
+	// watch calls changed in the background, once it has the new value of each later write.
+	watch(ctx context.Context, path string, changed func()) error
 	register(ctx context.Context, id string) error
 }
 
@@ -33,7 +32,15 @@ type operation func(ctx context.Context, path string) error
 func main() {
 	ctx := context.Background()
 	client := connect(ctx)
-	operations := map[string]operation{"set": client.set, "get": client.get, "lock": client.lock}
+	lockAndUnlock := func(ctx context.Context, path string) error { return must(client.lock(ctx, path))() }
+	operations := map[string]operation{"set": client.set, "get": client.get, "lock": lockAndUnlock}
+	var watchers watchers
+	steps := map[string]step{
+		"lone-set":  timed(client.set),
+		"lone-get":  timed(client.get),
+		"hand-over": handOver(client),
+		"notify":    watchers.notify(client),
+	}
 	for {
 		var name string
 		var callers, amount int
@@ -51,6 +58,11 @@ func main() {
 				openIdle(ctx, name, number, amount)
 			}
 			fmt.Println(callers)
+		case "watch":
+			watchers.open(ctx, callers)
+			fmt.Println(callers)
+		case "lone-set", "lone-get", "hand-over", "notify":
+			fmt.Println(pace(ctx, steps[name], callers, time.Duration(amount)*time.Millisecond))
 		default:
 			fmt.Println(repeat(ctx, operations[name], callers, time.Duration(amount)*time.Millisecond))
 		}
@@ -61,7 +73,7 @@ func openIdle(ctx context.Context, name string, number, count int) {
 	client := connect(ctx)
 	for item := range count {
 		if id := fmt.Sprint(name, "-", number, "-", item); name == "hold" {
-			check(client.hold(ctx, "/"+id))
+			must(client.lock(ctx, "/"+id))
 		} else {
 			check(client.register(ctx, id))
 		}
@@ -70,10 +82,14 @@ func openIdle(ctx context.Context, name string, number, count int) {
 
 func connect(ctx context.Context) target {
 	endpoints := strings.Split(os.Args[2], ",")
-	if os.Args[1] == "quorate" {
+	switch os.Args[1] {
+	case "quorate":
 		return connectQuorate(ctx, endpoints)
+	case "etcd":
+		return connectEtcd(endpoints)
+	default:
+		return connectZooKeeper(endpoints)
 	}
-	return connectEtcd(endpoints)
 }
 
 func repeat(ctx context.Context, call operation, callers int, duration time.Duration) int64 {
@@ -97,6 +113,11 @@ func repeat(ctx context.Context, call operation, callers int, duration time.Dura
 }
 
 func pathOf(caller int) string { return fmt.Sprint("/go-", caller) }
+
+func must[T any](value T, err error) T {
+	check(err)
+	return value
+}
 
 func check(err error) {
 	if err != nil {

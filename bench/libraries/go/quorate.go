@@ -29,17 +29,26 @@ func (t quorateTarget) get(ctx context.Context, path string) error {
 	return err
 }
 
-func (t quorateTarget) lock(ctx context.Context, path string) error {
+func (t quorateTarget) lock(ctx context.Context, path string) (func() error, error) {
 	lock, err := t.client.Lock(ctx, path)
+	if err != nil {
+		return nil, err
+	}
+	return lock.Close, nil
+}
+
+func (t quorateTarget) watch(ctx context.Context, path string, changed func()) error {
+	node, err := t.client.Get(ctx, path)
 	if err != nil {
 		return err
 	}
-	return lock.Close()
-}
-
-func (t quorateTarget) hold(ctx context.Context, path string) error {
-	_, err := t.client.Lock(ctx, path)
-	return err
+	go func() {
+		for _, err := range t.client.Watch(ctx, path, node.Zxid) {
+			check(err)
+			changed()
+		}
+	}()
+	return nil
 }
 
 func (t quorateTarget) register(ctx context.Context, id string) error {
