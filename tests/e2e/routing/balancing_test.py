@@ -88,8 +88,9 @@ def test_least_load_follows_the_reports(stack, cluster, service, callers):
     for idle, busy in ("ab", "ba"):
         reports = [{"instance_id": idle, "load": 100}, {"instance_id": busy, "load": 900}]
         registry.Report(registry_pb2.ReportRequest(service=service.name, reports=reports), timeout=TIMEOUT)
-        callers.expect(lambda caller: caller.count(200)[idle] > 120, True)
-        callers.each(lambda caller: caller.expect_shares({idle: 0.76, busy: 0.24}))
+        callers.expect(lambda caller, idle=idle: caller.count(200)[idle] > 120, True)
+        shares = {idle: 0.76, busy: 0.24}
+        callers.each(lambda caller, shares=shares: caller.expect_shares(shares))
 
 
 @covers(RING, "BALANCING_RING_HASH")
