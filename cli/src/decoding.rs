@@ -10,12 +10,12 @@ use clap::Args;
 use quorate_decode::{BYTES_MAX, Content, Decoded, Json};
 use serde::Serialize;
 
-use crate::output::human::{excerpt, line, size};
+use crate::output::human::{excerpt, line};
 use crate::output::json::DataJson;
 use crate::output::{Format, Output};
 
-/// How many bytes of a binary value a list shows.
-const PREVIEW_BYTES: usize = 16;
+/// How many characters of an escaped binary value a list shows.
+const BINARY_WIDTH_MAX: usize = 60;
 
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub struct DecodingArguments {
@@ -98,16 +98,7 @@ impl Decoding {
         let content = match &decoded.content {
             Content::Json(json) => excerpt(json.compact().as_bytes(), width),
             Content::Text => excerpt(payload, width),
-            Content::Binary if payload.len() <= PREVIEW_BYTES => {
-                format!("0x{}", quorate_decode::hex(payload))
-            }
-            Content::Binary => {
-                format!(
-                    "0x{}… ({})",
-                    quorate_decode::hex(&payload[..PREVIEW_BYTES]),
-                    size(payload.len() as u64)
-                )
-            }
+            Content::Binary => excerpt(payload, width.min(BINARY_WIDTH_MAX)),
         };
         match decoded.formats[..] {
             [] | [quorate_decode::Format::Json] => content,

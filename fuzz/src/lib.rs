@@ -3,6 +3,7 @@
 //! `fuzz/run.sh` runs them under libFuzzer. A target fails if it panics, exceeds the memory limit, or times
 //! out.
 
+mod applications;
 mod filter;
 mod jwt;
 mod migrated;
@@ -22,7 +23,7 @@ pub struct Target {
 }
 
 /// All fuzz targets.
-pub const TARGETS: [Target; 15] = [
+pub const TARGETS: [Target; 16] = [
     Target { name: "zookeeper", read: sent::zookeeper, seeds: sent::requests_of_all_kinds },
     Target { name: "dns", read: sent::dns, seeds: sent::dns_queries },
     Target { name: "nodes", read: sent::nodes, seeds: sent::nodes_and_names },
@@ -38,6 +39,7 @@ pub const TARGETS: [Target; 15] = [
     Target { name: "zk-security", read: security::credentials, seeds: security::credentials_of_all_kinds },
     Target { name: "jwt", read: jwt::token_or_keys, seeds: jwt::seeds },
     Target { name: "filter", read: filter::expression, seeds: filter::seeds },
+    Target { name: "values", read: applications::value, seeds: applications::seeds },
 ];
 
 #[cfg(test)]

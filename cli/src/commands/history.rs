@@ -82,11 +82,11 @@ pub async fn run(arguments: HistoryArguments, context: &mut Context) -> Outcome 
         document.denied |= page.has_denied;
         document.retained_after_zxid = page.retained_after;
         document.oldest_time_ms = page.oldest_time_ms;
-        let room = limit as usize - document.changes.len();
-        document.more = page.changes.len() > room;
+        let remaining = limit as usize - document.changes.len();
+        document.more = page.changes.len() > remaining;
         document
             .changes
-            .extend(page.changes.into_iter().take(room).map(|event| change(event, context, &decoding)));
+            .extend(page.changes.into_iter().take(remaining).map(|event| change(event, context, &decoding)));
         request.before = page.next;
         if document.more || page.next.is_none() {
             break;

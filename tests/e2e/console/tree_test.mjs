@@ -1,5 +1,6 @@
 // Browser tests of the expandable tree. console_test.mjs runs them, and creates the large node /many.
 import assert from "node:assert/strict";
+import { gzipSync } from "node:zlib";
 
 const row = (page, name, state) => page.getByRole("treeitem", { name, exact: true, ...state });
 const heading = (page, name) => page.getByRole("heading", { name, exact: true });
@@ -19,7 +20,7 @@ function active(page, name) {
 export async function checkTree(fixture) {
   const { quorate, page } = fixture;
   quorate(["txn", "-"], ["/app", "/app/db", "/app/db/host db-1", "/app/flags", "/app/mode blue"].map((node) => `create ${node}`).join("\n"));
-  const tests = [expandsInPlace, worksByKeyboard, linksToEachNode, showsLiveChanges, loadsOnlyPartOfALongList, reachesBelowAnUnreadableNode];
+  const tests = [expandsInPlace, worksByKeyboard, linksToEachNode, showsLiveChanges, loadsOnlyPartOfALongList, decodesNamesAndValues, reachesBelowAnUnreadableNode];
   for (const test of tests) {
     // Start each test with a collapsed tree.
     await fixture.open("you", "Your identities");
@@ -136,6 +137,18 @@ async function loadsOnlyPartOfALongList({ page, open, quorate, screenshot, child
   const last = String(children - 1).padStart(6, "0");
   await open(`tree/many/${last}`);
   await row(page, last, { selected: true }).waitFor();
+}
+
+async function decodesNamesAndValues({ page, open, quorate }) {
+  quorate(["create", "/app/tri%3A%2F%2Fhost", "-"], gzipSync('{"note":"<img src=x> packed"}'));
+  await open("tree/app");
+  await page.getByLabel("Search subtree").fill("packed");
+  await page.keyboard.press("Enter");
+  await page.getByText("1 found in").waitFor();
+  await open("tree/app/mode");
+  await row(page, "tri://host").click();
+  await page.locator("pre", { hasText: '"note": "<img src=x> packed"' }).waitFor();
+  await page.getByText("Decoded from gzip, JSON.").waitFor();
 }
 
 async function reachesBelowAnUnreadableNode({ page, open, quorate }) {

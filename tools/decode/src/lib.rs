@@ -134,9 +134,17 @@ pub fn value(data: &[u8], bytes_max: usize) -> Result<Decoded<'_>, Error> {
     Ok(Decoded { formats, payload, content })
 }
 
-/// Decodes a percent-encoded name or path. It stays as it is if the result would not be UTF-8.
-pub fn name(name: &str) -> Cow<'_, str> {
-    percent_decode_str(name).decode_utf8().unwrap_or(Cow::Borrowed(name))
+/// Decodes a percent-encoded name, or each such name in a path.
+pub fn name(path: &str) -> Cow<'_, str> {
+    if !path.contains('%') {
+        return path.into();
+    }
+    let names = path.split('/').map(|name| {
+        // An encoder leaves no spaces and nothing outside ASCII, so such a name means its percent signs.
+        let is_encoded = name.bytes().all(|byte| byte.is_ascii_graphic());
+        percent_decode_str(name).decode_utf8().ok().filter(|_| is_encoded).unwrap_or(name.into())
+    });
+    Vec::from_iter(names).join("/").into()
 }
 
 /// Formats 16 bytes to a line: their offset, their hexadecimal digits, and those that are printable.

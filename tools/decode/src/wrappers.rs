@@ -12,21 +12,25 @@ pub fn remove(data: &[u8], bytes_max: usize) -> Result<(Vec<Format>, Cow<'_, [u8
     let mut formats = Vec::new();
     let mut payload = Cow::Borrowed(data);
     let mut bytes_left = bytes_max;
-    #[expect(clippy::while_let_loop, reason = "`while let` would borrow the payload for the whole body")]
-    loop {
-        let Some((format, reader)) = open(&payload) else { break };
+    while let Some((format, inner)) = remove_one(&payload, bytes_left)? {
         if formats.len() == WRAPPERS_MAX {
             return Err(Error::TooManyWrappers);
         }
-        let mut inner = Vec::new();
-        reader
-            .and_then(|reader| reader.take(bytes_left as u64 + 1).read_to_end(&mut inner))
-            .map_err(|error| Error::Damaged(format, error.to_string()))?;
         bytes_left = bytes_left.checked_sub(inner.len()).ok_or(Error::TooLarge(format, bytes_max))?;
         formats.push(format);
         payload = Cow::Owned(inner);
     }
     Ok((formats, payload))
+}
+
+/// Returns the outermost wrapper and its content, which ends one byte after `bytes_max`.
+fn remove_one(data: &[u8], bytes_max: usize) -> Result<Option<(Format, Vec<u8>)>, Error> {
+    let Some((format, reader)) = open(data) else { return Ok(None) };
+    let mut inner = Vec::new();
+    reader
+        .and_then(|reader| reader.take(bytes_max as u64 + 1).read_to_end(&mut inner))
+        .map_err(|error| Error::Damaged(format, error.to_string()))?;
+    Ok(Some((format, inner)))
 }
 
 fn open(data: &[u8]) -> Option<(Format, io::Result<Box<dyn Read + '_>>)> {

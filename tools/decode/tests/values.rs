@@ -119,7 +119,8 @@ fn each_limit_is_named() {
 #[test]
 fn only_valid_escapes_in_a_name_are_decoded() {
     assert_eq!(quorate_decode::name("tri%3A%2F%2Fh%C3%BC+"), "tri://hü+");
-    for name in ["100%", "%zz", "%ff%2F"] {
+    assert_eq!(quorate_decode::name("/a b%21/c%21"), "/a b%21/c!");
+    for name in ["100%", "%zz", "%ff%2F", "up 100%25"] {
         assert_eq!(quorate_decode::name(name), name);
     }
 }

@@ -112,6 +112,7 @@ struct Search<'a> {
     ranking: Ranking<String>,
     undecoded: u64,
     binary: u64,
+    first_binary: Option<String>,
 }
 
 pub async fn run(arguments: FindArguments, context: &mut Context) -> Outcome {
@@ -184,6 +185,7 @@ impl<'a> Search<'a> {
             ranking: Ranking::new(arguments.ranking),
             undecoded: 0,
             binary: 0,
+            first_binary: None,
         }
     }
 
@@ -212,7 +214,10 @@ impl<'a> Search<'a> {
                     self.listing.warn(&format!("cannot search {}: {error}", line(path)));
                 }
             }
-            Some(Gap::Binary) => self.binary += 1,
+            Some(Gap::Binary) => {
+                self.binary += 1;
+                self.first_binary.get_or_insert_with(|| line(path));
+            }
             None => {}
         }
     }
@@ -250,10 +255,10 @@ impl<'a> Search<'a> {
                 self.undecoded - WARNINGS_MAX
             ));
         }
-        if self.binary > 0 {
+        if let Some(path) = &self.first_binary {
+            let count = self.binary;
             output.warn(&format!(
-                "binary values of an unknown format, searched only as raw bytes: {}",
-                self.binary
+                "binary values that were searched only as raw bytes: {count}, such as {path}"
             ));
         }
         self.decoding.note_names(output);
