@@ -110,7 +110,14 @@ impl<'a, S: Source> Syncer<'a, S> {
                 });
             }
             tokio::select! {
-                Some((scope, event)) = events.next() => self.observe(scope, event)?,
+                Some((scope, event)) = events.next() => {
+                    let is_binding = matches!(event, Event::Identity(_));
+                    self.observe(scope, event)?;
+                    // The binding protects the instances, so it is stored before them.
+                    if is_binding {
+                        self.publish().await;
+                    }
+                }
                 Some((scope, changed)) = changes.next() => {
                     let outcome = changed.map(|(names, extent)| self.queue.add(names, &extent));
                     self.failures.record(Subject::Registry(scope), outcome);

@@ -53,7 +53,11 @@ impl Retrying {
             Err(error) => {
                 self.follower = None;
                 self.has_failed = true;
-                Event::Failed(format!("cannot read {}: {error}", self.settings.path))
+                let reason = match error.kind() {
+                    ErrorKind::NoAuth => "permission denied".into(),
+                    _ => error.to_string(),
+                };
+                Event::Failed(format!("cannot read {}: {reason}", self.settings.path))
             }
         }
     }
