@@ -37,6 +37,10 @@ rejects sync.enabled=true,settings.client_tls=required sync.tlsSecret
 helm template quorate quorate --set sync.enabled=true,sync.tlsSecret=client,sync.selector=a=b >"$work/sync.yaml"
 grep --quiet '^kind: ClusterRole$' "$work/sync.yaml"
 [[ $(helm template quorate quorate --set 'sync.enabled=true,sync.namespaces={shop,pay}' | tee --append "$work/sync.yaml") != *ClusterRole* ]]
+rejects zookeeper=true,zookeeperSync.enabled=true zookeeperSync.namespace
+rejects zookeeperSync.enabled=true,zookeeperSync.namespace=legacy zookeeper=true
+[[ $(helm template quorate quorate --set zookeeper=true,zookeeperSync.enabled=true,zookeeperSync.namespace=legacy |
+  tee --append "$work/sync.yaml") == *'"zookeeper","sync","/services","--namespace=legacy"'* ]]
 ./job-test.sh
 long=$(printf 'a%.0s' {1..53})
 helm template "$long" quorate --set zookeeper=true --set 'members={1,4,3}' --set storage.className=fast --set tlsSecret=certificates \

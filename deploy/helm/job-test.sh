@@ -52,3 +52,14 @@ restores 0 restore.id=
 test ! -e "${record%.done}.new"
 
 [[ $(job backup.enabled=true) == *authorized* ]] || { echo "the job did not retry the backup's token"; exit 1; }
+
+# With deny by default, the ZooKeeper sync may only read its path.
+cat >>"$work/stubs" <<END
+admin() { echo "\$*" >>"$work/calls"; echo "the default is deny"; }
+END
+job zookeeper=true,zookeeperSync.enabled=true,zookeeperSync.namespace=legacy >/dev/null
+diff <(sed -n 's/^role allow chart-zookeeper-sync //p' "$work/calls") - <<END
+cdrw /quorate/registry/legacy
+r /services
+cdrw /quorate/sources/zookeeper
+END

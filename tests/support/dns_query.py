@@ -11,10 +11,10 @@ def dns_code(port: int, name: str) -> int:
     return dns_response(port, name)[3] & 15
 
 
-def dns_response(port: int, name: str) -> bytes:
+def dns_response(port: int, name: str, timeout: float = 30) -> bytes:
     """Returns the whole response to that query."""
     labels = b"".join(bytes([len(label)]) + label.encode() for label in f"{name}.svc.quorate.internal.".split("."))
     with socket.socket(type=socket.SOCK_DGRAM) as udp:
-        udp.settimeout(30)
+        udp.settimeout(timeout)
         udp.sendto(struct.pack("!6H", 1, 0, 1, 0, 0, 0) + labels + struct.pack("!2H", 1, 1), ("127.0.0.1", port))
         return udp.recv(512)

@@ -7,13 +7,14 @@ use quorate::ErrorKind;
 use quorate_core::tree::path::{is_within, validate};
 use quorate_sources::Options;
 use quorate_sources::zookeeper::ZooKeeper;
-use quorate_subtree::SYSTEM_ROOT;
 
 use super::sources::{self, SourceCommand, label};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::values::{parse_duration, parse_required_path};
 
+/// The parent of the registry and the sources.
+const OWN_ROOT: &str = "/quorate";
 /// The bounds of the time between scans, which is a quarter of `--stale-after`.
 const RESCAN_MIN: Duration = Duration::from_secs(1);
 const RESCAN_MAX: Duration = Duration::from_secs(15);
@@ -49,8 +50,9 @@ pub struct SyncArguments {
 fn base_path(text: &str) -> Result<String, String> {
     let path = parse_required_path(text)?;
     validate(&path).map_err(|error| error.detail)?;
-    if is_within(&path, SYSTEM_ROOT) || is_within(SYSTEM_ROOT, &path) {
-        return Err(format!("the path must neither contain {SYSTEM_ROOT} nor be in it"));
+    // The syncer must not follow its own writes.
+    if is_within(&path, OWN_ROOT) || is_within(OWN_ROOT, &path) {
+        return Err(format!("the path must neither contain {OWN_ROOT} nor be in it"));
     }
     Ok(path)
 }

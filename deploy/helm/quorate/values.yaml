@@ -57,7 +57,7 @@ backup:
 
 # Login by JWT; see docs/operate/jwt.md. With TLS, clients without a certificate also need settings.tls_client_auth=want.
 jwt:
-  kubernetes: false   # trust this cluster's service-account tokens, as the issuer k8s; sync.enabled implies it
+  kubernetes: false   # trust this cluster's service-account tokens, as the issuer k8s; either sync implies it
   audience: quorate   # the audience that those tokens need; give each release in a Kubernetes cluster its own
   issuers: ""         # further issuers, as the text of a jwt_issuers_file
 
@@ -74,6 +74,19 @@ sync:
   endpoints: ""       # the members' addresses; default: this release's Service
   tlsSecret: ""       # a Secret from cert-manager, or with ca.pem, sync.pem and sync-key.pem; ca.pem alone
                       # is enough with settings.tls_client_auth=want
+  resources:
+    requests: {cpu: 50m, memory: 64Mi}
+
+# Runs `quorate zookeeper sync`, which keeps the instances of Curator, Spring Cloud Zookeeper and Dubbo in the registry;
+# see docs/migrate/zookeeper-services.md.
+zookeeperSync:
+  enabled: false
+  path: /services
+  namespace: ""   # required; a client that may create nodes below the path can attract this namespace's traffic
+  source: zookeeper
+  staleAfter: 1m
+  replicas: 2
+  tlsSecret: ""   # as sync.tlsSecret
   resources:
     requests: {cpu: 50m, memory: 64Mi}
 

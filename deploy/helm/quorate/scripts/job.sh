@@ -237,28 +237,33 @@ prepare_backup() {
 # Creates a node, whose ancestors the syncer may not create. Exit code 4 means that it exists.
 ensure_node() { admin create --parents "$1" >/dev/null 2>&1 || (($? == 4)); }
 
-# Lets the syncer write a part of the registry, without taking that part from its other users.
+# allow_sync ROLE IDENTITY RIGHTS PATH: lets a syncer use a subtree, without taking it from its other users.
 allow_sync() {
   local decisions
-  ensure_node "$1" && decisions=$(admin role check "$SYNC_IDENTITY" "$1") || return
+  decisions=$(admin role check "$2" "$4") || return
   # The first rule for a path closes it to all other clients, even to admins.
   [[ $decisions != *"the default is allow"* ]] || return 0
-  [[ $decisions != *"the default is deny"* ]] || admin role allow admin cdrwa "$1" >/dev/null || return
-  admin role allow chart-sync cdrw "$1" >/dev/null
+  [[ $decisions != *"the default is deny"* ]] || admin role allow admin cdrwa "$4" >/dev/null || return
+  admin role allow "$1" "$3" "$4" >/dev/null
 }
 
+# authorize_sync ROLE IDENTITY SOURCE NAMESPACES [PATH]: no namespaces mean all. The syncer may also read the path.
 authorize_sync() {
-  local namespace source=/quorate/sources/$SYNC_SOURCE
+  local namespace services source=/quorate/sources/$3
   read_pods || return
   [[ $via ]] || blocked "no pod is ready" || return
-  if ! obstacle=$(admin role grant chart-sync "$SYNC_IDENTITY" 2>&1); then
+  if ! obstacle=$(admin role grant "$1" "$2" 2>&1); then
     [[ $obstacle != *"cluster upgrade"* ]] || fail "the sync cannot log in: $obstacle, and then run this job again"
     return 1
   fi
   obstacle="cannot give the sync its rights"
-  for namespace in ${SYNC_NAMESPACES:-""}; do allow_sync "/quorate/registry${namespace:+/$namespace}" || return; done
+  for namespace in ${4:-""}; do
+    services=/quorate/registry${namespace:+/$namespace}
+    ensure_node "$services" && allow_sync "$1" "$2" cdrw "$services" || return
+  done
+  [[ -z ${5:-} ]] || allow_sync "$1" "$2" r "$5" || return
   # The syncer starts once it can read this node.
-  { admin role allow admin cdrwa "$source" && admin role allow chart-sync cdrw "$source"; } >/dev/null && ensure_node "$source"
+  { admin role allow admin cdrwa "$source" && admin role allow "$1" cdrw "$source"; } >/dev/null && ensure_node "$source"
 }
 
 repeat read_statefulset
@@ -275,6 +280,8 @@ progress_at=$SECONDS restore=${restore:-$earlier_restore}
 # Record the restore on new volumes too, so that it is never repeated by accident.
 for pod in ${restore:+"${pods[@]}"}; do repeat in_pod "$pod" touch "$restore.done"; done
 [[ -z $BACKUP_SECRET ]] || repeat prepare_backup
-[[ -z ${SYNC_SOURCE:-} ]] || repeat authorize_sync
+[[ -z ${SYNC_SOURCE:-} ]] || repeat authorize_sync chart-sync "$SYNC_IDENTITY" "$SYNC_SOURCE" "$SYNC_NAMESPACES"
+[[ -z ${ZOOKEEPER_SYNC_SOURCE:-} ]] || repeat authorize_sync chart-zookeeper-sync "$ZOOKEEPER_SYNC_IDENTITY" \
+  "$ZOOKEEPER_SYNC_SOURCE" "$ZOOKEEPER_SYNC_NAMESPACE" "$ZOOKEEPER_SYNC_PATH"
 admin cluster check
 echo "all $REPLICAS pods are up-to-date voters"

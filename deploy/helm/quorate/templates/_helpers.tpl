@@ -57,7 +57,7 @@ labels: {{- include "quorate.labels" (list (first .) "quorate" dict) | nindent 2
 {{- $_ := set $settings "initial_default_access" ((.Values.settings).default_access | default .Values.defaultAccess | default "deny") }}
 {{- end }}
 {{- if .Values.adminSecret }}{{ $_ := set $settings "initial_admin_password_file" "/etc/quorate-admin/password" }}{{ end }}
-{{- if or (.Values.jwt).kubernetes (.Values.jwt).issuers (.Values.sync).enabled }}
+{{- if or (.Values.jwt).kubernetes (.Values.jwt).issuers (.Values.sync).enabled (.Values.zookeeperSync).enabled }}
 {{- $_ := set $settings "jwt_issuers_file" "/etc/quorate/issuers.toml" }}
 {{- end }}
 {{- if .Values.zookeeper }}{{ $_ := set $settings "zookeeper_listen" "0.0.0.0:2181" }}{{ end }}

@@ -14,7 +14,7 @@ data:
   issuers.toml: |
     # The issuers whose JWTs the members accept.
     {{- with (.Values.jwt).issuers }}{{ trim . | nindent 4 }}{{ end }}
-    {{- if or (.Values.jwt).kubernetes (.Values.sync).enabled }}
+    {{- if or (.Values.jwt).kubernetes (.Values.sync).enabled (.Values.zookeeperSync).enabled }}
     [k8s]
     issuer = "*"
     audience = {{ quote .Values.jwt.audience }}

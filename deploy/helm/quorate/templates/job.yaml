@@ -60,6 +60,12 @@ spec:
             - {name: SYNC_NAMESPACES, value: {{ join " " .Values.sync.namespaces | quote }}}
             - {name: SYNC_IDENTITY, value: "jwt:k8s:system:serviceaccount:{{ .Release.Namespace }}:{{ $name }}-sync"}
             {{- end }}
+            {{- if (.Values.zookeeperSync).enabled }}
+            - {name: ZOOKEEPER_SYNC_SOURCE, value: {{ quote .Values.zookeeperSync.source }}}
+            - {name: ZOOKEEPER_SYNC_NAMESPACE, value: {{ quote .Values.zookeeperSync.namespace }}}
+            - {name: ZOOKEEPER_SYNC_PATH, value: {{ quote .Values.zookeeperSync.path }}}
+            - {name: ZOOKEEPER_SYNC_IDENTITY, value: "jwt:k8s:system:serviceaccount:{{ .Release.Namespace }}:{{ $name }}-zookeeper-sync"}
+            {{- end }}
             - name: START
               value: | {{- .Files.Get "scripts/start.sh" | trim | nindent 16 }}
             {{- if $restore.from }}
