@@ -143,7 +143,10 @@ func ignoreCode(err error, code codes.Code) error {
 
 // followRouting has only the library's stream of routing tables, as followEtcd has only a watch.
 func followRouting(ctx context.Context, f *follower) error {
-	conn, err := dialGRPC(ctx, f.member, grpc.WithContextDialer(f.dial))
+	// As in the library, the windows are static, so that gRPC sends no PING after each update.
+	const window = 8 << 20
+	conn, err := dialGRPC(ctx, f.member, grpc.WithContextDialer(f.dial),
+		grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(2*window))
 	if err != nil {
 		return err
 	}
