@@ -1,9 +1,12 @@
 """A revocation leaves no earlier certificate of the same holder valid."""
 
+import re
+import shutil
+
 from cryptography import x509
 
 from support.cluster import Cluster
-from support.command_line import QUORATE, run
+from support.command_line import QUORATE, attempt, run
 
 
 def test_revoke_includes_predecessors_but_no_successor(work):
@@ -26,6 +29,23 @@ def test_revoke_includes_predecessors_but_no_successor(work):
     assert revoked() == replaced
     tls("revoke", work / "web.pem")
     assert revoked() == replaced | {serial()}
+
+
+def test_revoke_names_the_successor_of_a_renewed_copy_until_that_is_revoked(work):
+    def tls(*arguments):
+        result = attempt(QUORATE, "tls", *arguments, "--dir", work)
+        assert result.returncode == 0, result
+        return result.stderr
+
+    tls("create-ca")
+    tls("create-cert", "client", "web")
+    shutil.copy(work / "web.pem", work / "copy.pem")
+    for name in "web.pem", "copy.pem", "copy.pem":
+        tls("renew", work / name)
+    (successor,) = re.findall(r"stays valid until you also revoke (\S+)", tls("revoke", work / "web.pem"))
+    assert tls("revoke", successor) == ""
+    copy = x509.load_pem_x509_certificate((work / "copy.pem").read_bytes())
+    assert x509.load_pem_x509_crl((work / "crl.pem").read_bytes()).get_revoked_certificate_by_serial_number(copy.serial_number)
 
 
 def test_a_new_short_lived_certificate_is_no_finding_and_ends_with_its_ca(work):

@@ -1,8 +1,9 @@
 //! `quorate tls`: a CA for teams that have none, and an offline check of any TLS files.
 
 mod check;
-mod predecessors;
 mod renew;
+mod renewals;
+mod revoke;
 
 use std::path::{Path, PathBuf};
 
@@ -24,7 +25,7 @@ pub enum TlsCommand {
     CreateCa(CreateCaArguments),
     CreateCert(CreateCertArguments),
     Renew(renew::RenewArguments),
-    Revoke(RevokeArguments),
+    Revoke(revoke::RevokeArguments),
     Check(check::CheckArguments),
 }
 
@@ -54,22 +55,6 @@ pub struct CreateCertArguments {
     days: u32,
     /// Directory that contains ca.pem and ca-key.pem, and receives the new files.
     #[arg(long, global = true, default_value = ".", value_parser = directory)]
-    dir: PathBuf,
-}
-
-/// Add certificates to crl.pem, the revocation list of the CA in --dir.
-///
-/// Afterwards, copy crl.pem to each member, to the path in the member's tls_crl setting. If no certificates
-/// are given, the command creates an empty list or renews the existing one.
-#[derive(Args, Debug)]
-pub struct RevokeArguments {
-    /// Certificates to revoke (PEM files). Those that they have replaced in renewals are revoked too.
-    certificates: Vec<PathBuf>,
-    /// Days until the revocation list should be renewed. An overdue list stays in force.
-    #[arg(long, default_value_t = 3650, value_parser = clap::value_parser!(u32).range(1..=36_500))]
-    days: u32,
-    /// Directory that contains ca.pem and ca-key.pem.
-    #[arg(long, default_value = ".", value_parser = directory)]
     dir: PathBuf,
 }
 
@@ -114,16 +99,9 @@ struct FilesJson {
     identity: Option<String>,
 }
 
-#[derive(Debug, Serialize)]
-struct RevokedJson {
-    list: PathBuf,
-    revoked: Vec<PathBuf>,
-    predecessors: Vec<PathBuf>,
-}
-
 pub fn run(command: TlsCommand, tls: &TlsArguments, output: &Output) -> Outcome {
     let (created, pair) = match command {
-        TlsCommand::Revoke(arguments) => return revoke(arguments, output),
+        TlsCommand::Revoke(arguments) => return revoke::run(arguments, output),
         TlsCommand::Renew(arguments) => return renew::run(arguments, output),
         TlsCommand::Check(arguments) => return check::run(arguments, tls, output),
         TlsCommand::CreateCa(arguments) => {
@@ -164,50 +142,6 @@ pub fn run(command: TlsCommand, tls: &TlsArguments, output: &Output) -> Outcome 
             facts.push(("identity", Cell::text(identity)));
         }
         Table::facts(style, &facts)
-    })
-}
-
-fn revoke(arguments: RevokeArguments, output: &Output) -> Outcome {
-    let (ca, path) = (load_ca(&arguments.dir)?, arguments.dir.join("crl.pem"));
-    // Lock the CA's key, so that two concurrent commands do not lose each other's entries.
-    let lock = std::fs::File::open(files(&arguments.dir, "ca").key)?;
-    lock.lock()?;
-    let about = |path: &Path, error: CaError| Failure::usage(format!("{}: {error}", path.display()));
-    let previous = path.try_exists()?.then(|| read_text(&path)).transpose()?;
-    let mut list = ca.revoke(previous.as_deref(), &[], arguments.days).map_err(|error| {
-        about(&path, error).with_hint("if this is the list of a CA that was replaced, move it away")
-    })?;
-    let mut predecessors = Vec::new();
-    for certificate in &arguments.certificates {
-        let longer = ca.revoke(Some(&list), &[&read_text(certificate)?], arguments.days);
-        list = longer.map_err(|error| about(certificate, error))?;
-        for earlier in predecessors::of(&arguments.dir, certificate)? {
-            match ca.revoke(Some(&list), &[&read_text(&earlier)?], arguments.days) {
-                Ok(longer) => {
-                    list = longer;
-                    predecessors.push(earlier);
-                }
-                Err(_) => output.warn(&format!(
-                    "the predecessor {} is another CA's, and stays valid while members trust that CA; revoke it there",
-                    earlier.display()
-                )),
-            }
-        }
-    }
-    // Replace the file in one step, because members may be reading it.
-    let partial = arguments.dir.join("crl.pem.partial");
-    std::fs::write(&partial, list)?;
-    std::fs::File::open(&partial)?.sync_all()?;
-    std::fs::rename(&partial, &path)?;
-    let document = RevokedJson { list: path, revoked: arguments.certificates, predecessors };
-    output.show(&document, |style| {
-        let list = ("revocation list", Cell::text(document.list.to_string_lossy()));
-        let revoked = document
-            .revoked
-            .iter()
-            .chain(&document.predecessors)
-            .map(|path| ("revoked", Cell::text(path.to_string_lossy())));
-        Table::facts(style, &std::iter::once(list).chain(revoked).collect::<Vec<_>>())
     })
 }
 

@@ -59,7 +59,7 @@ pub fn run(arguments: RenewArguments, output: &Output) -> Outcome {
     }
     for (files, old, pair) in &issued {
         // A CA's directory may be read-only, and an expiring certificate must still be renewed.
-        if let Err(error) = super::predecessors::record(&arguments.dir, old, &pair.certificate) {
+        if let Err(error) = super::renewals::record(&arguments.dir, old, &pair.certificate) {
             output.warn(&format!(
                 "cannot record the renewal in {}: {error}; a later revocation will find only the last predecessor",
                 arguments.dir.display()

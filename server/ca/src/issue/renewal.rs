@@ -26,7 +26,7 @@ impl CertificateAuthority {
                 "this is a CA certificate; to replace a CA, create another and rotate to it",
             ));
         }
-        if Bundle::parse(lists.as_bytes(), "").lists.iter().any(|list| list.names(&old)) {
+        if CertificateAuthority::is_revoked(certificate, lists) {
             return Err(CaError::Invalid(
                 "the certificate is revoked; to admit its owner again, use `quorate tls create-cert`",
             ));

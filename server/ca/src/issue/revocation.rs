@@ -8,6 +8,13 @@ use super::{BACKDATE, CaError, CertificateAuthority, parameters};
 use crate::bundle::Bundle;
 
 impl CertificateAuthority {
+    /// Returns whether one of the revocation `lists` names the first certificate in `certificate`. Both are PEM.
+    pub fn is_revoked(certificate: &str, lists: &str) -> bool {
+        let lists = Bundle::parse(lists.as_bytes(), "").lists;
+        let certificates = Bundle::parse(certificate.as_bytes(), "").certificates;
+        certificates.first().is_some_and(|first| lists.iter().any(|list| list.names(first)))
+    }
+
     /// Returns a revocation list that contains `certificates` and all entries of the `previous` list. The new
     /// list's next update is due in `days` days. The inputs and the result are PEM. An element of
     /// `certificates` may be a chain, in which case every certificate except those of CAs is revoked.
