@@ -76,10 +76,11 @@ def bucket(stack, monkeypatch):
     for name, value in settings.items():
         monkeypatch.setenv(f"AWS_{name}", value)
 
-    def request(path, method="GET"):
+    def request(path, method="GET", body=None):
         # moto requires a signature, but does not verify it.
         signature = {"Authorization": "AWS4-HMAC-SHA256 Credential=key/20270101/us-east-1/s3/aws4_request"}
-        with urlopen(Request(f"{endpoint}/backups{path}", headers=signature, method=method)) as response:
+        headers = {**signature, "Content-Type": "application/octet-stream"}
+        with urlopen(Request(f"{endpoint}/backups{path}", body, headers, method=method)) as response:
             return response.read()
 
     request("", "PUT")

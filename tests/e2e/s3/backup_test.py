@@ -1,12 +1,14 @@
 """Backups to a store that works, fails, misbehaves or is slow."""
 
 import os
+import re
 import sys
 from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
 
+from support import backup_damage
 from support.cluster import Cluster
 from support.polling import TIMEOUT, eventually
 from support.ports import free_port
@@ -69,6 +71,56 @@ def test_an_outage_of_the_store_loses_no_entry(cli, store_port, stack, work):
         assert backup.wait(TIMEOUT) == 0
     cli.run("delete", "/meanwhile")
     assert restores("/meanwhile")
+
+
+class Bucket:
+    """The counterpart of `backup_damage.Directory`."""
+
+    def __init__(self, request):
+        self.request = request
+
+    def location(self, backup):
+        return f"s3://backups/{backup}"
+
+    def files(self, backup):
+        return re.findall(r"<Key>(.*?)</Key>", self.request(f"?list-type=2&prefix={backup}/").decode())
+
+    def read(self, file):
+        return self.request(f"/{file}")
+
+    def write(self, file, contents):
+        self.request(f"/{file}", "PUT", contents)
+
+    def delete(self, file):
+        self.request(f"/{file}", "DELETE")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(backup_damage.TIMEOUT)
+def test_the_reported_point_can_be_restored_again_after_any_loss(cli, bucket, stack, work):
+    backup_damage.check_recovery(cli, Bucket(bucket), stack, work)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(backup_damage.TIMEOUT)
+def test_the_later_of_two_jobs_stops_but_replaces_a_dead_one(cli, stack, work):
+    def start(name):
+        job = spawn(stack, [*cli.command, "backup", "run", "--every=1s", "--name", name, "--to", LOCATION], work / f"{name}.log")
+        eventually(lambda: reported(name))
+        return job
+
+    def reported(name):
+        cli.run("set", "/kept", name)
+        return {each["name"]: each["zxid"] for each in cli("cluster", "status")["backups"]}.get(name)
+
+    start("dead").kill()
+    first, second = start("first"), start("second")
+    eventually(lambda: reported("first") and second.poll(), 4, seconds=3 * backup_damage.REPORT_SECONDS, interval=1)
+    assert '"first"' in (work / "second.log").read_text()
+    before = reported("first")
+    eventually(lambda: reported("first") > before, seconds=2 * backup_damage.REPORT_SECONDS, interval=1)
+    assert first.poll() is None
+    cli.run("backup", "verify", "--from", LOCATION)
 
 
 def test_backups_under_nested_prefixes_are_separate(cli, bucket):

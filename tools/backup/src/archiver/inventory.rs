@@ -57,7 +57,7 @@ impl Inventory {
         };
         let (snapshots, segments): (Vec<_>, Vec<_>) =
             stored.iter().filter(is_others).partition(|file| file.object.is_snapshot());
-        // A job with new keys begins with a snapshot. Jobs with the same keys only duplicate entries.
+        // A job with new keys begins with a snapshot.
         if let Some(snapshot) = snapshots.last()
             && let Some(label) = store.check_label(snapshot).await?
             && !label.key_ends().is_empty()

@@ -5,12 +5,14 @@
 //! minutes. A longer interruption therefore leaves a gap, and the backup continues with a new snapshot.
 //!
 //! On each connection, the archiver first checks that the member's log continues the history in the backup
-//! (see [`continuity`]). Before each report, it checks that the store still has what it reports (see [`inventory`]).
+//! (see [`continuity`]). Before each report, it checks that the store still has what it reports (see [`inventory`]),
+//! and that no other job writes there (see [`writer`]).
 
 mod continuity;
 mod inventory;
 mod log_stream;
 mod snapshots;
+mod writer;
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -36,6 +38,7 @@ use continuity::{Tail, check_ids};
 use inventory::Inventory;
 use log_stream::{current_status, next_part, until_stale};
 use snapshots::has_new_keys;
+use writer::Writer;
 
 /// The buffer size, in bytes, at which log entries are flushed to the store. The buffer can exceed this size
 /// by at most one message of the log stream.
@@ -91,6 +94,7 @@ pub struct Archiver<'a> {
     on_event: &'a dyn Fn(Event) -> Result,
     tail: Tail,
     inventory: Inventory,
+    writer: Writer,
     /// With `--once`, the command exits after it has archived the log up to this index. The value is
     /// initially the cluster's applied index. Each snapshot that this process takes raises the value to the
     /// snapshot's index.
@@ -202,6 +206,7 @@ impl<'a> Archiver<'a> {
         };
         Ok(Archiver {
             inventory: Inventory::of(&stored),
+            writer: Writer::new(&options.name),
             tail: Tail::read(&store, &stored, options.adopt).await?,
             target_index: status.applied_index,
             needs_snapshot: !has_snapshot || gap.is_some(),
@@ -440,6 +445,10 @@ impl<'a> Archiver<'a> {
             return Ok(());
         }
         self.is_repairing = false;
+        // A job that runs once ends by itself. A change of keys has been noticed above, and stops the earlier job.
+        if !self.options.once {
+            self.writer.claim(&self.store).await?;
+        }
         let backup = v1::Backup {
             name: self.options.name.clone(),
             time_ms: coverage.time_ms,

@@ -134,17 +134,19 @@ impl Store {
     fn lock(&mut self) -> Result {
         match &mut self.backend {
             Backend::Directory(directory) => directory.lock(),
-            // Buckets are not locked. Two writers with the same keys only store duplicate entries, which is harmless.
             #[cfg(feature = "s3")]
             Backend::Bucket(_) => Ok(()),
         }
     }
 
+    /// Returns whether a lock keeps other jobs out. A bucket has none.
+    pub(crate) fn has_lock(&self) -> bool {
+        matches!(self.backend, Backend::Directory(_))
+    }
+
     /// Raises the backup's format, so that no job of any release adds plaintext again.
     async fn mark_encrypted(&mut self) -> Result {
-        let mut partial = self.begin()?;
-        partial.append(&self.encode_archive(&self.cluster()))?;
-        self.replace(partial, Archive::NAME).await?;
+        self.overwrite(Archive::NAME, &self.encode_archive(&self.cluster())).await?;
         // The lock is on the file that was replaced.
         self.lock()
     }
@@ -175,8 +177,7 @@ impl Store {
 
     /// Fails if another job has encrypted the backup, to which this one would add plaintext.
     async fn check_format(&self) -> Result {
-        // A directory has a lock instead.
-        if self.public_keys.is_empty() && !matches!(self.backend, Backend::Directory(_)) {
+        if self.public_keys.is_empty() && !self.has_lock() {
             self.keep_archive().await?;
         }
         Ok(())
@@ -274,13 +275,29 @@ impl Store {
         })
     }
 
-    async fn read_archive(&self, name: &str) -> Result<Option<Archive>> {
-        let text = match &self.backend {
-            Backend::Directory(directory) => directory.read(name)?,
+    /// Reads a small file, if it exists.
+    pub(crate) async fn read(&self, name: &str) -> Result<Option<Vec<u8>>> {
+        match &self.backend {
+            Backend::Directory(directory) => directory.read(name),
             #[cfg(feature = "s3")]
-            Backend::Bucket(bucket) => bucket.read(name).await?,
+            Backend::Bucket(bucket) => bucket.read(name).await,
+        }
+    }
+
+    /// Writes a small file, whether or not it exists.
+    pub(crate) async fn overwrite(&self, name: &str, bytes: &[u8]) -> Result {
+        let mut partial = match &self.backend {
+            Backend::Directory(_) => self.begin()?,
+            // A snapshot's download may be using the usual temporary file.
+            #[cfg(feature = "s3")]
+            Backend::Bucket(_) => PartialFile::create(&std::env::temp_dir().join(format!("quorate-{name}")))?,
         };
-        let Some(text) = text else { return Ok(None) };
+        partial.append(bytes)?;
+        self.replace(partial, name).await
+    }
+
+    async fn read_archive(&self, name: &str) -> Result<Option<Archive>> {
+        let Some(text) = self.read(name).await? else { return Ok(None) };
         let location = self.location();
         let archive: Archive = serde_json::from_slice(&text).map_err(|error| {
             Error::other(format!("{name} in {location} is damaged: {error}")).with_hint(
