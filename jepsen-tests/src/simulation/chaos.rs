@@ -48,6 +48,7 @@ pub(super) enum Action {
     HealInbound(Node, Node),
     Link((Node, Node), LinkChange),
     Disk(usize, Option<DiskFault>),
+    EndStarvation(usize),
     /// Injects a random [`MemberFault`].
     Fault(usize),
     /// Injects a fault again and again, as with a crash loop or a flapping link.
@@ -248,6 +249,7 @@ impl Chaos {
         self.network.set_conditions(Conditions::normal());
         for host in self.hosts.iter_mut().filter(|host| is_healed(host.node)) {
             host.set_disk_fault(None);
+            host.set_starved(false);
             host.crash_at(0, false);
             host.start();
         }
@@ -274,6 +276,7 @@ impl Chaos {
             Action::HealInbound(one, other) => self.network.heal_link(other, one),
             Action::Link(link, change) => self.network.change_link(link, change),
             Action::Disk(host, fault) => self.hosts[host].set_disk_fault(fault),
+            Action::EndStarvation(host) => self.hosts[host].set_starved(false),
             Action::Fault(host) => {
                 let duration = self.pause(200, 6000) * self.setup().delays.slowdown();
                 MemberFault::draw(&mut self.random).inject(self, host, duration);

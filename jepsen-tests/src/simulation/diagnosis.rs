@@ -11,6 +11,7 @@ pub fn describe(chaos: &Chaos) -> String {
     for (index, host) in chaos.hosts.iter().enumerate() {
         text += &format!("\n    member {}: {}", host.node, process(host));
         text.extend(host.disk_fault().map(|fault| format!(", disk {fault:.0?}")));
+        text.extend(host.is_starved().then_some(", starved"));
         text.extend(chaos.recurring_fault(index).map(|fault| format!(", recurring {fault:?}")));
     }
     let (links, delays) = (chaos.network.describe_faults().join(", "), chaos.setup().delays);

@@ -14,6 +14,7 @@ use quorate_core::id::MemberId;
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
+use quorate_runtime::scheduler::Scheduler;
 use quorate_runtime::tasks::TaskGuard;
 use quorate_runtime::threads::Threads;
 use quorate_server::config::{Config, Settings};
@@ -34,6 +35,7 @@ use super::linked_cluster::LinkedCluster;
 use super::network::{Endpoint, Network};
 use super::slow_snapshots::SlowSnapshots;
 use super::socket::{Sockets, address};
+use super::starvation::starve;
 use super::violations::Violations;
 
 /// State shared by all hosts.
@@ -98,6 +100,9 @@ pub struct Host {
     segments: SegmentSizes,
     disk_slowest: Duration,
     latency: DiskLatency,
+    scheduler: Scheduler,
+    /// The task that keeps pausing the member, while it is starved.
+    starvation: Option<TaskGuard>,
     pub(super) media: DiskContents,
     running: Option<Running>,
     tripped: Arc<Notify>,
@@ -153,6 +158,8 @@ impl Host {
             segments: setup.segments,
             disk_slowest: setup.disk_slowest,
             latency,
+            scheduler: Scheduler::default(),
+            starvation: None,
             media: DiskContents::default(),
             running: None,
             tripped,
@@ -193,7 +200,7 @@ impl Host {
         }
         self.lost.has_failed.store(false, Ordering::Relaxed);
         self.lost.is_opening.store(true, Ordering::Relaxed);
-        let incarnation = Incarnation::begin(self.node);
+        let incarnation = Incarnation::begin_under(self.node, self.scheduler.clone());
         let wire = Arc::new(Tripwire::new(incarnation.clone(), self.tripped.clone()));
         let components = Arc::new(Mutex::new(None));
         let sockets = Sockets { network: self.shared.network.clone(), incarnation: incarnation.clone() };
@@ -242,6 +249,27 @@ impl Host {
     pub fn set_disk_fault(&self, fault: Option<DiskFault>) {
         self.shared.network.trace.note(format_args!("disk {} {fault:?}", self.node));
         self.latency.set_fault(fault);
+    }
+
+    /// Sets whether the member runs only in short bursts.
+    pub fn set_starved(&mut self, is_starved: bool) {
+        if is_starved == self.is_starved() {
+            return;
+        }
+        self.shared.network.trace.note(format_args!("starved {} {is_starved}", self.node));
+        self.starvation = is_starved
+            .then(|| TaskGuard::spawn("starvation", starve(self.scheduler.clone(), self.random.fork())));
+        self.scheduler.resume();
+    }
+
+    /// Returns whether the member runs only in short bursts.
+    pub fn is_starved(&self) -> bool {
+        self.starvation.is_some()
+    }
+
+    /// Runs `work` as part of the member, so that it shares the member's pauses.
+    pub async fn run<T: 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> T {
+        self.scheduler.adopt(Box::pin(work)).await
     }
 
     /// Returns the current fault of the disk.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
+use quorate_runtime::scheduler::Scheduler;
 use tokio::task::JoinSet;
 
 /// An address on the simulated network. Members use their ids, and clients use higher numbers.
@@ -23,13 +24,19 @@ pub struct Incarnation {
 struct Inner {
     node: Node,
     is_alive: AtomicBool,
+    scheduler: Scheduler,
     tasks: Mutex<JoinSet<()>>,
 }
 
 impl Incarnation {
     /// Starts a new incarnation at the given address.
     pub fn begin(node: Node) -> Incarnation {
-        let inner = Inner { node, is_alive: AtomicBool::new(true), tasks: Mutex::new(JoinSet::new()) };
+        Incarnation::begin_under(node, Scheduler::default())
+    }
+
+    /// Starts a new incarnation whose tasks `scheduler` can pause.
+    pub fn begin_under(node: Node, scheduler: Scheduler) -> Incarnation {
+        let inner = Inner { node, is_alive: AtomicBool::new(true), scheduler, tasks: Mutex::default() };
         Incarnation { inner: Arc::new(inner) }
     }
 
@@ -50,7 +57,7 @@ impl Incarnation {
         }
         let mut tasks = self.inner.tasks.lock();
         while tasks.try_join_next().is_some() {}
-        tasks.spawn(task);
+        tasks.spawn(self.inner.scheduler.adopt(Box::pin(task)));
     }
 
     /// Crashes the process: aborts its tasks and fences it off from the disk and the network.

@@ -29,19 +29,22 @@ pub enum MemberFault {
     SlowDisk,
     /// Syncs do not complete.
     StalledDisk,
+    /// The process runs only in short bursts.
+    Starvation,
 }
 
 impl MemberFault {
     /// Draws a kind of fault.
     pub fn draw(random: &mut fastrand::Rng) -> MemberFault {
-        match random.u32(..12) {
+        match random.u32(..14) {
             0..2 => MemberFault::Crash,
             2..4 => MemberFault::Cut,
             4..6 => MemberFault::ClosedPort,
             6..8 => MemberFault::Lag,
             8 => MemberFault::SlowLinks,
             9 => MemberFault::SlowDisk,
-            _ => MemberFault::StalledDisk,
+            10..12 => MemberFault::StalledDisk,
+            _ => MemberFault::Starvation,
         }
     }
 
@@ -85,6 +88,10 @@ impl MemberFault {
                 chaos.hosts[host].set_disk_fault(Some(DiskFault::Stalled));
                 chaos.schedule_after(duration, Action::Disk(host, None));
             }
+            MemberFault::Starvation => {
+                chaos.hosts[host].set_starved(true);
+                chaos.schedule_after(duration, Action::EndStarvation(host));
+            }
         }
     }
 
@@ -97,6 +104,7 @@ impl MemberFault {
             MemberFault::SlowLinks => "gradual link delay",
             MemberFault::SlowDisk => "gradual disk delay",
             MemberFault::StalledDisk => "stalled disk",
+            MemberFault::Starvation => "starvation",
         }
     }
 }

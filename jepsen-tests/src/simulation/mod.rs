@@ -25,6 +25,7 @@
 //! - [`permanent`]: checks that a quorum commits while all other faults stay, from a random [`moment`] on;
 //! - [`damaged`]: checks that members repair the [`corruption`] of their files, or stop;
 //! - [`passing`]: checks that members resume after files were absent, unreadable or from an earlier [`disk_copy`];
+//! - [`starvation`]: checks that members which are short of CPU time keep their clients;
 //! - [`degradation`], [`unknown_outcome`]: checks of slow links and failed writes; [`diagnosis`]: their reports;
 //! - [`injected_bugs`]: deliberate server bugs, which the simulation must detect;
 //! - [`comparison`]: runs each seed with and without each automatic action.
@@ -65,6 +66,7 @@ pub mod permanent;
 pub mod runner;
 pub mod slow_snapshots;
 pub mod socket;
+pub mod starvation;
 pub mod trace;
 pub mod unknown_outcome;
 pub mod uplink;

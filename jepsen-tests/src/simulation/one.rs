@@ -26,7 +26,7 @@ use super::trace::Trace;
 use super::violations::{Recorder, Violations};
 use super::watcher::Watcher;
 use super::workload::{Worker, prepare, probe};
-use super::{damaged, degradation, liveness, passing, permanent, unknown_outcome};
+use super::{damaged, degradation, liveness, passing, permanent, starvation, unknown_outcome};
 use crate::checkers::{
     Checker, Verdict, check_all, fencing, linearizable, sequence, set, watch as watch_checker,
 };
@@ -56,6 +56,8 @@ pub enum Ending {
     Damaged,
     /// Files are absent, unreadable or outdated for a while, and every member must resume.
     Passing,
+    /// Members are short of CPU time, and must keep their clients.
+    Starved,
 }
 
 impl Ending {
@@ -66,6 +68,7 @@ impl Ending {
             Ending::Permanent => "permanent",
             Ending::Damaged => "damaged",
             Ending::Passing => "passing",
+            Ending::Starved => "starved",
         }
     }
 }
@@ -145,10 +148,15 @@ async fn simulate(
     let inspector = Inspector::new(violations.clone(), trace.clone());
     let shared =
         Shared { network: network.clone(), inspector: inspector.clone(), violations: violations.clone() };
-    let setup = draw_setup(&mut random);
+    let mut setup = draw_setup(&mut random);
     // Draw in either case, so that forcing the seed's own ending repeats its run.
-    let drawn = [Ending::Healed, Ending::Permanent, Ending::Damaged, Ending::Passing][random.usize(..4)];
+    let endings = [Ending::Healed, Ending::Permanent, Ending::Damaged, Ending::Passing, Ending::Starved];
+    let drawn = endings[random.usize(..endings.len())];
     let ending = ending.unwrap_or(drawn);
+    // No session of the default timeout survives both pauses and long steady delays.
+    if ending == Ending::Starved {
+        setup.delays = SteadyDelays::default();
+    }
     trace.note(format_args!("{setup:?} {ending:?}"));
     let tripped = Arc::new(Notify::new());
     let hosts = (1..=setup.members).map(|node| {
@@ -168,6 +176,7 @@ async fn simulate(
             Ending::Healed => run_healed(&mut chaos, &mut traffic, &shared, &setup, faults_for).await,
             Ending::Permanent => run_permanent(&mut chaos, &mut traffic, faults_for).await,
             Ending::Passing => run_passing(&mut chaos, &mut traffic, faults_for).await,
+            Ending::Starved => run_starved(&mut chaos, &mut traffic, faults_for).await,
             Ending::Damaged => {
                 is_complete = run_damaged(&mut chaos, &mut traffic, faults_for).await?;
                 Ok(())
@@ -349,6 +358,20 @@ async fn run_passing(
 ) -> Result<(), Violation> {
     let working = fill_disks(chaos, traffic, faults_for).await;
     passing::check(chaos).await.map_err(|late| ("passing fault", late))?;
+    finish_traffic(chaos, traffic, working).await
+}
+
+/// Runs the workload on starved members: first alone, and then for a random time beside other faults.
+async fn run_starved(
+    chaos: &mut Chaos,
+    traffic: &mut Traffic,
+    faults_for: Duration,
+) -> Result<(), Violation> {
+    let working = traffic.workers.drain(..).map(Worker::run).collect();
+    starvation::check(chaos).await.map_err(|what| ("starvation", what))?;
+    let duration = faults_for.mul_f64(chaos.random.f64());
+    chaos.run(duration, true).await;
+    chaos.heal_all();
     finish_traffic(chaos, traffic, working).await
 }
 

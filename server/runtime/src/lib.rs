@@ -13,6 +13,7 @@ pub mod opaque;
 pub mod open_files;
 pub mod pool;
 pub mod rate_limit;
+pub mod scheduler;
 pub mod tasks;
 pub mod threads;
 pub mod ticker;

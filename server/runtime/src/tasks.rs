@@ -2,8 +2,9 @@
 
 use std::future::Future;
 
-use futures_util::future::BoxFuture;
 use tokio::task::JoinHandle;
+
+use crate::scheduler;
 
 /// Owns a spawned task. Dropping the guard aborts the task at its next await point.
 #[derive(Debug)]
@@ -16,7 +17,7 @@ impl TaskGuard {
     /// Spawns a task on the current runtime. The future is boxed so that tokio's generic task code is
     /// compiled once, instead of once per future type.
     pub fn spawn(name: &'static str, task: impl Future<Output = ()> + Send + 'static) -> TaskGuard {
-        TaskGuard { name, handle: tokio::spawn(Box::pin(task) as BoxFuture<'static, ()>) }
+        TaskGuard { name, handle: scheduler::spawn(Box::pin(task)) }
     }
 
     /// Returns whether the task has finished.

@@ -1,4 +1,4 @@
-//! Runs one lasting fault during one activity on three members, and measures what that costs their clients.
+//! Runs one lasting fault during one activity on a cluster, and measures what that costs their clients.
 
 use std::fmt;
 use std::time::Duration;
@@ -8,6 +8,7 @@ use futures_util::future::{join_all, try_join_all};
 use quorate::{Client, SessionState};
 use quorate_proto::v1;
 use quorate_proto::v1::znodes_client::ZnodesClient;
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::cluster::{Build, Cluster, NetworkConditions, Options, admin, disk};
@@ -35,12 +36,16 @@ pub(super) enum Fault {
     OneWayLink,
     Pause,
     Death,
+    /// The member runs for about 50 ms between pauses of about a second.
+    Starvation,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Victim {
     Leader,
     Follower,
+    /// Only for starvation.
+    All,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -58,6 +63,7 @@ pub(super) struct Cell {
     pub fault: Fault,
     pub victim: Victim,
     pub activity: Activity,
+    pub voters: u64,
 }
 
 /// What a cell has cost. Times are in seconds.
@@ -69,9 +75,16 @@ pub(super) struct Costs {
 }
 
 impl Cell {
+    /// Returns whether the combination is run. No cluster survives another fault of all members, and only starvation
+    /// depends on their number, because it adds a pause to each message.
+    pub fn is_meaningful(self) -> bool {
+        let is_usual = self.victim != Victim::All && self.voters == 3;
+        is_usual || self.fault == Fault::Starvation && self.activity == Activity::None
+    }
+
     pub async fn run(self, build: Build) -> Result<Costs, Failure> {
         let mut options =
-            Options::members(3).build(build).with_fault_injection().flag("--checkpoint-seconds", 1);
+            Options::members(self.voters).build(build).with_fault_injection().flag("--checkpoint-seconds", 1);
         options.disk_mb = (self.fault == Fault::FullDisk).then_some(DISK_MB);
         let mut cluster = Cluster::start(options.flag("--checkpoint-log-mb", 1)).await?;
         let endpoints = cluster.endpoints();
@@ -97,6 +110,13 @@ impl Cell {
             cluster.install(JOINING_MEMBER, build);
         }
         self.inject(&mut cluster, victim)?;
+        let starved = match self.victim {
+            _ if self.fault != Fault::Starvation => Vec::new(),
+            Victim::All => cluster.running(),
+            Victim::Leader | Victim::Follower => vec![victim],
+        };
+        let starved =
+            Vec::from_iter(starved.into_iter().filter_map(|id| Some((id, cluster.member(id).pid()?))));
 
         let began = Instant::now();
         let end = began + WINDOW;
@@ -104,7 +124,10 @@ impl Cell {
             let done = timeout_at(end, self.act(&mut cluster, victim, absent)).await;
             matches!(done, Ok(Ok(()))).then(|| began.elapsed().as_secs_f64())
         };
-        let (catch_up, without_commits) = tokio::join!(activity, time_without_commits(&endpoints, end));
+        let starvation = try_join_all(starved.into_iter().map(|(id, process)| starve(id, process, end)));
+        let (catch_up, without_commits, starvation) =
+            tokio::join!(activity, time_without_commits(&endpoints, self.write_timeout(), end), starvation);
+        starvation?;
         let sessions_lost =
             clients.iter().filter(|client| *client.state().borrow() == SessionState::Expired).count();
         Ok(Costs { without_commits: without_commits.as_secs_f64(), sessions_lost, catch_up })
@@ -121,8 +144,15 @@ impl Cell {
             Fault::OneWayLink => cluster.firewall(victim)?,
             Fault::Pause => cluster.pause(victim)?,
             Fault::Death => cluster.power_off(victim)?,
+            Fault::Starvation => {}
         }
         Ok(())
+    }
+
+    /// Returns the time after which a write counts as time without commits.
+    fn write_timeout(self) -> Duration {
+        // A write then waits out a pause of each member on its way.
+        if self.victim == Victim::All { 4 * WRITE_TIMEOUT } else { WRITE_TIMEOUT }
     }
 
     async fn act(self, cluster: &mut Cluster, victim: u64, absent: u64) -> Result<(), Failure> {
@@ -153,8 +183,22 @@ impl Cell {
     }
 }
 
+/// Lets a member run only in short bursts until `end`. Each build gets the same pauses.
+async fn starve(member: u64, process: u32, end: Instant) -> Result<(), Failure> {
+    let mut random = fastrand::Rng::with_seed(member);
+    let process = Pid::from_raw(process as i32).expect("a child has a positive id");
+    while Instant::now() < end {
+        for (signal, duration_ms) in [(Signal::STOP, 500..1500), (Signal::CONT, 25..75)] {
+            let sent = kill_process(process, signal);
+            ensure(sent.is_ok(), || format!("member {member} cannot be starved: {sent:?}"))?;
+            sleep(Duration::from_millis(random.u64(duration_ms))).await;
+        }
+    }
+    Ok(())
+}
+
 /// Writes through all members until `end`, and returns the time in which none committed.
-async fn time_without_commits(endpoints: &[String], end: Instant) -> Duration {
+async fn time_without_commits(endpoints: &[String], limit: Duration, end: Instant) -> Duration {
     let write = async |endpoint: &String| {
         let request = v1::SetRequest { path: "/".into(), ..Default::default() };
         ZnodesClient::new(admin::channel(endpoint).await.ok()?).set(request).await.ok()
@@ -162,7 +206,7 @@ async fn time_without_commits(endpoints: &[String], end: Instant) -> Duration {
     let keep_writing = async |endpoint| {
         let mut commits = Vec::new();
         while Instant::now() < end {
-            if let Ok(Some(_)) = timeout(WRITE_TIMEOUT, write(endpoint)).await {
+            if let Ok(Some(_)) = timeout(limit, write(endpoint)).await {
                 commits.push(Instant::now());
             }
             sleep(POLL_INTERVAL).await;
@@ -172,12 +216,12 @@ async fn time_without_commits(endpoints: &[String], end: Instant) -> Duration {
     let mut times = vec![Instant::now(), end];
     times.extend(join_all(endpoints.iter().map(&keep_writing)).await.concat());
     times.sort();
-    times.windows(2).map(|pair| pair[1] - pair[0]).filter(|gap| *gap > WRITE_TIMEOUT + POLL_INTERVAL).sum()
+    times.windows(2).map(|pair| pair[1] - pair[0]).filter(|gap| *gap > limit + POLL_INTERVAL).sum()
 }
 
 impl fmt::Display for Cell {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}, {:?}, {:?}", self.fault, self.victim, self.activity)
+        write!(f, "{:?}, {:?} of {}, {:?}", self.fault, self.victim, self.voters, self.activity)
     }
 }
 

@@ -30,7 +30,7 @@ pub struct Plan {
     /// The faults, comma-separated. Default: all.
     #[arg(long, value_delimiter = ',')]
     faults: Vec<Fault>,
-    /// The members that suffer them. Default: both.
+    /// The members that suffer them. Default: each kind.
     #[arg(long, value_delimiter = ',')]
     victims: Vec<Victim>,
     /// The activities. Default: all.
@@ -46,9 +46,12 @@ pub fn main(plan: &Plan) -> ExitCode {
     let mut cells = Vec::new();
     for &fault in or_all(&plan.faults) {
         for &victim in or_all(&plan.victims) {
-            cells.extend(or_all(&plan.activities).iter().map(|&activity| Cell { fault, victim, activity }));
+            for &activity in or_all(&plan.activities) {
+                cells.extend([3, 5].map(|voters| Cell { fault, victim, activity, voters }));
+            }
         }
     }
+    cells.retain(|cell| cell.is_meaningful());
     println!("For each build: seconds without commits / sessions lost / seconds to catch up");
     let failed = Mutex::new(0_usize);
     parallel::for_each(plan.jobs, cells.iter(), |cell| {

@@ -8,7 +8,7 @@ use openraft::OptionalSend;
 use openraft::async_runtime::AsyncRuntime;
 use openraft::impls::TokioRuntime as Tokio;
 
-/// Delegates everything to openraft's tokio runtime, except for the watch channel.
+/// Delegates everything to openraft's tokio runtime, except for the watch channel and for spawning.
 #[derive(Debug)]
 pub struct RaftRuntime(Tokio);
 
@@ -29,7 +29,7 @@ impl AsyncRuntime for RaftRuntime {
     where
         T: Future<Output: OptionalSend + 'static> + OptionalSend + 'static,
     {
-        Tokio::spawn(future)
+        quorate_runtime::scheduler::spawn(Box::pin(future))
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
