@@ -328,8 +328,12 @@ impl Sessions {
     /// # Errors
     /// `SessionExpired` for an unknown session or a wrong password; `Unavailable` without a quorum.
     pub async fn keep_alive(&self, session: SessionId, password: [u8; 16]) -> Result<u32, Error> {
-        self.reads.wait_fresh(Consistency::Linearizable).await?;
-        if !self.local.with_state(|state| state.check_password(session, &password)) {
+        let is_known = || self.local.with_state(|state| state.check_password(session, &password));
+        if !is_known() {
+            // This member may not have applied the session's opening yet.
+            self.reads.wait_fresh(Consistency::Linearizable).await?;
+        }
+        if !is_known() {
             return Err(Error::new(ErrorKind::SessionExpired, "unknown session or wrong password"));
         }
         self.renew(session).await

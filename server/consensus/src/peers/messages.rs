@@ -9,7 +9,7 @@
 //!
 //! Every release ignores the bytes after a message. They hold its *extension*: optional data for newer members.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteResponse};
@@ -179,6 +179,8 @@ pub enum PeerResponse {
     Discovery(Bytes),
     /// The response to `Identify`.
     Occupant(Box<crate::peers::occupant::Occupant>),
+    /// Like `Touch`, but valid only if a quorum of these sets of voters confirms the leader to the requester.
+    UnconfirmedTouch(TouchResponse, Vec<BTreeSet<u64>>),
 }
 
 /// The leader's acknowledgement of session heartbeats.

@@ -1,15 +1,16 @@
 //! The read barrier for linearizable reads. All waiting reads share one round of Raft's ReadIndex protocol.
 //!
 //! Reads that arrive while a round is in flight wait for the next one, because a round that began before a
-//! read arrived may miss a write that the read must see. Slow rounds overlap, to shorten that wait. On the leader, a round confirms the leadership with
-//! a majority (see `leadership_check`). On a follower, a round requests the read index from the leader, which
-//! serves the requests of all members from its own shared rounds, unless the two are a quorum (see `pair_quorum`).
+//! read arrived may miss a write that the read must see. Slow rounds overlap, to shorten that wait. On the
+//! leader, a round confirms the leadership with a majority (see `leadership_check`). On a follower, a round requests the
+//! read index from the leader, which serves the requests of all members from its own shared rounds, unless the two
+//! are a quorum (see `follower_quorum`).
 //!
 //! `rounds` runs them. [`serving`] uses them to track whether this member is current, and `session_touches` to
 //! acknowledge session heartbeats.
 
+pub(crate) mod follower_quorum;
 mod leadership_check;
-pub(crate) mod pair_quorum;
 pub(crate) mod rounds;
 pub mod serving;
 pub(crate) mod session_touches;

@@ -15,8 +15,8 @@ use quorate_runtime::tasks::TaskGuard;
 use quorate_storage::types::Vote;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::follower_quorum::FollowerQuorum;
 use super::leadership_check::LeadershipCheck;
-use super::pair_quorum::PairQuorum;
 use super::{Purpose, Reader, Reads};
 use crate::leadership::machine::Event;
 use crate::peers::Peers;
@@ -38,7 +38,7 @@ struct Schedule {
 }
 
 /// Runs read index rounds on demand until the result is dropped.
-pub(crate) fn spawn(reads: &Arc<Reads>, pair: &PairQuorum) -> Vec<TaskGuard> {
+pub(crate) fn spawn(reads: &Arc<Reads>, pair: &FollowerQuorum) -> Vec<TaskGuard> {
     let schedule = Schedule {
         in_flight: 0,
         last_began: Instant::now(),
@@ -72,8 +72,8 @@ async fn begin(reads: &Reads, schedule: &Mutex<Schedule>) -> Vec<Reader> {
     }
 }
 
-async fn run(reads: Arc<Reads>, pair: PairQuorum, schedule: Arc<Mutex<Schedule>>) {
-    let PairQuorum { peers, elector, proposals } = &pair;
+async fn run(reads: Arc<Reads>, pair: FollowerQuorum, schedule: Arc<Mutex<Schedule>>) {
+    let FollowerQuorum { peers, elector, proposals, .. } = &pair;
     let mut leadership = reads.node.leadership.clone();
     let mut confirmation = LeadershipCheck::new(peers.clone(), elector.clone(), proposals.clone());
     loop {
@@ -83,7 +83,7 @@ async fn run(reads: Arc<Reads>, pair: PairQuorum, schedule: Arc<Mutex<Schedule>>
             // The vote is read again for each attempt, because it must be younger than all of `waiting`.
             let vote = match leader {
                 Some(leader) if waiting.iter().all(|reader| reader.purpose == Purpose::Read) => {
-                    pair.own_vote(leader).await
+                    pair.completing_vote(leader).await
                 }
                 _ => None,
             };

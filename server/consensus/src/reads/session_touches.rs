@@ -2,17 +2,20 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_core::error::Error;
 use quorate_core::id::{AttachEpoch, MemberId, SessionId};
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_storage::types::Vote;
+use serde::{Deserialize, Serialize};
 
 use super::Reads;
-use super::pair_quorum::PairQuorum;
+use super::follower_quorum::FollowerQuorum;
 use crate::membership::unavailable;
+use crate::membership::voters::Voters;
 use crate::peers::Peers;
-use crate::peers::messages::{PeerRequest, PeerResponse, TouchResponse};
+use crate::peers::messages::{Extension, PeerRequest, PeerResponse, TouchResponse};
 
 /// Receives session heartbeats on the leader. Implementations must not block.
 pub trait SessionTouches: Send + Sync + fmt::Debug + 'static {
@@ -21,11 +24,17 @@ pub trait SessionTouches: Send + Sync + fmt::Debug + 'static {
     fn touch(&self, sessions: &[(SessionId, AttachEpoch)]) -> Vec<(SessionId, AttachEpoch)>;
 }
 
+/// Says in a request who checks the leadership, if the leader is not to.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+enum CheckedBy {
+    Follower,
+}
+
 /// Sends session heartbeats to the leader, and receives them there.
 pub(crate) struct Touches {
     pub peers: Arc<Peers>,
     pub reads: Arc<Reads>,
-    pub pair: PairQuorum,
+    pub pair: FollowerQuorum,
     pub receiver: Arc<dyn SessionTouches>,
 }
 
@@ -55,20 +64,71 @@ impl Touches {
                     tokio::time::timeout(timeout, self.touch_on_leader(&sessions, leader.0, None)).await;
                 touched.map_err(|_| unavailable("no quorum responded in time; retry"))?
             }
-            Some(leader) => {
-                let request = (PeerRequest::Touch(sessions), self.pair.own_vote(leader).await);
-                let (response, _) =
-                    self.peers.call_extended(leader.0, &request, timeout).await.map_err(unavailable)?;
-                match response {
-                    PeerResponse::Touch(touched) => Ok(touched),
-                    other => Err(unavailable(format!("unexpected response {other:?}"))),
-                }
-            }
+            Some(leader) => match self.pair.vote_for_own_check(leader).await {
+                Some(vote) => self.forward_and_confirm(leader, vote, sessions, timeout).await,
+                None => self.forward(leader, sessions, timeout).await,
+            },
         }
     }
 
+    /// Sends heartbeats to the leader, which confirms its leadership.
+    async fn forward(
+        &self,
+        leader: MemberId,
+        sessions: Vec<(SessionId, AttachEpoch)>,
+        timeout: Duration,
+    ) -> Result<TouchResponse, Error> {
+        let request = (PeerRequest::Touch(sessions), self.pair.completing_vote(leader).await);
+        match self.peers.call_extended(leader.0, &request, timeout).await.map_err(unavailable)?.0 {
+            PeerResponse::Touch(touched) => Ok(touched),
+            other => Err(unavailable(format!("unexpected response {other:?}"))),
+        }
+    }
+
+    /// Sends heartbeats to the leader, and confirms its leadership from here.
+    async fn forward_and_confirm(
+        &self,
+        leader: MemberId,
+        vote: Vote,
+        sessions: Vec<(SessionId, AttachEpoch)>,
+        timeout: Duration,
+    ) -> Result<TouchResponse, Error> {
+        let confirmations = self.pair.ask_voters(leader, vote);
+        let request = (PeerRequest::Touch(sessions), (Some(vote), CheckedBy::Follower));
+        match self.peers.call_extended(leader.0, &request, timeout).await.map_err(unavailable)?.0 {
+            // The leader's voters count, because this member may not have the latest membership yet.
+            PeerResponse::UnconfirmedTouch(touched, voters) => {
+                let is_confirmed = confirmations.reach_quorum(&Voters(voters)).await;
+                is_confirmed
+                    .then_some(touched)
+                    .ok_or_else(|| unavailable("no quorum confirms the leader; retry"))
+            }
+            // A leader before release 0.9.0 checks by itself.
+            PeerResponse::Touch(touched) => Ok(touched),
+            other => Err(unavailable(format!("unexpected response {other:?}"))),
+        }
+    }
+
+    /// Handles the heartbeats of the member `sender`, as the extension of its request asks.
+    pub(crate) async fn serve(
+        &self,
+        sessions: &[(SessionId, AttachEpoch)],
+        sender: u64,
+        extension: &Extension,
+    ) -> Result<PeerResponse, Error> {
+        let Some((Some(vote), CheckedBy::Follower)) = extension.read() else {
+            let vote = extension.read().flatten();
+            return self.touch_on_leader(sessions, sender, vote).await.map(PeerResponse::Touch);
+        };
+        let withheld = self.receiver.touch(sessions);
+        // The claim is read afterwards, so that its index covers any expiry that has made the leader skip a session.
+        let claim =
+            self.pair.claim(vote).await.ok_or_else(|| unavailable("the vote is not this leader's"))?;
+        Ok(PeerResponse::UnconfirmedTouch(TouchResponse { index: claim.index, withheld }, claim.voters.0))
+    }
+
     /// Records session heartbeats on the leader, then confirms its leadership with a quorum.
-    pub(crate) async fn touch_on_leader(
+    async fn touch_on_leader(
         &self,
         sessions: &[(SessionId, AttachEpoch)],
         sender: u64,

@@ -39,9 +39,10 @@ use crate::peers::routes::{Route, Routes, Topic};
 use crate::proposals::cluster_clock::ClusterClock;
 use crate::proposals::{Capacity, Group, Proposals};
 use crate::raft::Node;
+use crate::raft::commit_notices::CommitNotices;
 use crate::raft::service::RaftService;
 use crate::reads::Reads;
-use crate::reads::pair_quorum::PairQuorum;
+use crate::reads::follower_quorum::FollowerQuorum;
 use crate::reads::serving::{Serving, ServingState, StaleReason};
 use crate::reads::session_touches::Touches;
 use crate::repair::identity::Identity;
@@ -67,7 +68,8 @@ struct Parts {
     clock: Arc<ClusterClock>,
     reads: Arc<Reads>,
     touches: Touches,
-    pair: PairQuorum,
+    pair: FollowerQuorum,
+    commit_notices: CommitNotices,
     serving: ServingState,
     membership: Membership,
     snapshots: Arc<Snapshots>,

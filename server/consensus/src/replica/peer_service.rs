@@ -58,8 +58,13 @@ impl PeerHandler for PeerService {
             StreamKind::Append => parts.raft.clone().append_stream(input),
             StreamKind::Snapshot => parts.raft.clone().snapshot_stream(input),
             StreamKind::Propose => {
-                let (proposals, peers) = (parts.proposals.clone(), parts.peers.clone());
-                ForwardedStream { proposals, peers, elector: parts.elector.clone() }.serve(input)
+                let stream = ForwardedStream {
+                    proposals: parts.proposals.clone(),
+                    peers: parts.peers.clone(),
+                    elector: parts.elector.clone(),
+                    commit_notices: parts.commit_notices.clone(),
+                };
+                stream.serve(input)
             }
         }
     }
@@ -120,10 +125,13 @@ impl PeerService {
                 PeerResponse::ReadIndex(confirm_log_end(&parts.node, &parts.reads).await.map_err(rejected)?)
             }
             PeerRequest::Touch(sessions) => {
-                let touched = parts.touches.touch_on_leader(&sessions, from, extension.read().flatten());
-                PeerResponse::Touch(touched.await.map_err(rejected)?)
+                parts.touches.serve(&sessions, from, &extension).await.map_err(rejected)?
             }
             PeerRequest::Handshake(message) => {
+                // A member that has just restarted need not wait for the leader's next attempt to replicate.
+                if parts.node.leads() {
+                    parts.node.raft.trigger().reset_backoff([from]).await.map_err(rejected)?;
+                }
                 PeerResponse::Handshake(parts.handshaker.handle(from, &message)?)
             }
             PeerRequest::Bandwidth(rate) => {

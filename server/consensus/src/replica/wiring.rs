@@ -33,7 +33,7 @@ use crate::proposals::throttle::Throttle;
 use crate::raft::Node;
 use crate::raft::network::PeerNetworkFactory;
 use crate::raft::service::RaftService;
-use crate::reads::pair_quorum::PairQuorum;
+use crate::reads::follower_quorum::FollowerQuorum;
 use crate::reads::serving::{self, ServingState};
 use crate::reads::session_touches::{SessionTouches, Touches};
 use crate::reads::{Reads, rounds};
@@ -100,6 +100,7 @@ impl Wiring {
 
     fn build_parts(self) -> (Parts, TaskInputs) {
         let Wiring { started, local, workers, repairs, environment, .. } = self;
+        let commit_notices = started.network.commit_notices.clone();
         let PeerNetworkFactory { transport, snapshots, cluster, member, peer_table, timing, elector, .. } =
             started.network;
         let (published, leadership) = watch::channel(Leadership::default());
@@ -124,8 +125,12 @@ impl Wiring {
         let handoff = Arc::new(Handoff::new(workers.clone()));
         let (queue, queued) = proposal_queue(local.tenants(), handoff.clone());
         let proposals = Arc::new(Proposals::new(queue));
-        let pair =
-            PairQuorum { peers: peers.clone(), elector: elector.clone(), proposals: proposals.clone() };
+        let pair = FollowerQuorum {
+            peers: peers.clone(),
+            elector: elector.clone(),
+            proposals: proposals.clone(),
+            calls: Arc::default(),
+        };
 
         let parts = Parts {
             raft: Arc::new(RaftService {
@@ -158,6 +163,7 @@ impl Wiring {
                 receiver: self.touches,
             },
             pair,
+            commit_notices,
             routes: Routes::default(),
             serving: ServingState::default(),
             identity: Arc::new(started.identity),

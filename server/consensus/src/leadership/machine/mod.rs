@@ -22,6 +22,7 @@
 //! - No other member can postpone a campaign for ever, except by leading successfully.
 
 mod campaign;
+mod invariants;
 mod leader;
 mod lease;
 mod links;
@@ -253,8 +254,10 @@ impl Machine {
             // After a failed hand-over, the leader takes writes again.
             self.handover.take_if(|(_, deadline)| now >= *deadline);
         }
+        let earlier_actions = self.actions.len();
         let deadline = if self.leads() { self.lead(now, view) } else { self.follow(now, view) };
         self.check_invariants();
+        self.check_actions(&self.actions[earlier_actions..], view);
         // The view changes without an event, and may shorten any timeout.
         (std::mem::take(&mut self.actions), deadline.min(now + self.floors.election_max))
     }
@@ -374,22 +377,6 @@ impl Machine {
             .or(self.is_repairing.then_some(StaleReason::Repairing))
             .or(self.is_retired.then_some(StaleReason::Stopping))
             .or(is_disk_stalled.then_some(StaleReason::DiskStalled))
-    }
-
-    fn check_invariants(&self) {
-        if self.leads() {
-            debug_assert!(
-                self.ballot.is_won && self.ballot.member == self.member,
-                "a leader has won the highest ballot"
-            );
-            debug_assert!(self.lease.is_some(), "a leader supports itself");
-            debug_assert_eq!(self.announced, self.ballot, "a leader has announced its election");
-        }
-        debug_assert!(self.announced <= self.ballot, "only an observed ballot is announced");
-        debug_assert!(
-            self.handover.is_none_or(|(transfer, _)| transfer.from == self.ballot),
-            "a hand-over ends with its ballot, or it would hold the next leader's writes"
-        );
     }
 
     fn leads(&self) -> bool {
