@@ -4,6 +4,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use quorate_core::error::{Error as Rejection, ErrorKind};
 use quorate_proto::v1::session_client::SessionClient;
@@ -42,7 +43,7 @@ pub(crate) struct Connector {
 /// A stream to a member that has accepted the session.
 #[derive(Debug)]
 pub(crate) struct Connection {
-    member: failover::Connection,
+    pub(crate) member: failover::Connection,
     pub(crate) outbound: mpsc::Sender<ClientFrame>,
     pub(crate) inbound: Streaming<ServerFrame>,
     pub(crate) connected: Connected,
@@ -95,13 +96,14 @@ impl Connector {
     }
 
     /// Makes one attempt to open or resume the session: connects to a member and sends it `hello`, the
-    /// handshake request. `time_left` limits the whole attempt.
+    /// handshake request. It begins with `first`, if a member has been found already. `time_left` limits the whole attempt.
     ///
     /// A member that has not responded within `handshake_max` may only be slow. Its handshake stays open while
     /// the next member is tried with twice the timeout, and the first member to accept the session is used.
     pub(crate) async fn attempt(
         &mut self,
         hello: ClientFrame,
+        mut first: Option<failover::Connection>,
         time_left: Duration,
         handshake_max: Duration,
     ) -> Result<Connection, AttemptError> {
@@ -112,6 +114,7 @@ impl Connector {
             let timeout = handshake_max.min(HANDSHAKE_TIMEOUT).max(self.handshake_timeout_min);
             let member = tokio::select! {
                 biased;
+                Some(found) = std::future::ready(first.take()) => found,
                 connection = first_accepted(&mut overdue) => break connection,
                 found = self.failover.search(&[], deadline.saturating_duration_since(Instant::now())) => {
                     found.map_err(|error| AttemptError::new(unavailable(&error.cause.reason), error.is_denied))?
@@ -136,6 +139,17 @@ impl Connector {
         self.handshake_timeout_min = connection.connect_sent_at.elapsed() * 2;
         self.backoff.reset();
         Ok(connection)
+    }
+
+    /// Searches for a member to replace the `slow` one. It takes as long as that member's quorum round.
+    pub(crate) fn find_replacement(
+        &self,
+        slow: &failover::Connection,
+        time_left: Duration,
+    ) -> BoxFuture<'static, Option<failover::Connection>> {
+        let mut failover = self.failover();
+        failover.abandon(slow);
+        Box::pin(async move { failover.search_and_sync(time_left).await.ok() })
     }
 
     /// Closes a failed connection. Its member is tried last from now on.

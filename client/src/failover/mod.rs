@@ -93,6 +93,23 @@ enum Candidate {
     Current(Connection),
 }
 
+/// The member that a search has chosen.
+struct Found {
+    connection: Connection,
+    /// Whether it has yet to show if it reaches a quorum.
+    is_syncing: bool,
+}
+
+impl Found {
+    fn checked(connection: &Connection) -> Found {
+        Found { connection: connection.clone(), is_syncing: false }
+    }
+
+    fn syncing(connection: &Connection) -> Found {
+        Found { connection: connection.clone(), is_syncing: true }
+    }
+}
+
 impl Failover {
     pub(crate) fn new(endpoints: &[String], tls: &Tls, keep_alive_timeout: Duration) -> Result<Failover> {
         if endpoints.is_empty() {
@@ -176,6 +193,20 @@ impl Failover {
         excluded: &[usize],
         timeout: Duration,
     ) -> Result<Connection, ConnectError> {
+        Ok(self.search_member(excluded, timeout).await?.connection)
+    }
+
+    /// Like [`Failover::search`], but returns only once the member has shown whether it reaches a quorum.
+    pub(crate) async fn search_and_sync(&self, timeout: Duration) -> Result<Connection, ConnectError> {
+        let Found { connection, is_syncing } = self.search_member(&[], timeout).await?;
+        if is_syncing {
+            // The caller's next request gets any error too.
+            let _ = connection.sync().await;
+        }
+        Ok(connection)
+    }
+
+    async fn search_member(&self, excluded: &[usize], timeout: Duration) -> Result<Found, ConnectError> {
         let order: Vec<usize> =
             self.order.iter().copied().filter(|index| !excluded.contains(index)).collect();
         let mut candidates: Vec<Candidate> = order.iter().map(|_| Candidate::Connecting).collect();
@@ -204,8 +235,8 @@ impl Failover {
                 biased;
                 Some((rank, candidate)) = steps.next() => {
                     match &candidate {
-                        Candidate::Current(connection) => return Ok(connection.clone()),
-                        Candidate::Syncing(connection) if order.len() == 1 => return Ok(connection.clone()),
+                        Candidate::Current(connection) => return Ok(Found::checked(connection)),
+                        Candidate::Syncing(connection) if order.len() == 1 => return Ok(Found::syncing(connection)),
                         Candidate::Syncing(connection) => steps.push(probe(rank, connection.clone()).boxed()),
                         Candidate::Unreachable(_) => {
                             steps.push(connect(rank, backoffs[rank].next_delay()).boxed());
@@ -219,8 +250,8 @@ impl Failover {
                 () = sleep_until(fallback_at), if !may_fall_back => may_fall_back = true,
                 () = sleep_until(deadline) => return Err(unreachable(&candidates)),
             }
-            if let Some(connection) = self.fallback(&candidates, may_fall_back) {
-                return Ok(connection.clone());
+            if let Some(found) = self.fallback(&candidates, may_fall_back) {
+                return Ok(found);
             }
             let is_tls_error = |candidate: &_| matches!(candidate, Candidate::Unreachable(error) if error.cause.tls.is_some());
             // A member that is down must not make a rejected certificate look like an outage.
@@ -238,20 +269,20 @@ impl Failover {
     ///
     /// The member that failed most recently is skipped while others are still connecting. Otherwise a nearby
     /// faulty member would always be chosen over a more distant healthy one.
-    fn fallback<'a>(&self, candidates: &'a [Candidate], is_due: bool) -> Option<&'a Connection> {
+    fn fallback(&self, candidates: &[Candidate], is_due: bool) -> Option<Found> {
         let is_connecting = candidates.iter().any(|candidate| matches!(candidate, Candidate::Connecting));
         let syncing = candidates.iter().filter_map(|candidate| match candidate {
-            Candidate::Syncing(connection) => Some(connection),
+            Candidate::Syncing(connection) => Some(Found::syncing(connection)),
             _ => None,
         });
         let stale = candidates.iter().filter_map(|candidate| match candidate {
-            Candidate::Stale(connection) => Some(connection),
+            Candidate::Stale(connection) => Some(Found::checked(connection)),
             _ => None,
         });
         if !is_due && (is_connecting || syncing.clone().next().is_some()) {
             return None;
         }
-        syncing.chain(stale).find(|connection| !is_connecting || Some(connection.index) != self.last_failed)
+        syncing.chain(stale).find(|found| !is_connecting || Some(found.connection.index) != self.last_failed)
     }
 }
 

@@ -15,6 +15,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::OptionFuture;
 use prost::Message as _;
 use quorate_core::error::{Error as Rejection, ErrorKind};
 use quorate_core::id::{SessionId, WriteNumber, Zxid};
@@ -37,7 +38,7 @@ use super::{
 use crate::connector::{AttemptError, Connection, Connector, stream_error};
 use crate::credential::{Credential, RENEWAL_GRACE};
 use crate::error::{Error, Result, rejected};
-use crate::failover::Backoff;
+use crate::failover::{self, Backoff};
 use crate::options::Options;
 use crate::renewal::Renewal;
 
@@ -66,6 +67,8 @@ struct Heartbeat {
 struct Task {
     options: Options,
     connector: Connector,
+    /// The member that was found to replace a slow one, until it is tried.
+    replacement: Option<failover::Connection>,
     jobs: mpsc::Receiver<Job>,
     control: mpsc::UnboundedReceiver<Control>,
     state: Publisher,
@@ -120,6 +123,7 @@ pub(crate) async fn open(options: Options, connector: Connector) -> Result<Handl
         timeout: options.session_timeout,
         options,
         connector,
+        replacement: None,
         jobs: jobs_receiver,
         control: control_receiver,
         state: publisher,
@@ -162,7 +166,7 @@ impl Task {
                     |last| last.to_string(),
                 )));
             }
-            match self.connector.attempt(self.connect_frame(), left, left).await {
+            match self.connector.attempt(self.connect_frame(), None, left, left).await {
                 Ok(connection) => break connection,
                 Err(failure) if self.renews_credentials(&failure, left / 2).await => {
                     last = Some(failure.error)
@@ -213,13 +217,14 @@ impl Task {
 
     /// Drives one connection until the connection fails or the session ends.
     async fn serve(&mut self, connection: &mut Connection) -> ConnectionEnd {
-        let Connection { outbound, inbound, .. } = connection;
+        let Connection { member, outbound, inbound, .. } = connection;
         let mut jobs = Vec::with_capacity(JOB_BATCH_MAX);
         let mut heartbeat = tokio::time::interval(self.options.heartbeat_interval.min(self.timeout / 4));
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let deadline = tokio::time::sleep_until(self.deadline);
         let heartbeat_timeout = tokio::time::sleep_until(Instant::now() + self.timeout / 3);
         tokio::pin!(deadline, heartbeat_timeout);
+        let mut search = None;
         loop {
             let has_capacity = self.requests.len() < self.options.outstanding_max;
             let cleanups_due = self.cleanups_due;
@@ -249,6 +254,7 @@ impl Task {
                             return end;
                         }
                         if self.deadline != before {
+                            search = None;
                             heartbeat_timeout.as_mut().reset(self.deadline - self.timeout / 3);
                             if !self.is_abandoned() {
                                 deadline.as_mut().reset(self.deadline);
@@ -264,12 +270,16 @@ impl Task {
                     let renewed = self.renewal.new_in_files(&self.options.credentials);
                     self.present(renewed);
                 }
-                () = &mut heartbeat_timeout => match self.heartbeat_timeout() {
+                () = &mut heartbeat_timeout, if search.is_none() => match self.heartbeat_timeout() {
                     Some(until) => heartbeat_timeout.as_mut().reset(until),
-                    None => {
-                        return ConnectionEnd::Lost(Rejection::new(ErrorKind::Unavailable, "the member did not acknowledge a heartbeat in time"));
-                    }
+                    // If the whole cluster is slow, resuming the session elsewhere takes longer than the acknowledgement.
+                    // So this connection stays in use until a new one has been faster.
+                    None => search = Some(self.connector.find_replacement(member, self.timeout)),
                 },
+                Some(found) = OptionFuture::from(search.as_mut()) => {
+                    self.replacement = found;
+                    return ConnectionEnd::Lost(Rejection::new(ErrorKind::Unavailable, "the member did not acknowledge a heartbeat in time"));
+                }
                 () = &mut deadline => {
                     return ConnectionEnd::Ended(if self.is_abandoned() { Error::Closed } else { Error::SessionExpired });
                 }
@@ -295,7 +305,7 @@ impl Task {
     }
 
     /// Returns the time until which to keep waiting for a heartbeat response, or `None` if the client must
-    /// fail over to another member now. This is called when only a third of the session timeout is left.
+    /// look for another member now. This is called when only a third of the session timeout is left.
     ///
     /// A member that has sent nothing gets 1/6 of the session timeout to respond. A member that still sends
     /// other responses gets 5/12, but no more, because only heartbeat responses keep the session alive. Both
@@ -320,8 +330,9 @@ impl Task {
             }
             let connect_frame = self.connect_frame();
             let handshake_max = (self.timeout / 3).max(Duration::from_millis(100));
+            let first = self.replacement.take();
             let attempt = async {
-                let connection = self.connector.attempt(connect_frame, left, handshake_max).await;
+                let connection = self.connector.attempt(connect_frame, first, left, handshake_max).await;
                 if connection.is_err() {
                     self.connector.pause().await;
                 }

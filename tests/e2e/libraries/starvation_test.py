@@ -40,9 +40,7 @@ def starved(processes):
 
 @pytest.mark.parametrize("members", [3, 5])
 @pytest.mark.parametrize("victims", ["follower", "leader", "all"])
-def test_holders_keep_their_locks_and_a_finding_names_the_cause(request, stack, members, victims):
-    if (members, victims) == (5, "all"):
-        request.applymarker(pytest.mark.xfail(reason="a heartbeat waits out up to five pauses", strict=False))
+def test_holders_keep_their_locks_and_a_finding_names_the_cause(stack, members, victims):
     cluster = stack.enter_context(Cluster(members))
     cluster.cli("create", "/counter")
     leader = cluster.cli("cluster", "status")["leader"] - 1
