@@ -238,3 +238,21 @@ def test_an_encrypted_key_file_is_named_as_such(cli, work, new_key, options):
     key = new_key()
     run("age", *options, "-r", key.public, "-o", work / "locked", key.file)
     assert "passphrase" in cli.attempt("backup", "verify", "--from", work, f"--decrypt-with={work}/locked").stderr
+
+
+def test_the_new_key_suffices_although_the_earlier_job_has_stored_the_same_entries(cli, work, new_key):
+    old, new = new_key(), new_key()
+    back_up(cli, work / "old", old.to)
+    shutil.copytree(work / "old", work / "new")
+    back_up(cli, work / "new", new.to)
+    write(cli, "confidential-1")
+    back_up(cli, work / "old", old.to)
+    write(cli, "confidential-2")
+    back_up(cli, work / "new", new.to)
+    shutil.copy(max(work.glob("old/*.qlog")), work / "new")
+    assert restored(cli, work / "new", new.opens) == "confidential-2"
+    # Entries that only the earlier job has stored still need its key.
+    back_up(cli, work / "old", old.to)
+    shutil.copy(max(work.glob("old/*.qlog")), work / "new")
+    result = cli.attempt("backup", "restore", "--from", work / "new", "--subtree", NODE, new.opens)
+    assert result.returncode == 2 and old.public[-10:] in result.stderr

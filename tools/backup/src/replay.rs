@@ -202,6 +202,8 @@ impl Attempt<'_> {
         self.report.set_status("applying the log");
         self.report.set_total(later.iter().map(|stored| stored.bytes).sum());
         let mut is_reached = self.point.is_reached(&replay.state);
+        // The last index and the error of each segment that could not be read.
+        let mut unread = Vec::new();
         for StoredObject { object, bytes } in later {
             if is_reached || object.first() > replay.index + 1 {
                 break;
@@ -210,7 +212,16 @@ impl Attempt<'_> {
             if object.last() <= replay.index {
                 continue;
             }
-            match load_segment(self.store, object).await? {
+            let loaded = match load_segment(self.store, object).await {
+                Ok(loaded) => loaded,
+                Err(failure) if failure.is_unavailable() => return Err(failure),
+                // During a change of keys, two jobs store the same entries, each with its own keys.
+                Err(failure) => {
+                    unread.push((object.last(), failure));
+                    continue;
+                }
+            };
+            match loaded {
                 Ok(entries) => match replay.apply_segment(object, &entries, object.last(), self.point) {
                     Ok(reached) => is_reached = reached,
                     Err(damage) => {
@@ -222,7 +233,10 @@ impl Attempt<'_> {
                 Err(damage) => self.damage.push(damage),
             }
         }
-        Ok(is_reached)
+        match unread.into_iter().find(|(last, _)| *last > replay.index) {
+            Some((_, failure)) if !is_reached => Err(failure),
+            _ => Ok(is_reached),
+        }
     }
 
     /// Returns whether `replay`, which has applied all the log entries that it can, holds the state at the
