@@ -277,6 +277,11 @@ impl ClusterVersion {
         self.0 >= 8
     }
 
+    /// Returns whether all members report their revocations, so that a difference means something. Since version 8.
+    pub fn compares_revocations(self) -> bool {
+        self.0 >= 8
+    }
+
     /// Returns whether a member may [reject a session's writes](crate::operations::command::Operation::SkipWrites)
     /// outside the log. Since version 8.
     pub fn skips_rejected_writes(self) -> bool {

@@ -5,11 +5,13 @@
 //!
 //! Each file is judged on its own, so that a mistake in one does not delay a removal from another.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quorate_core::access::accounts::fingerprint;
 use quorate_core::registry::names::check_label;
+use quorate_core::text::human::hex;
 use quorate_core::text::pem::CERTIFICATE;
 use rustls::DistinguishedName;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -137,6 +139,15 @@ impl Trust {
             .lists()
             .filter(|list| list.next_update.is_some_and(|due| due < now.as_secs() as i64));
         overdue.any(|list| list.concerns(&self.listed().collect::<Vec<_>>()))
+    }
+
+    /// Returns a checksum of the certificates that the trusted CAs have revoked, if there are any. It does not depend on
+    /// the order of the lists, nor on which issue of a list this member has.
+    pub fn revoked_checksum(&self) -> Option<String> {
+        let listed = Vec::from_iter(self.listed());
+        let lists = self.revocations.lists().filter(|list| list.concerns(&listed));
+        let serials: BTreeSet<&[u8]> = lists.flat_map(|list| &list.serials).map(Vec::as_slice).collect();
+        (!serials.is_empty()).then(|| hex(&fingerprint(&Vec::from_iter(serials))[..8]))
     }
 
     /// Returns whether a CA of clients can also issue members' certificates.

@@ -6,7 +6,8 @@ import shutil
 from cryptography import x509
 
 from support.cluster import Cluster
-from support.command_line import QUORATE, attempt, run
+from support.command_line import QUORATE, attempt, replace, run
+from support.polling import eventually
 
 
 def test_revoke_includes_predecessors_but_no_successor(work):
@@ -56,3 +57,24 @@ def test_a_new_short_lived_certificate_is_no_finding_and_ends_with_its_ca(work):
         assert cluster.cli.findings("certificate") + cluster.cli.findings("member_problem") == []
         ca_end = x509.load_pem_x509_certificate((work / "ca.pem").read_bytes()).not_valid_after_utc
         assert cluster.cli("cluster", "status")["members"][0]["certificate_end_ms"] == ca_end.timestamp() * 1000
+
+
+def test_members_that_know_different_revocations_are_a_finding(work):
+    for command in "create-ca", "create-cert member 1 --host 127.0.0.1", "create-cert client web", "revoke":
+        run(QUORATE, "tls", *command.split(), "--dir", work)
+    files = [f"--tls-certificate={work}/member-1.pem", f"--tls-key={work}/member-1-key.pem", f"--tls-client-ca={work}/ca.pem"]
+    cluster = Cluster(3, "--client-tls=both", *files)
+    lists = [work / f"crl-{index}.pem" for index in range(3)]
+    for command, own in zip(cluster.commands, lists):
+        shutil.copy(work / "crl.pem", own)
+        command.append(f"--tls-crl={own}")
+    with cluster:
+        cluster.cli("cluster", "upgrade")
+        run(QUORATE, "tls", "revoke", "--dir", work, work / "web.pem")
+        for own in lists[:2]:
+            replace(own, (work / "crl.pem").read_text())
+        eventually(lambda: cluster.cli.findings("security_settings"), ["members 1 and 3 differ in tls_crl"])
+        # A later issue of the list has the same entries.
+        run(QUORATE, "tls", "revoke", "--dir", work)
+        replace(lists[2], (work / "crl.pem").read_text())
+        eventually(lambda: cluster.cli.findings("security_settings"), [])

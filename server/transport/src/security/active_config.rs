@@ -43,6 +43,8 @@ pub struct ActiveConfig {
     pub ends: i64,
     /// When the certificate that expires then became valid.
     pub begins: i64,
+    /// A checksum of the revoked certificates, if there are any.
+    pub revoked_checksum: Option<String>,
     /// The validity periods of the CA certificates that have not expired, or else of the last one that has.
     pub(super) ca_periods: Vec<(i64, i64)>,
 }
@@ -90,6 +92,7 @@ pub(super) fn build(
         provider,
         ends,
         begins,
+        revoked_checksum: trust.revoked_checksum(),
         ca_periods,
         identity,
         trust,
