@@ -40,7 +40,8 @@ pub(super) fn of_member(
             true => _ = masked.insert((id, finding.cause)),
             false => findings.push(finding),
         };
-        let remedy = "see docs/operate/operations.md for the recovery steps";
+        let remedy =
+            "see docs/operate/operations.md for the recovery steps, or for certificates docs/operate/tls.md";
         // A member with a stalled disk reports that same fault as its problem.
         let is_stalled = fault.is_some_and(|fault| fault.cause == Cause::DiskStalled);
         for problem in &report.problems {
@@ -186,14 +187,15 @@ fn low_sequence(path: &str, remaining: u32) -> Finding {
 fn source(Source { name, has_syncer, is_stale, problem }: &Source) -> Option<Finding> {
     if *has_syncer {
         let what = format!("the source {name} is partly out of date: {problem}");
-        let remedy = "for details, run: quorate kubernetes list";
+        let remedy = "for details, run: quorate kubernetes list, or quorate zookeeper list";
         return (!problem.is_empty()).then(|| Finding::new(Severity::Warning, Cause::Source, what, remedy));
     }
     let effect =
         if *is_stale { "are stale, and used only if no others are available" } else { "are not updated" };
     let what = format!("the source {name} has no working syncer: its instances {effect}");
     let remedy = format!(
-        "start `quorate kubernetes sync`, or see its log; if the source is gone for good, run: quorate kubernetes remove {name}"
+        "start its `quorate kubernetes sync` or `quorate zookeeper sync`, or see that log; if the source is gone for \
+         good, run either `quorate kubernetes remove {name}` or `quorate zookeeper remove {name}`"
     );
     Some(Finding::new(Severity::Warning, Cause::Source, what, remedy))
 }
