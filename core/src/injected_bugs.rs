@@ -108,6 +108,8 @@ injected_bugs! {
     FailedTransferStalls = "failed_transfer_stalls",
     /// A leader keeps its leadership however slow its links become.
     SlowLeaderIsKept = "slow_leader_is_kept",
+    /// A member does not notice that it is short of CPU time, so its timeouts stay short.
+    PausesIgnored = "pauses_ignored",
     /// As in release 0.5.0, a snapshot fills the link, and the leader takes the delays of its own work for a fault.
     OwnWorkIsFault = "own_work_is_fault",
     /// A heartbeat is acknowledged while the log still says that its session is silent.

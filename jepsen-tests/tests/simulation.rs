@@ -20,10 +20,11 @@ use self::simulated::{Cluster, write_through};
 /// --ending ENDING` finds a new seed.
 const REGRESSION_SEEDS: &[(&str, Ending, u64)] = &[
     ("forgets_new_leader", Ending::Healed, 0),
-    ("no_peer_idle_timeout", Ending::Healed, 5),
-    ("silence_not_withdrawn", Ending::Healed, 7),
+    ("no_peer_idle_timeout", Ending::Healed, 1),
+    ("silence_not_withdrawn", Ending::Healed, 3),
     ("slow_leader_is_kept", Ending::Healed, 6),
     ("damaged_member_votes", Ending::Damaged, 3),
+    ("pauses_ignored", Ending::Starved, 0),
 ];
 
 /// The seeds of the short run. Together they take under a minute on two busy cores in a debug build.

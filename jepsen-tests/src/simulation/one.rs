@@ -153,9 +153,12 @@ async fn simulate(
     let endings = [Ending::Healed, Ending::Permanent, Ending::Damaged, Ending::Passing, Ending::Starved];
     let drawn = endings[random.usize(..endings.len())];
     let ending = ending.unwrap_or(drawn);
-    // No session of the default timeout survives both pauses and long steady delays.
     if ending == Ending::Starved {
+        // No session of the default timeout survives both pauses and long steady delays.
         setup.delays = SteadyDelays::default();
+        // A snapshot disconnects a member's clients. Like a real log, this one therefore covers far more than a pause.
+        setup.checkpoint_bytes = 1 << 18;
+        setup.checkpoint_interval = Duration::from_secs(20);
     }
     trace.note(format_args!("{setup:?} {ending:?}"));
     let tripped = Arc::new(Notify::new());

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_core::id::MemberId;
+use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_runtime::ticker::Ticker;
 use quorate_storage::log_store::LogReader;
 use tokio::time::Instant;
@@ -82,6 +83,9 @@ impl TimingModel {
             let tick = ticker.next(TIMER_PERIOD);
             let due = tick.deadline();
             tick.await;
+            if is_injected(InjectedBug::PausesIgnored) {
+                continue;
+            }
             let pause = pauses.record(self.origin.elapsed(), due.elapsed());
             let previous = std::mem::replace(&mut self.measured.lock().own_pause, pause);
             if previous.is_zero() && !pause.is_zero() {
