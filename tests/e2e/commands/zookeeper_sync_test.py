@@ -3,11 +3,14 @@
 import json
 import signal
 import subprocess
+import time
 
 import pytest
 
 from support.cluster import Cluster
+from support.command_line import Quorate
 from support.polling import eventually
+from support.proxy import Proxy
 from support.tools import ROOT
 
 pytestmark = pytest.mark.cluster(1)
@@ -21,8 +24,8 @@ class Sync:
     def __init__(self, cluster, stack, work, name):
         self.cli, self.stack, self.work, self.name = cluster.cli, stack, work, name
 
-    def start(self, path=None, hosts=None):
-        command = [*self.cli.command, "zookeeper", "sync", path or f"/{self.name}", "--stale-after=2s"]
+    def start(self, path=None, hosts=None, cli=None):
+        command = [*(cli or self.cli).command, "zookeeper", "sync", path or f"/{self.name}", "--stale-after=2s"]
         command += [f"--namespace={self.name}", f"--source={self.name}"]
         if hosts:
             # Only this process sees the names, and it sends no DNS queries.
@@ -96,6 +99,70 @@ def test_an_invalid_node_costs_only_itself(sync):
     reported = ["huge", "private", "wildcard"]
     eventually(lambda: [note.split("/")[3].split(":")[0] for note in sync.source()["notes"]], reported)
     assert not sync.source()["failures"]
+
+
+def test_a_name_with_a_slash_is_reported_as_such(sync):
+    sync.register("team/cart/a", 1)
+    sync.register("web/a", 1)
+    sync.start()
+    sync.expect({"127.0.0.1:1": "passing"})
+    [note] = eventually(lambda: sync.source()["notes"])
+    assert "team/cart: left out" in note and "must not contain a slash" in note
+
+
+def test_a_negative_port_is_switched_off(sync):
+    for node, ports in enumerate([(1, -1), (-1, 2), (3, 0), (4, 65536)]):
+        record = {"address": "127.0.0.1", "port": ports[0], "sslPort": ports[1]}
+        sync.cli.run("put", f"/{sync.name}/web/{node}", json.dumps(record))
+    sync.start()
+    eventually(lambda: "its sslPort 65536 is above the limit" in sync.log(), seconds=20)
+    sync.expect({f"127.0.0.1:{port}": "passing" for port in (1, 2, 3)})
+
+
+def test_the_status_means_what_it_does_to_spring(sync):
+    statuses = {"UP": "passing", "up": "passing", "": "passing", " ": "passing", None: "passing", "DOWN": "critical"}
+    for port, status in enumerate(statuses, 1):
+        sync.register(f"web/{port}", port, instance_status=status)
+    sync.start()
+    instances = sorted(eventually(sync.instances), key=lambda instance: instance["ports"]["main"])
+    assert [instance["status"] for instance in instances] == list(statuses.values())
+
+
+def test_a_distant_syncer_works_concurrently_and_removes_first(sync, cluster, stack):
+    def synced():
+        paths = sync.cli.attempt("find", f"/quorate/registry/{sync.name}").stdout.split()
+        return {path.split("/")[4] for path in paths if "/instances/" in path}
+
+    def add(prefix, count):
+        names = {f"{prefix}{number}" for number in range(count)}
+        record = """'{"address": "127.0.0.1", "port": 1}'"""
+        lines = [f"create /{sync.name}/{name} ''\ncreate /{sync.name}/{name}/a {record}" for name in names]
+        sync.cli.run("txn", "-", stdin="\n".join(lines))
+        return names
+
+    def time_to_sync(names):
+        start = time.monotonic()
+        eventually(lambda: names <= synced())
+        return time.monotonic() - start
+
+    proxy = stack.enter_context(Proxy(cluster.ports["client"]))
+    sync.register("web/a", 1)
+    sync.start(cli=Quorate(proxy.endpoints))
+    eventually(synced, {"web"})
+    proxy.round_trip = 0.2
+    one, many = time_to_sync(add("one", 1)), time_to_sync(add("many", 40))
+    print(f"one service: {one:.1f} s, 40 services: {many:.1f} s")
+    assert many < 6 * one
+
+    # Once the first of these are written, both the reads and the writes have a backlog.
+    backlog = add("backlog", 400)
+    eventually(lambda: backlog & synced())
+    sync.cli.run("rm", f"/{sync.name}/web/a")
+    start = time.monotonic()
+    eventually(lambda: "web" not in synced())
+    done = len(backlog & synced())
+    print(f"removal: {time.monotonic() - start:.1f} s, after {done} of {len(backlog)} services")
+    assert done < len(backlog) / 2
 
 
 @pytest.mark.parametrize("denied", ["", "/web", "/web/a"])

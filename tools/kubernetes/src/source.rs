@@ -59,6 +59,13 @@ impl Source for Pods<'_> {
         }
     }
 
+    fn is_removal(view: &View, change: &Change) -> bool {
+        match change {
+            Change::Service(_, service) => service.is_none(),
+            Change::Slice(name, slice) => view.loses_endpoint(name, slice.as_ref()),
+        }
+    }
+
     fn desired(&self, view: &View, name: &ServiceName, extent: &Extent) -> Result<Desired, String> {
         Ok(view.desired(name, extent, self.options))
     }

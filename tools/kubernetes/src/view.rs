@@ -72,6 +72,12 @@ impl View {
         (affected, extent)
     }
 
+    /// Returns whether `new` lacks or changes a serving endpoint of the stored slice.
+    pub fn loses_endpoint(&self, name: &ObjectName, new: Option<&Slice>) -> bool {
+        let mut old = self.slices.get(name).into_iter().flat_map(|own| &own.slice.endpoints);
+        old.any(|endpoint| endpoint.is_serving() && new.is_none_or(|new| !new.endpoints.contains(endpoint)))
+    }
+
     /// Returns the services whose missing pods may now be deleted.
     pub fn take_regrouped(&mut self) -> Vec<ServiceName> {
         self.regrouping.extract_if(.., |_, until| *until <= Instant::now()).map(|(name, _)| name).collect()

@@ -1,11 +1,14 @@
-//! The services that wait to be reconciled, in the order of their changes.
+//! The services that wait to be read or reconciled, and those that are running.
 //!
-//! A service waits at most once, which bounds the queue. It is never reconciled twice at the same time.
+//! A service waits at most once, which bounds the queue, and never runs twice at the same time. Each [`Priority`] has
+//! its own order and its own limit on running services, so a backlog of one delays no other.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use quorate_core::registry::ServiceName;
 
+/// The number of services of one priority that run at once.
+const CONCURRENCY: usize = 32;
 /// More changed instances than this are quicker to read by listing their service.
 const INSTANCES_MAX: usize = 100;
 
@@ -35,40 +38,93 @@ impl Extent {
     }
 }
 
+/// Why a service is queued, most urgent first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Priority {
+    /// An instance may have to leave the traffic. Calls fail until it has.
+    Removal,
+    Change,
+    /// Nothing is known to have changed.
+    Scan,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
-    /// The services that are waiting and not running.
+    classes: BTreeMap<Priority, Class>,
+    waiting: BTreeMap<ServiceName, (Priority, Extent)>,
+    running: BTreeMap<ServiceName, Priority>,
+}
+
+/// The services of one priority.
+#[derive(Debug, Default)]
+struct Class {
+    /// Those that are waiting and not running.
     order: VecDeque<ServiceName>,
-    waiting: BTreeMap<ServiceName, Extent>,
-    running: BTreeSet<ServiceName>,
+    running: usize,
 }
 
 impl Queue {
-    pub fn add(&mut self, names: impl IntoIterator<Item = ServiceName>, extent: &Extent) {
+    /// Queues services. One that is already waiting keeps the more urgent priority.
+    pub fn add(&mut self, names: impl IntoIterator<Item = ServiceName>, extent: &Extent, priority: Priority) {
         for name in names {
-            if !self.waiting.contains_key(&name) && !self.running.contains(&name) {
-                self.order.push_back(name.clone());
+            let earlier = self.waiting.get(&name).map(|(earlier, _)| *earlier);
+            if !self.running.contains_key(&name) && earlier.is_none_or(|earlier| priority < earlier) {
+                if let Some(earlier) = earlier {
+                    self.class(earlier).order.retain(|other| *other != name);
+                }
+                self.class(priority).order.push_back(name.clone());
             }
-            self.waiting.entry(name).or_insert(Extent::Only(BTreeSet::new())).widen(extent.clone());
+            let waiting = self.waiting.entry(name).or_insert((priority, Extent::Only(BTreeSet::new())));
+            waiting.0 = waiting.0.min(priority);
+            waiting.1.widen(extent.clone());
         }
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.order.is_empty()
-    }
-
-    /// Returns the next service, for which the caller must call [`Queue::finish`].
+    /// Returns the next service that may run now, for which the caller must call [`Queue::finish`].
     pub fn start(&mut self) -> Option<(ServiceName, Extent)> {
-        let name = self.order.pop_front()?;
-        let extent = self.waiting.remove(&name)?;
-        self.running.insert(name.clone());
+        let mut open = self.classes.values_mut().filter(|class| class.running < CONCURRENCY);
+        let name = open.find_map(|class| class.order.pop_front())?;
+        let (priority, extent) = self.waiting.remove(&name)?;
+        self.class(priority).running += 1;
+        self.running.insert(name.clone(), priority);
         Some((name, extent))
     }
 
     pub fn finish(&mut self, name: &ServiceName) {
-        self.running.remove(name);
-        if self.waiting.contains_key(name) {
-            self.order.push_back(name.clone());
+        let Some(priority) = self.running.remove(name) else { return };
+        self.class(priority).running -= 1;
+        if let Some(&(next, _)) = self.waiting.get(name) {
+            self.class(next).order.push_back(name.clone());
         }
+    }
+
+    fn class(&mut self, priority: Priority) -> &mut Class {
+        self.classes.entry(priority).or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn name(number: usize) -> ServiceName {
+        ServiceName::new("shop", &format!("s{number}")).expect("a valid name")
+    }
+
+    fn start_all(queue: &mut Queue) -> Vec<ServiceName> {
+        std::iter::from_fn(|| queue.start()).map(|(name, _)| name).collect()
+    }
+
+    #[test]
+    fn a_removal_passes_a_backlog_but_not_its_own_running_service() {
+        let mut queue = Queue::default();
+        queue.add((0..100).map(name), &Extent::All, Priority::Change);
+        assert_eq!(start_all(&mut queue).len(), CONCURRENCY);
+
+        queue.add([0, 99].map(name), &Extent::All, Priority::Removal);
+        queue.add([0, 99].map(name), &Extent::All, Priority::Scan);
+        assert_eq!(start_all(&mut queue), [name(99)]);
+        queue.finish(&name(0));
+        assert_eq!(start_all(&mut queue), [name(0), name(CONCURRENCY)]);
     }
 }

@@ -39,6 +39,10 @@ pub trait Source: Sync {
     /// Applies a change to the view, and returns what it affects.
     fn apply(&self, view: &mut Self::View, change: Self::Change) -> (BTreeSet<ServiceName>, Extent);
 
+    /// Returns whether a change that is not applied yet may take an instance out of the traffic. Such a change does not
+    /// wait for the others.
+    fn is_removal(view: &Self::View, change: &Self::Change) -> bool;
+
     /// Returns what a service should contain within `extent`. The view is complete.
     ///
     /// # Errors

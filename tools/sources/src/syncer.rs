@@ -14,12 +14,10 @@ use quorate_core::registry::source::SourceRecord;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::failures::{Failures, Subject};
-use crate::queue::Queue;
+use crate::queue::{Priority, Queue};
 use crate::registry::{Reconciled, Registry};
 use crate::{Desired, Event, Extent, Options, Scope, Source};
 
-/// The number of services that are reconciled at once.
-const CONCURRENCY: usize = 32;
 /// How often retries are started and the source's record is updated.
 const TICK: Duration = Duration::from_millis(200);
 /// The number of failures, and of notes, in the source's record. The log has all of them.
@@ -102,9 +100,7 @@ impl<'a, S: Source> Syncer<'a, S> {
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while !self.is_cut_off() {
-            while running.len() < CONCURRENCY
-                && let Some((name, extent, desired)) = self.next_service().await
-            {
+            while let Some((name, extent, desired)) = self.next_service().await {
                 running.push(async move {
                     (registry.reconcile(&name, &extent, &desired).await, name, extent, desired)
                 });
@@ -119,13 +115,13 @@ impl<'a, S: Source> Syncer<'a, S> {
                     }
                 }
                 Some((scope, changed)) = changes.next() => {
-                    let outcome = changed.map(|(names, extent)| self.queue.add(names, &extent));
+                    let outcome = changed.map(|(names, extent)| self.queue.add(names, &extent, Priority::Scan));
                     self.failures.record(Subject::Registry(scope), outcome);
                 }
                 Some((outcome, name, extent, desired)) = running.next() => self.finish(name, &extent, desired, outcome),
                 _ = tick.tick() => {
-                    self.queue.add(self.failures.take_due(), &Extent::All);
-                    self.queue.add(self.views.values_mut().flat_map(S::take_due), &Extent::All);
+                    self.queue.add(self.failures.take_due(), &Extent::All, Priority::Change);
+                    self.queue.add(self.views.values_mut().flat_map(S::take_due), &Extent::All, Priority::Removal);
                     self.publish().await;
                 }
             }
@@ -145,8 +141,10 @@ impl<'a, S: Source> Syncer<'a, S> {
             Event::Identity(identity) => bind(&mut self.inherited, self.system, &identity)?,
             Event::Warning(text) => self.report.warn(&text),
             Event::Changed(change) => {
+                let priority =
+                    if S::is_removal(view, &change) { Priority::Removal } else { Priority::Change };
                 let (names, extent) = self.system.apply(view, change);
-                self.queue.add(names, &extent);
+                self.queue.add(names, &extent, priority);
             }
             Event::Listed => {
                 self.listed.insert(scope.clone());
@@ -159,7 +157,7 @@ impl<'a, S: Source> Syncer<'a, S> {
                     scope.as_deref() == Some(name.namespace())
                         || !self.options.namespaces.contains(name.namespace())
                 };
-                self.queue.add(self.known.iter().filter(is_affected).cloned(), &Extent::All);
+                self.queue.add(self.known.iter().filter(is_affected).cloned(), &Extent::All, Priority::Scan);
                 self.failures.record(Subject::Source(scope), Ok::<_, Error>(()));
             }
             Event::Failed(reason) => {

@@ -1,13 +1,17 @@
 //! Watches the path, and reads a service's nodes whenever one of them changes.
 //!
 //! An event only says which service to read. So an old event cannot bring a removed instance back, and many events
-//! cost one read.
+//! cost one read. Services are read concurrently, so that a distant cluster does not cost a round trip for each.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::stream::{self, Stream};
+use futures_util::StreamExt;
+use futures_util::future::{self, BoxFuture};
+use futures_util::stream::{self, FuturesUnordered, Stream};
 use quorate::failover::Backoff;
-use quorate::{Child, Client, Consistency, Error, ErrorKind, Permissions, Result, Stat, Watch, WatchEvent};
+use quorate::{
+    Child, Client, Consistency, Error, ErrorKind, EventKind, Permissions, Result, Stat, Watch, WatchEvent,
+};
 use quorate_core::registry::names::to_label;
 use quorate_core::registry::{Alias, ServiceName, registration};
 use quorate_core::tree::path::join;
@@ -16,7 +20,7 @@ use tokio::time::{Instant, sleep_until};
 use super::hosts::Hosts;
 use super::{Listing, Registration, ZooKeeper};
 use crate::failures::RETRY_BACKOFF;
-use crate::queue::Queue;
+use crate::queue::{Priority, Queue};
 use crate::registry::children;
 use crate::{Desired, Extent};
 
@@ -24,6 +28,8 @@ use crate::{Desired, Extent};
 const NOTE_CHARS_MAX: usize = 400;
 
 type Event = crate::Event<(ServiceName, Listing)>;
+/// The result of [`list`] for each of a service's directories.
+type Directories = Vec<(String, Result<Option<Vec<Child>>>)>;
 
 /// Follows the path, and starts over after each failure.
 pub(super) fn events(client: Client, settings: ZooKeeper) -> impl Stream<Item = Event> {
@@ -78,13 +84,13 @@ struct Follower {
     settings: ZooKeeper,
     watch: Watch,
     hosts: Hosts,
-    /// The names of each service's nodes. Several names may have the same label.
+    /// The names of each service's nodes. Several names may have the same label. A read takes the names out, and puts
+    /// those back that exist, so that it cannot drop one that is created meanwhile.
     directories: BTreeMap<ServiceName, BTreeSet<String>>,
-    /// The services that have changed.
-    changed: Queue,
+    queue: Queue,
+    reads: FuturesUnordered<BoxFuture<'static, (ServiceName, Directories)>>,
     /// The services that the current scan has yet to read.
     unscanned: BTreeSet<ServiceName>,
-    is_turn_of_scan: bool,
     scan_at: Instant,
     is_listed: bool,
     warning: Option<String>,
@@ -99,9 +105,9 @@ impl Follower {
             settings,
             hosts: Hosts::default(),
             directories: BTreeMap::new(),
-            changed: Queue::default(),
+            queue: Queue::default(),
+            reads: FuturesUnordered::new(),
             unscanned: BTreeSet::new(),
-            is_turn_of_scan: false,
             scan_at: Instant::now(),
             is_listed: false,
         };
@@ -117,17 +123,17 @@ impl Follower {
             return Ok(Event::Listed);
         }
         loop {
-            let has_work = !self.unscanned.is_empty() || !self.changed.is_empty();
+            self.start_reads();
             tokio::select! {
                 biased;
                 event = self.watch.next() => self.observe(event.unwrap_or(Err(Error::Closed))?),
-                services = self.hosts.changed() => self.changed.add(services, &Extent::All),
+                services = self.hosts.changed() => self.queue.add(services, &Extent::All, Priority::Change),
                 () = sleep_until(self.scan_at), if self.unscanned.is_empty() => self.begin_scan().await?,
-                () = std::future::ready(()), if has_work => {
-                    if let Some(name) = self.next_service() {
-                        let listing = self.read_service(&name).await?;
-                        return Ok(Event::Changed((name, listing)));
-                    }
+                Some((name, directories)) = self.reads.next() => {
+                    self.queue.finish(&name);
+                    self.unscanned.remove(&name);
+                    let listing = self.listing(&name, directories)?;
+                    return Ok(Event::Changed((name, listing)));
                 }
             }
         }
@@ -142,7 +148,10 @@ impl Follower {
         // A node below an instance does not change it.
         if let Some(directory) = names.next().filter(|_| names.count() <= 1) {
             let name = self.add_directory(directory);
-            self.changed.add(name, &Extent::All);
+            // New data may put an instance out of service.
+            let priority =
+                if event.kind == EventKind::NodeCreated { Priority::Change } else { Priority::Removal };
+            self.queue.add(name, &Extent::All, priority);
         }
     }
 
@@ -157,28 +166,34 @@ impl Follower {
             self.add_directory(&child.name);
         }
         self.unscanned = self.directories.keys().cloned().collect();
+        self.queue.add(self.unscanned.iter().cloned(), &Extent::All, Priority::Scan);
         self.hosts.refresh();
         self.scan_at = Instant::now() + self.settings.rescan_interval;
         Ok(())
     }
 
-    /// Changes and the scan take turns, so that neither waits for the other to end.
-    fn next_service(&mut self) -> Option<ServiceName> {
-        self.is_turn_of_scan = !self.is_turn_of_scan;
-        if self.is_turn_of_scan {
-            return self.unscanned.pop_first();
+    fn start_reads(&mut self) {
+        while let Some((name, _)) = self.queue.start() {
+            let directories = self.directories.remove(&name).unwrap_or_default();
+            let client = self.client.clone();
+            let root = self.settings.path.clone();
+            self.reads.push(Box::pin(async move {
+                let mut listed = Vec::new();
+                for directory in directories {
+                    let children = list(&client, &join(&root, &directory)).await;
+                    listed.push((directory, children));
+                }
+                (name, listed)
+            }));
         }
-        let (name, _) = self.changed.start()?;
-        self.changed.finish(&name);
-        Some(name)
     }
 
-    async fn read_service(&mut self, name: &ServiceName) -> Result<Listing> {
+    fn listing(&mut self, name: &ServiceName, directories: Directories) -> Result<Listing> {
         let mut nodes = Vec::new();
         let mut denial = None;
-        for directory in self.directories.remove(name).unwrap_or_default() {
+        for (directory, children) in directories {
             let path = join(&self.settings.path, &directory);
-            match list(&self.client, &path).await {
+            match children {
                 Ok(None) => continue,
                 // One unreadable node is skipped. If all are, it is the syncer that lacks a right.
                 Ok(Some(children))
@@ -255,10 +270,12 @@ impl Follower {
 /// Returns a node's children, or `None` if it does not exist.
 async fn list(client: &Client, path: &str) -> Result<Option<Vec<Child>>> {
     // A client that may read only some descendants can list the node too, but the other children are then missing.
-    match client.get(path).consistency(Consistency::Session).await {
+    let node = client.get(path).consistency(Consistency::Session).into_future();
+    let (node, children) = future::join(node, children(client, path)).await;
+    match node {
         Err(error) if error.kind() == ErrorKind::NoNode => Ok(None),
         Err(error) => Err(error),
-        Ok(_) => children(client, path).await.map(Some),
+        Ok(_) => children.map(Some),
     }
 }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use quorate::Client;
-use quorate_core::registry::ServiceName;
+use quorate_core::registry::{Instance, ServiceName};
 
 pub use self::registration::Registration;
 use crate::{Desired, Event, Extent, Scope, Source};
@@ -51,6 +51,13 @@ impl Source for ZooKeeper {
             view.insert(name.clone(), listing);
         }
         (is_changed.then_some(name).into_iter().collect(), Extent::All)
+    }
+
+    fn is_removal(view: &Self::View, (name, listing): &Self::Change) -> bool {
+        let (Some(Ok(old)), Ok(new)) = (view.get(name), listing) else { return false };
+        let is_usable = |instance: &Instance| instance.status().is_usable();
+        let is_gone = |id: &String| !new.instances.get(id).is_some_and(is_usable);
+        old.instances.iter().any(|(id, instance)| is_usable(instance) && is_gone(id))
     }
 
     fn desired(&self, view: &Self::View, name: &ServiceName, extent: &Extent) -> Listing {

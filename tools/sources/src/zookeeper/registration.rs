@@ -31,8 +31,8 @@ pub struct Registration {
 #[serde(rename_all = "camelCase")]
 struct Record<'a> {
     address: String,
-    port: Option<u16>,
-    ssl_port: Option<u16>,
+    port: Option<i64>,
+    ssl_port: Option<i64>,
     enabled: Option<bool>,
     /// Curator allows any JSON here.
     #[serde(borrow)]
@@ -44,7 +44,7 @@ struct Payload<'a> {
     #[serde(default, rename = "@class")]
     class: String,
     #[serde(borrow)]
-    metadata: Option<BTreeMap<String, &'a RawValue>>,
+    metadata: Option<BTreeMap<String, Option<&'a RawValue>>>,
 }
 
 /// An element of the metadata `dubbo.endpoints`.
@@ -60,17 +60,26 @@ impl Registration {
     /// # Errors
     /// Why the data describes no instance.
     pub fn parse(source: &str, data: &[u8]) -> Result<Registration, String> {
+        // Curator creates such parents for a name like `team/cart`.
+        if data.is_empty() {
+            return Err(
+                "it has no data; if it is part of a service's name, that name must not contain a slash"
+                    .into(),
+            );
+        }
+        let data = data.strip_prefix("\u{feff}".as_bytes()).unwrap_or(data);
         let record: Record<'_> =
             serde_json::from_slice(data).map_err(|error| format!("it is not Curator's JSON: {error}"))?;
         let payload = record.payload.and_then(|raw| serde_json::from_str::<Payload<'_>>(raw.get()).ok());
         let Payload { class, metadata } = payload.unwrap_or_default();
         let text =
             |value: &RawValue| serde_json::from_str(value.get()).unwrap_or_else(|_| value.get().to_owned());
-        let metadata =
-            BTreeMap::from_iter(metadata.into_iter().flatten().map(|(key, value)| (key, text(value))));
+        // Java reads a null like a missing entry.
+        let entries = metadata.into_iter().flatten().filter_map(|(key, value)| Some((key, text(value?))));
+        let metadata = BTreeMap::from_iter(entries);
 
-        let plain_port = record.port.filter(|port| *port != 0);
-        let tls_port = record.ssl_port.filter(|port| *port != 0);
+        let plain_port = optional_port("port", record.port)?;
+        let tls_port = optional_port("sslPort", record.ssl_port)?;
         // Spring's callers prefer the TLS port too.
         let port = tls_port.or(plain_port).ok_or("it has no port")?;
         let mut instance = Instance::new("", host(&record.address)?, port);
@@ -89,7 +98,9 @@ impl Registration {
         instance.locality.zone = entry("zone").map(to_label).unwrap_or_default();
         let release = entry("version").filter(|version| check_text("", version, TEXT_BYTES_MAX).is_ok());
         instance.version = release.unwrap_or_default().into();
-        let is_up = entry("instance_status").is_none_or(|status| status.eq_ignore_ascii_case("UP"));
+        // This is the rule of Spring Cloud Zookeeper's load balancer.
+        let is_up = entry("instance_status")
+            .is_none_or(|status| status.trim().is_empty() || status.eq_ignore_ascii_case("UP"));
         if !is_up || record.enabled == Some(false) {
             instance.health = Health::Critical;
             instance.reason = "it is out of service".into();
@@ -100,6 +111,14 @@ impl Registration {
         let dropped_entries = copy_metadata(&mut instance, metadata);
         Ok(Registration { instance, dropped_entries })
     }
+}
+
+/// Returns a port, unless it is 0 or negative, as Java programs write one that is switched off.
+fn optional_port(field: &str, port: Option<i64>) -> Result<Option<u16>, String> {
+    let Some(port) = port.filter(|port| *port > 0) else { return Ok(None) };
+    u16::try_from(port)
+        .map(Some)
+        .map_err(|_| format!("its {field} {port} is above the limit of {}", u16::MAX))
 }
 
 /// Returns an IP address, or a name that can be looked up.
