@@ -16,6 +16,8 @@ use crate::output::{Format, Output};
 
 /// How many characters of an escaped binary value a list shows.
 const BINARY_WIDTH_MAX: usize = 60;
+/// The length up to which a stored name is repeated after its decoded form. Dubbo's names would fill the screen.
+const STORED_NAME_BYTES_MAX: usize = 80;
 
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub struct DecodingArguments {
@@ -65,11 +67,18 @@ impl Decoding {
         Decoding { is_on: decode || is_for_people && !raw, ..Decoding::default() }
     }
 
-    /// Returns a name or a path for one line of a list.
+    /// Returns a name or a path for one line of a list. On a terminal, a decoded name is marked, because another node
+    /// may have that as its stored name.
     pub fn name(&self, name: &str) -> String {
-        let decoded = self.decoded_name(name);
-        self.has_decoded_name.update(|earlier| earlier || decoded.is_some());
-        line(decoded.as_deref().unwrap_or(name))
+        let Some(decoded) = self.decoded_name(name) else { return line(name) };
+        if !std::io::stdout().is_terminal() {
+            return line(&decoded);
+        }
+        self.has_decoded_name.set(true);
+        if name.len() > STORED_NAME_BYTES_MAX {
+            return line(&format!("{decoded} (decoded)"));
+        }
+        line(&format!("{decoded} (stored as {name})"))
     }
 
     /// Returns the decoded name, if decoding is on and changes it.
@@ -108,7 +117,7 @@ impl Decoding {
 
     /// Says so if a name was shown decoded, because other commands take the stored name.
     pub fn note_names(&self, output: &Output) {
-        if self.has_decoded_name.get() && std::io::stdout().is_terminal() {
+        if self.has_decoded_name.get() {
             output.note("names are percent-decoded; --raw shows the stored names, which other commands take");
         }
     }

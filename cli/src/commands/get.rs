@@ -124,6 +124,9 @@ pub async fn run(arguments: GetArguments, context: &mut Context) -> Outcome {
 }
 
 fn select(decoded: &Decoded<'_>, name: &str, path: &str) -> Outcome<Json> {
+    if let Some(error) = decoded.json_error() {
+        return Err(Failure::other(format!("{path} has no fields: {error}")));
+    }
     if !matches!(decoded.content, Content::Json(_)) {
         return Err(Failure::other(format!("{path} has no fields: its data is neither JSON nor protobuf")));
     }

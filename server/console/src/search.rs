@@ -76,7 +76,10 @@ pub async fn search(principal: Principal, query: SearchQuery) -> JsonResult<Foun
         let find = |value: &str| excerpt(&value.to_lowercase(), &text);
         let value = str::from_utf8(&data).ok().and_then(find).or_else(|| {
             let decoded = decode(&data).inspect_err(|_| response.undecoded += 1).ok()?;
-            find(&decoded.text().filter(|_| !decoded.formats.is_empty())?)
+            match decoded.latin1() {
+                Some(text) => find(&String::from_utf8_lossy(&decoded.payload)).or_else(|| find(&text)),
+                None => find(&decoded.text().filter(|_| !decoded.formats.is_empty())?),
+            }
         });
         let is_in = |name: &str| name.to_lowercase().contains(&text);
         if value.is_some() || is_in(&node.name) || is_in(&quorate_decode::name(&node.name)) {

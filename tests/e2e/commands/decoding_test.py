@@ -4,7 +4,9 @@ import gzip
 import json
 import os
 import random
+import re
 import subprocess
+from urllib.request import urlopen
 
 import pytest
 from kazoo.client import KazooClient
@@ -60,12 +62,66 @@ def test_a_terminal_gets_values_decoded_and_a_pipe_gets_them_as_stored(cluster, 
 
 def test_names_are_searched_decoded_and_shown_so_on_a_terminal(cluster, put):
     cli, path = cluster.cli, put(f"/names/{URL}")
-    for condition in ("--name=*.7:20880/*", "--name=dubbo%3A*", r"--name-regex=:\d{5}/", "--contains=10.0.0.7:20880"):
+    for condition in ("--name=dubbo%3A*", r"--name-regex=:\d{5}/", "--contains=10.0.0.7:20880"):
         assert cli.run("find", "/names", condition) == f"{path}\n"
     assert cli.run("ls", "/names") == f"{URL}\n"
     for command in ("ls", "find", "tree"):
         assert "dubbo://10.0.0.7:20880/a\\u{1b}[2J" in on_terminal(cli, command, "/names")
         assert URL in on_terminal(cli, command, "/names", "--raw")
+
+
+def test_the_name_pattern_selects_only_stored_names(cluster, put):
+    put("/pattern/100%")
+    put("/pattern/100%25")
+    assert cluster.cli.run("find", "/pattern", "--name=100%").split() == ["/pattern/100%"]
+    assert len(cluster.cli.run("find", "/pattern", "--name-regex=^100%$").split()) == 2
+
+
+def test_a_decoded_name_differs_from_the_same_stored_name(cluster, put):
+    long = "a" * 100
+    for name in ("100%", "100%25", f"{long}!", f"{long}%21"):
+        put(f"/twins/{name}")
+    for command in (["ls"], ["ls", "-l"], ["find"], ["tree"]):
+        shown = on_terminal(cluster.cli, *command, "/twins")
+        assert (shown.count("100% (stored as "), shown.count("! (decoded)")) == (1, 1), shown
+    assert cluster.cli.run("ls", "/twins", "--decode").split()[:2] == ["100%", "100%"]
+
+
+def test_latin_1_text_is_shown_whole_and_searched(cluster, put):
+    cli, text = cluster.cli, "city=Köln\n".encode("latin-1") * 60
+    paths = [put("/latin/gzip", gzip.compress(text)), put("/latin/plain", text)]
+    for path in paths:
+        for options in ([], ["--decode"]):
+            assert on_terminal(cli, "get", path, *options).count("city=K\\xf6ln\r\n") == 60
+        assert subprocess.check_output([*cli.command, "get", path, "--decode"]) == text
+    assert cli.run("find", "/latin", "--value=Köln").split() == paths
+    assert cli.attempt("find", "/latin", "--value=Bonn").stderr == ""
+
+
+def test_the_console_searches_latin_1_text(stack):
+    cluster = stack.enter_context(Cluster(1, frontends=["zookeeper", "console"]))
+    connect(stack, cluster.addresses("zookeeper")[0]).create("/latin", "city=Köln".encode("latin-1"))
+    with urlopen(f"http://{cluster.addresses('console')[0]}/api/search?path=/&text=k%C3%B6ln") as response:
+        assert [hit["path"] for hit in json.load(response)["found"]] == ["/latin"]
+
+
+def test_a_search_for_a_field_reports_invalid_json(cluster, put):
+    cli = cluster.cli
+    put("/invalid/ini", b"[server]\nport=1\n")
+    put("/invalid/latin", b'{"port": 1, "city": "K\xf6ln"}')
+    put("/invalid/nan", b'{"port": 1, "load": NaN}')
+    for option in ("--where=port=1", "--field=port"):
+        warnings = cli.attempt("find", "/invalid", option).stderr
+        assert re.findall(r"cannot search /invalid/(\w+): it is not valid JSON", warnings) == ["latin", "nan"]
+    assert cli.attempt("find", "/invalid", "--value=absent").stderr == ""
+    assert "not valid JSON" in cli.attempt("get", "/invalid/nan", "--field=port").stderr
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_json_may_start_with_a_byte_order_mark(cluster, put, encoding):
+    path = put(f"/{encoding}/a", '{"port": 1}'.encode(encoding))
+    assert cluster.cli.run("get", path, "--field=port") == "1\n"
+    assert cluster.cli.run("find", f"/{encoding}", "--where=port=1") == f"{path}\n"
 
 
 def test_find_searches_decoded_values_and_reports_the_others(cluster, put):

@@ -86,6 +86,21 @@ impl Serialize for Json {
     }
 }
 
+/// Returns what is wrong with text that looks like an object or an array, such as Python's with a `NaN`.
+pub(crate) fn syntax_error(data: &[u8]) -> Option<String> {
+    let data = data.strip_prefix("\u{feff}".as_bytes()).unwrap_or(data);
+    match data.trim_ascii() {
+        [b'{', ..] | [b'[', .., b']'] => {}
+        // With a letter, this is more likely the section of an INI file.
+        [b'[', next, ..] if !next.is_ascii_alphabetic() => {}
+        _ => return None,
+    }
+    match str::from_utf8(data) {
+        Ok(text) => serde_json::from_str::<IgnoredAny>(text).err().map(|error| error.to_string()),
+        Err(error) => Some(error.to_string()),
+    }
+}
+
 /// Splits text into strings, punctuation and other words, without validating it.
 fn tokens(mut text: &str) -> impl Iterator<Item = &str> {
     let is_punctuation = |byte: u8| matches!(byte, b'{' | b'}' | b'[' | b']' | b',' | b':');

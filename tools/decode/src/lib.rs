@@ -17,6 +17,7 @@ use std::borrow::Cow;
 use std::fmt;
 
 use percent_encoding::percent_decode_str;
+use quorate_core::text::{self, escape_bytes};
 use thiserror::Error;
 
 pub use self::json::Json;
@@ -65,6 +66,8 @@ pub enum Error {
     TooManyFields,
     #[error("its {0} data is damaged: {1}")]
     Damaged(Format, String),
+    #[error("it is not valid JSON: {0}")]
+    InvalidJson(String),
 }
 
 /// What a payload contains.
@@ -72,6 +75,7 @@ pub enum Error {
 pub enum Content {
     /// JSON, or protobuf that was converted to it.
     Json(Json),
+    /// Mostly text, in UTF-8 or another encoding that extends ASCII.
     Text,
     Binary,
 }
@@ -81,7 +85,7 @@ pub enum Content {
 pub struct Decoded<'a> {
     /// The encodings, outermost first.
     pub formats: Vec<Format>,
-    /// The value without its compression and headers.
+    /// The value without its compression and headers. JSON is UTF-8 without a byte order mark.
     pub payload: Cow<'a, [u8]>,
     pub content: Content,
 }
@@ -92,13 +96,31 @@ impl Decoded<'_> {
         Vec::from_iter(self.formats.iter().map(Format::to_string)).join(", ")
     }
 
-    /// Returns the content as text for people, unless it is binary.
+    /// Returns the content as text for people, unless it is binary. Bytes that are not UTF-8 are escaped.
     pub fn text(&self) -> Option<Cow<'_, str>> {
         match &self.content {
             Content::Json(json) => Some(json.indented()),
-            Content::Text => Some(String::from_utf8_lossy(&self.payload)),
+            Content::Text => Some(match str::from_utf8(&self.payload) {
+                Ok(text) => text.into(),
+                Err(_) => escape_bytes(&self.payload, &['\n', '\r', '\t']).into(),
+            }),
             Content::Binary => None,
         }
+    }
+
+    /// Returns text that is not UTF-8 as Latin-1, the encoding of Java's properties. That is a guess, which is good
+    /// enough for a search.
+    pub fn latin1(&self) -> Option<String> {
+        let is_other_encoding =
+            matches!(self.content, Content::Text) && str::from_utf8(&self.payload).is_err();
+        is_other_encoding.then(|| self.payload.iter().copied().map(char::from).collect())
+    }
+
+    /// Returns why text that looks like JSON has no fields.
+    pub fn json_error(&self) -> Option<Error> {
+        matches!(self.content, Content::Text)
+            .then(|| json::syntax_error(&self.payload))?
+            .map(Error::InvalidJson)
     }
 
     /// Returns the field at `path`, as [`Json::field`] does. Text and binary data have none.
@@ -116,19 +138,26 @@ impl Decoded<'_> {
 /// If the value exceeds a limit, or its compressed data is damaged. An unknown format is [`Content::Binary`].
 pub fn value(data: &[u8], bytes_max: usize) -> Result<Decoded<'_>, Error> {
     let (mut formats, payload) = wrappers::remove(data, bytes_max)?;
-    let text = str::from_utf8(&payload).ok();
+    if let Some(text) = after_byte_order_mark(&payload)
+        && let Some(json) = Json::parse(&text)?
+    {
+        formats.push(Format::Json);
+        return Ok(Decoded { formats, payload: text.into_bytes().into(), content: Content::Json(json) });
+    }
+    let is_text = is_readable(&payload);
     // A message can also be valid text, which is the better guess unless a header announces protobuf.
-    let plain = text.filter(|text| formats.last() != Some(&Format::HBase) && count_controls(text) == 0);
-    let parsed = match plain {
-        Some(text) => Json::parse(text)?.map(|json| (Format::Json, json)),
-        None => protobuf::to_json(&payload)?.map(|json| (Format::Protobuf, json)),
+    let is_plain = is_text && formats.last() != Some(&Format::HBase) && count_controls(&payload) == 0;
+    let parsed = match str::from_utf8(&payload) {
+        _ if !is_plain => protobuf::to_json(&payload)?.map(|json| (Format::Protobuf, json)),
+        Ok(text) => Json::parse(text)?.map(|json| (Format::Json, json)),
+        Err(_) => None,
     };
     let content = match parsed {
         Some((format, json)) => {
             formats.push(format);
             Content::Json(json)
         }
-        None if text.is_some_and(is_readable) => Content::Text,
+        None if is_text => Content::Text,
         None => Content::Binary,
     };
     Ok(Decoded { formats, payload, content })
@@ -169,11 +198,28 @@ fn hex_digits(byte: u8) -> [char; 2] {
     [byte >> 4, byte & 15].map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)]))
 }
 
-fn count_controls(text: &str) -> usize {
-    text.bytes().filter(|byte| *byte < b' ' && !matches!(byte, b'\t' | b'\n' | b'\r')).count()
+/// Returns the text after a byte order mark of UTF-8 or UTF-16, which editors on Windows write.
+fn after_byte_order_mark(data: &[u8]) -> Option<String> {
+    matches!(data, [0xef, 0xbb, 0xbf, ..] | [0xff, 0xfe, ..] | [0xfe, 0xff, ..])
+        .then(|| text::decode(data).ok())?
 }
 
-/// Returns whether text has so few control characters, such as colour codes, that it is readable with them escaped.
-fn is_readable(text: &str) -> bool {
-    !text.contains('\0') && count_controls(text) <= (text.len() / 8).max(8)
+fn count_controls(data: &[u8]) -> usize {
+    data.iter().filter(|byte| **byte < b' ' && !matches!(byte, b'\t' | b'\n' | b'\r')).count()
+}
+
+/// Returns whether data is readable as text, with its control characters and its invalid bytes escaped.
+fn is_readable(data: &[u8]) -> bool {
+    let controls = count_controls(data);
+    let invalid: usize = data.utf8_chunks().map(|chunk| chunk.invalid().len()).sum();
+    // Random bytes need twice as many escapes.
+    if controls + invalid <= data.len() / 4 {
+        return true;
+    }
+    // A short text may have colour codes.
+    if invalid == 0 {
+        return controls <= 8 && !data.contains(&0);
+    }
+    // In the legacy encodings of other scripts, little more than the spaces is ASCII.
+    controls == 0 && (invalid <= data.len() / 2 || data.iter().any(u8::is_ascii_whitespace))
 }

@@ -78,7 +78,7 @@ fn guess<'a>(bytes: &'a [u8], depth: usize, fields_left: &mut usize) -> Result<V
         return Ok(Value::Text(text));
     }
     Ok(message(bytes, depth, fields_left)?.unwrap_or_else(|| match str::from_utf8(bytes) {
-        Ok(text) if count_controls(text) == 0 => Value::Text(text),
+        Ok(text) if count_controls(bytes) == 0 => Value::Text(text),
         _ => Value::Hex(format!("0x{}", hex(bytes))),
     }))
 }

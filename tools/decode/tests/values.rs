@@ -92,6 +92,19 @@ fn other_values_are_text_or_binary() {
 }
 
 #[test]
+fn mostly_text_is_text_in_any_encoding() {
+    let properties = b"city=K\xf6ln\n".repeat(60);
+    assert_eq!(decode(&gzip(&properties)).text().as_deref(), Some(&*"city=K\\xf6ln\n".repeat(60)));
+    let cyrillic = b"\xcf\xf0\xe8\xe2\xe5\xf2 \xec\xe8\xf0";
+    for text in [&b"Gr\xfc\xdfe"[..], cyrillic, b"\x1b[1mK\xf6ln am Rhein\x1b[0m", b"a C string\0"] {
+        assert!(matches!(decode(text).content, Content::Text), "{text:?}");
+    }
+    for binary in [Vec::from_iter(0..=255), vec![0xff; 100]] {
+        assert!(matches!(decode(&binary).content, Content::Binary), "{binary:?}");
+    }
+}
+
+#[test]
 fn json_has_no_raw_control_characters() {
     let stored = "[\"\\u001b\u{9b}\\u202e\"]";
     assert_eq!(field(stored.as_bytes(), "0").as_deref(), Some(r#""\u001b\u009b\u202e""#));

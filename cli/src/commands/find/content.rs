@@ -1,17 +1,18 @@
-//! The conditions of `quorate find` on names and values. Each matches what is stored, and what that decodes to.
+//! The conditions of `quorate find` on names and values. They match what is stored and, except for `--name`, what that
+//! decodes to.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 
 use clap::Args;
-use quorate_decode::{BYTES_MAX, Content, Decoded, Error};
+use quorate_decode::{BYTES_MAX, Content, Decoded, Error, Json};
 use regex_lite::Regex;
 
 #[derive(Args, Debug)]
 pub struct ContentArguments {
-    /// The whole name matches this pattern, in which * is any text and ? any character.
+    /// The whole stored name matches this pattern, in which * is any text and ? any character.
     #[arg(long, value_name = "PATTERN")]
     name: Option<String>,
-    /// A part of the name matches this regular expression.
+    /// A part of the stored or the decoded name matches this regular expression.
     #[arg(long, value_name = "REGEX")]
     name_regex: Option<Regex>,
     /// The data contains this text.
@@ -40,11 +41,12 @@ struct Condition {
 pub struct Value<'a> {
     stored: &'a [u8],
     decoded: OnceCell<Result<Decoded<'a>, Error>>,
+    is_field_requested: Cell<bool>,
 }
 
 /// Why a value that does not match may still have what the user looks for.
-pub enum Gap<'a> {
-    Undecoded(&'a Error),
+pub enum Gap {
+    Undecoded(Error),
     Binary,
 }
 
@@ -59,7 +61,8 @@ impl ContentArguments {
     pub fn matches(&self, name: &str, value: &Value<'_>) -> bool {
         let decoded_name = quorate_decode::name(name);
         let in_name = |test: &dyn Fn(&str) -> bool| test(name) || decoded_name != name && test(&decoded_name);
-        self.name.as_ref().is_none_or(|pattern| in_name(&|name| is_match(pattern, name)))
+        // Scripts delete what `--name` selects, so it must not select more than the stored names.
+        self.name.as_ref().is_none_or(|pattern| is_match(pattern, name))
             && self.name_regex.as_ref().is_none_or(|regex| in_name(&|name| regex.is_match(name)))
             && self.value.as_ref().is_none_or(|text| value.has(&|data| data.contains(text)))
             && self.value_regex.as_ref().is_none_or(|regex| value.has(&|data| regex.is_match(data)))
@@ -73,7 +76,7 @@ impl ContentArguments {
 
 impl Condition {
     fn holds(&self, value: &Value<'_>) -> bool {
-        let Some(field) = value.decoded().and_then(|decoded| decoded.field(&self.field)) else {
+        let Some(field) = value.field(&self.field) else {
             return false;
         };
         let Some(wanted) = &self.value else { return true };
@@ -84,27 +87,38 @@ impl Condition {
 
 impl<'a> Value<'a> {
     pub fn new(stored: &'a [u8]) -> Value<'a> {
-        Value { stored, decoded: OnceCell::new() }
+        Value { stored, decoded: OnceCell::new(), is_field_requested: Cell::new(false) }
     }
 
-    pub fn decoded(&self) -> Option<&Decoded<'a>> {
+    pub fn field(&self, path: &str) -> Option<Json> {
+        self.is_field_requested.set(true);
+        self.decoded()?.field(path)
+    }
+
+    fn decoded(&self) -> Option<&Decoded<'a>> {
         self.decoded.get_or_init(|| quorate_decode::value(self.stored, BYTES_MAX)).as_ref().ok()
     }
 
     /// Returns what the conditions could not search, if they needed the value decoded.
-    pub fn gap(&self) -> Option<Gap<'_>> {
+    pub fn gap(&self) -> Option<Gap> {
         match self.decoded.get()? {
-            Err(error) => Some(Gap::Undecoded(error)),
-            Ok(decoded) => matches!(decoded.content, Content::Binary).then_some(Gap::Binary),
+            Err(error) => Some(Gap::Undecoded(error.clone())),
+            Ok(Decoded { content: Content::Binary, .. }) => Some(Gap::Binary),
+            // A search for text has covered all of invalid JSON.
+            Ok(decoded) if self.is_field_requested.get() => decoded.json_error().map(Gap::Undecoded),
+            Ok(_) => None,
         }
     }
 
-    /// Tests the stored bytes, the decompressed ones, and JSON in both forms in which commands print it.
+    /// Tests the stored bytes, the decompressed ones, Latin-1 text, and JSON in both forms in which commands print it.
     fn has(&self, test: &dyn Fn(&str) -> bool) -> bool {
         if test(&String::from_utf8_lossy(self.stored)) {
             return true;
         }
-        let Some(Decoded { payload, content, .. }) = self.decoded() else { return false };
+        let Some(decoded @ Decoded { payload, content, .. }) = self.decoded() else { return false };
+        if decoded.latin1().is_some_and(|text| test(&text)) {
+            return true;
+        }
         if **payload != *self.stored && test(&String::from_utf8_lossy(payload)) {
             return true;
         }

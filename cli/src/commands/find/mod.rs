@@ -32,8 +32,9 @@ const DATA_WIDTH: usize = 1000;
 
 /// Find the descendants of a node that match all given conditions.
 ///
-/// Names are also searched percent-decoded, and values decoded as by `quorate get`. JSON output has one line for each
-/// node. Subtrees that you may not read, and values that cannot be decoded, are reported on standard error.
+/// Values are also searched decoded as by `quorate get`, and names percent-decoded, except by --name. JSON output has
+/// one line for each node. Subtrees that you may not read, and values that cannot be decoded, are reported on standard
+/// error.
 #[derive(Args, Debug)]
 pub struct FindArguments {
     /// Path of the subtree's root.
@@ -196,8 +197,7 @@ impl<'a> Search<'a> {
         }
         let value = Value::new(node.data.unwrap_or_default());
         let is_match = self.arguments.content.matches(last_name(node.path), &value);
-        let field =
-            self.arguments.field.as_ref().filter(|_| is_match).and_then(|name| value.decoded()?.field(name));
+        let field = self.arguments.field.as_ref().filter(|_| is_match).and_then(|name| value.field(name));
         if !is_match || self.arguments.field.is_some() && field.is_none() {
             self.record_gap(node.path, &value);
             return Ok(());
