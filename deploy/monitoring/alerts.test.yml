@@ -244,7 +244,7 @@ tests:
       - {series: 'quorate_cluster_findings{job="quorate",instance="m1",cause="source",severity="warning"}', values: '_ 1x9 stale'}
       - {series: 'quorate_has_leader{job="quorate",instance="m1"}', values: '1x30'}
     alert_rule_test:
-      - {eval_time: 5m, alertname: QuorateSourceOutdated, exp_alerts: [{exp_labels: {job: quorate, severity: warning}, exp_annotations: {summary: 'quorate: the pods of a Kubernetes cluster are not kept up to date in the registry'}}]}
+      - {eval_time: 5m, alertname: QuorateSourceOutdated, exp_alerts: [{exp_labels: {job: quorate, severity: warning}, exp_annotations: {summary: 'quorate: the instances from a Kubernetes or ZooKeeper sync are not kept up to date'}}]}
       - {eval_time: 15m, alertname: QuorateSourceOutdated, exp_alerts: []}
   - name: QuorateIssuerKeysOutdated
     interval: 1m

@@ -182,7 +182,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: the pods of a Kubernetes cluster are not kept up to date in the registry"
+          summary: "{{ $labels.job }}: the instances from a Kubernetes or ZooKeeper sync are not kept up to date"
       - alert: QuorateIssuerKeysOutdated
         expr: max by (job, member) (quorate_cluster_findings{cause="issuer"})
         for: 10m
