@@ -197,7 +197,9 @@ groups:
           > (quorate_certificate_end_timestamp_seconds - quorate_certificate_start_timestamp_seconds) / 4
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: the certificate expires in {{ $value | humanizeDuration }}"
+          summary: >-
+            {{ $labels.instance }}: the certificate
+            {{ if lt $value 0.0 }}has expired{{ else }}expires in {{ $value | humanizeDuration }}{{ end }}
       - alert: QuorateClockWrong
         expr: abs(quorate_clock_ahead_seconds) > 5
         for: 5m
