@@ -148,3 +148,17 @@ func (p *player) attempts(count int) string {
 	slices.Sort(ids)
 	return strings.Join(ids, " ")
 }
+
+// The other libraries have no step for a timeout.
+func TestTimeoutsMoveNoCallToAReleaseWithTheWeightZero(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		setup := "instance a v1 0\ninstance b v2 0\ntier 0 v1=100\ntier 0 all"
+		p := &player{benchOf(t, setup), map[string]*Call{}, map[string]*Attempt{}}
+		for first := p.backends["a"]; p.backends["a"] == first; {
+			attempt := p.startAt("a")
+			time.Sleep(countedTimeoutMin)
+			attempt.Finish(Timeout)
+		}
+		equal(t, p.pick("next"), "waits")
+	})
+}

@@ -35,6 +35,8 @@ type candidate struct {
 	backend   *Backend
 	state     State
 	isEjected bool
+	// isReplaced means that the connection is being replaced after timeouts, and that no attempt to connect has failed.
+	isReplaced bool
 	// weight is in thousandths, and reduced during a slow start.
 	weight uint64
 }
@@ -51,8 +53,9 @@ func newView(table *Table, targets []*Target, backends map[string]*Backend, now 
 		}
 		v.candidates[index] = candidate{
 			target: target, backend: backend, state: backend.state,
-			isEjected: outlier.Failures > 0 && backend.isEjected(now),
-			weight:    uint64(1000 * share * float64(max(target.Weight, 1))),
+			isEjected:  outlier.Failures > 0 && backend.isEjected(now),
+			isReplaced: backend.state == Recovering && backend.failure == errUnresponsive,
+			weight:     uint64(1000 * share * float64(max(target.Weight, 1))),
 		}
 		v.byID[target.Id] = &v.candidates[index]
 	}
@@ -103,7 +106,7 @@ var passes = []struct {
 	worst        grade
 	ignoresSplit bool
 }{
-	{available, false}, {ejected, false}, {recovering, false},
+	{available, false}, {ejected, false}, {replaced, false},
 	{available, true}, {ejected, true}, {recovering, true}, {unreachable, true},
 }
 
@@ -146,6 +149,7 @@ type grade int
 const (
 	available grade = iota
 	ejected
+	replaced
 	recovering
 	unreachable
 )
@@ -154,6 +158,8 @@ func (c *candidate) grade() grade {
 	switch {
 	case c.state == Failed:
 		return unreachable
+	case c.isReplaced:
+		return replaced
 	case c.state == Recovering:
 		return recovering
 	case c.isEjected:
